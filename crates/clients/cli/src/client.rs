@@ -61,7 +61,7 @@ impl ListFilters {
 
 pub(crate) fn request(method: Method, path: &str, body: Body) -> Result<Request<Body>, CliError> {
     let request = Request::builder().method(method).uri(path).body(body);
-    request.map_err(|error| CliError::failed(format!("cannot ask for {path}: {error}")))
+    request.map_err(|error| CliError::failed(format!("cannot request {path}: {error}")))
 }
 
 /// A query of the values that are given.
@@ -267,7 +267,8 @@ fn decode<T: DeserializeOwned + Default>(bytes: &[u8]) -> Result<T, CliError> {
 
 async fn read_body(body: Body) -> Result<Bytes, CliError> {
     let collected = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
-    let broken = |error| CliError::disconnected(format!("the daemon's answer breaks off: {error}"));
+    let broken =
+        |error| CliError::disconnected(format!("cannot read the daemon's response: {error}"));
     Ok(collected.map_err(broken)?.to_bytes())
 }
 
@@ -306,7 +307,7 @@ impl JsonLines {
                 None => self.read.extend_from_slice(b"\n"),
             }
             if self.read.len() > LINE_BYTES_MAX {
-                return Err(CliError::invalid_response(&"a line without end"));
+                return Err(CliError::invalid_response(&"a line is too long"));
             }
         }
     }
@@ -317,7 +318,7 @@ pub(crate) async fn next_chunk(body: &mut Body) -> Result<Option<Bytes>, CliErro
     loop {
         let Some(frame) = body.frame().await else { return Ok(None) };
         let broken =
-            |error| CliError::disconnected(format!("the daemon's answer breaks off: {error}"));
+            |error| CliError::disconnected(format!("cannot read the daemon's response: {error}"));
         if let Ok(data) = frame.map_err(broken)?.into_data() {
             return Ok(Some(data));
         }
@@ -327,10 +328,10 @@ pub(crate) async fn next_chunk(body: &mut Body) -> Result<Option<Bytes>, CliErro
 fn lost(unsent: &SendError) -> CliError {
     let error = base::chain(&unsent.error);
     if unsent.error.is_parse() || unsent.error.is_incomplete_message() {
-        return CliError::disconnected(format!("the daemon does not answer as expected: {error}"))
-            .hint("it may be older than this command: use the `shoal` of its host");
+        return CliError::disconnected(format!("unexpected response from the daemon: {error}"))
+            .hint("the daemon may be older than this client: use the `shoal` binary on its host");
     }
-    CliError::disconnected(format!("the connection to the daemon has ended: {error}"))
+    CliError::disconnected(format!("lost the connection to the daemon: {error}"))
 }
 
 /// Says how old a list is when no leader confirmed it.
@@ -338,7 +339,7 @@ fn warn_when_stale(headers: &HeaderMap) {
     if headers.get("shoal-leader").is_some_and(|leader| leader == "none") {
         let behind = headers.get("shoal-behind-ms").and_then(|value| value.to_str().ok());
         let seconds = behind.and_then(|text| text.parse::<u64>().ok()).unwrap_or(0) / 1_000;
-        eprintln!("WARNING: no leader answers; what is shown may be {seconds} s old");
+        eprintln!("WARNING: no leader is reachable; this information may be {seconds} s old");
     }
 }
 
@@ -358,11 +359,11 @@ async fn check_ssh(daemon: &mut Daemon, target: &str) -> Result<(), CliError> {
         read_body(response.into_body()).await
     };
     let problem = match timeout(CONNECT_TIMEOUT, asking).await {
-        Ok(Err(error)) if error.is_disconnected => "the connection has ended".to_owned(),
+        Ok(Err(error)) if error.is_disconnected => "the connection was closed".to_owned(),
         Ok(_) => return Ok(()),
-        Err(_) => format!("no answer within {} s", CONNECT_TIMEOUT.as_secs()),
+        Err(_) => format!("no response within {} s", CONNECT_TIMEOUT.as_secs()),
     };
-    let message = format!("the daemon at ssh://{target} does not answer: {problem}");
+    let message = format!("the daemon at ssh://{target} is not responding: {problem}");
     Err(CliError::failed(message).hint(format!("try `ssh {target} shoal version`")))
 }
 

@@ -10,14 +10,14 @@ use crate::error::CliError;
 /// Options that `compose` and `stack` share.
 #[derive(clap::Args, Debug, Default)]
 pub(crate) struct ProjectOptions {
-    /// File with variables for the Compose files, instead of `.env`
+    /// Read variables for the Compose files from this file instead of `.env`
     #[arg(long, value_name = "FILE")]
     env_file: Vec<String>,
-    /// Enable the services of this profile
+    /// Enable the services in this profile
     #[arg(long, value_name = "NAME")]
     profile: Vec<String>,
-    /// Folder that relative paths begin at, instead of the first file's
-    #[arg(long, value_name = "FOLDER")]
+    /// Base directory for relative paths [default: the directory of the first Compose file]
+    #[arg(long, value_name = "DIR")]
     project_directory: Option<String>,
 }
 
@@ -35,7 +35,9 @@ impl ProjectOptions {
         name: Option<&str>,
     ) -> Result<LoadOptions, CliError> {
         let here = std::env::current_dir();
-        let here = here.map_err(|error| CliError::failed(format!("no current folder: {error}")))?;
+        let here = here.map_err(|error| {
+            CliError::failed(format!("cannot determine the current directory: {error}"))
+        })?;
         let absolute = |file: &str| path::clean(&path::join(&here.to_string_lossy(), file));
         let text = |(key, value): (std::ffi::OsString, std::ffi::OsString)| {
             Some((key.into_string().ok()?, value.into_string().ok()?))
@@ -83,8 +85,8 @@ fn default_files(dir: &Path) -> Option<Vec<String>> {
 
 pub(crate) fn load(options: &LoadOptions) -> Result<Project, CliError> {
     if options.files.is_empty() {
-        let error = CliError::failed("no compose.yaml in this folder or above it");
-        return Err(error.hint("name a file with -f"));
+        let error = CliError::failed("no compose.yaml found in this directory or its parents");
+        return Err(error.hint("specify a file with -f"));
     }
     let project = compose::load(options, &read_file)?;
     project.warnings.iter().for_each(|warning| eprintln!("WARNING: {warning}"));
@@ -114,7 +116,7 @@ pub(crate) fn read_file(path: &str) -> Result<Option<Vec<u8>>, String> {
     };
     match result {
         Ok(..=FILE_BYTES_MAX) => Ok(Some(bytes)),
-        Ok(_) => Err(format!("it has more than {FILE_BYTES_MAX} bytes")),
+        Ok(_) => Err(format!("it is larger than {FILE_BYTES_MAX} bytes")),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory) => {
             Ok(None)
         }

@@ -84,7 +84,7 @@ impl DockerConfig {
     fn read(path: &Path) -> Result<Option<Self>, CliError> {
         let problem = |problem: &dyn fmt::Display| {
             CliError::failed(format!("cannot read {}: {problem}", path.display()))
-                .hint("repair it, or set DOCKER_CONFIG to another directory")
+                .hint("fix the file, or set DOCKER_CONFIG to another directory")
         };
         let text = match std::fs::read(path) {
             Ok(text) => text,
@@ -95,7 +95,7 @@ impl DockerConfig {
         serde_json::from_slice(&text).map(Some).map_err(|error| {
             let line = error.line();
             let column = error.column();
-            problem(&format!("not docker's configuration at line {line}, column {column}"))
+            problem(&format!("invalid Docker configuration at line {line}, column {column}"))
         })
     }
 
@@ -136,8 +136,10 @@ impl Auth {
         }
         decode(&self.auth).map(Some).ok_or_else(|| {
             let path = path.display();
-            CliError::failed(format!("{path}: auths.{key}.auth is not user:password in base 64"))
-                .hint("log in again with the tool that wrote it")
+            CliError::failed(format!(
+                "{path}: auths.{key}.auth is not a base64-encoded user:password"
+            ))
+            .hint("log in again with the tool that wrote it")
         })
     }
 }
@@ -165,15 +167,16 @@ struct HelperResponse {
 async fn ask_helper(name: &str, server: &str) -> Result<Option<Credentials>, CliError> {
     let program = format!("docker-credential-{name}");
     let failed = |problem: &dyn fmt::Display| {
-        CliError::failed(format!("{program}: {problem}"))
-            .hint("credsStore and credHelpers of docker's config.json name it")
+        CliError::failed(format!("{program}: {problem}")).hint(
+            "this credential helper is set by credsStore or credHelpers in Docker's config.json",
+        )
     };
     if name.contains('/') {
-        return Err(failed(&"a helper is named without its directory"));
+        return Err(failed(&"a credential helper's name must not contain a directory"));
     }
     let requested = tokio::time::timeout(HELPER_TIMEOUT, run_helper(&program, "get", server)).await;
     let requested =
-        requested.map_err(|_| failed(&format!("no answer within {HELPER_TIMEOUT:?}")))?;
+        requested.map_err(|_| failed(&format!("no response within {HELPER_TIMEOUT:?}")))?;
     let (success, output) = requested.map_err(|error| failed(&error))?;
     if !success {
         // The protocol's text for an error; "not found" is an answer.
@@ -182,11 +185,11 @@ async fn ask_helper(name: &str, server: &str) -> Result<Option<Credentials>, Cli
         return if line.to_ascii_lowercase().contains(NOT_FOUND) {
             Ok(None)
         } else {
-            Err(failed(&if line.is_empty() { "ended with an error" } else { line }))
+            Err(failed(&if line.is_empty() { "exited with an error" } else { line }))
         };
     }
     let response: HelperResponse = serde_json::from_slice(&output)
-        .map_err(|_| failed(&"its answer is not that of a credential helper"))?;
+        .map_err(|_| failed(&"its output is not a valid credential helper response"))?;
     Ok(match response.username.as_str() {
         "" if response.secret.is_empty() => None,
         TOKEN_USER => Some(Credentials::IdentityToken(response.secret)),

@@ -36,7 +36,7 @@ impl FromStr for DetachKeys {
     fn from_str(text: &str) -> Result<Self, String> {
         let text = if text.is_empty() { Self::DEFAULT } else { text };
         let bytes = docker_api::detach_keys::parse(text)
-            .map_err(|key| format!("`{key}` is not a key: write for example ctrl-a,x"))?;
+            .map_err(|key| format!("`{key}` is not a key: use a value such as ctrl-a,x"))?;
         Ok(Self { text: text.to_owned(), bytes, seen: 0 })
     }
 }

@@ -65,7 +65,9 @@ impl CliError {
     /// Converts a fault that the daemon returned.
     pub(crate) fn from_daemon(fault: Fault) -> Self {
         let message = match fault.to_string() {
-            text if text.is_empty() => "the daemon refused, and does not say why".to_owned(),
+            text if text.is_empty() => {
+                "the daemon rejected the request without giving a reason".to_owned()
+            }
             text => text,
         };
         Self { code: Some(fault.code), ..Self::failed(message).hint(fault.hint) }
@@ -73,8 +75,8 @@ impl CliError {
 
     /// A response that this CLI can't parse.
     pub(crate) fn invalid_response(problem: &dyn std::fmt::Display) -> Self {
-        Self::failed(format!("the daemon's answer is not understood: {problem}"))
-            .hint("use the same version of shoal on both sides")
+        Self::failed(format!("cannot parse the daemon's response: {problem}"))
+            .hint("use the same version of shoal for the client and the daemon")
     }
 
     /// An invalid flag or argument, with what is allowed.

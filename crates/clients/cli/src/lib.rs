@@ -12,6 +12,7 @@ mod compose_files;
 mod credentials;
 mod detach_keys;
 mod error;
+mod examples;
 mod flags;
 mod output;
 mod records;
@@ -121,11 +122,11 @@ fn with_flag_values(command: clap::Command) -> clap::Command {
 /// Returns a hint that names Shoal's counterpart of a Docker command.
 fn docker_command_hint(command: &str) -> Option<&'static str> {
     Some(match command {
-        "images" => "`shoal image ls` lists them",
-        "pull" => "`shoal image pull NAME` does it",
-        "load" | "save" | "tag" | "history" => "it is below `shoal image`",
-        "rmi" => "`shoal image rm NAME` does it",
-        "buildx" => "`shoal build` and `shoal builder` do it",
+        "images" => "use `shoal image ls`",
+        "pull" => "use `shoal image pull NAME`",
+        "load" | "save" | "tag" | "history" => "it is a subcommand of `shoal image`",
+        "rmi" => "use `shoal image rm NAME`",
+        "buildx" => "use `shoal build` or `shoal builder`",
         _ => return None,
     })
 }
@@ -133,7 +134,8 @@ fn docker_command_hint(command: &str) -> Option<&'static str> {
 /// The definitions of all commands.
 #[must_use]
 pub fn command(build: BuildInfo) -> clap::Command {
-    complete::with_names(with_negative_numbers(args::Args::command().version(build.version)))
+    let command = examples::with_examples(args::Args::command().version(build.version), "shoal");
+    complete::with_names(with_negative_numbers(command))
 }
 
 /// Treats `--replicas -1` as an invalid number instead of a flag `-1`, so that the error names the
@@ -187,6 +189,22 @@ mod tests {
                 (Ok(_), flag) => assert!(flag.is_empty(), "{line}"),
             }
         }
+    }
+
+    fn find_missing_help(command: &clap::Command, path: &str, missing: &mut Vec<String>) {
+        let arguments = command.get_arguments().filter(|arg| arg.get_help().is_none());
+        missing.extend(arguments.map(|arg| format!("{path}: {}", arg.get_id())));
+        missing.extend(command.get_about().is_none().then(|| path.to_owned()));
+        for child in command.get_subcommands() {
+            find_missing_help(child, &format!("{path} {}", child.get_name()), missing);
+        }
+    }
+
+    #[test]
+    fn every_command_and_argument_has_help() {
+        let mut missing = Vec::new();
+        find_missing_help(&command(BuildInfo { version: "0", commit: "0" }), "shoal", &mut missing);
+        assert!(missing.is_empty(), "no help for {missing:#?}");
     }
 
     #[test]

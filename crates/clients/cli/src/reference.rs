@@ -6,18 +6,19 @@ use std::fmt::Write;
 use clap::{Arg, Command, Subcommand};
 
 use crate::commands::container::Common;
+use crate::examples;
 
 /// The page for `command` and everything below it.
 #[must_use]
 pub fn markdown(command: &Command) -> String {
     let mut page = String::from(
         "# Command line reference\n\n\
-         Generated from the definitions in `crates/clients/cli` by `cargo xtask docs`; do not \
-         edit.\n\n\
-         Exit codes: 0 done, 1 failed, 124 `--wait-timeout` ended first, 125 the command line is \
-         wrong. `shoal run` ends with the code of its program, or with 125 when the container \
-         cannot be created or started, 126 when the program cannot be executed, 127 when it is \
-         not found.\n",
+         This page is generated from the definitions in `crates/clients/cli` by `cargo xtask \
+         docs`. Do not edit it.\n\n\
+         Exit codes: 0 on success, 1 on failure, 124 if `--wait-timeout` expired, and 125 for an \
+         invalid command line. `shoal run` exits with the container's exit code, or with 125 if \
+         the container cannot be created or started, 126 if the command cannot be executed, and \
+         127 if the command is not found.\n",
     );
     let mut root = command.clone();
     root.build();
@@ -28,8 +29,10 @@ pub fn markdown(command: &Command) -> String {
 
 fn write_command(page: &mut String, command: &Command, path: &str) -> std::fmt::Result {
     writeln!(page, "\n## {path}\n")?;
-    if let Some(about) = command.get_about() {
-        writeln!(page, "{about}.\n")?;
+    if let Some(about) = command.get_long_about().or(command.get_about()) {
+        for paragraph in about.to_string().split("\n\n") {
+            writeln!(page, "{}.\n", paragraph.trim_end_matches('.'))?;
+        }
     }
     let usage = command.clone().render_usage().to_string();
     let usage = usage.trim_start_matches("Usage:").trim();
@@ -41,7 +44,7 @@ fn write_command(page: &mut String, command: &Command, path: &str) -> std::fmt::
     let children: Vec<&Command> =
         command.get_subcommands().filter(|child| !child.is_hide_set()).collect();
     if !children.is_empty() {
-        writeln!(page, "\n| Command | |\n| --- | --- |")?;
+        writeln!(page, "\n| Command | Description |\n| --- | --- |")?;
         for child in &children {
             let about = child.get_about().map(ToString::to_string).unwrap_or_default();
             writeln!(page, "| `{path} {}` | {} |", child.get_name(), escape(&about))?;
@@ -53,6 +56,15 @@ fn write_command(page: &mut String, command: &Command, path: &str) -> std::fmt::
         command.get_arguments().filter(|arg| !arg.is_positional() && !arg.is_hide_set()).collect();
     if children.is_empty() || path == "shoal" {
         write_args(page, &positionals, &options, path)?;
+    }
+    let examples = examples::of(path);
+    if !examples.is_empty() {
+        writeln!(
+            page,
+            "\n{}\n\n```text\n{}\n```",
+            examples::heading(examples),
+            examples.join("\n")
+        )?;
     }
     // Most commands for containers are described once, at the top level.
     let is_repeated =
@@ -90,7 +102,7 @@ fn write_args(
     if rows.is_empty() {
         return Ok(());
     }
-    writeln!(page, "\n| Argument | |\n| --- | --- |")?;
+    writeln!(page, "\n| Argument | Description |\n| --- | --- |")?;
     for (name, help) in rows {
         writeln!(page, "| {} | {} |", escape(&name), escape(&help))?;
     }
@@ -140,8 +152,10 @@ mod tests {
         for line in [
             "## shoal service create",
             "## shoal swarm join-token",
+            "shoal service scale web=5",
             "| `--replicas N` | Number of tasks [default: 1] |",
-            "| `IMAGE [COMMAND] [ARG...]` | Image, and what replaces its command |",
+            "| `IMAGE [COMMAND] [ARG...]` | Image to run, optionally followed by a command and its \
+             arguments |",
         ] {
             assert!(page.lines().any(|found| found == line), "{line}\n{page}");
         }

@@ -75,8 +75,8 @@ fn is_login_missing(reason: &str) -> bool {
         .any(|words| reason.contains(words))
 }
 
-const LOGIN: &str = "the image is likely private: `shoal login` to its registry, then \
-                     `shoal service update --with-registry-auth` gives the nodes your login";
+const LOGIN: &str = "the image may be private: run `shoal login` for its registry, then `shoal \
+                     service update --with-registry-auth` to send your credentials to the nodes";
 
 pub(crate) fn failed(name: &str, reason: &str) -> CliError {
     let hint = match is_login_missing(reason) {
@@ -88,8 +88,11 @@ pub(crate) fn failed(name: &str, reason: &str) -> CliError {
 
 pub(crate) fn timed_out(name: &str, limit: Millis, reason: &str) -> CliError {
     let waited = crate::output::human::format_go_duration(limit);
-    CliError::timed_out(format!("service {name} is not as wanted after {waited}: {reason}"))
-        .hint(format!("it goes on in the background, see `shoal service ps --no-trunc {name}`"))
+    CliError::timed_out(format!("service {name} did not converge within {waited}: {reason}")).hint(
+        format!(
+            "the operation continues in the background: see `shoal service ps --no-trunc {name}`"
+        ),
+    )
 }
 
 pub(crate) async fn observe(

@@ -86,7 +86,7 @@ impl ConvergenceTracker {
             desired,
             verify_secs: None,
             waits_for: reason(service, tasks, self.since)
-                .unwrap_or_else(|| format!("{done} of {desired} tasks run")),
+                .unwrap_or_else(|| format!("{done} of {desired} tasks running")),
         };
         if let Some(watch) = status.watch {
             let from = *self.stable_from.get_or_insert(elapsed);
@@ -140,7 +140,7 @@ impl ConvergenceTracker {
         if service.spec.task.restart.condition == RestartCondition::None
             && let Some(seen) = failures().next()
         {
-            return Some(format!("task {} is not restarted: {}", seen.name, seen.failure()));
+            return Some(format!("task {} will not be restarted: {}", seen.name, seen.failure()));
         }
         if let Some(seen) = keeps_failing(failures()) {
             return Some(format!("task {} keeps failing: {}", seen.name, seen.failure()));

@@ -12,7 +12,7 @@ use crate::commands::{
     secret_and_config, service, stack, swarm, system, system_disk, ui, volume,
 };
 
-/// Runs containers on a cluster of hosts.
+/// Run containers on a cluster of hosts, with the commands of Docker and Swarm.
 #[derive(Parser, Debug)]
 #[command(
     name = "shoal",
@@ -33,10 +33,11 @@ pub(crate) const DEFAULT_HOST: &str = "unix:///run/shoal/shoal.sock";
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Global {
-    /// Daemon to talk to: unix:///path/to/shoal.sock, ssh://[user@]host[:port] or tcp://host:port
+    /// Daemon to connect to: unix:///path/to/shoal.sock, ssh://[user@]host[:port] or
+    /// tcp://host:port
     ///
-    /// tcp:// takes ca.pem, cert.pem and key.pem from $DOCKER_CERT_PATH, or .docker of the home
-    /// directory.
+    /// For tcp://, Shoal reads ca.pem, cert.pem and key.pem from $DOCKER_CERT_PATH, or from
+    /// ~/.docker if that is not set.
     #[arg(short = 'H', long, env = "SHOAL_HOST", value_name = "URL")]
     #[arg(default_value = DEFAULT_HOST, hide_env_values = true)]
     pub(crate) host: String,
@@ -44,76 +45,76 @@ pub(crate) struct Global {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Run the daemon of this node
+    /// Run the Shoal daemon on this node
     Daemon(Box<daemon::DaemonArgs>),
-    /// Manage the cluster
+    /// Manage the swarm
     #[command(subcommand)]
     Swarm(swarm::Command),
-    /// Manage the nodes of the cluster
+    /// Manage the nodes in the swarm
     #[command(subcommand)]
     Node(node::Command),
     /// Manage services
     #[command(subcommand)]
     Service(service::Command),
-    /// Deploy Compose files to the cluster
+    /// Deploy Compose files to the swarm as stacks
     #[command(subcommand)]
     Stack(stack::Command),
-    /// Run Compose files on one node
+    /// Run a Compose project on one node
     Compose(Box<compose::Compose>),
     /// Manage networks
     #[command(subcommand)]
     Network(network::Command),
-    /// Manage secrets: files for services that are never on a disk
+    /// Manage secrets, which managers store encrypted and containers get as in-memory files
     #[command(subcommand)]
     Secret(secret_and_config::Command),
-    /// Manage configs: files for services
+    /// Manage configs, which are non-secret files for services
     #[command(subcommand)]
     Config(secret_and_config::Command),
-    /// Manage the volumes of this node
+    /// Manage volumes, their replication and their backups
     #[command(subcommand)]
     Volume(volume::Command),
-    /// Manage the images of this node
+    /// Manage the images on this node
     #[command(subcommand)]
     Image(image::Command),
     /// Build an image from a Dockerfile
     Build(Box<build::Build>),
-    /// Manage the build cache of this node
+    /// Manage the build cache on this node
     #[command(subcommand)]
     Builder(builder::Command),
-    /// Manage the containers of this node
+    /// Manage the containers on this node
     #[command(subcommand)]
     Container(container::Command),
-    /// List the containers of this node
+    /// List the containers on this node
     Ps(container::list::Ps),
-    /// Show everything about objects of any kind
+    /// Show detailed information about any object
     Inspect(inspect::Inspect),
     #[command(flatten)]
     Common(container::Common),
-    /// Make an image of a tar archive of a file system
+    /// Create an image from a tar archive of a filesystem
     Import(image::import::Import),
-    /// Open the cluster's page in your browser
+    /// Open the cluster dashboard in your browser
     Ui(ui::Ui),
-    /// Say why a service, task or node is as it is, and what would help
+    /// Explain the state of a service, task or node, and how to fix any problem
     Explain(explain::Explain),
-    /// Show what happens on this node and, on a manager, in the cluster
+    /// Stream events from this node and, on a manager, from the cluster
     Events(events::Events),
     /// Log in to a registry
     Login(login::Login),
-    /// Forget the login to a registry
+    /// Log out of a registry
     Logout(login::Logout),
-    /// Push an image to its registry
+    /// Push an image to a registry
     Push(image::registry::Push),
-    /// Search Docker Hub, or another registry, for images
+    /// Search Docker Hub or another registry for images
     ///
-    /// Filters are `stars=NUMBER` and `is-official=true|false`.
+    /// The available filters are `stars=NUMBER` and `is-official=true|false`.
     Search(image::registry::Search),
-    /// Show what this node is and what it knows
+    /// Show information about this node and its swarm
     Info(system::InfoArgs),
-    /// Show the versions of this program and of the daemon
+    /// Show the client and daemon versions
     Version(system::VersionArgs),
-    /// Print the completion script of a shell
+    /// Print a shell completion script
     Completion(system::Completion),
-    /// Manage the disk space of this node, and prepare its shutdown
+    /// Manage this node's disk usage, and prepare it for shutdown
     #[command(subcommand)]
     System(system_disk::System),
 }
@@ -121,7 +122,7 @@ pub(crate) enum Command {
 /// How a list is printed.
 #[derive(clap::Args, Debug, Clone)]
 pub(crate) struct ListFormat {
-    /// Print with a Go template, `table TEMPLATE`, `table` or `json`
+    /// Output format: `table`, `json`, a Go template, or `table TEMPLATE`
     #[arg(long, value_name = "TEMPLATE")]
     pub(crate) format: Option<String>,
     /// Only print IDs
@@ -132,7 +133,7 @@ pub(crate) struct ListFormat {
 /// Which objects are listed.
 #[derive(clap::Args, Debug, Clone, Default)]
 pub(crate) struct Filters {
-    /// Only list what matches; may be given several times
+    /// Filter the output; can be repeated
     #[arg(short, long = "filter", value_name = "KEY=VALUE")]
     #[arg(value_parser = crate::flags::values::parse_filter)]
     pub(crate) filters: Vec<(String, String)>,
@@ -141,14 +142,14 @@ pub(crate) struct Filters {
 /// Which unused objects are removed, and whether the user is asked.
 #[derive(clap::Args, Debug, Clone, Default)]
 pub(crate) struct Pruning {
-    /// Only remove what matches; may be given several times
+    /// Only remove objects that match this filter; can be repeated
     #[arg(long = "filter", value_name = "KEY=VALUE")]
     #[arg(value_parser = crate::flags::values::parse_filter)]
     filters: Vec<(String, String)>,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     force: bool,
-    /// The same as `--force`; with a value as `--filter`
+    /// Short for `--force`, or for `--filter` if followed by a value
     // Docker's means the first, that of version 0.1 the second.
     #[arg(short, value_name = "KEY=VALUE", num_args = 0..=1, default_missing_value = "")]
     #[arg(value_parser = force_or_filter)]
@@ -172,10 +173,10 @@ fn force_or_filter(text: &str) -> Result<Option<(String, String)>, String> {
 /// How objects are inspected.
 #[derive(clap::Args, Debug, Clone)]
 pub(crate) struct InspectFormat {
-    /// Print with a Go template, or `json`
+    /// Output format: `json` or a Go template
     #[arg(short, long, value_name = "TEMPLATE")]
     pub(crate) format: Option<String>,
-    /// Print for people instead of as JSON
+    /// Print a readable summary instead of JSON
     #[arg(long, conflicts_with = "format")]
     pub(crate) pretty: bool,
 }

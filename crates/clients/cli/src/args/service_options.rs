@@ -17,52 +17,52 @@ use crate::flags::values::{
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Create {
-    /// Name; a random one when it is not given
+    /// Service name [default: a random name]
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
-    /// replicated, or global: one task on each suitable node; replicated-job and global-job end
+    /// Service mode: replicated, global (one task per node), replicated-job or global-job
     #[arg(long, value_name = "MODE", default_value = "replicated")]
     pub(crate) mode: String,
-    /// Tasks of a job that run at the same time [default: all]
+    /// Maximum number of job tasks to run at once [default: all]
     #[arg(long, value_name = "N")]
     pub(crate) max_concurrent: Option<u64>,
-    /// Resource that the node has so many of and a task needs: KIND=N
+    /// Reserve N units of a user-defined node resource for each task
     #[arg(long, value_name = "KIND=N", value_parser = parse_generic_resource)]
     pub(crate) generic_resource: Vec<(String, u64)>,
-    /// Label of the service
+    /// Set a label on the service
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) label: Vec<(String, String)>,
-    /// Label of the containers
+    /// Set a label on the containers
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) container_label: Vec<(String, String)>,
-    /// Where tasks may run, such as node.role==worker or node.labels.zone!=a
+    /// Placement constraint, such as node.role==worker or node.labels.zone!=a
     #[arg(long, value_name = "EXPRESSION")]
     pub(crate) constraint: Vec<String>,
-    /// Over what tasks are spread: spread=node.labels.KEY
+    /// Spread tasks evenly over the values of a label: spread=node.labels.KEY
     #[arg(long, value_name = "PREFERENCE", value_parser = parse_preference)]
     pub(crate) placement_pref: Vec<String>,
-    /// Environment variable; without a value it is taken from here
+    /// Set an environment variable; NAME alone takes the value from your environment
     #[arg(short, long, value_name = "NAME=VALUE")]
     pub(crate) env: Vec<String>,
-    /// File with environment variables
+    /// Read environment variables from a file
     #[arg(long, value_name = "FILE")]
     pub(crate) env_file: Vec<PathBuf>,
-    /// Network to attach to: NAME, or name=NAME,alias=…,ip=…,vip=…
+    /// Attach to a network: NAME, or name=NAME,alias=…,ip=…,vip=…
     #[arg(long, value_name = "NETWORK", value_parser = parse_network)]
     pub(crate) network: Vec<NetworkAttachment>,
-    /// Port to publish: [PUBLISHED:]TARGET[/PROTOCOL], or target=…,published=…,mode=host,address=…
+    /// Publish a port: [PUBLISHED:]TARGET[/PROTOCOL], or target=…,published=…,mode=host,address=…
     #[arg(short, long, value_name = "PORT", value_parser = parse_publish)]
     pub(crate) publish: Vec<Publish>,
-    /// Server that is asked for names which are not the cluster's
+    /// DNS server for names outside the cluster
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) dns: Vec<String>,
-    /// Domain that names are looked for in
+    /// DNS search domain
     #[arg(long, value_name = "DOMAIN")]
     pub(crate) dns_search: Vec<String>,
-    /// Option of the containers' resolver
+    /// DNS resolver option, such as ndots:2
     #[arg(long, value_name = "OPTION")]
     pub(crate) dns_option: Vec<String>,
-    /// Line for /etc/hosts; the address may be host-gateway
+    /// Add an entry to /etc/hosts; the address can be host-gateway
     #[arg(long, value_name = "NAME:ADDRESS")]
     pub(crate) host: Vec<String>,
     #[command(flatten)]
@@ -71,48 +71,48 @@ pub(crate) struct Create {
     pub(crate) common: Common,
     #[command(flatten)]
     pub(crate) waiting: Waiting,
-    /// Image, and what replaces its command
+    /// Image to run, optionally followed by a command and its arguments
     #[arg(value_name = "IMAGE [COMMAND] [ARG...]", required = true, trailing_var_arg = true)]
     pub(crate) image_and_args: Vec<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Update {
-    /// Image
+    /// New image for the service
     #[arg(long, value_name = "IMAGE")]
     pub(crate) image: Option<String>,
-    /// What replaces the image's command, in one text
+    /// Override the image's command, given as one quoted string
     #[arg(long, value_name = "COMMAND", allow_hyphen_values = true)]
     #[arg(value_parser = parse_words)]
     pub(crate) args: Option<CommandWords>,
-    /// Replace the tasks though nothing else changes
+    /// Replace the tasks even if nothing has changed
     #[arg(long)]
     pub(crate) force: bool,
-    /// Go back to what the service was before its last change
+    /// Roll back to the service's previous configuration
     #[arg(long)]
     pub(crate) rollback: bool,
-    /// Add or change a resource that the node has so many of
+    /// Add or change a reservation of a user-defined node resource
     #[arg(long, value_name = "KIND=N", value_parser = parse_generic_resource)]
     pub(crate) generic_resource_add: Vec<(String, u64)>,
-    /// Need such a resource no more
+    /// Remove a reservation of a user-defined node resource
     #[arg(long, value_name = "KIND")]
     pub(crate) generic_resource_rm: Vec<String>,
-    /// Add or replace a label of the service
+    /// Add or update a service label
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) label_add: Vec<(String, String)>,
-    /// Remove a label of the service
+    /// Remove a service label
     #[arg(long, value_name = "KEY")]
     pub(crate) label_rm: Vec<String>,
-    /// Add or replace a label of the containers
+    /// Add or update a container label
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) container_label_add: Vec<(String, String)>,
-    /// Remove a label of the containers
+    /// Remove a container label
     #[arg(long, value_name = "KEY")]
     pub(crate) container_label_rm: Vec<String>,
-    /// Add a constraint
+    /// Add a placement constraint
     #[arg(long, value_name = "EXPRESSION")]
     pub(crate) constraint_add: Vec<String>,
-    /// Remove a constraint
+    /// Remove a placement constraint
     #[arg(long, value_name = "EXPRESSION")]
     pub(crate) constraint_rm: Vec<String>,
     /// Add a placement preference
@@ -121,7 +121,7 @@ pub(crate) struct Update {
     /// Remove a placement preference
     #[arg(long, value_name = "PREFERENCE", value_parser = parse_preference)]
     pub(crate) placement_pref_rm: Vec<String>,
-    /// Add or replace an environment variable
+    /// Add or update an environment variable
     #[arg(long, value_name = "NAME=VALUE")]
     pub(crate) env_add: Vec<String>,
     /// Remove an environment variable
@@ -130,37 +130,37 @@ pub(crate) struct Update {
     /// Attach to a network
     #[arg(long, value_name = "NETWORK", value_parser = parse_network)]
     pub(crate) network_add: Vec<NetworkAttachment>,
-    /// Leave a network
+    /// Detach from a network
     #[arg(long, value_name = "NETWORK")]
     pub(crate) network_rm: Vec<String>,
-    /// Publish a port, or change how it is published
+    /// Add or update a published port
     #[arg(long, value_name = "PORT", value_parser = parse_publish)]
     pub(crate) publish_add: Vec<Publish>,
-    /// Publish a port no more, by its target port and protocol
+    /// Remove a published port, identified by its target port and protocol
     #[arg(long, value_name = "PORT", value_parser = parse_publish)]
     pub(crate) publish_rm: Vec<Publish>,
-    /// Add a server that is asked for names which are not the cluster's
+    /// Add a DNS server for names outside the cluster
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) dns_add: Vec<String>,
-    /// Remove such a server
+    /// Remove a DNS server
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) dns_rm: Vec<String>,
-    /// Add a domain that names are looked for in
+    /// Add a DNS search domain
     #[arg(long, value_name = "DOMAIN")]
     pub(crate) dns_search_add: Vec<String>,
-    /// Remove such a domain
+    /// Remove a DNS search domain
     #[arg(long, value_name = "DOMAIN")]
     pub(crate) dns_search_rm: Vec<String>,
-    /// Add an option of the containers' resolver
+    /// Add a DNS resolver option
     #[arg(long, value_name = "OPTION")]
     pub(crate) dns_option_add: Vec<String>,
-    /// Remove such an option
+    /// Remove a DNS resolver option
     #[arg(long, value_name = "OPTION")]
     pub(crate) dns_option_rm: Vec<String>,
-    /// Add a line to /etc/hosts
+    /// Add an entry to /etc/hosts
     #[arg(long, value_name = "NAME:ADDRESS")]
     pub(crate) host_add: Vec<String>,
-    /// Remove a line from /etc/hosts
+    /// Remove an entry from /etc/hosts
     #[arg(long, value_name = "NAME:ADDRESS")]
     pub(crate) host_rm: Vec<String>,
     #[command(flatten)]
@@ -169,81 +169,83 @@ pub(crate) struct Update {
     pub(crate) common: Common,
     #[command(flatten)]
     pub(crate) waiting: Waiting,
+    /// Service name or ID
     #[arg(value_name = "SERVICE")]
     pub(crate) service: String,
 }
 
-/// Options of one value: `create` sets them, `update` changes those that are given.
+/// Single-valued options: `create` sets them, and `update` changes the ones that are given.
 #[derive(clap::Args, Debug, Default)]
 pub(crate) struct Common {
-    /// Leave the tag as it is: each node pulls what it means at that time
+    /// Do not pin the image to a digest; each node resolves the tag when it pulls
     #[arg(long)]
     pub(crate) no_resolve_image: bool,
-    /// Send your login for the image's registry along, for the nodes that pull the image
+    /// Send your registry credentials to the nodes, so that they can pull private images
     #[arg(long)]
     pub(crate) with_registry_auth: bool,
-    /// vip: one virtual address, balanced; or dnsrr: the addresses of the tasks [default: vip]
+    /// Service discovery mode: vip (one load-balanced virtual IP) or dnsrr (DNS returns the task
+    /// addresses) [default: vip]
     #[arg(long, value_name = "MODE", value_parser = parse_endpoint_mode)]
     pub(crate) endpoint_mode: Option<EndpointMode>,
     /// Number of tasks [default: 1]
     #[arg(long, value_name = "N")]
     pub(crate) replicas: Option<u64>,
-    /// Most tasks on one node, 0 for any number
+    /// Maximum number of tasks per node, or 0 for no limit
     #[arg(long, value_name = "N")]
     pub(crate) replicas_max_per_node: Option<u64>,
-    /// CPUs that a task cannot exceed, such as 0.5
+    /// CPU limit per task, such as 0.5
     #[arg(long, value_name = "CPUS", value_parser = parse_cpus)]
     pub(crate) limit_cpu: Option<u64>,
-    /// Memory that a task cannot exceed, such as 512m
+    /// Memory limit per task, such as 512m
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     pub(crate) limit_memory: Option<u64>,
-    /// Processes that a task cannot exceed, 0 for any number
+    /// Maximum number of processes per task, or 0 for no limit
     #[arg(long, value_name = "N")]
     pub(crate) limit_pids: Option<u64>,
-    /// CPUs that are set aside for a task
+    /// CPUs to reserve for each task
     #[arg(long, value_name = "CPUS", value_parser = parse_cpus)]
     pub(crate) reserve_cpu: Option<u64>,
-    /// Memory that is set aside for a task
+    /// Memory to reserve for each task
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     pub(crate) reserve_memory: Option<u64>,
-    /// When tasks that ended are replaced [default: any]
+    /// When to restart a task that exits [default: any]
     #[arg(long, value_enum, value_name = "CONDITION")]
     pub(crate) restart_condition: Option<RestartCondition>,
-    /// Delay before a task is replaced [default: 5s]
+    /// Delay before restarting a task [default: 5s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) restart_delay: Option<Millis>,
-    /// How often a task is replaced within the window, 0 for ever
+    /// Maximum number of restarts within the restart window, or 0 for no limit
     #[arg(long, value_name = "N")]
     pub(crate) restart_max_attempts: Option<u64>,
-    /// Window in which replacements count, 0 for all time
+    /// Time window for counting restarts, or 0 to count all of them
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) restart_window: Option<Millis>,
-    /// What replaces the image's entrypoint, in one text
+    /// Override the image's entrypoint, given as one quoted string
     #[arg(long, value_name = "COMMAND", value_parser = parse_words)]
     pub(crate) entrypoint: Option<CommandWords>,
-    /// Host name of the containers
+    /// Container hostname
     #[arg(long, value_name = "NAME")]
     pub(crate) hostname: Option<String>,
-    /// Working directory
+    /// Working directory inside the container
     #[arg(short, long, value_name = "DIR")]
     pub(crate) workdir: Option<String>,
-    /// User, and group: NAME|UID[:GROUP|GID]
+    /// User and group to run as: NAME|UID[:GROUP|GID]
     #[arg(short, long, value_name = "USER")]
     pub(crate) user: Option<String>,
-    /// Root file system of the containers is read-only
+    /// Make the container's root filesystem read-only
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) read_only: Option<bool>,
-    /// Add a capability
+    /// Add a Linux capability
     #[arg(long, value_name = "CAPABILITY")]
     pub(crate) cap_add: Vec<String>,
-    /// Drop a capability
+    /// Drop a Linux capability
     #[arg(long, value_name = "CAPABILITY")]
     pub(crate) cap_drop: Vec<String>,
-    /// Time between the stop signal and the kill [default: 10s]
+    /// Time to wait after the stop signal before killing a container [default: 10s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) stop_grace_period: Option<Millis>,
-    /// Signal that stops a container [default: the image's, else SIGTERM]
+    /// Signal that stops a container [default: the image's, or SIGTERM]
     #[arg(long, value_name = "SIGNAL")]
     pub(crate) stop_signal: Option<String>,
     #[command(flatten)]
@@ -252,74 +254,76 @@ pub(crate) struct Common {
     pub(crate) container: Container,
 }
 
-/// How tasks are replaced, and what the managers see to besides.
+/// Options for updates, rollbacks and scheduling.
 #[derive(clap::Args, Debug, Default)]
 pub(crate) struct Change {
-    /// Tasks that an update replaces at a time, 0 for all [default: 1]
+    /// Number of tasks to update at once, or 0 for all [default: 1]
     #[arg(long, value_name = "N")]
     pub(crate) update_parallelism: Option<u64>,
-    /// Pause between replacements
+    /// Delay between updating batches of tasks
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) update_delay: Option<Millis>,
-    /// How long a new task is watched [default: 5s]
+    /// How long to watch each updated task for failure [default: 5s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) update_monitor: Option<Millis>,
-    /// What a failed update does: pause, continue or rollback [default: pause]
+    /// What to do if an update fails: pause, continue or rollback [default: pause]
     #[arg(long, value_name = "ACTION", value_parser = parse_action)]
     pub(crate) update_failure_action: Option<FailureAction>,
-    /// Share of tasks that may fail, from 0 to 1 [default: 0]
+    /// Fraction of tasks that may fail during an update, from 0 to 1 [default: 0]
     #[arg(long, value_name = "RATIO")]
     pub(crate) update_max_failure_ratio: Option<f64>,
-    /// stop-first, or start-first: the new task runs before the old one stops [default: stop-first]
+    /// Update order: stop-first, or start-first to start the new task before stopping the old one
+    /// [default: stop-first]
     #[arg(long, value_name = "ORDER", value_parser = parse_order)]
     pub(crate) update_order: Option<UpdateOrder>,
-    /// The same for a rollback: tasks at a time
+    /// Number of tasks to roll back at once, or 0 for all
     #[arg(long, value_name = "N")]
     pub(crate) rollback_parallelism: Option<u64>,
-    /// Pause between replacements of a rollback
+    /// Delay between rolling back batches of tasks
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) rollback_delay: Option<Millis>,
-    /// How long a task is watched after a rollback [default: 5s]
+    /// How long to watch each rolled-back task for failure [default: 5s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) rollback_monitor: Option<Millis>,
-    /// What a failed rollback does: pause or continue [default: pause]
+    /// What to do if a rollback fails: pause or continue [default: pause]
     #[arg(long, value_name = "ACTION", value_parser = parse_action)]
     pub(crate) rollback_failure_action: Option<FailureAction>,
-    /// Share of tasks that may fail in a rollback [default: 0]
+    /// Fraction of tasks that may fail during a rollback, from 0 to 1 [default: 0]
     #[arg(long, value_name = "RATIO")]
     pub(crate) rollback_max_failure_ratio: Option<f64>,
-    /// stop-first or start-first [default: stop-first]
+    /// Rollback order: stop-first or start-first [default: stop-first]
     #[arg(long, value_name = "ORDER", value_parser = parse_order)]
     pub(crate) rollback_order: Option<UpdateOrder>,
-    /// An update fails when a new task does not run after so long, 0 for never [default: 10m]
+    /// Fail the update if a new task is not running within this time, or 0 for no limit [default:
+    /// 10m]
     #[arg(long, value_name = "DURATION")]
     pub(crate) update_deadline: Option<String>,
-    /// Services that must be ready first: NAME[:started|healthy|completed], separated by commas
+    /// Comma-separated services to wait for before starting: NAME[:started|healthy|completed]
     #[arg(long, value_name = "SERVICES")]
     pub(crate) depends_on: Option<String>,
-    /// When a job runs, as cron: "0 3 * * *" or @daily
+    /// Run a job on a cron schedule, such as "0 3 * * *" or @daily
     #[arg(long, value_name = "CRON")]
     pub(crate) schedule: Option<String>,
     /// Time zone of the schedule [default: UTC]
     #[arg(long, value_name = "ZONE")]
     pub(crate) timezone: Option<String>,
-    /// auto: move tasks to nodes that join or return; or off [default: off]
+    /// Set to auto to move tasks to nodes that join or come back, or to off [default: off]
     #[arg(long, value_name = "WHEN")]
     pub(crate) rebalance: Option<String>,
-    /// For what must never run twice: a node without managers stops the task after so long, and no
-    /// other is started before
+    /// Stop a task if its node cannot reach a manager for this long, and start no replacement
+    /// before then; for services that must never run twice
     #[arg(long, value_name = "DURATION")]
     pub(crate) isolation_stop: Option<String>,
 }
 
 fn parse_action(text: &str) -> Result<FailureAction, String> {
     let found = FailureAction::from_name(text).filter(|_| !text.is_empty());
-    found.ok_or_else(|| format!("`{text}`: write pause, continue or rollback"))
+    found.ok_or_else(|| format!("`{text}`: use pause, continue or rollback"))
 }
 
 fn parse_order(text: &str) -> Result<UpdateOrder, String> {
     let found = UpdateOrder::from_name(text).filter(|_| !text.is_empty());
-    found.ok_or_else(|| format!("`{text}`: write stop-first or start-first"))
+    found.ok_or_else(|| format!("`{text}`: use stop-first or start-first"))
 }
 
 /// Uses Docker's error messages.
@@ -345,18 +349,18 @@ pub(crate) enum RestartCondition {
     Any,
 }
 
-/// Whether a command waits until a service is as wanted.
+/// Options for waiting until a service has converged.
 #[derive(clap::Args, Debug, Clone, Default)]
 pub(crate) struct Waiting {
-    /// Do not wait until the service is as wanted
+    /// Return immediately, without waiting for the service to converge
     #[arg(short, long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", default_value = "false", action = ArgAction::Set)]
     #[arg(hide_default_value = true)]
     pub(crate) detach: bool,
-    /// Show no progress
+    /// Do not show progress
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// End with exit code 124 and the reason when waiting takes longer
+    /// Stop waiting after this time, print the reason and exit with code 124
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) wait_timeout: Option<Millis>,
 }

@@ -10,128 +10,128 @@ use crate::flags::mounts::{
 };
 use crate::flags::values::{parse_bytes, parse_duration, parse_label, parse_swap};
 
-/// Options of one value: `create` sets them, `update` changes those that are given.
+/// Single-valued options: `create` sets them, and `update` changes the ones that are given.
 #[derive(clap::Args, Debug, Default)]
 pub(crate) struct Container {
-    /// Give the containers a terminal
+    /// Allocate a pseudo-terminal
     #[arg(short, long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) tty: Option<bool>,
-    /// Run a small first process that reaps what the program leaves behind
+    /// Run an init process that forwards signals and reaps zombie processes
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) init: Option<bool>,
-    /// Command that finds out whether a container works
+    /// Shell command that checks the container's health
     #[arg(long, value_name = "COMMAND")]
     pub(crate) health_cmd: Option<String>,
-    /// Time between two checks [default: 30s]
+    /// Time between health checks [default: 30s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) health_interval: Option<Millis>,
-    /// Time after which a check has failed [default: 30s]
+    /// Time limit for one health check [default: 30s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) health_timeout: Option<Millis>,
-    /// Failures in a row that make a container unhealthy [default: 3]
+    /// Consecutive failed checks that make a container unhealthy [default: 3]
     #[arg(long, value_name = "N")]
     pub(crate) health_retries: Option<u64>,
-    /// Time in which failures do not count before the first success
+    /// Startup period in which failed checks do not count, until the first success
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) health_start_period: Option<Millis>,
-    /// Time between two checks in the start period [default: 5s]
+    /// Time between health checks during the start period [default: 5s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) health_start_interval: Option<Millis>,
-    /// Make no checks, whatever the image says
+    /// Disable the image's health check
     #[arg(long)]
     pub(crate) no_healthcheck: bool,
-    /// How willingly the kernel ends the containers for want of memory (-1000 to 1000)
+    /// OOM score adjustment, from -1000 to 1000; a higher score is killed first
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     pub(crate) oom_score_adj: Option<i64>,
-    /// Who gets the output: json-file, local, none, journald, syslog, gelf or fluentd
+    /// Log driver: json-file, local, none, journald, syslog, gelf or fluentd
     #[arg(long, value_name = "DRIVER")]
     pub(crate) log_driver: Option<String>,
-    /// Option of the log driver, such as max-size=10m
+    /// Log driver option, such as max-size=10m
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) log_opt: Vec<(String, String)>,
-    /// Swap on top of the memory limit, -1 for any amount
+    /// Swap allowed in addition to the memory limit, or -1 for unlimited
     #[arg(long, value_name = "BYTES", allow_hyphen_values = true, value_parser = parse_swap)]
     pub(crate) memory_swap: Option<i64>,
-    /// How willingly memory of the containers is swapped (0 to 100)
+    /// How readily the kernel swaps out the container's memory, from 0 to 100
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     pub(crate) memory_swappiness: Option<i64>,
-    /// Isolation; the default one is the only one on Linux
-    #[arg(long, value_name = "WORD")]
+    /// Isolation technology; Linux only supports default
+    #[arg(long, value_name = "NAME")]
     pub(crate) isolation: Option<String>,
-    /// Give the containers all privileges of the host
+    /// Give the containers all capabilities and access to the host's devices
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) privileged: Option<bool>,
-    /// no-new-privileges, seccomp=unconfined, or apparmor=PROFILE
+    /// Security option: no-new-privileges, seccomp=unconfined or apparmor=PROFILE
     #[arg(long, value_name = "OPTION")]
     pub(crate) security_opt: Vec<String>,
     /// Size of /dev/shm [default: 64m]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     pub(crate) shm_size: Option<u64>,
-    /// Whose processes are seen: host, or nothing for the container's own
+    /// PID namespace; set to host to share the host's
     #[arg(long, value_name = "MODE")]
     pub(crate) pid: Option<String>,
-    /// Whose IPC is used: private, none or host
+    /// IPC namespace: private, none or host
     #[arg(long, value_name = "MODE")]
     pub(crate) ipc: Option<String>,
-    /// Whose host name is seen: host, or nothing for the container's own
+    /// UTS namespace; set to host to share the host's
     #[arg(long, value_name = "MODE")]
     pub(crate) uts: Option<String>,
-    /// CPUs that the containers may run on, such as 0-2,7
+    /// CPUs that the containers can run on, such as 0-2,7
     #[arg(long, value_name = "LIST")]
     pub(crate) cpuset_cpus: Option<String>,
-    /// Memory nodes that the containers may use
+    /// NUMA memory nodes that the containers can use
     #[arg(long, value_name = "LIST")]
     pub(crate) cpuset_mems: Option<String>,
-    /// Weight among containers that want more CPU than there is [default: 1024]
+    /// Relative CPU weight when containers compete for CPU time [default: 1024]
     #[arg(short = 'c', long, value_name = "N")]
     pub(crate) cpu_shares: Option<u64>,
 }
 
-/// Lists, as `create` has them.
+/// The list options of `create`.
 #[derive(clap::Args, Debug, Default)]
 pub(crate) struct Lists {
-    /// Mount: type=volume|bind|tmpfs|image,source=…,target=…[,readonly]
+    /// Add a mount: type=volume|bind|tmpfs|image,source=…,target=…[,readonly]
     #[arg(long, value_name = "MOUNT", value_parser = parse_mount)]
     pub(crate) mount: Vec<Mount>,
-    /// Secret: NAME, or source=…,target=…,uid=…,gid=…,mode=…[,in-place]
+    /// Give the service a secret: NAME, or source=…,target=…,uid=…,gid=…,mode=…[,in-place]
     #[arg(long, value_name = "SECRET", value_parser = parse_file)]
     pub(crate) secret: Vec<FileReference>,
-    /// Config, as a secret
+    /// Give the service a config, with the same syntax as --secret
     #[arg(long, value_name = "CONFIG", value_parser = parse_file)]
     pub(crate) config: Vec<FileReference>,
-    /// Further group of the user: NAME or GID
+    /// Add the user to a supplementary group, by name or GID
     #[arg(long, value_name = "GROUP")]
     pub(crate) group: Vec<String>,
-    /// Kernel parameter of the containers' namespaces
+    /// Set a namespaced kernel parameter
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_label)]
     pub(crate) sysctl: Vec<(String, String)>,
-    /// Resource limit: NAME=SOFT[:HARD]
+    /// Set a ulimit: NAME=SOFT[:HARD]
     #[arg(long, value_name = "LIMIT", value_parser = parse_ulimit)]
     pub(crate) ulimit: Vec<Ulimit>,
-    /// Device of the host: PATH[:PATH][:rwm], or a name such as vendor.com/class=name
+    /// Add a host device: PATH[:PATH][:rwm], or a CDI name such as vendor.com/class=name
     #[arg(long, value_name = "DEVICE", value_parser = parse_device)]
     pub(crate) device: Vec<Device>,
-    /// Graphics cards: all, a number, or device=0,1
+    /// GPUs to use: all, a count, or device=0,1
     #[arg(long, value_name = "GPUS", value_parser = parse_gpus)]
     pub(crate) gpus: Option<DeviceRequest>,
-    /// size=10G: most that the container may write outside its volumes
+    /// Storage option; size=10G limits how much a container can write outside its volumes
     #[arg(long, value_name = "OPTION", value_parser = parse_label)]
     pub(crate) storage_opt: Vec<(String, String)>,
-    /// Rule for devices, such as "c 10:200 rwm"
+    /// Add a device cgroup rule, such as "c 10:200 rwm"
     #[arg(long, value_name = "RULE")]
     pub(crate) device_cgroup_rule: Vec<String>,
 }
 
-/// Changes of lists, as `update` has them.
+/// The options of `update` that change lists.
 #[derive(clap::Args, Debug, Default)]
 pub(crate) struct Changes {
-    /// Add a mount, or replace the one at its target
+    /// Add a mount, or replace the mount that has the same target
     #[arg(long, value_name = "MOUNT", value_parser = parse_mount)]
     pub(crate) mount_add: Vec<Mount>,
-    /// Remove a mount by its target
+    /// Remove a mount by its target path
     #[arg(long, value_name = "TARGET")]
     pub(crate) mount_rm: Vec<String>,
     /// Add a secret
@@ -146,22 +146,22 @@ pub(crate) struct Changes {
     /// Remove a config
     #[arg(long, value_name = "CONFIG")]
     pub(crate) config_rm: Vec<String>,
-    /// Add a group
+    /// Add a supplementary group
     #[arg(long, value_name = "GROUP")]
     pub(crate) group_add: Vec<String>,
-    /// Remove a group
+    /// Remove a supplementary group
     #[arg(long, value_name = "GROUP")]
     pub(crate) group_rm: Vec<String>,
-    /// Add or change a kernel parameter
+    /// Add or update a kernel parameter
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_label)]
     pub(crate) sysctl_add: Vec<(String, String)>,
     /// Remove a kernel parameter
     #[arg(long, value_name = "NAME")]
     pub(crate) sysctl_rm: Vec<String>,
-    /// Add or change a resource limit
+    /// Add or update a ulimit
     #[arg(long, value_name = "LIMIT", value_parser = parse_ulimit)]
     pub(crate) ulimit_add: Vec<Ulimit>,
-    /// Remove a resource limit
+    /// Remove a ulimit
     #[arg(long, value_name = "NAME")]
     pub(crate) ulimit_rm: Vec<String>,
 }

@@ -44,7 +44,11 @@ fn failed(
 ) -> CliError {
     let excerpt = place.map(|(source, lines)| source.excerpt(lines)).unwrap_or_default();
     display.end_with(format!("{excerpt}ERROR: failed to build: {message}\n"));
-    CliError::failed(if label.is_empty() { String::new() } else { format!("{label} is not built") })
+    CliError::failed(if label.is_empty() {
+        String::new()
+    } else {
+        format!("{label} was not built")
+    })
 }
 
 fn logins() -> Logins {
@@ -57,7 +61,9 @@ fn logins() -> Logins {
                 Credentials::Password { username, password } => (username, password),
                 Credentials::IdentityToken(token) => (String::new(), token),
                 Credentials::RegistryToken(_) => {
-                    eprintln!("WARNING: builds take no registry token: pull from {registry} first");
+                    eprintln!(
+                        "WARNING: builds cannot use a registry token: pull from {registry} first"
+                    );
                     return None;
                 }
             };

@@ -21,62 +21,63 @@ use crate::flags::values::{parse_bytes, parse_label};
 /// Options that `compose build` has too.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub(crate) struct Overrides {
-    /// Value of an ARG; without one, that of this command's variable
+    /// Set a build argument; NAME alone takes the value from your environment
     #[arg(long, value_name = "NAME=VALUE")]
     pub(crate) build_arg: Vec<String>,
-    /// Run all steps, also those that the cache has
+    /// Do not use the build cache
     #[arg(long)]
     pub(crate) no_cache: bool,
-    /// Ask the registries for newer base images
+    /// Check the registries for newer base images
     #[arg(long)]
     pub(crate) pull: bool,
-    /// Offer an ssh agent to RUN --mount=type=ssh: default, or ID=SOCKET
+    /// Expose an SSH agent to RUN --mount=type=ssh: default, or ID=SOCKET
     #[arg(long, value_name = "AGENT")]
     pub(crate) ssh: Vec<String>,
-    /// Memory limit of each RUN
+    /// Memory limit for RUN instructions
     #[arg(short, long, value_name = "BYTES", value_parser = parse_bytes)]
     memory: Option<u64>,
-    /// Only check the Dockerfile; exit with 1 if there are warnings
+    /// Check the Dockerfile without building; exit with code 1 if there are warnings
     #[arg(long, conflicts_with = "push")]
     pub(crate) check: bool,
 }
 
 #[derive(clap::Args, Debug, Default)]
 pub(crate) struct Request {
-    /// Name of the image; may be given several times
+    /// Name and tag for the image; can be repeated
     #[arg(short, long, value_name = "NAME[:TAG]")]
     pub(crate) tag: Vec<String>,
-    /// The Dockerfile, or - for the standard input; by default that of the context
+    /// Path to the Dockerfile, or - for standard input [default: Dockerfile in the context]
     #[arg(short, long, value_name = "FILE")]
     pub(crate) file: Option<String>,
-    /// Stage to build; by default the last
+    /// Build stage to build [default: the last stage]
     #[arg(long, value_name = "STAGE")]
     pub(crate) target: Option<String>,
     #[command(flatten)]
     pub(crate) overrides: Overrides,
-    /// Only describe the Dockerfile
+    /// Check or describe the Dockerfile without building
     #[arg(long, value_parser = ["check", "outline", "targets"])]
     #[arg(conflicts_with_all = ["check", "push"])]
     pub(crate) call: Option<String>,
-    /// A further context: a folder, a URL, or docker-image://IMAGE
+    /// Add a named build context: a directory, a URL, or docker-image://IMAGE
     #[arg(long, value_name = "NAME=SOURCE", value_parser = values::parse_pair)]
     pub(crate) build_context: Vec<(String, String)>,
-    /// Offer a secret to RUN --mount=type=secret: id=NAME,src=FILE or id=NAME,env=VARIABLE
+    /// Expose a secret to RUN --mount=type=secret: id=NAME,src=FILE or id=NAME,env=VARIABLE
     #[arg(long)]
     pub(crate) secret: Vec<String>,
-    /// Label of the image
+    /// Set a label on the image
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) label: Vec<(String, String)>,
-    /// Instead of an image: a folder, - for a tar archive, or type=local|tar|docker|oci,dest=PATH
+    /// Export the result instead of creating an image: a directory, - for a tar archive, or
+    /// type=local|tar|docker|oci,dest=PATH
     #[arg(short, long, value_parser = values::parse_output)]
     pub(crate) output: Vec<Exporter>,
-    /// Make an image on the node beside the --output
+    /// Create an image on the node in addition to --output
     #[arg(long)]
     pub(crate) load: bool,
-    /// Run all steps of these stages
+    /// Do not use the build cache for these stages
     #[arg(long, value_name = "STAGE", conflicts_with = "no_cache")]
     pub(crate) no_cache_filter: Vec<String>,
-    /// Take steps from an image that was built with --cache-to type=inline
+    /// Use an image built with --cache-to type=inline as a cache source
     #[arg(long, value_name = "IMAGE")]
     pub(crate) cache_from: Vec<String>,
     /// Export the cache; only type=inline is supported
@@ -85,22 +86,23 @@ pub(crate) struct Request {
     /// Platform of the image, such as linux/arm64
     #[arg(long)]
     pub(crate) platform: Vec<String>,
-    /// Network of each RUN: default, none or host
+    /// Network for RUN instructions: default, none or host
     #[arg(long)]
     pub(crate) network: Option<String>,
-    /// Line for /etc/hosts of each RUN
+    /// Add an entry to /etc/hosts for RUN instructions
     #[arg(long, value_name = "NAME=ADDRESS", value_parser = values::parse_host)]
     pub(crate) add_host: Vec<String>,
-    /// Let the Dockerfile ask for network.host or security.insecure
+    /// Grant the build an entitlement: network.host or security.insecure
     #[arg(long, value_name = "ENTITLEMENT", value_delimiter = ',')]
     pub(crate) allow: Vec<String>,
     /// Size of /dev/shm
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     pub(crate) shm_size: Option<u64>,
-    /// Limit of each RUN, such as nofile=1024:2048
+    /// Set a ulimit for RUN instructions, such as nofile=1024:2048
     #[arg(long, value_name = "LIMIT", value_parser = crate::flags::mounts::parse_ulimit)]
     pub(crate) ulimit: Vec<Ulimit>,
-    /// A folder, the URL of a git repository or an archive, or - for an archive or a Dockerfile
+    /// Build context: a directory, the URL of a Git repository or an archive, or - to read an
+    /// archive or a Dockerfile from standard input
     pub(crate) context: String,
     #[arg(skip)]
     pub(crate) inline_dockerfile: Option<String>,
@@ -183,7 +185,10 @@ impl Request {
             ImageName::parse(tag).map_err(|fault| CliError::usage("--tag", fault.message))?;
         }
         if self.writes_to_stdout() && io::stdout().is_terminal() {
-            return Err(CliError::usage("--output", "no archive goes to a terminal: name a file"));
+            return Err(CliError::usage(
+                "--output",
+                "refusing to write an archive to a terminal: specify a file",
+            ));
         }
         let mut all = self.output.clone();
         if all.is_empty() || self.load && all.iter().all(|item| item.kind != "moby") {
@@ -199,11 +204,16 @@ impl Request {
     fn add_sources(&self, options: &mut BuildOptions) -> Result<TempFiles, CliError> {
         let mut scratch = TempFiles::default();
         let is_piped = self.file.as_deref() == Some("-");
-        let unsaved = |reason| CliError::failed(format!("cannot fill a temporary file: {reason}"));
+        let unsaved = |reason| CliError::failed(format!("cannot write a temporary file: {reason}"));
         // If the context is not a directory, `--file` is a path inside it.
         let mut local = None;
         match self.context.as_str() {
-            "-" if is_piped => return Err(CliError::usage("--file", "the context is - already")),
+            "-" if is_piped => {
+                return Err(CliError::usage(
+                    "--file",
+                    "cannot read both the Dockerfile and the context from standard input",
+                ));
+            }
             "-" => {
                 // Without a name, so that an interrupted command leaves no archive behind.
                 let file = scratch.upload.insert(tempfile::tempfile().map_err(unsaved)?);
@@ -288,7 +298,7 @@ pub(crate) fn is_remote(source: &str) -> bool {
 
 fn directory(option: &str, path: &str) -> Result<PathBuf, CliError> {
     let found = Path::new(path).canonicalize().ok().filter(|path| path.is_dir());
-    found.ok_or_else(|| CliError::failed(format!("{option}: there is no folder {path}")))
+    found.ok_or_else(|| CliError::failed(format!("{option}: no such directory: {path}")))
 }
 
 fn parse_all<T, C: FromIterator<T>>(

@@ -17,7 +17,7 @@ fn pairs(text: &str) -> Result<BTreeMap<String, String>, String> {
 
 pub(super) fn parse_pair(text: &str) -> Result<(String, String), String> {
     let pair = text.split_once('=').filter(|(key, _)| !key.is_empty());
-    pair.map(|(key, value)| (key.into(), value.into())).ok_or(format!("`{text}`: write KEY=VALUE"))
+    pair.map(|(key, value)| (key.into(), value.into())).ok_or(format!("`{text}`: use KEY=VALUE"))
 }
 
 /// `type=…,key=value`, or the value of `key` alone for the type `kind`.
@@ -36,19 +36,20 @@ pub(super) fn parse_cache(text: &str) -> Result<Exporter, String> {
 pub(super) fn parse_output(text: &str) -> Result<Exporter, String> {
     let mut output = typed(text, if text == "-" { "tar" } else { "local" }, "dest")?;
     if let Some(key) = output.attrs.keys().find(|key| !matches!(key.as_str(), "dest" | "name")) {
-        return Err(format!("`{key}` is not supported: there are type, dest and name"));
+        return Err(format!("`{key}` is not supported: use type, dest or name"));
     }
     match (output.kind.as_str(), output.attrs.get("dest").map(String::as_str)) {
         ("image" | "docker", None) => output.kind = "moby".into(),
-        ("local", None | Some("" | "-")) => return Err("type=local needs dest=FOLDER".into()),
+        ("local", None | Some("" | "-")) => return Err("type=local needs dest=DIRECTORY".into()),
         ("tar" | "docker" | "oci", None | Some("-")) => {
             output.attrs.insert("dest".into(), STDOUT.into());
         }
         ("local" | "tar" | "docker" | "oci", _) | ("cacheonly", None) => {}
-        ("registry", _) => return Err("write --tag NAME --push".into()),
+        ("registry", _) => return Err("use --tag NAME --push".into()),
         _ => {
             return Err(
-                "write type local, tar, docker or oci; without dest image or cacheonly".into()
+                "use type local, tar, docker or oci, or type image or cacheonly without dest"
+                    .into(),
             );
         }
     }
@@ -60,7 +61,7 @@ pub(super) fn read_secret(text: &str) -> Result<(String, Vec<u8>), String> {
     let mut fields = pairs(text)?;
     let [id, kind, src, source, env] =
         ["id", "type", "src", "source", "env"].map(|key| fields.remove(key));
-    let form = "write id=NAME,src=FILE or id=NAME,env=VARIABLE";
+    let form = "use id=NAME,src=FILE or id=NAME,env=VARIABLE";
     let id = id.filter(|_| fields.is_empty()).ok_or(form)?;
     let source = src.or(source);
     let is_variable = match kind.as_deref() {
@@ -73,7 +74,7 @@ pub(super) fn read_secret(text: &str) -> Result<(String, Vec<u8>), String> {
         true => {
             std::env::var_os(&name).ok_or(format!("the variable {name} is not set"))?.into_vec()
         }
-        false => read_file(&name)?.ok_or(format!("there is no file {name}"))?,
+        false => read_file(&name)?.ok_or(format!("no such file: {name}"))?,
     };
     Ok((id, content))
 }
@@ -86,15 +87,16 @@ pub(super) fn find_agent(text: &str) -> Result<(String, PathBuf), String> {
     };
     match path.metadata().is_ok_and(|meta| meta.file_type().is_socket()) {
         true => Ok((id.into(), path)),
-        false => {
-            Err(format!("{} is no agent's socket: `ssh-add` gives keys to one", path.display()))
-        }
+        false => Err(format!(
+            "{} is not an SSH agent socket: to use a key file, add it to an agent with `ssh-add`",
+            path.display()
+        )),
     }
 }
 
 /// `NAME=ADDRESS`, also from the older form with a colon.
 pub(super) fn parse_host(text: &str) -> Result<String, String> {
-    let (name, address) = text.split_once(['=', ':']).ok_or("write NAME=ADDRESS")?;
+    let (name, address) = text.split_once(['=', ':']).ok_or("use NAME=ADDRESS")?;
     Ok(format!("{name}={}", address.trim_matches(['[', ']'])))
 }
 

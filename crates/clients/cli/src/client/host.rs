@@ -37,16 +37,15 @@ pub(crate) enum Host {
 impl Host {
     pub(crate) fn parse(text: &str) -> Result<Self, CliError> {
         let wrong = |message: &str| {
-            CliError::usage("--host", format!("`{text}`: {message}")).hint(
-                "write unix:///path/to/shoal.sock, ssh://[user@]host[:port] or tcp://host:port",
-            )
+            CliError::usage("--host", format!("`{text}`: {message}"))
+                .hint("use unix:///path/to/shoal.sock, ssh://[user@]host[:port] or tcp://host:port")
         };
         match text.split_once("://") {
             Some(("unix", path)) if path.starts_with('/') => Ok(Self::Unix(path.into())),
             Some(("unix", _)) => Err(wrong("the path is not absolute")),
             Some(("ssh", rest)) => parse_ssh(rest).map_err(|message| wrong(&message)),
             Some(("tcp", rest)) => parse_tcp(rest).map_err(|message| wrong(&message)),
-            _ => Err(wrong("not a URL that is known")),
+            _ => Err(wrong("unsupported URL scheme")),
         }
     }
 
@@ -65,7 +64,7 @@ impl Host {
             Self::Tcp { host, port } => HttpConnection::open(connect_tcp(host, *port).await?).await,
         };
         opened.map_err(|source| {
-            CliError::disconnected(format!("cannot talk to the daemon: {source}"))
+            CliError::disconnected(format!("cannot communicate with the daemon: {source}"))
         })
     }
 
@@ -80,7 +79,7 @@ impl Host {
         let silent = |_| {
             let path = path.display();
             let waited = PING_INTERVAL.as_secs();
-            let message = format!("the daemon at unix://{path} does not answer within {waited} s");
+            let message = format!("the daemon at unix://{path} did not respond within {waited} s");
             CliError::disconnected(message)
         };
         timeout(PING_INTERVAL, requested).await.map_err(silent)?.map(drop)
@@ -99,7 +98,7 @@ fn parse_tcp(rest: &str) -> Result<Host, String> {
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_.:".contains(c);
     if host.is_empty() || !host.chars().all(plain) {
-        return Err("the host's name is missing or wrong".into());
+        return Err("the hostname is missing or invalid".into());
     }
     Ok(Host::Tcp { host: host.to_owned(), port })
 }
@@ -117,7 +116,7 @@ fn parse_ssh(rest: &str) -> Result<Host, String> {
     let host = target.rsplit_once('@').map_or(target, |(_, host)| host);
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_.@[]".contains(c);
     if host.is_empty() || target.starts_with('-') || !target.chars().all(plain) {
-        return Err("the host's name is missing or wrong".into());
+        return Err("the hostname is missing or invalid".into());
     }
     Ok(Host::Ssh { target: target.to_owned(), port })
 }
@@ -144,8 +143,9 @@ async fn connect_tcp(
     let file = |name: &str| dir.join(name);
     let files = ClientTlsFiles { ca: file("ca.pem"), cert: file("cert.pem"), key: file("key.pem") };
     let connector = files.connector().map_err(|error| {
-        CliError::failed(base::chain(&error).to_string())
-            .hint("name the folder of ca.pem, cert.pem and key.pem with DOCKER_CERT_PATH")
+        CliError::failed(base::chain(&error).to_string()).hint(
+            "set DOCKER_CERT_PATH to the directory that contains ca.pem, cert.pem and key.pem",
+        )
     })?;
     let opened = async {
         let stream = TcpStream::connect((host, port)).await?;
@@ -163,8 +163,12 @@ async fn connect_tcp(
 fn cannot_connect(path: &Path, source: &io::Error) -> CliError {
     let message = format!("cannot connect to the daemon at unix://{}: {source}", path.display());
     let hint = match source.kind() {
-        io::ErrorKind::PermissionDenied => "be root or a member of the group shoal",
-        _ => "is the daemon running? see `shoal daemon --help`, or name another with -H",
+        io::ErrorKind::PermissionDenied => {
+            "run the command as root, or as a member of the group shoal"
+        }
+        _ => {
+            "is the daemon running? See `shoal daemon --help`, or use -H to connect to another one"
+        }
     };
     CliError::failed(message).hint(hint)
 }
@@ -186,7 +190,7 @@ fn start_ssh(target: &str, port: Option<u16>) -> Result<SshStream, CliError> {
             CliError::failed(format!("cannot start ssh: {source}")).hint("install openssh-client")
         })?;
     let (Some(stdin), Some(stdout)) = (child.stdin.take(), child.stdout.take()) else {
-        return Err(CliError::failed("ssh has no standard input and output"));
+        return Err(CliError::failed("cannot open ssh's standard input and output"));
     };
     Ok(SshStream { stdin, stdout, _child: child })
 }

@@ -16,7 +16,7 @@ use crate::output::board::Progress;
 pub(crate) struct Build {
     #[command(flatten)]
     request: Request,
-    /// Push the image under each of its names
+    /// Push each of the image's tags after building
     #[arg(long, requires = "tag")]
     push: bool,
     /// Write the image's ID to this file
@@ -25,18 +25,20 @@ pub(crate) struct Build {
     /// Write the image's ID and names to this file, as JSON
     #[arg(long, value_name = "FILE")]
     metadata_file: Option<PathBuf>,
-    /// How progress is shown
+    /// Progress output style
     #[arg(long, value_name = "KIND", default_value = "auto")]
     #[arg(env = "BUILDKIT_PROGRESS", hide_env_values = true)]
     progress: Progress,
     /// Only print the image's ID
     #[arg(short, long)]
     quiet: bool,
-    // Scripts for docker have these; they describe the only behaviour here.
+    /// Accepted for compatibility; intermediate containers are always removed
     #[arg(long, alias = "force-rm", hide = true, overrides_with = "rm")]
     rm: bool,
+    /// Accepted only if false; provenance attestations are not supported
     #[arg(long, hide = true, value_parser = no_attestation)]
     provenance: Option<bool>,
+    /// Accepted only if false; SBOM attestations are not supported
     #[arg(long, hide = true, value_parser = no_attestation)]
     sbom: Option<bool>,
 }
@@ -62,7 +64,7 @@ pub(super) async fn run(daemon: &mut Daemon, mut args: Build) -> Result<(), CliE
     }
     let id = response.get("containerimage.config.digest");
     if id.is_none() && args.iidfile.is_some() {
-        return Err(CliError::usage("--iidfile", "this --output is no image"));
+        return Err(CliError::usage("--iidfile", "this --output does not produce an image"));
     }
     for tag in args.request.tag.iter().filter(|_| args.push) {
         let is_quiet = args.quiet || args.request.writes_to_stdout();

@@ -11,18 +11,18 @@ use crate::output::{ListLayout, Row, human, row_of};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum Command {
-    /// List the records of the build cache, with their sizes
+    /// List the build cache records and their sizes
     Du(ListFormat),
-    /// Remove records of the build cache
+    /// Remove build cache records
     Prune(Prune),
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Prune {
-    /// Also those whose layers are part of an image
+    /// Also remove records whose layers are part of an image
     #[arg(short, long)]
     all: bool,
-    /// Keep so much of the cache
+    /// Amount of build cache to keep
     #[arg(long, visible_alias = "keep-storage", value_name = "BYTES", default_value = "0")]
     #[arg(value_parser = crate::flags::values::parse_bytes)]
     reserved_space: u64,

@@ -32,79 +32,79 @@ pub(crate) struct Compose {
 /// The options before the command.
 #[derive(clap::Args, Debug)]
 struct Source {
-    /// Compose file, or - for the standard input; later ones override earlier ones
+    /// Compose file, or - for standard input; if repeated, later files override earlier ones
     #[arg(short, long)]
     file: Vec<String>,
-    /// Name of the project; by default the file's `name`, or that of its folder
+    /// Project name [default: the file's `name`, or the name of its directory]
     #[arg(short, long, value_name = "NAME")]
     project_name: Option<String>,
     #[command(flatten)]
     options: ProjectOptions,
-    /// How progress is shown
+    /// Progress output style
     #[arg(long, value_name = "KIND", default_value = "auto")]
     progress: Progress,
 }
 
 #[derive(clap::Args, Debug, Default)]
 struct Services {
-    /// Services of the project; by default all
+    /// Services to act on [default: all]
     #[arg(value_name = "SERVICE")]
     names: Vec<String>,
 }
 
 #[derive(clap::Subcommand, Debug)]
 enum Command {
-    /// Create and start containers, and replace those whose service has changed
+    /// Create and start containers, and recreate any whose service has changed
     Up(up::Up),
     /// Stop and remove containers and networks
     Down(control::Down),
     /// Create containers without starting them
     Create(up::Create),
-    /// Set the number of containers of services
+    /// Set the number of containers for services
     Scale(up::Scale),
-    /// Start containers that exist
+    /// Start existing containers
     Start(Services),
-    /// Stop containers, each before those that it depends on
+    /// Stop containers in reverse dependency order
     Stop(control::Stop),
     /// Restart containers
     Restart(control::Restart),
     /// Send a signal to containers
     Kill(control::Kill),
-    /// Freeze containers
+    /// Pause containers
     Pause(Services),
-    /// Let frozen containers go on
+    /// Resume paused containers
     Unpause(Services),
     /// Remove stopped containers
     Rm(control::Rm),
-    /// Wait until containers end, and exit with the first code that is not 0
+    /// Wait for containers to exit, and exit with the first non-zero code
     Wait(Services),
-    /// Build the images of services
+    /// Build service images
     Build(build::Build),
-    /// Push the images of services that have `build`
+    /// Push the images of services that have a `build` section
     Push(build::Push),
-    /// Pull the images of services
+    /// Pull service images
     Pull(resources::Pull),
     /// List containers
     Ps(show::Ps),
-    /// List the projects of this node
+    /// List the Compose projects on this node
     Ls(show::Ls),
-    /// Show the output of containers
+    /// Show container logs
     Logs(logs::Logs),
-    /// Show the processes of containers
+    /// Show the processes running in containers
     Top(Services),
-    /// Print the published address of a port
+    /// Print the host address that a port is published on
     Port(show::Port),
-    /// Follow the events of containers
+    /// Stream container events
     Events(show::Events),
-    /// Run a program in a running container
+    /// Run a command in a running container
     Exec(exec::Exec),
-    /// Run a program in a new container of a service
+    /// Run a one-off command in a new container for a service
     Run(exec::Run),
     /// Copy files between a service's containers and this host
     Cp(exec::Copy),
-    /// Copy changed files into containers or build anew, as `develop.watch` says
+    /// Sync files or rebuild when files change, as configured in `develop.watch`
     Watch(watch::Watch),
-    /// Check the files, and print them resolved
+    /// Validate the Compose files and print the resolved configuration
     Config(config::Config),
 }
 

@@ -20,12 +20,12 @@ use crate::flags::create::CreateOptions;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// List the containers of this node
+    /// List the containers on this node
     #[command(visible_aliases = ["list", "ps"])]
     Ls(list::Ps),
-    /// Show everything about containers
+    /// Show detailed information about containers
     Inspect(inspect::Containers),
-    /// Remove all standalone containers that are stopped
+    /// Remove all stopped standalone containers
     Prune(Pruning),
     #[command(flatten)]
     Common(Common),
@@ -33,7 +33,7 @@ pub(crate) enum Command {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Common {
-    /// Create a standalone container on this node and start it
+    /// Create and start a standalone container on this node
     Run(Box<run::Run>),
     /// Create a standalone container on this node
     Create(Box<CreateOptions>),
@@ -41,42 +41,42 @@ pub(crate) enum Common {
     Start(attach::Start),
     /// Stop containers
     Stop(control::Stop),
-    /// Stop containers and start them again
+    /// Restart containers
     Restart(control::Stop),
-    /// Send a signal to the programs of containers
+    /// Kill containers, or send them another signal
     Kill(control::Kill),
-    /// Freeze all processes of containers
+    /// Pause all processes in containers
     Pause(control::Names),
-    /// Let paused containers go on
+    /// Resume paused containers
     Unpause(control::Names),
-    /// Wait until containers have stopped, and print their exit codes
+    /// Wait for containers to stop, and print their exit codes
     Wait(control::Names),
-    /// Give a container another name
+    /// Rename a container
     Rename(control::Rename),
-    /// Change the limits or the restart policy of containers
+    /// Update the resource limits or restart policy of containers
     Update(Box<control::Update>),
     /// Remove containers
     #[command(alias = "remove")]
     Rm(control::Rm),
-    /// Show the output of a container of this node
+    /// Show the logs of a container on this node
     Logs(logs::Logs),
-    /// Run a program in a container
+    /// Run a command in a running container
     Exec(exec::Exec),
-    /// Join the streams of a container's own program
+    /// Attach your terminal to a container's main process
     Attach(attach::Attach),
-    /// List the processes of a container
+    /// List the processes running in a container
     Top(top_and_stats::Top),
-    /// Show what containers use of their nodes
+    /// Show the live resource usage of containers
     Stats(top_and_stats::Stats),
-    /// List the published ports of a container
+    /// List a container's published ports
     Port(port::Port),
-    /// Copy files out of a container or into one
+    /// Copy files between a container and this host
     Cp(copy::Copy),
     /// List the files that a container has added (A), changed (C) or deleted (D)
     Diff(files::Diff),
-    /// Write the file system of a container to a tar archive
+    /// Export a container's filesystem as a tar archive
     Export(files::Export),
-    /// Make an image of a container
+    /// Create an image from a container
     Commit(files::Commit),
 }
 

@@ -21,16 +21,16 @@ use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Copy {
-    /// Give files that are copied into a container to the user of its program
+    /// Make the container's user the owner of files copied into it
     #[arg(short, long)]
     pub(crate) archive: bool,
-    /// Copy what a link leads to instead of the link
+    /// Follow a symbolic link in the source path
     #[arg(short = 'L', long)]
     pub(crate) follow_link: bool,
-    /// CONTAINER:PATH, a path of this host, or - for an archive on the standard input
+    /// Source: CONTAINER:PATH, a local path, or - to read a tar archive from standard input
     #[arg(value_name = "FROM")]
     pub(crate) from: String,
-    /// The same, or - for an archive on the standard output
+    /// Destination: CONTAINER:PATH, a local path, or - to write a tar archive to standard output
     #[arg(value_name = "TO")]
     pub(crate) to: String,
 }
@@ -110,7 +110,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Copy) -> Result<(), CliError
         (Side::Container { .. }, Side::Container { .. }) => {
             Err(CliError::usage("TO", "copying between containers is not supported"))
         }
-        _ => Err(CliError::usage("FROM", "one side must be a container: write CONTAINER:PATH")),
+        _ => Err(CliError::usage("FROM", "one of the two paths must have the form CONTAINER:PATH")),
     }
 }
 
@@ -142,7 +142,9 @@ async fn stat_path(
     let output = response.headers().get("x-docker-container-path-stat");
     let output = output.and_then(|output| STANDARD.decode(output.as_bytes()).ok());
     let found = output.and_then(|output| serde_json::from_slice(&output).ok());
-    Ok(Some(found.ok_or_else(|| CliError::invalid_response(&"nothing is said of the path"))?))
+    Ok(Some(found.ok_or_else(|| {
+        CliError::invalid_response(&"the response has no information about the path")
+    })?))
 }
 
 /// The path that a link leads to.
@@ -182,7 +184,7 @@ async fn destination(
             Err(CliError::usage("TO", format!("cannot copy a directory to the file {path}")))
         }
         None if path.ends_with('/') && !meta.is_dir() => {
-            Err(CliError::usage("TO", format!("there is no directory {path} in the container")))
+            Err(CliError::usage("TO", format!("no such directory in the container: {path}")))
         }
         _ => {
             let to = Path::new(&path);

@@ -13,13 +13,13 @@ use crate::output::Template;
 pub(crate) struct Events {
     #[command(flatten)]
     pub(crate) filters: super::Filters,
-    /// Print with a Go template, or `json`
+    /// Output format: `json` or a Go template
     #[arg(long, value_name = "TEMPLATE")]
     pub(crate) format: Option<String>,
-    /// Past events too, since a time (2026-01-31T12:00:00) or for as long (10m)
+    /// Include past events since a timestamp (2026-01-31T12:00:00) or a relative time (10m)
     #[arg(long, value_name = "TIME", default_value = "", hide_default_value = true)]
     pub(crate) since: String,
-    /// End at a time
+    /// Stop streaming at this time
     #[arg(long, value_name = "TIME", default_value = "", hide_default_value = true)]
     pub(crate) until: String,
 }

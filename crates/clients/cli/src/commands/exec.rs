@@ -17,36 +17,37 @@ use crate::flags::spec::environment;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Exec {
-    /// Leave the program running and print nothing
+    /// Run the command in the background
     #[arg(short, long)]
     pub(crate) detach: bool,
-    /// Keys in a row that leave the program running
+    /// Key sequence that detaches and leaves the process running
     #[arg(long, value_name = "KEYS", default_value = DetachKeys::DEFAULT)]
     pub(crate) detach_keys: DetachKeys,
-    /// Set an environment variable; without a value, this command's own
+    /// Set an environment variable; NAME alone takes the value from your environment
     #[arg(short, long, value_name = "NAME=VALUE")]
     pub(crate) env: Vec<String>,
-    /// File with environment variables
+    /// Read environment variables from a file
     #[arg(long, value_name = "FILE")]
     pub(crate) env_file: Vec<PathBuf>,
-    /// Pass the standard input on
+    /// Keep standard input open and attach it
     #[arg(short, long)]
     pub(crate) interactive: bool,
-    /// Give the program all privileges of the host
+    /// Give the command all capabilities
     #[arg(long)]
     pub(crate) privileged: bool,
-    /// Give the program a terminal
+    /// Allocate a pseudo-terminal
     #[arg(short, long)]
     pub(crate) tty: bool,
-    /// User and group: NAME|UID[:GROUP|GID]
+    /// User and group to run as: NAME|UID[:GROUP|GID]
     #[arg(short, long, value_name = "USER", default_value = "", hide_default_value = true)]
     pub(crate) user: String,
-    /// Working directory
+    /// Working directory inside the container
     #[arg(short, long, value_name = "DIR", default_value = "", hide_default_value = true)]
     pub(crate) workdir: String,
-    /// A task such as web.1, a service with one task, or a container
+    /// A container, a task such as web.1, or a service that has one task
     #[arg(value_name = "CONTAINER")]
     pub(crate) container: String,
+    /// Command to run, and its arguments
     #[arg(value_name = "COMMAND", required = true, num_args = 1.., trailing_var_arg = true)]
     #[arg(allow_hyphen_values = true)]
     pub(crate) command: Vec<String>,
@@ -54,7 +55,7 @@ pub(crate) struct Exec {
 
 pub(super) async fn exec(daemon: &mut Daemon, args: &Exec) -> Result<(), CliError> {
     if args.tty && args.interactive && !std::io::stdin().is_terminal() {
-        return Err(CliError::usage("--tty", "the standard input is not a terminal"));
+        return Err(CliError::usage("--tty", "standard input is not a terminal"));
     }
     let mut env = Vec::new();
     for path in &args.env_file {

@@ -11,9 +11,10 @@ use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Explain {
+    /// Type of object to explain
     #[arg(value_enum, value_name = "KIND")]
     pub(crate) kind: ExplainTarget,
-    /// Its name or ID; a task has its slot for a name, such as web.1
+    /// Name or ID of the object; a task can be named by its slot, such as web.1
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
 }

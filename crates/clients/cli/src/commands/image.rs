@@ -38,51 +38,54 @@ use crate::output::{ListLayout, Row, human, row_of};
 pub(crate) enum Command {
     /// Build an image from a Dockerfile
     Build(Box<super::build::Build>),
-    /// Load images from a tar archive (docker save or OCI) into this node
+    /// Load images from a tar archive in Docker or OCI format
     Load(Load),
-    /// Make an image of a tar archive of a file system
+    /// Create an image from a tar archive of a filesystem
     Import(import::Import),
-    /// List the images of this node
+    /// List the images on this node
     #[command(visible_alias = "list")]
     Ls(Ls),
-    /// Pull an image from its registry into this node
+    /// Pull an image from a registry to this node
     ///
-    /// Credentials are those that `docker login` and its like keep: `auths`, `credHelpers` and
-    /// `credsStore` of config.json in $DOCKER_CONFIG, or in .docker of the home directory. They are
-    /// read by this command, used for this pull, and not kept.
+    /// Shoal uses the credentials stored by `shoal login` or `docker login`: `auths`, `credHelpers`
+    /// and `credsStore` in config.json, in $DOCKER_CONFIG or ~/.docker. The daemon uses them for
+    /// this pull and does not store them.
     Pull(Pull),
-    /// Push an image to its registry
+    /// Push an image to a registry
     Push(registry::Push),
     /// Remove images from this node
     #[command(visible_alias = "remove")]
     Rm(Rm),
-    /// Write images to a tar archive, which `image load` and `docker load` read
+    /// Save images to a tar archive for `shoal image load` or `docker load`
     ///
-    /// A name without a tag means all tags that its repository has here.
+    /// A name without a tag saves all of that repository's tags on this node.
     Save(Save),
-    /// Give an image another name
+    /// Add a name and tag to an image
     Tag(Tag),
-    /// Show how an image was made
+    /// Show the history of an image's layers
     History(History),
-    /// Show everything about images
+    /// Show detailed information about images
     Inspect(Inspect),
-    /// Remove images that nothing uses
+    /// Remove unused images
     Prune(super::system_disk::Prune),
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Save {
-    /// File to write instead of standard output
+    /// Write to this file instead of standard output
     #[arg(short, long, value_name = "FILE")]
     pub(crate) output: Option<PathBuf>,
+    /// Image names or IDs
     #[arg(value_name = "IMAGE", required = true)]
     pub(crate) images: Vec<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Tag {
+    /// Image name or ID
     #[arg(value_name = "IMAGE")]
     pub(crate) image: String,
+    /// New name for the image
     #[arg(value_name = "NAME[:TAG]")]
     pub(crate) name: String,
 }
@@ -91,28 +94,30 @@ pub(crate) struct Tag {
 pub(crate) struct History {
     #[command(flatten)]
     pub(crate) format: ListFormat,
-    /// Print everything in full
+    /// Do not truncate the output
     #[arg(long)]
     pub(crate) no_trunc: bool,
+    /// Image name or ID
     #[arg(value_name = "IMAGE")]
     pub(crate) image: String,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Inspect {
-    /// Print with a Go template, or `json`
+    /// Output format: `json` or a Go template
     #[arg(short, long, value_name = "TEMPLATE")]
     pub(crate) format: Option<String>,
+    /// Image names or IDs
     #[arg(value_name = "IMAGE", required = true)]
     pub(crate) images: Vec<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Load {
-    /// Archive to read instead of standard input
+    /// Read from this file instead of standard input
     #[arg(short, long, value_name = "FILE")]
     pub(crate) input: Option<PathBuf>,
-    /// Show no progress
+    /// Do not show progress
     #[arg(short, long)]
     pub(crate) quiet: bool,
 }
@@ -123,31 +128,33 @@ pub(crate) struct Ls {
     pub(crate) filters: Filters,
     #[command(flatten)]
     pub(crate) format: ListFormat,
-    /// Print IDs in full
+    /// Do not truncate the output
     #[arg(long)]
     pub(crate) no_trunc: bool,
-    /// Show the digests that registries know the images by
+    /// Show registry digests
     #[arg(long)]
     pub(crate) digests: bool,
-    /// Only list images of this repository, or with this tag
+    /// Only list images with this repository name or tag
     #[arg(value_name = "REPOSITORY[:TAG]")]
     pub(crate) reference: Option<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Pull {
-    /// Show no progress
+    /// Do not show progress
     #[arg(short, long)]
     pub(crate) quiet: bool,
+    /// Image to pull
     #[arg(value_name = "NAME[:TAG|@DIGEST]")]
     pub(crate) reference: String,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Rm {
-    /// Remove images though containers or other names use them
+    /// Remove an image even if it has other tags or a container uses it
     #[arg(short, long)]
     pub(crate) force: bool,
+    /// Image names or IDs
     #[arg(value_name = "IMAGE", required = true)]
     pub(crate) images: Vec<String>,
 }
@@ -180,7 +187,7 @@ async fn load(daemon: &mut Daemon, args: &Load) -> Result<(), CliError> {
         None if io::stdin().is_terminal() => {
             return Err(CliError::usage(
                 "--input",
-                "requested load from stdin, but stdin is empty: name an archive",
+                "requested load from stdin, but stdin is empty: specify an archive with --input",
             ));
         }
         None => Box::new(io::stdin()),
@@ -209,7 +216,9 @@ async fn upload(
     };
     // An unreadable archive aborts the request, and its own error is more useful.
     if loaded.as_ref().err().is_none_or(|error| error.is_disconnected) {
-        let read = reader.await.unwrap_or_else(|_| Err(io::Error::other("the reader ended")));
+        let read = reader
+            .await
+            .unwrap_or_else(|_| Err(io::Error::other("the reader stopped unexpectedly")));
         read.map_err(|source| CliError::failed(format!("cannot read the archive: {source}")))?;
     }
     loaded
@@ -353,7 +362,7 @@ pub(super) async fn login(reference: &str) -> Result<Option<HeaderValue>, CliErr
         None => return Ok(None),
     };
     let mut login = HeaderValue::try_from(URL_SAFE.encode(login.to_string()))
-        .map_err(|_| CliError::failed("the registry's login cannot be sent"))?;
+        .map_err(|_| CliError::failed("cannot encode the registry credentials"))?;
     login.set_sensitive(true);
     Ok(Some(login))
 }

@@ -13,27 +13,29 @@ use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Inspect {
-    /// Print with a Go template, or `json`
+    /// Output format: `json` or a Go template
     #[arg(short, long, value_name = "TEMPLATE")]
     pub(crate) format: Option<String>,
-    /// Add the sizes of a container's files
+    /// Include the size of each container's files
     #[arg(short, long)]
     pub(crate) size: bool,
-    /// Only look among objects of this kind
+    /// Only look for objects of this type
     #[arg(long, value_enum, value_name = "KIND")]
     pub(crate) r#type: Option<Kind>,
+    /// Names or IDs of the objects
     #[arg(value_name = "NAME|ID", required = true)]
     pub(crate) names: Vec<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Containers {
-    /// Print with a Go template, or `json`
+    /// Output format: `json` or a Go template
     #[arg(short, long, value_name = "TEMPLATE")]
     format: Option<String>,
-    /// Add the sizes of their files
+    /// Include the size of each container's files
     #[arg(short, long)]
     size: bool,
+    /// Container names or IDs
     #[arg(value_name = "CONTAINER", required = true)]
     names: Vec<String>,
 }
@@ -44,7 +46,7 @@ impl From<Containers> for Inspect {
     }
 }
 
-/// What can be inspected, in the order in which a name is looked for.
+/// The types of objects, in the order in which they are searched for a name.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Container,

@@ -13,23 +13,23 @@ use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Login {
-    /// Name of the user
+    /// Username
     #[arg(short, long, value_name = "NAME")]
     pub(crate) username: Option<String>,
-    /// Password or token; better read from standard input
+    /// Password or token; prefer --password-stdin, which keeps it out of your shell history
     #[arg(short, long, value_name = "PASSWORD", conflicts_with = "password_stdin")]
     pub(crate) password: Option<String>,
     /// Read the password from standard input
     #[arg(long, requires = "username")]
     pub(crate) password_stdin: bool,
-    /// Host of the registry [default: docker.io]
+    /// Registry host [default: docker.io]
     #[arg(value_name = "REGISTRY")]
     pub(crate) registry: Option<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Logout {
-    /// Host of the registry [default: docker.io]
+    /// Registry host [default: docker.io]
     #[arg(value_name = "REGISTRY")]
     pub(crate) registry: Option<String>,
 }
@@ -46,7 +46,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: Login) -> Result<(), CliError
         None => prompt("Password: ", Term::read_secure_line)?,
     };
     if username.is_empty() || password.is_empty() {
-        return Err(CliError::usage("--username", "name a user and a password"));
+        return Err(CliError::usage("--username", "specify a username and a password"));
     }
     let login = json!({ "username": username, "password": password, "serveraddress": server });
     let response: Json = daemon.post("/auth", &login).await?;
@@ -74,21 +74,23 @@ pub(super) fn read_secret(question: &str) -> Result<String, CliError> {
 
 fn prompt(question: &str, read: fn(&Term) -> io::Result<String>) -> Result<String, CliError> {
     if !io::stdin().is_terminal() {
-        let hint = "write them as --username NAME --password-stdin";
-        return Err(
-            CliError::usage("login", "nobody can be asked for user and password").hint(hint)
-        );
+        let hint = "use --username NAME --password-stdin";
+        return Err(CliError::usage(
+            "login",
+            "cannot prompt for a username and password without a terminal",
+        )
+        .hint(hint));
     }
     let mut terminal = Term::stderr();
     terminal.write_all(question.as_bytes())?;
     let text = read(&terminal);
-    text.map_err(|error| CliError::failed(format!("cannot read the answer: {error}")))
+    text.map_err(|error| CliError::failed(format!("cannot read the input: {error}")))
 }
 
 pub(super) async fn logout(registry: Option<&str>) -> Result<(), CliError> {
     let server = credentials::server_of(registry.unwrap_or_default());
     match credentials::remove_login(&server).await? {
-        true => print_line(format!("Removed the login to {server}")),
+        true => print_line(format!("Removed the credentials for {server}")),
         false => print_line(format!("Not logged in to {server}")),
     }
 }

@@ -58,7 +58,7 @@ pub(crate) async fn run(
 ) -> Result<(), CliError> {
     let host = Host::parse(&options.host)?;
     match command {
-        Command::Daemon(_) => Err(CliError::failed("the daemon is not a client")),
+        Command::Daemon(_) => Err(CliError::failed("`shoal daemon` is not a client command")),
         Command::Completion(args) => system::completion(args.shell),
         Command::System(System::DialStdio) => system::dial(&host),
         Command::System(System::Df(args)) => {
@@ -202,13 +202,13 @@ fn list_filters(filters: &Filters) -> ListFilters {
 /// The error of a filter that this list does not have.
 fn unknown_filter(key: &str, known: &str) -> CliError {
     CliError::usage("--filter", format!("invalid filter '{key}'"))
-        .hint(format!("there are: {known}"))
+        .hint(format!("valid filters: {known}"))
 }
 
 /// Asks for confirmation. Without a terminal, `--force` is required.
 fn confirm(warning: &str) -> Result<bool, CliError> {
     if !io::stdin().is_terminal() {
-        return Err(CliError::usage("--force", "is needed where nobody can be asked"));
+        return Err(CliError::usage("--force", "required when there is no terminal to confirm on"));
     }
     prompt(warning, &mut io::stdin().lock())
 }
@@ -219,9 +219,9 @@ fn prompt(warning: &str, input: &mut impl BufRead) -> Result<bool, CliError> {
     let _ = io::stderr().flush();
     let mut response = String::new();
     match input.read_line(&mut response) {
-        Ok(0) => Err(CliError::failed("nobody answered: write y to the standard input")),
+        Ok(0) => Err(CliError::failed("no confirmation received: write y to standard input")),
         Ok(_) => Ok(matches!(response.trim().to_ascii_lowercase().as_str(), "y" | "yes")),
-        Err(error) => Err(CliError::failed(format!("cannot read the answer: {error}"))),
+        Err(error) => Err(CliError::failed(format!("cannot read the input: {error}"))),
     }
 }
 
@@ -237,6 +237,6 @@ mod answers {
             assert_eq!(prompt("WARNING!", &mut output.as_bytes()).unwrap(), expected, "{output}");
         }
         let error = prompt("WARNING!", &mut io::empty()).unwrap_err();
-        assert!(error.message.starts_with("nobody answered"), "{error}");
+        assert!(error.message.starts_with("no confirmation received"), "{error}");
     }
 }

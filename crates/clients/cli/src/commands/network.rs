@@ -29,79 +29,80 @@ use crate::output::{ListLayout, Row, human, row_of};
 pub(crate) enum Command {
     /// Create a network
     Create(Box<Create>),
-    /// List the networks
+    /// List networks
     #[command(visible_alias = "list")]
     Ls(Ls),
-    /// Show everything about networks
+    /// Show detailed information about networks
     Inspect(Inspect),
-    /// Have every node look at its paths to every other
+    /// Test connectivity between all nodes on overlay networks
     Check(Check),
     /// Remove networks
     #[command(visible_alias = "remove")]
     Rm(Rm),
-    /// Remove all networks that nothing uses
+    /// Remove all unused networks
     Prune(Prune),
-    /// Connect a container of this node to a network
+    /// Connect a container on this node to a network
     Connect(Connect),
-    /// Disconnect a container of this node from a network that it was connected to
+    /// Disconnect a container on this node from a network
     Disconnect(Disconnect),
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Create {
-    /// Driver: overlay for a network of the cluster; bridge, macvlan or ipvlan for one of this node
+    /// Network driver: overlay for a cluster network; bridge, macvlan or ipvlan for a local network
     #[arg(short, long, value_name = "DRIVER", default_value = "bridge")]
     pub(crate) driver: String,
-    /// Whose it is: swarm or local; the driver says so where this does not
+    /// Network scope: swarm or local [default: depends on the driver]
     #[arg(long, value_name = "SCOPE")]
     pub(crate) scope: Option<String>,
-    /// Containers that no service made may join
+    /// Allow standalone containers to attach to the network
     #[arg(long)]
     pub(crate) attachable: bool,
-    /// No way out of the network
+    /// Block traffic to and from outside the network
     #[arg(long)]
     pub(crate) internal: bool,
-    /// The network of the routing mesh
+    /// Create the ingress network for the routing mesh
     #[arg(long)]
     pub(crate) ingress: bool,
-    /// Make a configuration for networks of this node, not a network
+    /// Create a configuration-only network, for use with --config-from
     #[arg(long)]
     pub(crate) config_only: bool,
-    /// The configuration, of each node that makes the network, that it is made of
+    /// Use this configuration-only network's settings on each node
     #[arg(long, value_name = "NETWORK")]
     pub(crate) config_from: Option<String>,
-    /// IPv4 addresses
+    /// Enable IPv4
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set,
           num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) ipv4: bool,
-    /// IPv6 addresses too
+    /// Enable IPv6
     #[arg(long, value_name = "BOOL", default_value_t = false, action = clap::ArgAction::Set,
           num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) ipv6: bool,
-    /// Subnet; may be given once for each family
+    /// Subnet in CIDR notation; can be given once for IPv4 and once for IPv6
     #[arg(long, value_name = "CIDR")]
     pub(crate) subnet: Vec<IpNet>,
-    /// Part of a subnet that addresses are given out of
+    /// Allocate container addresses from this part of the subnet
     #[arg(long, value_name = "CIDR")]
     pub(crate) ip_range: Vec<IpNet>,
-    /// Next hop of the containers, in one of the subnets
+    /// Gateway address for a subnet
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) gateway: Vec<IpAddr>,
-    /// Address that is somebody else's; for networks of this node
+    /// Reserve an address so that no container gets it (local networks only)
     #[arg(long, value_name = "NAME=ADDRESS", value_parser = parse_label)]
     pub(crate) aux_address: Vec<(String, String)>,
-    /// Who gives out addresses
+    /// IP address management (IPAM) driver
     #[arg(long, value_name = "DRIVER", default_value = "default")]
     pub(crate) ipam_driver: String,
-    /// Option of who gives out addresses; the default one has none
+    /// IPAM driver option; the default driver has none
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) ipam_opt: Vec<(String, String)>,
-    /// Option of the driver, such as com.docker.network.driver.mtu=1400
+    /// Driver option, such as com.docker.network.driver.mtu=1400
     #[arg(short, long = "opt", value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) opt: Vec<(String, String)>,
-    /// Label of the network
+    /// Set a label on the network
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) label: Vec<(String, String)>,
+    /// Network name
     #[arg(value_name = "NETWORK")]
     pub(crate) name: String,
 }
@@ -112,41 +113,43 @@ pub(crate) struct Ls {
     pub(crate) filters: Filters,
     #[command(flatten)]
     pub(crate) format: ListFormat,
-    /// Print IDs in full
+    /// Do not truncate the output
     #[arg(long)]
     pub(crate) no_trunc: bool,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Inspect {
-    /// Print with a Go template, or `json`
+    /// Output format: `json` or a Go template
     #[arg(short, long, value_name = "TEMPLATE")]
     pub(crate) format: Option<String>,
-    /// With peers, services and tasks
+    /// Include peers, services and tasks
     #[arg(short, long)]
     pub(crate) verbose: bool,
+    /// Network names or IDs
     #[arg(value_name = "NETWORK", required = true)]
     pub(crate) networks: Vec<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Check {
-    /// Print with a Go template, `table TEMPLATE`, `table` or `json`
+    /// Output format: `table`, `json`, a Go template, or `table TEMPLATE`
     #[arg(long, value_name = "TEMPLATE")]
     pub(crate) format: Option<String>,
-    /// Only print what is wrong
+    /// Only print problems
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// The networks of the cluster to be checked; none: all
+    /// Cluster networks to check [default: all]
     #[arg(value_name = "NETWORK")]
     pub(crate) networks: Vec<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Rm {
-    /// Say nothing of networks that do not exist
+    /// Ignore networks that do not exist
     #[arg(short, long)]
     pub(crate) force: bool,
+    /// Network names or IDs
     #[arg(value_name = "NETWORK", required = true)]
     pub(crate) networks: Vec<String>,
 }
@@ -161,19 +164,23 @@ pub(crate) struct Prune {
 pub(crate) struct Connect {
     #[command(flatten)]
     pub(crate) endpoint: Endpoint,
+    /// Network name or ID
     #[arg(value_name = "NETWORK")]
     pub(crate) network: String,
+    /// Container name or ID
     #[arg(value_name = "CONTAINER")]
     pub(crate) container: String,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Disconnect {
-    /// Say nothing of a container or connection that does not exist
+    /// Ignore a container or connection that does not exist
     #[arg(short, long)]
     pub(crate) force: bool,
+    /// Network name or ID
     #[arg(value_name = "NETWORK")]
     pub(crate) network: String,
+    /// Container name or ID
     #[arg(value_name = "CONTAINER")]
     pub(crate) container: String,
 }

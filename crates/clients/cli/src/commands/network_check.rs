@@ -40,8 +40,8 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Check) -> Result<(), CliErro
     PATHS.print(&format, &rows)?;
     match bad {
         0 => Ok(()),
-        1 => Err(CliError::failed("one thing is not as it should be")),
-        count => Err(CliError::failed(format!("{count} things are not as they should be"))),
+        1 => Err(CliError::failed("found 1 network problem")),
+        count => Err(CliError::failed(format!("found {count} network problems"))),
     }
 }
 
@@ -68,7 +68,7 @@ const PATHS: ListLayout = ListLayout {
 };
 
 fn answered(now: CheckProgress) -> String {
-    format!("{} of {} nodes have answered", now.answered, now.asked)
+    format!("{} of {} nodes responded", now.answered, now.asked)
 }
 
 fn row(path: &CheckedPath) -> Row {

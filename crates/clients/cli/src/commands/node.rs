@@ -18,20 +18,20 @@ use crate::output::{ListLayout, Row, human, pretty, row_of};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// List the nodes of the cluster
+    /// List the nodes in the swarm
     #[command(visible_alias = "list")]
     Ls(Ls),
-    /// Show everything about nodes
+    /// Show detailed information about nodes
     Inspect(Inspect),
-    /// List the tasks of nodes
+    /// List the tasks on nodes
     Ps(Ps),
-    /// Change a node
+    /// Update a node's availability, labels or role
     Update(Update),
-    /// Make workers managers
+    /// Promote workers to managers
     Promote(Names),
-    /// Make managers workers
+    /// Demote managers to workers
     Demote(Names),
-    /// Remove nodes that are down from the cluster
+    /// Remove nodes that are down from the swarm
     #[command(visible_alias = "remove")]
     Rm(Rm),
 }
@@ -48,7 +48,7 @@ pub(crate) struct Ls {
 pub(crate) struct Inspect {
     #[command(flatten)]
     pub(crate) format: InspectFormat,
-    /// Nodes; `self` is this one
+    /// Node names or IDs, or `self` for this node
     #[arg(value_name = "NODE", required = true)]
     pub(crate) nodes: Vec<String>,
 }
@@ -59,46 +59,49 @@ pub(crate) struct Ps {
     pub(crate) filters: Filters,
     #[command(flatten)]
     pub(crate) format: ListFormat,
-    /// Print IDs instead of names
+    /// Show IDs instead of names
     #[arg(long)]
     pub(crate) no_resolve: bool,
-    /// Print everything in full
+    /// Do not truncate the output
     #[arg(long)]
     pub(crate) no_trunc: bool,
-    /// Nodes; `self` is this one
+    /// Node names or IDs, or `self` for this node
     #[arg(value_name = "NODE", default_value = "self")]
     pub(crate) nodes: Vec<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Update {
-    /// Whether the node gets tasks
+    /// Whether the node accepts tasks
     #[arg(long, value_enum)]
     pub(crate) availability: Option<Availability>,
-    /// Add or replace a label
+    /// Add or update a node label
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) label_add: Vec<(String, String)>,
-    /// Remove a label
+    /// Remove a node label
     #[arg(long, value_name = "KEY")]
     pub(crate) label_rm: Vec<String>,
-    /// Role that the node should have
+    /// New role for the node
     #[arg(long, value_enum)]
     pub(crate) role: Option<Role>,
+    /// Node name or ID
     #[arg(value_name = "NODE")]
     pub(crate) node: String,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Names {
+    /// Node names or IDs
     #[arg(value_name = "NODE", required = true)]
     pub(crate) nodes: Vec<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Rm {
-    /// Remove a node though it is not down
+    /// Remove the node even if it is not down
     #[arg(short, long)]
     pub(crate) force: bool,
+    /// Node names or IDs
     #[arg(value_name = "NODE", required = true)]
     pub(crate) nodes: Vec<String>,
 }
@@ -162,11 +165,11 @@ fn list_filters(args: &Ls) -> Result<ListFilters, CliError> {
             | ("membership", "accepted" | "pending") => wanted.add(key, value),
             ("engine.label", _) => wanted.add("label", value),
             ("role", other) => {
-                let text = format!("role `{other}`: write manager or worker");
+                let text = format!("role `{other}`: use manager or worker");
                 return Err(CliError::usage("--filter", text));
             }
             ("membership", other) => {
-                let text = format!("membership `{other}`: write accepted or pending");
+                let text = format!("membership `{other}`: use accepted or pending");
                 return Err(CliError::usage("--filter", text));
             }
             (other, _) => {

@@ -19,43 +19,45 @@ use crate::output::{ListLayout, Row, human, row_of};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Create one from a file or the standard input
+    /// Create a secret or config from a file or standard input
     Create(Create),
-    /// Replace the content, which the services that use it get
+    /// Replace the content, and update the services that use it
     Update(Update),
-    /// List all
+    /// List secrets or configs
     #[command(visible_alias = "list")]
     Ls(Ls),
-    /// Show everything but a secret's content
+    /// Show detailed information; a secret's content is never shown
     Inspect(Inspect),
-    /// Remove some that no service uses
+    /// Remove secrets or configs that no service uses
     #[command(visible_alias = "remove")]
     Rm(Rm),
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Create {
-    /// Label
+    /// Set a label
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) label: Vec<(String, String)>,
-    /// golang: the content is a template, filled in for each task
+    /// Set to golang to expand the content as a Go template for each task
     #[arg(long, value_name = "DRIVER")]
     pub(crate) template_driver: Option<String>,
-    /// Not supported: drivers are plugins
+    /// Not supported, because secret drivers are plugins
     #[arg(short, long, value_name = "DRIVER")]
     pub(crate) driver: Option<String>,
+    /// Name of the new secret or config
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
-    /// File with the content; - is the standard input
+    /// File to read the content from, or - for standard input
     #[arg(value_name = "FILE")]
     pub(crate) file: Option<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Update {
+    /// Name or ID of the secret or config
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
-    /// File with the content; - is the standard input
+    /// File to read the content from, or - for standard input
     #[arg(value_name = "FILE")]
     pub(crate) file: String,
 }
@@ -72,12 +74,14 @@ pub(crate) struct Ls {
 pub(crate) struct Inspect {
     #[command(flatten)]
     pub(crate) format: InspectFormat,
+    /// Names or IDs of the secrets or configs
     #[arg(value_name = "NAME", required = true)]
     pub(crate) names: Vec<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Rm {
+    /// Names or IDs of the secrets or configs
     #[arg(value_name = "NAME", required = true)]
     pub(crate) names: Vec<String>,
 }
@@ -121,10 +125,7 @@ async fn create(daemon: &mut Daemon, kind: &str, args: &Create) -> Result<(), Cl
         templating: args.template_driver.as_ref().map(driver),
     };
     if spec.data.is_none() && spec.driver.is_none() {
-        return Err(CliError::usage(
-            "FILE",
-            "name the file with the content, or - for the standard input",
-        ));
+        return Err(CliError::usage("FILE", "specify the file to read, or - for standard input"));
     }
     print_line(daemon.post::<Created>(&format!("/{kind}s/create"), &spec).await?.id)
 }

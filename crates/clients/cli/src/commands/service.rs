@@ -34,35 +34,35 @@ use crate::{records, service_progress};
 pub(crate) enum Command {
     /// Create a service
     Create(Box<Create>),
-    /// List the services
+    /// List services
     #[command(visible_alias = "list")]
     Ls(Ls),
     /// List the tasks of services
     Ps(Ps),
-    /// Show everything about services
+    /// Show detailed information about services
     Inspect(Inspect),
-    /// Set how many replicas services have
+    /// Set the number of replicas of services
     Scale(Scale),
-    /// Change a service
+    /// Update a service
     Update(Box<Update>),
-    /// Go back to what a service was before its last change
+    /// Roll back a service to its previous configuration
     Rollback(Rollback),
-    /// Stop the tasks of services; their replicas are kept for the next start
+    /// Stop all tasks of services, and remember their replica counts
     Stop(Switch),
-    /// Start services that were stopped
+    /// Start stopped services
     Start(Switch),
-    /// Replace the tasks of services, as an update does
+    /// Restart services with a rolling update
     Restart(Switch),
-    /// Move tasks from crowded nodes to others
+    /// Spread the tasks of services evenly across the nodes
     Rebalance(Switch),
-    /// Make a service of tasks that are newer than the file of a restore; they run on
+    /// After a restore, recreate a service from running tasks that are newer than the backup
     Adopt(super::swarm::backup::Adopt),
     /// Remove services
     #[command(visible_alias = "remove")]
     Rm(Rm),
-    /// Show what the tasks of services, or single tasks, have written
+    /// Show the logs of services or tasks
     Logs(service_logs::Logs),
-    /// Show a day of processor, memory, new connections and traffic
+    /// Show CPU, memory, connection and traffic charts for the last day or hour
     Stats(super::service_stats::Stats),
 }
 
@@ -72,7 +72,7 @@ pub(crate) struct Ls {
     pub(crate) filters: Filters,
     #[command(flatten)]
     pub(crate) format: ListFormat,
-    /// Print IDs and images in full
+    /// Do not truncate the output
     #[arg(long)]
     pub(crate) no_trunc: bool,
 }
@@ -83,12 +83,13 @@ pub(crate) struct Ps {
     pub(crate) filters: Filters,
     #[command(flatten)]
     pub(crate) format: ListFormat,
-    /// Print IDs instead of names
+    /// Show IDs instead of names
     #[arg(long)]
     pub(crate) no_resolve: bool,
-    /// Print everything in full
+    /// Do not truncate the output
     #[arg(long)]
     pub(crate) no_trunc: bool,
+    /// Service names or IDs
     #[arg(value_name = "SERVICE", required = true)]
     pub(crate) services: Vec<String>,
 }
@@ -97,6 +98,7 @@ pub(crate) struct Ps {
 pub(crate) struct Inspect {
     #[command(flatten)]
     pub(crate) format: InspectFormat,
+    /// Service names or IDs
     #[arg(value_name = "SERVICE", required = true)]
     pub(crate) services: Vec<String>,
 }
@@ -105,6 +107,7 @@ pub(crate) struct Inspect {
 pub(crate) struct Scale {
     #[command(flatten)]
     pub(crate) waiting: Waiting,
+    /// Services and their new replica counts, such as web=3
     #[arg(value_name = "SERVICE=REPLICAS", required = true, value_parser = parse_scale)]
     pub(crate) scales: Vec<(String, u64)>,
 }
@@ -113,6 +116,7 @@ pub(crate) struct Scale {
 pub(crate) struct Rollback {
     #[command(flatten)]
     pub(crate) waiting: Waiting,
+    /// Service name or ID
     #[arg(value_name = "SERVICE")]
     pub(crate) service: String,
 }
@@ -121,12 +125,14 @@ pub(crate) struct Rollback {
 pub(crate) struct Switch {
     #[command(flatten)]
     pub(crate) waiting: Waiting,
+    /// Service names or IDs
     #[arg(value_name = "SERVICE", required = true)]
     pub(crate) services: Vec<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Rm {
+    /// Service names or IDs
     #[arg(value_name = "SERVICE", required = true)]
     pub(crate) services: Vec<String>,
 }
@@ -248,7 +254,10 @@ async fn resolve_secret_ids(daemon: &mut Daemon, spec: &mut ServiceSpec) -> Resu
                     false => error,
                 })?;
             file.id = known.id.parse().map_err(|_| {
-                CliError::failed(format!("the daemon gave a {kind} with the id {:?}", known.id))
+                CliError::failed(format!(
+                    "the daemon returned a {kind} with the invalid ID {:?}",
+                    known.id
+                ))
             })?;
             file.name = known.spec.name;
         }
@@ -284,9 +293,8 @@ async fn ls(daemon: &mut Daemon, args: &Ls) -> Result<(), CliError> {
                 wanted.add(key, value);
             }
             ("mode", other) => {
-                let text = format!(
-                    "mode `{other}`: write replicated, global, replicated-job or global-job"
-                );
+                let text =
+                    format!("mode `{other}`: use replicated, global, replicated-job or global-job");
                 return Err(CliError::usage("--filter", text));
             }
             (other, _) => return Err(unknown_filter(other, "id, label, mode, name")),
@@ -483,9 +491,9 @@ async fn rebalance(daemon: &mut Daemon, args: &Switch) -> Result<(), CliError> {
         let requested = daemon.post::<Answer>(&path, &json!({})).await;
         match failures.collect(requested) {
             None => {}
-            Some(Answer { moves: 0 }) => print_line(format!("{name} is spread evenly already"))?,
+            Some(Answer { moves: 0 }) => print_line(format!("{name} is already spread evenly"))?,
             Some(Answer { moves }) => {
-                print_line(format!("{name}: {moves} tasks move"))?;
+                print_line(format!("{name}: moving {moves} tasks"))?;
                 let id = find(daemon, name).await?.id;
                 failures.collect(wait(daemon, &id, name, &args.waiting).await);
             }

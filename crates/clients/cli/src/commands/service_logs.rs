@@ -19,31 +19,31 @@ use crate::output::human;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Logs {
-    /// Go on with new lines
+    /// Keep streaming new log lines
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// Do not turn IDs into names
+    /// Show IDs instead of names
     #[arg(long)]
     pub(crate) no_resolve: bool,
-    /// Leave out the IDs of tasks
+    /// Do not show task IDs
     #[arg(long)]
     pub(crate) no_task_ids: bool,
-    /// Print IDs in full
+    /// Do not truncate the output
     #[arg(long)]
     pub(crate) no_trunc: bool,
-    /// Print lines as they were written, without who wrote them
+    /// Print only the log lines, without task and node prefixes
     #[arg(long)]
     pub(crate) raw: bool,
-    /// Only lines since a time (2026-01-31T12:00:00) or for as long (10m)
+    /// Show logs since a timestamp (2026-01-31T12:00:00) or a relative time (10m)
     #[arg(long, value_name = "TIME", default_value = "", hide_default_value = true)]
     pub(crate) since: String,
-    /// Only so many of the last lines of each task, or all
+    /// Number of lines to show from the end of each task's log, or all
     #[arg(short = 'n', long, value_name = "N", default_value = "all")]
     pub(crate) tail: String,
-    /// Show when each line was written
+    /// Show a timestamp on each line
     #[arg(short, long)]
     pub(crate) timestamps: bool,
-    /// Services or tasks
+    /// Names or IDs of services or tasks
     #[arg(value_name = "SERVICE|TASK", required = true)]
     pub(crate) targets: Vec<String>,
 }
@@ -150,7 +150,7 @@ impl Printer<'_> {
         let mut frames = StreamDemuxer::default();
         while let Some(bytes) = next_chunk(&mut body).await? {
             frames.push(&bytes);
-            let broken = |_| CliError::invalid_response(&"these are no lines of a log");
+            let broken = |_| CliError::invalid_response(&"the stream is not in the log format");
             while let Some((stream, frame)) = frames.next_frame().map_err(broken)? {
                 if stream == StdStream::System {
                     eprintln!("WARNING: {}", String::from_utf8_lossy(&frame));
@@ -231,7 +231,7 @@ pub(super) fn tail(text: &str) -> Result<Option<u64>, CliError> {
     if text == "all" {
         return Ok(None);
     }
-    let wrong = || CliError::usage("--tail", format!("`{text}`: write a number of lines, or all"));
+    let wrong = || CliError::usage("--tail", format!("`{text}`: use a number of lines, or all"));
     text.parse().map(Some).map_err(|_| wrong())
 }
 
@@ -247,8 +247,8 @@ pub(super) fn parse_time(name: &str, text: &str, now: Timestamp) -> Result<Times
         return Ok(now - length);
     }
     parse_date(text).ok_or_else(|| {
-        CliError::usage(&format!("--{name}"), format!("`{text}` is no time"))
-            .hint("write for example 10m, or 2026-01-31T12:00:00Z")
+        CliError::usage(&format!("--{name}"), format!("`{text}` is not a valid time"))
+            .hint("use a value such as 10m, or 2026-01-31T12:00:00Z")
     })
 }
 

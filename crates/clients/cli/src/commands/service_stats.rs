@@ -11,13 +11,13 @@ use crate::output::{align, human};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Stats {
-    /// Time that the charts cover
+    /// Time span of the charts
     #[arg(long, value_parser = ["day", "hour"], default_value = "day")]
     span: String,
-    /// Print all points as JSON
+    /// Print all data points as JSON
     #[arg(long, value_parser = ["json"])]
     format: Option<String>,
-    /// Show this service, instead of the sum and a row for each
+    /// Service to show [default: the total, and one row per service]
     service: Option<String>,
 }
 
@@ -30,7 +30,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Stats) -> Result<(), CliErro
     }
     let report: ClusterReport =
         serde_json::from_value(response).map_err(|error| CliError::invalid_response(&error))?;
-    report.missing.iter().for_each(|reason| eprintln!("WARNING: without node {reason}"));
+    report.missing.iter().for_each(|reason| eprintln!("WARNING: no data from node {reason}"));
     print(&align(&charts(&report.usage, &args.span)))?;
     if args.service.is_some() {
         return Ok(());

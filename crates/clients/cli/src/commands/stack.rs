@@ -24,7 +24,7 @@ use crate::output::{ListLayout, row_of};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Create or update the services of a Compose file, and wait until they run
+    /// Deploy or update a stack from Compose files, and wait until it is running
     #[command(visible_alias = "up")]
     Deploy(deploy::Deploy),
     /// Show what a deploy would change
@@ -32,31 +32,32 @@ pub(crate) enum Command {
     /// List stacks
     #[command(visible_alias = "list")]
     Ls(ListFormat),
-    /// List the tasks of a stack
+    /// List the tasks in a stack
     Ps(Listing),
-    /// List the services of a stack
+    /// List the services in a stack
     Services(Listing),
-    /// Remove the services, networks, secrets and configs of stacks; volumes stay
+    /// Remove stacks with their services, networks, secrets and configs, but keep their volumes
     #[command(visible_aliases = ["remove", "down"])]
     Rm {
+        /// Stack names
         #[arg(value_name = "STACK", required = true)]
         stacks: Vec<String>,
     },
-    /// Check the files for a cluster, and print them resolved
+    /// Validate Compose files for a stack and print the resolved configuration
     Config(Files),
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Files {
-    /// Compose file, or - for the standard input; later ones override earlier ones
+    /// Compose file, or - for standard input; if repeated, later files override earlier ones
     #[arg(short = 'c', visible_short_alias = 'f', long, alias = "file", value_name = "FILE")]
     compose_file: Vec<String>,
     #[command(flatten)]
     options: ProjectOptions,
-    /// The same as STACK
+    /// Stack name, as an alternative to the STACK argument
     #[arg(short, long, value_name = "NAME", conflicts_with = "stack")]
     project_name: Option<String>,
-    /// Name of the stack; by default the file's `name`, or that of its folder
+    /// Stack name [default: the file's `name`, or the name of its directory]
     stack: Option<String>,
 }
 
@@ -66,9 +67,10 @@ pub(crate) struct Listing {
     filters: Filters,
     #[command(flatten)]
     format: ListFormat,
-    /// Do not shorten ids and errors
+    /// Do not truncate the output
     #[arg(long)]
     no_trunc: bool,
+    /// Stack name
     stack: String,
 }
 
@@ -184,7 +186,7 @@ async fn wait_for_tasks(
             match tasks.iter().filter(|task| task["ServiceID"] == service["ID"]).count() {
                 0 => break board.done(&line, "Removed"),
                 _ if started.elapsed() > STOP_TIMEOUT => {
-                    break board.failed(&line, "Tasks are left");
+                    break board.failed(&line, "Tasks are still running");
                 }
                 left => board.working(&line, &format!("Waiting for {left} tasks to stop")),
             }

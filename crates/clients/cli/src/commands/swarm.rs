@@ -21,37 +21,35 @@ use crate::output::status::{StatusLine, WithoutTerminal};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Create a cluster with this node as its first manager
+    /// Create a swarm with this node as its first manager
     Init(Init),
-    /// Join a cluster as worker or manager, as the token says
+    /// Join a swarm as a worker or manager, depending on the token
     Join(Join),
-    /// Leave the cluster
+    /// Leave the swarm
     Leave(Leave),
-    /// Change the settings of the cluster
+    /// Update the swarm's settings
     Update(Update),
-    /// Show or rotate the token that lets nodes join
+    /// Show or rotate a join token
     JoinToken(JoinToken),
-    /// Give every node another key for encrypted networks; no packet is lost
+    /// Rotate every node's key for encrypted networks, without dropping packets
     RotateNetworkKey(RotateNetworkKey),
     /// Show or rotate the key that unlocks managers after a restart
     UnlockKey(UnlockKey),
-    /// Unlock this manager; the key is asked for, or read from standard input
+    /// Unlock this manager with a key from a prompt or standard input
     Unlock,
-    /// Show the certificate of the cluster's authority, or let another one take over
+    /// Show or rotate the swarm's root CA certificate
     Ca(Ca),
-    /// Write the whole cluster to one encrypted file, once or on a schedule
-    ///
-    /// Example: shoal swarm backup --schedule @daily --key-file swarm.key /mnt/backup/swarm
+    /// Back up the swarm's state to an encrypted file, once or on a schedule
     Backup(backup::Backup),
-    /// Bring a cluster back from its file, with this node as the only manager
+    /// Restore a swarm from a backup, with this node as the only manager
     Restore(backup::Restore),
-    /// Follow a restored cluster at its new address; containers and volumes stay
+    /// Reconnect this node to a restored swarm at a new address, keeping its containers and volumes
     Rejoin {
         /// Address of the restored manager
         #[arg(value_name = "HOST:PORT")]
         address: String,
     },
-    /// List tasks that are newer than the file of a restore, and run on without a service
+    /// List running tasks that have no service because they are newer than the restored backup
     Unknown {
         /// Stop and remove the unknown tasks of this service
         #[arg(long, value_name = "SERVICE")]
@@ -75,21 +73,21 @@ const NEW_CLUSTER_FLAGS: [&str; 10] = [
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Init {
-    /// Go on with the cluster of this manager, with no other manager: the others are lost
+    /// Recover from a lost quorum by making this node the only manager of its swarm
     #[arg(long, conflicts_with_all = NEW_CLUSTER_FLAGS)]
     pub(crate) force_new_cluster: bool,
     #[command(flatten)]
     pub(crate) addresses: Addresses,
-    /// UDP port of the data path, 1024 to 49151 [default: 4789]
+    /// UDP port for overlay network traffic, from 1024 to 49151 [default: 4789]
     #[arg(long, value_name = "PORT", default_value_t = 0, hide_default_value = true)]
     pub(crate) data_path_port: u32,
-    /// Two UDP ports of encrypted networks, 1024 to 49151 [default: 4793,4794]
+    /// Two UDP ports for encrypted networks, from 1024 to 49151 [default: 4793,4794]
     #[arg(long, value_name = "PORT,PORT", value_delimiter = ',')]
     pub(crate) encryption_ports: Vec<u32>,
-    /// Pools that networks' subnets are cut of, in CIDR form [default: 10.0.0.0/8]
+    /// Address pools to allocate network subnets from, in CIDR notation [default: 10.0.0.0/8]
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     pub(crate) default_addr_pool: Vec<String>,
-    /// Prefix length of the subnets that are cut of the pools [default: 24]
+    /// Prefix length of the subnets allocated from the pools [default: 24]
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub(crate) default_addr_pool_mask_length: u32,
     #[command(flatten)]
@@ -99,40 +97,40 @@ pub(crate) struct Init {
 /// How the other nodes reach this one.
 #[derive(clap::Args, Debug)]
 pub(crate) struct Addresses {
-    /// Address to listen on for other nodes: IP or interface, with an optional port
+    /// Address to listen on for other nodes: an IP address or interface, with an optional port
     #[arg(long, value_name = "ADDR", default_value = "0.0.0.0:2377")]
     pub(crate) listen_addr: String,
-    /// Address that other nodes use: IP or interface, with an optional port
+    /// Address that other nodes connect to: an IP address or interface, with an optional port
     #[arg(long, value_name = "ADDR", default_value = "", hide_default_value = true)]
     pub(crate) advertise_addr: String,
-    /// Address or interface for traffic between containers [default: the advertised one]
+    /// Address or interface for traffic between containers [default: the advertised address]
     #[arg(long, value_name = "ADDR", default_value = "", hide_default_value = true)]
     pub(crate) data_path_addr: String,
-    /// Whether this node gets tasks
+    /// Whether the node accepts tasks
     #[arg(long, value_enum, default_value = "active")]
     pub(crate) availability: Availability,
 }
 
-/// Settings of the cluster; what is not given stays, or is the default.
+/// Swarm settings. An omitted option keeps its current or default value.
 #[derive(clap::Args, Debug, Default)]
 pub(crate) struct Settings {
-    /// Lock managers' keys on their disks: after a restart a manager waits for `swarm unlock`
+    /// Encrypt the managers' keys on disk, so that a restarted manager needs `swarm unlock`
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_missing_value = "true")]
     pub(crate) autolock: Option<bool>,
-    /// How long a node's certificate lasts, at least 1h [default: 2160h0m0s]
+    /// Validity period of node certificates, at least 1h [default: 2160h0m0s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) cert_expiry: Option<Millis>,
-    /// How often nodes report that they are alive [default: 5s]
+    /// Interval between node heartbeats [default: 5s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) dispatcher_heartbeat: Option<Millis>,
-    /// How many old tasks are kept for each slot, all when negative [default: 5]
+    /// Number of old tasks to keep per slot, or a negative number to keep all [default: 5]
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(crate) task_history_limit: Option<i64>,
-    /// After how many changes a manager writes a snapshot of the cluster [default: 10000]
+    /// Number of Raft log entries between snapshots [default: 10000]
     #[arg(long, value_name = "N")]
     pub(crate) snapshot_interval: Option<u64>,
-    /// How many older snapshots each manager keeps, at most 100 [default: 0]
+    /// Number of old Raft snapshots that each manager keeps, at most 100 [default: 0]
     #[arg(long, value_name = "N")]
     pub(crate) max_snapshots: Option<u64>,
     /// Whether images built or loaded on a worker can run on other nodes. Turn this off in
@@ -155,7 +153,7 @@ impl Settings {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Join {
-    /// Token that lets this node in, from `shoal swarm join-token`
+    /// Join token, from `shoal swarm join-token`
     #[arg(long, value_name = "TOKEN")]
     pub(crate) token: String,
     #[command(flatten)]
@@ -167,7 +165,7 @@ pub(crate) struct Join {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Leave {
-    /// Leave though this node is a manager
+    /// Leave even if this node is a manager
     #[arg(short, long)]
     pub(crate) force: bool,
 }
@@ -175,7 +173,8 @@ pub(crate) struct Leave {
 #[derive(clap::Args, Debug)]
 #[command(arg_required_else_help = true)]
 pub(crate) struct Update {
-    /// Add pools that networks' subnets are cut of, in CIDR form; those there are stay
+    /// Add address pools to allocate network subnets from, in CIDR notation; existing pools are
+    /// kept
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     pub(crate) default_addr_pool: Vec<String>,
     #[command(flatten)]
@@ -184,39 +183,39 @@ pub(crate) struct Update {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct RotateNetworkKey {
-    /// Do not wait until every live node uses its new key
+    /// Do not wait for the nodes to switch to their new keys
     #[arg(short, long)]
     pub(crate) detach: bool,
-    /// Print nothing but what goes wrong
+    /// Only print errors
     #[arg(short, long)]
     pub(crate) quiet: bool,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Ca {
-    /// Let another authority take over; nodes get new certificates, and both join tokens change
+    /// Rotate the CA: all nodes get new certificates, and both join tokens change
     #[arg(long)]
     pub(crate) rotate: bool,
-    /// How long a node's certificate lasts from then on, at least 1h
+    /// Validity period of node certificates from now on, at least 1h
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = "rotate")]
     pub(crate) cert_expiry: Option<Millis>,
-    /// Do not wait until every node has followed
+    /// Do not wait for the rotation to finish
     #[arg(short, long, requires = "rotate")]
     pub(crate) detach: bool,
-    /// Print nothing but what goes wrong
+    /// Only print errors
     #[arg(short, long, requires = "rotate")]
     pub(crate) quiet: bool,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct JoinToken {
-    /// Which role the token gives
+    /// Role that a node gets when it joins with the token
     #[arg(value_enum, value_name = "ROLE")]
     pub(crate) role: Role,
     /// Only print the token
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Make a new token; the old one lets nobody in any more
+    /// Generate a new token and invalidate the old one
     #[arg(long)]
     pub(crate) rotate: bool,
 }
@@ -238,20 +237,20 @@ impl Role {
 
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Availability {
-    /// Gets tasks
+    /// Accepts new tasks
     Active,
-    /// Keeps its tasks and gets no new ones
+    /// Keeps its tasks but accepts no new ones
     Pause,
-    /// Has no tasks
+    /// Moves its tasks to other nodes and accepts no new ones
     Drain,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct UnlockKey {
-    /// Print the key alone
+    /// Only print the key
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Draw another key; managers that are away still have the last one
+    /// Generate a new key; managers that are down still need the previous one
     #[arg(long)]
     pub(crate) rotate: bool,
 }
@@ -386,7 +385,7 @@ async fn leave(daemon: &mut Daemon, force: bool) -> Result<(), CliError> {
         };
         if let Ok(info) = info {
             let running = info.containers_running;
-            status.show(&format!("Leaving: containers that still run: {running}"));
+            status.show(&format!("Leaving: containers still running: {running}"));
         }
     };
     status.end();
@@ -396,7 +395,7 @@ async fn leave(daemon: &mut Daemon, force: bool) -> Result<(), CliError> {
 
 async fn update(daemon: &mut Daemon, args: &Update) -> Result<(), CliError> {
     if args.settings.is_empty() && args.default_addr_pool.is_empty() {
-        return Err(CliError::usage("swarm update", "name a setting to change"));
+        return Err(CliError::usage("swarm update", "specify a setting to change"));
     }
     change(daemon, &args.default_addr_pool, "", |spec| apply(spec, &args.settings)).await?;
     print_line("Swarm updated.")?;

@@ -19,20 +19,21 @@ use crate::{BuildInfo, COMPLETE_VAR};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct InfoArgs {
-    /// Print with a Go template, or `json`
+    /// Output format: `json` or a Go template
     #[arg(short, long, value_name = "TEMPLATE")]
     pub(crate) format: Option<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct VersionArgs {
-    /// Print with a Go template, or `json`
+    /// Output format: `json` or a Go template
     #[arg(short, long, value_name = "TEMPLATE")]
     pub(crate) format: Option<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Completion {
+    /// Shell to generate the script for
     #[arg(value_enum, value_name = "SHELL")]
     pub(crate) shell: Shell,
 }
@@ -42,7 +43,8 @@ pub(super) fn completion(shell: Shell) -> Result<(), CliError> {
     let name = shell.to_string();
     let shells = Shells::builtins();
     let known = shells.completer(&name);
-    let known = known.ok_or_else(|| CliError::usage("SHELL", format!("{name} is not known")))?;
+    let known = known
+        .ok_or_else(|| CliError::usage("SHELL", format!("{name} is not a supported shell")))?;
     known.write_registration(COMPLETE_VAR, "shoal", "shoal", "shoal", &mut script)?;
     io::stdout().write_all(&script)?;
     Ok(())
@@ -54,7 +56,10 @@ pub(super) fn dial(host: &Host) -> Result<(), CliError> {
         .socket()
         .ok_or_else(|| CliError::usage("--host", "dial-stdio needs a unix:// socket"))?;
     if io::stdin().is_terminal() {
-        return Err(CliError::usage("dial-stdio", "is for programs, not for a terminal"));
+        return Err(CliError::usage(
+            "dial-stdio",
+            "is meant for other programs and cannot be used from a terminal",
+        ));
     }
     let failed = |source: io::Error| {
         CliError::failed(format!("cannot connect to unix://{}: {source}", path.display()))

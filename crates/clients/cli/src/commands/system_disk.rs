@@ -17,17 +17,17 @@ use crate::output::{ListLayout, Row, human, row_of};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Df {
-    /// Print with a Go template, `table TEMPLATE`, `table` or `json`
+    /// Output format: `table`, `json`, a Go template, or `table TEMPLATE`
     #[arg(long, value_name = "TEMPLATE")]
     pub(crate) format: Option<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Prune {
-    /// Images that no container uses, not only those without a name
+    /// Remove all unused images, not just untagged ones
     #[arg(short, long)]
     pub(crate) all: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub(crate) force: bool,
 }
@@ -36,24 +36,24 @@ pub(crate) struct Prune {
 pub(crate) struct SystemPrune {
     #[command(flatten)]
     common: Prune,
-    /// Only remove what matches: label, label! or until
+    /// Only remove objects that match this filter: label, label! or until
     #[arg(long, value_name = "KEY=VALUE", value_parser = crate::flags::values::parse_filter)]
     filter: Vec<(String, String)>,
-    /// Anonymous volumes that no container uses too
+    /// Also remove unused anonymous volumes
     #[arg(long)]
     volumes: bool,
 }
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum System {
-    /// Show how much disk space is used
+    /// Show disk usage
     Df(Df),
-    /// Remove stopped containers, and images and networks that nothing uses
+    /// Remove stopped containers and unused images, networks and build cache
     Prune(SystemPrune),
-    /// Stop all standalone containers in order, before the machine goes down
+    /// Stop all standalone containers in dependency order before the host shuts down
     ///
-    /// A container is stopped before those that it needs. Restart policies stay in force: they
-    /// start the containers again after the boot.
+    /// Each container is stopped before the containers it depends on. Restart policies stay in
+    /// effect, so they start the containers again after the next boot.
     Stop,
     /// Connect standard input and output to the daemon's socket (for -H ssh://)
     #[command(hide = true)]

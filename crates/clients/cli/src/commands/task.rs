@@ -128,7 +128,7 @@ pub(super) fn list_filters(
             ("id" | "name" | "node" | "service" | "label", _)
             | ("desired-state", "running" | "shutdown" | "accepted") => wanted.add(key, value),
             ("desired-state", other) => {
-                let text = format!("desired-state `{other}`: write running or shutdown");
+                let text = format!("desired-state `{other}`: use running or shutdown");
                 return Err(CliError::usage("--filter", text));
             }
             (other, _) => {

@@ -111,8 +111,9 @@ impl<'a> Session<'a> {
             }
             interrupts += usize::from(ENDING_SIGNALS.contains(&caught));
             if interrupts == INTERRUPTS_MAX {
-                let message =
-                    format!("left after {interrupts} signals; the container may still run");
+                let message = format!(
+                    "detached after {interrupts} signals; the container may still be running"
+                );
                 return Err(CliError::failed(message));
             }
             caught = tokio::select! {
@@ -127,7 +128,7 @@ impl<'a> Session<'a> {
 /// Refuses piped input for a terminal, which would echo it and never pass its end on.
 pub(super) fn check_terminal(streams: Streams) -> Result<(), CliError> {
     if streams.tty && streams.stdin && !std::io::stdin().is_terminal() {
-        let message = "the container has a terminal, but the standard input is not a terminal";
+        let message = "the container has a terminal, but standard input is not a terminal";
         return Err(CliError::failed(message));
     }
     Ok(())
@@ -164,7 +165,7 @@ async fn copy_output(mut from: ReadHalf<HijackedStream>, tty: bool) -> Result<()
             continue;
         }
         frames.push(&buffer[..count]);
-        let wrong = |_| CliError::invalid_response(&"a frame that is none");
+        let wrong = |_| CliError::invalid_response(&"invalid stream frame");
         while let Some((stream, bytes)) = frames.next_frame().map_err(wrong)? {
             match stream {
                 StdStream::Stderr => std::io::stderr().write_all(&bytes)?,

@@ -212,7 +212,7 @@ async fn waiting_ends_when_its_time_is_up_with_the_reason() {
     let line = "service create -q --wait-timeout 300ms --name web nginx:1";
     let error = stage.run(line).await.unwrap_err();
     assert_eq!(error.exit, ExitKind::WaitTimedOut);
-    assert!(error.message.ends_with("is not as wanted after 300ms: no node"), "{error}");
+    assert!(error.message.ends_with("did not converge within 300ms: no node"), "{error}");
 }
 
 #[tokio::test]
@@ -294,7 +294,7 @@ async fn a_check_fails_when_a_path_is_broken() {
     let stage = Fixture::new();
     stage.run("network check").await.unwrap();
     let error = stage.run("network check back").await.unwrap_err();
-    assert_eq!(error.message, "one thing is not as it should be");
+    assert_eq!(error.message, "found 1 network problem");
 }
 
 #[tokio::test]

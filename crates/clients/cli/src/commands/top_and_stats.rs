@@ -18,23 +18,23 @@ use crate::output::{ListLayout, Row, align, human, row_of};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Top {
-    /// A task such as web.1, a service with one task, or a container
+    /// A container, a task such as web.1, or a service that has one task
     #[arg(value_name = "CONTAINER")]
     pub(crate) container: String,
-    /// Columns, as ps(1) takes them: -ef, aux, or -o with names
+    /// Options as for ps(1): -ef, aux, or -o with column names
     #[arg(value_name = "PS OPTION", trailing_var_arg = true, allow_hyphen_values = true)]
     pub(crate) options: Vec<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Stats {
-    /// Print once and end
+    /// Print one sample and exit
     #[arg(long)]
     pub(crate) no_stream: bool,
-    /// Print with a Go template, `table TEMPLATE`, `table` or `json`
+    /// Output format: `table`, `json`, a Go template, or `table TEMPLATE`
     #[arg(long, value_name = "TEMPLATE")]
     pub(crate) format: Option<String>,
-    /// Tasks such as web.1, or containers [default: all that run on this node]
+    /// Containers, or tasks such as web.1 [default: all running containers on this node]
     #[arg(value_name = "CONTAINER")]
     pub(crate) containers: Vec<String>,
 }

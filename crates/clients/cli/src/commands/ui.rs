@@ -14,10 +14,10 @@ use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Ui {
-    /// Only print the address
+    /// Print the link without opening a browser
     #[arg(long)]
     no_browser: bool,
-    /// Port on 127.0.0.1; by default any free one
+    /// Port to listen on at 127.0.0.1 [default: any free port]
     #[arg(long, value_name = "PORT", default_value_t = 0, hide_default_value = true)]
     port: u16,
 }
@@ -39,7 +39,9 @@ pub(super) async fn run(host: Host, url: String, args: &Ui) -> Result<(), CliErr
     })?;
     let mut terminate = signal(SignalKind::terminate())?;
     print_line(server.link())?;
-    eprintln!("This link gives your rights to whoever has it on this machine. Ctrl+C ends it.");
+    eprintln!(
+        "Anyone on this machine who has this link gets your permissions. Press Ctrl+C to stop."
+    );
     let link = server.single_use_link();
     let shutdown = async {
         let browse = async {
@@ -70,9 +72,8 @@ fn own_executable() -> std::io::Result<PathBuf> {
 async fn manager_name(host: &Host) -> Result<String, CliError> {
     let mut daemon = connect(host).await?;
     daemon.get_raw("/shoal/overview").await.map_err(|error| match error.is_not_found() {
-        true => {
-            CliError::failed("the managers run a release without the page").hint("upgrade them")
-        }
+        true => CliError::failed("the managers run a release that does not support the dashboard")
+            .hint("upgrade the managers"),
         false => error,
     })?;
     Ok(daemon.get_raw("/info").await?["Name"].as_str().unwrap_or("Shoal").to_owned())
@@ -87,6 +88,6 @@ async fn open_browser(link: &str) {
     command.arg(link).process_group(0);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     if !command.status().await.is_ok_and(|status| status.success()) {
-        eprintln!("WARNING: {program} has opened no browser: open the link yourself");
+        eprintln!("WARNING: {program} could not open a browser: open the link yourself");
     }
 }

@@ -21,15 +21,15 @@ use crate::output::{ListLayout, Row, human, row_of};
 pub(crate) enum Command {
     /// Create a volume on this node
     Create(Create),
-    /// List the volumes of this node
+    /// List the volumes on this node
     #[command(visible_alias = "list")]
     Ls(Ls),
-    /// Show everything about volumes
+    /// Show detailed information about volumes
     Inspect(Inspect),
-    /// Remove volumes with all that they hold
+    /// Remove volumes and their data
     #[command(visible_alias = "remove")]
     Rm(Rm),
-    /// Remove volumes that no container has
+    /// Remove unused volumes
     Prune(Prune),
     #[command(flatten)]
     Cluster(cluster::Command),
@@ -37,23 +37,23 @@ pub(crate) enum Command {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Create {
-    /// Driver; local is the only one
+    /// Volume driver; only local is supported
     #[arg(short, long, value_name = "DRIVER", default_value = "local")]
     pub(crate) driver: String,
-    /// Label
+    /// Set a label on the volume
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) label: Vec<(String, String)>,
-    /// Option of the driver: type, device and o, as for mount
+    /// Driver option: type, device or o, as for mount(8)
     #[arg(short, long = "opt", value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) opt: Vec<(String, String)>,
-    /// A random one when it is not given
+    /// Volume name [default: a random name]
     #[arg(value_name = "VOLUME")]
     pub(crate) name: Option<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Ls {
-    /// Those of all nodes, with their copies and backups; filters are name and node
+    /// List the volumes of all nodes, with replication and backup status; filter by name or node
     #[arg(long)]
     pub(crate) cluster: bool,
     #[command(flatten)]
@@ -66,22 +66,24 @@ pub(crate) struct Ls {
 pub(crate) struct Inspect {
     #[command(flatten)]
     pub(crate) format: InspectFormat,
+    /// Volume names
     #[arg(value_name = "VOLUME", required = true)]
     pub(crate) names: Vec<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Rm {
-    /// Say nothing of volumes that do not exist
+    /// Ignore volumes that do not exist
     #[arg(short, long)]
     pub(crate) force: bool,
+    /// Volume names
     #[arg(value_name = "VOLUME", required = true)]
     pub(crate) names: Vec<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Prune {
-    /// Those with a name, too
+    /// Remove named volumes too, not just anonymous ones
     #[arg(short, long)]
     pub(crate) all: bool,
     #[command(flatten)]

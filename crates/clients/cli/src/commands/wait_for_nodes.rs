@@ -34,7 +34,7 @@ pub(super) async fn wait_for_nodes(
             let waited = WAIT_MAX.as_secs();
             let late = waiting.late;
             return Err(
-                CliError::timed_out(format!("not done after {waited} s: {late}")).hint(hint)
+                CliError::timed_out(format!("timed out after {waited} s: {late}")).hint(hint)
             );
         }
         tokio::select! {

@@ -35,7 +35,7 @@ pub(crate) async fn save(server: &str, username: &str, password: &str) -> Result
         auths.insert(server.to_owned(), json!({ "auth": auth }));
         true
     })?;
-    eprintln!("WARNING! The password is kept unencrypted in {}.", path.display());
+    eprintln!("WARNING! Your password is stored unencrypted in {}.", path.display());
     Ok(())
 }
 
@@ -50,7 +50,8 @@ pub(crate) async fn remove_login(server: &str) -> Result<bool, CliError> {
 
 fn path() -> Result<std::path::PathBuf, CliError> {
     config_path().ok_or_else(|| {
-        CliError::failed("there is no place for the login").hint("set HOME or DOCKER_CONFIG")
+        CliError::failed("cannot find a directory to store the credentials in")
+            .hint("set HOME or DOCKER_CONFIG")
     })
 }
 
@@ -64,13 +65,14 @@ async fn call_helper(name: &str, action: &str, input: &str) -> Result<(), CliErr
     let failed =
         |problem: &dyn std::fmt::Display| CliError::failed(format!("{program}: {problem}"));
     if name.contains('/') {
-        return Err(failed(&"a helper is named without its directory"));
+        return Err(failed(&"a credential helper's name must not contain a directory"));
     }
     let reported = tokio::time::timeout(HELPER_TIMEOUT, run_helper(&program, action, input)).await;
-    let reported = reported.map_err(|_| failed(&format!("no answer within {HELPER_TIMEOUT:?}")))?;
+    let reported =
+        reported.map_err(|_| failed(&format!("no response within {HELPER_TIMEOUT:?}")))?;
     match reported.map_err(|error| failed(&error))? {
         (true, _) => Ok(()),
-        (false, _) => Err(failed(&"ended with an error")),
+        (false, _) => Err(failed(&"exited with an error")),
     }
 }
 
@@ -80,16 +82,16 @@ fn change(
     edit: impl FnOnce(&mut Map<String, Json>) -> bool,
 ) -> Result<bool, CliError> {
     let failed = |problem: &dyn std::fmt::Display| {
-        CliError::failed(format!("cannot change {}: {problem}", path.display()))
+        CliError::failed(format!("cannot update {}: {problem}", path.display()))
     };
     let mut config = match std::fs::read(path) {
-        Ok(text) => serde_json::from_slice(&text).map_err(|_| failed(&"it is not JSON"))?,
+        Ok(text) => serde_json::from_slice(&text).map_err(|_| failed(&"it is not valid JSON"))?,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => json!({}),
         Err(error) => return Err(failed(&error)),
     };
-    let fields = config.as_object_mut().ok_or_else(|| failed(&"it is no object"))?;
+    let fields = config.as_object_mut().ok_or_else(|| failed(&"it is not a JSON object"))?;
     let auths = fields.entry("auths").or_insert_with(|| json!({}));
-    let auths = auths.as_object_mut().ok_or_else(|| failed(&"`auths` is no object"))?;
+    let auths = auths.as_object_mut().ok_or_else(|| failed(&"`auths` is not a JSON object"))?;
     if !edit(auths) {
         return Ok(false);
     }
@@ -146,7 +148,7 @@ mod tests {
         assert_eq!(read(), json!({ "detachKeys": "x", "auths": { "s": {} } }));
         assert!(!change(&path, |auths| auths.shift_remove("r").is_some()).unwrap());
         std::fs::write(&path, "no JSON").unwrap();
-        assert!(change(&path, |_| true).unwrap_err().message.contains("it is not JSON"));
+        assert!(change(&path, |_| true).unwrap_err().message.contains("it is not valid JSON"));
         assert_eq!(std::fs::read(&path).unwrap(), b"no JSON");
     }
 }

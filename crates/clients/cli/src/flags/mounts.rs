@@ -21,7 +21,7 @@ pub(crate) fn fields(text: &str) -> Result<Vec<String>, String> {
         }
     }
     if quoted {
-        return Err(format!("`{text}` has a quote that is not closed"));
+        return Err(format!("`{text}` has an unclosed quote"));
     }
     fields.push(field);
     Ok(fields)
@@ -83,7 +83,7 @@ fn apply(mount: &mut Mount, key: &str, value: &str) -> Result<(), String> {
     match key {
         "type" => {
             mount.kind = MountKind::from_name(&value.to_ascii_lowercase())
-                .ok_or_else(|| format!("type `{value}`: write volume, bind, tmpfs or image"))?;
+                .ok_or_else(|| format!("type `{value}`: use volume, bind, tmpfs or image"))?;
         }
         "source" | "src" => mount.source = value.to_owned(),
         "target" | "dst" | "destination" => mount.target = value.to_owned(),
@@ -123,7 +123,7 @@ fn recursive(bind: &mut BindOptions, value: &str) -> Result<(), String> {
         "readonly" => bind.read_only_force_recursive = true,
         _ => {
             return Err(format!(
-                "invalid value for bind-recursive: {value}: write enabled, disabled, writable or \
+                "invalid value for bind-recursive: {value}: use enabled, disabled, writable or \
                  readonly"
             ));
         }
@@ -174,7 +174,7 @@ pub(crate) const PLACEHOLDER_ID: SecretOrConfigId = SecretOrConfigId::MIN;
 
 /// `nofile=1024:2048`.
 pub(crate) fn parse_ulimit(text: &str) -> Result<Ulimit, String> {
-    let wrong = || format!("invalid ulimit argument: {text}: write for example nofile=1024:2048");
+    let wrong = || format!("invalid ulimit argument: {text}: use a value such as nofile=1024:2048");
     let (name, amounts) = text.split_once('=').ok_or_else(wrong)?;
     let (soft, hard) = amounts.split_once(':').unwrap_or((amounts, amounts));
     let number = |text: &str| text.parse::<i64>().map_err(|_| wrong());
@@ -215,7 +215,9 @@ pub(crate) fn parse_device(text: &str) -> Result<Device, String> {
 
 /// As `docker run --gpus`: `all`, `2`, `device=0,1`, with `driver=` and `capabilities=` on request.
 pub(crate) fn parse_gpus(text: &str) -> Result<DeviceRequest, String> {
-    let wrong = || format!("`{text}` is not a choice of gpus: write all, 2 or device=0,1");
+    let wrong = || {
+        format!("`{text}` is not a valid GPU request: use all, a count such as 2, or device=0,1")
+    };
     let mut request =
         DeviceRequest { capabilities: vec![vec!["gpu".into()]], ..DeviceRequest::default() };
     let mut key = "count";
@@ -267,7 +269,7 @@ mod tests {
         );
         for (text, words) in [
             ("type=bind,source=/a", "target is required"),
-            ("type=npipe,target=/a", "write volume, bind"),
+            ("type=npipe,target=/a", "use volume, bind"),
             ("target=/a,smell=x", "unexpected key 'smell'"),
             ("target=/a,source", "must be a key=value pair"),
             ("target=/a,ro=maybe", "invalid value for ro"),

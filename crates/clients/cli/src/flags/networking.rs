@@ -25,14 +25,14 @@ fn parse_long(text: &str) -> Result<Publish, String> {
     for field in text.split(',') {
         let (key, value) = field
             .split_once('=')
-            .ok_or_else(|| format!("invalid field: {field}: write key=value"))?;
+            .ok_or_else(|| format!("invalid field: {field}: use key=value"))?;
         match key.trim().to_ascii_lowercase().as_str() {
             "target" => target = Some(range(value, "target")?),
             "published" => published = Some(range(value, "published")?),
             "protocol" => port.protocol = protocol(value)?,
             "mode" => {
                 port.mode = PublishMode::from_name(value)
-                    .ok_or_else(|| format!("invalid publish mode {value}: ingress or host"))?;
+                    .ok_or_else(|| format!("invalid publish mode {value}: use ingress or host"))?;
             }
             "name" => value.clone_into(&mut port.name),
             "address" | "interface" => value.clone_into(&mut port.host),
@@ -49,7 +49,7 @@ fn parse_short(text: &str) -> Result<Publish, String> {
     let (published, target) = match ports.rsplit_once(':') {
         None => (None, ports),
         Some((host, _)) if host.contains(':') => {
-            return Err("hostip is not supported: write target=…,published=…,address=…".into());
+            return Err("hostip is not supported: use target=…,published=…,address=…".into());
         }
         Some((published, target)) => (Some(range(published, "published")?), target),
     };
@@ -70,17 +70,19 @@ fn empty() -> PortSpec {
 pub(crate) fn protocol(name: &str) -> Result<PortProtocol, String> {
     let lower = name.to_ascii_lowercase();
     let known = PortProtocol::from_name(&lower).filter(|_| !lower.is_empty());
-    known.ok_or_else(|| format!("invalid protocol {name}: tcp, udp or sctp"))
+    known.ok_or_else(|| format!("invalid protocol {name}: use tcp, udp or sctp"))
 }
 
 /// Parses `80` or `8000-8010`. `what` is `target` or `published`; only the latter may be 0.
 pub(crate) fn range(text: &str, what: &str) -> Result<PortRange, String> {
-    let invalid = |port: &str| format!("invalid {what} port '{port}': from 1 to 65535");
+    let invalid = |port: &str| format!("invalid {what} port '{port}': must be between 1 and 65535");
     match PortRange::parse(text) {
         Ok(range) if range.first() == 0 && what == "target" => Err(invalid("0")),
         Ok(range) => Ok(range),
         Err(PortRangeError::NotAPort(part)) => Err(invalid(part)),
-        Err(PortRangeError::Backwards) => Err(format!("invalid range {text}: it goes backwards")),
+        Err(PortRangeError::Backwards) => {
+            Err(format!("invalid range {text}: the end is lower than the start"))
+        }
     }
 }
 
@@ -112,7 +114,7 @@ fn pairs(
 pub(crate) fn parse_network(text: &str) -> Result<NetworkAttachment, String> {
     if !text.contains('=') {
         return match text.trim() {
-            "" => Err("name a network".into()),
+            "" => Err("specify a network".into()),
             name => Ok(NetworkAttachment { target: name.into(), ..NetworkAttachment::default() }),
         };
     }
@@ -120,7 +122,7 @@ pub(crate) fn parse_network(text: &str) -> Result<NetworkAttachment, String> {
     for field in text.split(',') {
         let (key, value) = field
             .split_once('=')
-            .ok_or_else(|| format!("invalid field: {field}: write key=value"))?;
+            .ok_or_else(|| format!("invalid field: {field}: use key=value"))?;
         match key.trim().to_ascii_lowercase().as_str() {
             "name" => value.trim().clone_into(&mut attached.target),
             "alias" => attached.aliases.push(value.trim().to_owned()),
@@ -150,7 +152,7 @@ pub(crate) fn parse_network(text: &str) -> Result<NetworkAttachment, String> {
 /// `vip` or `dnsrr`.
 pub(crate) fn parse_endpoint_mode(text: &str) -> Result<EndpointMode, String> {
     let known = EndpointMode::from_name(text).filter(|_| !text.is_empty());
-    known.ok_or_else(|| format!("unknown endpoint mode {text}: vip or dnsrr"))
+    known.ok_or_else(|| format!("unknown endpoint mode {text}: use vip or dnsrr"))
 }
 
 #[cfg(test)]

@@ -7,15 +7,15 @@ pub(crate) use types::parse_duration;
 
 /// `512m`, `1.5GiB`, `4096`: binary units, as Docker reads memory.
 pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
-    let wrong = || format!("`{text}` is not a size: write for example 512m or 2g");
+    let wrong = || format!("`{text}` is not a size: use a value such as 512m or 2g");
     types::parse_size(text).ok_or_else(wrong)
 }
 
 /// `0.5`, `2`: cores, to billionths of one.
 pub(crate) fn parse_cpus(text: &str) -> Result<u64, String> {
-    let wrong = || format!("`{text}` is not a number of CPUs: write for example 0.5 or 2");
+    let wrong = || format!("`{text}` is not a number of CPUs: use a value such as 0.5 or 2");
     if text.split_once('.').is_some_and(|(_, decimals)| decimals.len() > 9) {
-        return Err(format!("`{text}` is too precise: at most nine decimals"));
+        return Err(format!("`{text}` is too precise: use at most nine decimal places"));
     }
     let (whole, billionths) = parse_decimal(text).ok_or_else(wrong)?;
     whole
@@ -28,7 +28,7 @@ pub(crate) fn parse_cpus(text: &str) -> Result<u64, String> {
 pub(crate) fn parse_label(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').unwrap_or((text, ""));
     if key.trim().is_empty() {
-        return Err(format!("`{text}` has no key: write key=value"));
+        return Err(format!("`{text}` has no key: use key=value"));
     }
     Ok((key.to_owned(), value.to_owned()))
 }
@@ -43,9 +43,9 @@ pub(crate) fn parse_preference(text: &str) -> Result<String, String> {
     match text.split_once('=') {
         Some(("spread", descriptor)) if !descriptor.is_empty() => Ok(descriptor.to_owned()),
         Some((strategy, _)) if strategy != "spread" => {
-            Err(format!("`{strategy}` is not a strategy: write spread=node.labels.KEY"))
+            Err(format!("`{strategy}` is not a strategy: use spread=node.labels.KEY"))
         }
-        _ => Err(format!("`{text}` is not a preference: write spread=node.labels.KEY")),
+        _ => Err(format!("`{text}` is not a preference: use spread=node.labels.KEY")),
     }
 }
 
@@ -55,7 +55,7 @@ pub(crate) fn parse_scale(text: &str) -> Result<(String, u64), String> {
         text.split_once('=').ok_or_else(|| format!("invalid scale specifier '{text}'."))?;
     let count = count
         .parse()
-        .map_err(|_| format!("invalid replicas value {count}: write SERVICE=REPLICAS"))?;
+        .map_err(|_| format!("invalid replicas value {count}: use SERVICE=REPLICAS"))?;
     Ok((name.to_owned(), count))
 }
 
@@ -74,7 +74,7 @@ pub(crate) fn parse_filter(text: &str) -> Result<(String, String), String> {
         Some((key, value)) if !key.is_empty() => {
             Ok((key.trim().to_lowercase(), value.trim().to_owned()))
         }
-        _ => Err(format!("invalid argument `{text}`: write key=value")),
+        _ => Err(format!("invalid argument `{text}`: use key=value")),
     }
 }
 
@@ -104,7 +104,7 @@ pub(crate) fn parse_command(text: &str) -> Result<Vec<String>, String> {
         }
     }
     if quote.is_some() {
-        return Err(format!("`{text}` has a quote that is not closed"));
+        return Err(format!("`{text}` has an unclosed quote"));
     }
     words.extend(word);
     Ok(words)

@@ -35,11 +35,11 @@ impl Template {
 fn without_value(error: &str) -> String {
     if let Some((_, rest)) = error.split_once("no field `") {
         let field = rest.split('`').next().unwrap_or_default();
-        return format!("there is no field `{field}` there");
+        return format!("no such field: `{field}`");
     }
     match () {
-        () if error.contains("iterate over") => "range: what it is given is no list".to_owned(),
-        () if error.contains("unable to get") => "index: there is no such entry".to_owned(),
+        () if error.contains("iterate over") => "range: the value is not a list".to_owned(),
+        () if error.contains("unable to get") => "index: no such entry".to_owned(),
         () => error.to_owned(),
     }
 }
@@ -120,7 +120,9 @@ fn json_of(value: &Value) -> Json {
 fn text_at<'a>(name: &str, args: &'a [Value], index: usize) -> Result<&'a str, FuncError> {
     match args.get(index) {
         Some(Value::String(text)) => Ok(text),
-        Some(_) => Err(FuncError::Generic(format!("{name}: argument {} is no text", index + 1))),
+        Some(_) => {
+            Err(FuncError::Generic(format!("{name}: argument {} is not a string", index + 1)))
+        }
         None => Err(FuncError::AtLeastXArgs(name.into(), index + 1)),
     }
 }
@@ -133,7 +135,7 @@ fn count_at(name: &str, args: &[Value], index: usize) -> Result<usize, FuncError
     match number.and_then(|number| usize::try_from(number).ok()) {
         Some(number) if number <= WIDTH_MAX => Ok(number),
         _ => Err(FuncError::Generic(format!(
-            "{name}: argument {} is no number from 0 to {WIDTH_MAX}",
+            "{name}: argument {} is not a number from 0 to {WIDTH_MAX}",
             index + 1
         ))),
     }
@@ -147,7 +149,7 @@ fn json(args: &[Value]) -> Result<Value, FuncError> {
 fn join(args: &[Value]) -> Result<Value, FuncError> {
     let separator = text_at("join", args, 1)?;
     let Some(Value::Array(items)) = args.first() else {
-        return Err(FuncError::Generic("join: argument 1 is no list".into()));
+        return Err(FuncError::Generic("join: argument 1 is not a list".into()));
     };
     let texts: Vec<String> = items.iter().map(ToString::to_string).collect();
     Ok(texts.join(separator).into())
@@ -267,7 +269,7 @@ mod tests {
             assert!(!text.contains("hidden"), "{template}: {text}");
         }
         let error = Template::parse("{{.Nmae}}").unwrap().render(&object).unwrap_err();
-        assert!(error.message.ends_with("there is no field `Nmae` there"), "{error}");
+        assert!(error.message.ends_with("no such field: `Nmae`"), "{error}");
     }
 
     #[test]

@@ -130,7 +130,7 @@ fn a_task_that_failed_and_is_not_restarted_ends_the_wait_with_its_error() {
     let service = restarting(service(1, &[]), RestartCondition::None);
     let tasks = [seen(1, 1, TaskState::Failed, "task: non-zero exit (3)")];
     let reported = look(&mut ConvergenceTracker::new(Timestamp(0)), &service, &tasks, 0);
-    assert_eq!(reported, "task web.1 is not restarted: task: non-zero exit (3)");
+    assert_eq!(reported, "task web.1 will not be restarted: task: non-zero exit (3)");
 }
 
 #[test]

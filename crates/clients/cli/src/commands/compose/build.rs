@@ -22,7 +22,7 @@ use crate::output::board::{Progress, ProgressBoard};
 pub(super) struct Build {
     #[command(flatten)]
     overrides: Overrides,
-    /// Push the images afterwards
+    /// Push the images after building
     #[arg(long)]
     push: bool,
     #[command(flatten)]
@@ -31,7 +31,7 @@ pub(super) struct Build {
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Push {
-    /// Go on when an image cannot be pushed
+    /// Continue if an image cannot be pushed
     #[arg(long)]
     ignore_push_failures: bool,
     #[command(flatten)]
@@ -41,10 +41,10 @@ pub(super) struct Push {
 /// The services whose images are built, pushed or pulled.
 #[derive(clap::Args, Debug)]
 pub(super) struct Selection {
-    /// Also those of the services that these depend on
+    /// Include the services' dependencies
     #[arg(long, visible_alias = "with-dependencies")]
     include_deps: bool,
-    /// Show no progress
+    /// Do not show progress
     #[arg(short, long)]
     quiet: bool,
     #[command(flatten)]

@@ -9,31 +9,31 @@ use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Config {
-    /// Notation of the output
+    /// Output format
     #[arg(long, default_value = "yaml", value_parser = ["yaml", "json"])]
     format: String,
-    /// Write to this file
+    /// Write to this file instead of standard output
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Only check the files
+    /// Only validate the files, and print nothing
     #[arg(short, long, group = "part")]
     quiet: bool,
-    /// Print the hashes of these services, or of all with *
+    /// Print the configuration hashes of these services, or * for all
     #[arg(long, group = "part", value_name = "SERVICES", value_delimiter = ',')]
     hash: Vec<String>,
-    /// Print the names of the services
+    /// Print the service names
     #[arg(long, group = "part")]
     services: bool,
-    /// Print the names of the volumes
+    /// Print the volume names
     #[arg(long, group = "part")]
     volumes: bool,
-    /// Print the names of the networks
+    /// Print the network names
     #[arg(long, group = "part")]
     networks: bool,
-    /// Print the names of the profiles
+    /// Print the profile names
     #[arg(long, group = "part")]
     profiles: bool,
-    /// Print the names of the images
+    /// Print the image names
     #[arg(long, group = "part")]
     images: bool,
     #[command(flatten)]

@@ -14,7 +14,7 @@ use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Stop {
-    /// Seconds until a container is killed
+    /// Seconds to wait for a container to stop before killing it
     #[arg(short, long, value_name = "SECONDS")]
     pub(super) timeout: Option<i64>,
     #[command(flatten)]
@@ -23,13 +23,13 @@ pub(super) struct Stop {
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Down {
-    /// Also remove the project's volumes, and anonymous ones
+    /// Also remove the project's named and anonymous volumes
     #[arg(short, long)]
     volumes: bool,
-    /// Also remove containers of services that the files do not have any more
+    /// Also remove containers of services that are no longer in the Compose files
     #[arg(long)]
     remove_orphans: bool,
-    /// Also remove images: all, or those of services without `image`
+    /// Also remove images; local removes only the images of services without an `image` field
     #[arg(long, value_name = "WHICH", value_parser = ["all", "local"])]
     rmi: Option<String>,
     #[command(flatten)]
@@ -38,7 +38,7 @@ pub(super) struct Down {
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Restart {
-    /// Leave out the services that depend on these with `restart: true`
+    /// Do not restart services that depend on these with `restart: true`
     #[arg(long)]
     no_deps: bool,
     #[command(flatten)]
@@ -47,7 +47,7 @@ pub(super) struct Restart {
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Kill {
-    /// Name or number of the signal
+    /// Signal to send, by name or number
     #[arg(short, long, default_value = "SIGKILL")]
     signal: String,
     #[command(flatten)]
@@ -56,7 +56,7 @@ pub(super) struct Kill {
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Rm {
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     force: bool,
     /// Stop running containers first
@@ -72,7 +72,8 @@ pub(super) struct Rm {
 pub(super) async fn start(at: ProjectLoader<'_>, services: &Services) -> Result<(), CliError> {
     let mut context = at.open(&services.names).await?;
     if context.containers().await?.is_empty() {
-        return Err(CliError::failed("no container to start").hint("`shoal compose up` makes them"));
+        return Err(CliError::failed("no container to start")
+            .hint("run `shoal compose up` to create the containers"));
     }
     context.add_dependencies()?;
     context.start().await

@@ -15,27 +15,28 @@ use crate::error::CliError;
 
 #[derive(clap::Args, Debug, Default)]
 pub(super) struct Policy {
-    /// Replace containers though nothing has changed
+    /// Recreate containers even if nothing has changed
     #[arg(long)]
     force_recreate: bool,
-    /// Replace no container
+    /// Do not recreate existing containers
     #[arg(long, conflicts_with_all = ["force_recreate", "renew_anon_volumes"])]
     pub(super) no_recreate: bool,
-    /// Replace containers, and give them empty anonymous volumes
+    /// Recreate containers with empty anonymous volumes
     #[arg(short = 'V', long)]
     renew_anon_volumes: bool,
-    /// Remove containers of services that the files do not have any more
+    /// Remove containers of services that are no longer in the Compose files
     #[arg(long)]
     remove_orphans: bool,
     #[command(flatten)]
     pub(super) images: ImagePolicy,
-    /// Number of containers of a service
+    /// Number of containers to run for a service
     #[arg(long, value_name = "SERVICE=NUMBER", value_parser = parse_scale)]
     pub(super) scale: Vec<(String, u64)>,
-    /// Seconds until a container that is stopped is killed
+    /// Seconds to wait for a container to stop before killing it
     #[arg(short, long, value_name = "SECONDS")]
     pub(super) timeout: Option<i64>,
     // Scripts for docker have it; it describes the only behaviour here.
+    /// Accepted for compatibility with Docker Compose
     #[arg(long, hide = true)]
     quiet_pull: bool,
 }
@@ -43,7 +44,7 @@ pub(super) struct Policy {
 pub(super) fn parse_scale(text: &str) -> Result<(String, u64), &'static str> {
     let pair =
         text.split_once('=').and_then(|(name, count)| Some((name.into(), count.parse().ok()?)));
-    pair.ok_or("write SERVICE=NUMBER")
+    pair.ok_or("use SERVICE=NUMBER")
 }
 
 /// A service with the ids of the containers and the image that it refers to.
@@ -82,7 +83,9 @@ impl ComposeContext<'_> {
             .await?;
         } else if !orphans.is_empty() {
             let names = orphans.iter().map(Container::name).collect::<Vec<_>>().join(", ");
-            self.board.warn(&format!("orphan containers: {names}; --remove-orphans removes them"));
+            self.board.warn(&format!(
+                "found orphan containers: {names}; use --remove-orphans to remove them"
+            ));
         }
         Ok(())
     }
@@ -108,7 +111,9 @@ impl ComposeContext<'_> {
             return Err(service["container_name"].error("several replicas cannot share one name"));
         }
         if count > REPLICAS_MAX {
-            return Err(service.error(format!("at most {REPLICAS_MAX} replicas run on one node")));
+            return Err(
+                service.error(format!("at most {REPLICAS_MAX} replicas can run on one node"))
+            );
         }
         Ok(count)
     }
@@ -196,7 +201,9 @@ impl ComposeContext<'_> {
         let mut links = Vec::new();
         let first_of = async |other: &str| {
             let first = self.replicas(other).await?.into_iter().next().map(|item| item.0.id);
-            first.ok_or_else(|| CliError::failed(format!("{name} needs a container of {other}")))
+            first.ok_or_else(|| {
+                CliError::failed(format!("{name} needs a container of service {other}"))
+            })
         };
         for key in ["network_mode", "ipc", "pid"] {
             if let Some(other) = service[key].text().strip_prefix("service:") {

@@ -17,41 +17,43 @@ use crate::flags::create::Streams;
 /// Options that `exec` and `run` share.
 #[derive(clap::Args, Debug)]
 struct Program {
-    /// Run it in the background
+    /// Run the command in the background
     #[arg(short, long)]
     detach: bool,
-    /// Keys that leave it running
+    /// Key sequence that detaches and leaves the process running
     #[arg(long, value_name = "KEYS", default_value = DetachKeys::DEFAULT)]
     detach_keys: DetachKeys,
-    /// Variable of its environment
+    /// Set an environment variable
     #[arg(short, long, value_name = "NAME=VALUE")]
     env: Vec<String>,
-    /// Give it no terminal, though this command has one
+    /// Do not allocate a pseudo-terminal
     #[arg(short = 'T', long, alias = "no-TTY")]
     no_tty: bool,
-    /// User that it runs as
+    /// User and group to run as: NAME|UID[:GROUP|GID]
     #[arg(short, long)]
     user: Option<String>,
-    /// Folder that it runs in
-    #[arg(short, long, value_name = "FOLDER")]
+    /// Working directory inside the container
+    #[arg(short, long, value_name = "DIR")]
     workdir: Option<String>,
     // Both are the default; people type them out of habit.
+    /// Keep standard input open (the default)
     #[arg(short, long, hide = true, num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true")]
     interactive: Option<bool>,
+    /// Accepted for compatibility; a pseudo-terminal is allocated by default
     #[arg(short, long, hide = true)]
     tty: bool,
-    /// The service, then the program and its arguments
+    /// Service name, followed by the command and its arguments
     #[arg(value_name = "SERVICE", required = true, trailing_var_arg = true)]
     words: Vec<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Exec {
-    /// Number of the replica
+    /// Replica number, if the service has several containers
     #[arg(long, value_name = "NUMBER")]
     index: Option<u64>,
-    /// Give it all capabilities
+    /// Give the command all capabilities
     #[arg(long)]
     privileged: bool,
     #[command(flatten)]
@@ -60,37 +62,37 @@ pub(super) struct Exec {
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Run {
-    /// Remove the container when it ends
+    /// Remove the container when it exits
     #[arg(long)]
     rm: bool,
-    /// Name of the container
+    /// Container name
     #[arg(long)]
     name: Option<String>,
-    /// Do not start the services that it depends on
+    /// Do not start the service's dependencies
     #[arg(long)]
     no_deps: bool,
-    /// Program instead of the service's entrypoint
+    /// Override the service's entrypoint
     #[arg(long, value_name = "COMMAND")]
     entrypoint: Option<String>,
-    /// Label of the container
+    /// Set a label on the container
     #[arg(short, long, value_name = "KEY=VALUE")]
     label: Vec<String>,
     /// Publish a port
     #[arg(short, long, value_name = "PORT")]
     publish: Vec<String>,
-    /// Publish the ports of the service
+    /// Publish the service's ports
     #[arg(short = 'P', long)]
     service_ports: bool,
-    /// Mount a folder or a volume
+    /// Mount a host directory or a volume
     #[arg(short, long, value_name = "SOURCE:TARGET")]
     volume: Vec<String>,
-    /// Add a capability
+    /// Add a Linux capability
     #[arg(long, value_name = "NAME")]
     cap_add: Vec<String>,
-    /// Drop a capability
+    /// Drop a Linux capability
     #[arg(long, value_name = "NAME")]
     cap_drop: Vec<String>,
-    /// Let it answer to the names of the service
+    /// Give the container the service's network aliases
     #[arg(long)]
     use_aliases: bool,
     #[command(flatten)]
@@ -101,18 +103,18 @@ pub(super) struct Run {
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Copy {
-    /// Number of the replica; by default files go to all, and come from the first
+    /// Replica number [default: copy to all replicas, or from the first]
     #[arg(long, value_name = "NUMBER")]
     index: Option<u64>,
-    /// Keep the owners of the files
+    /// Preserve file ownership
     #[arg(short, long)]
     archive: bool,
-    /// Follow a link at the source
+    /// Follow a symbolic link in the source path
     #[arg(short = 'L', long)]
     follow_link: bool,
-    /// PATH, or SERVICE:PATH
+    /// Source: a local path or SERVICE:PATH
     from: String,
-    /// SERVICE:PATH, or PATH
+    /// Destination: a local path or SERVICE:PATH
     to: String,
 }
 
@@ -129,7 +131,7 @@ pub(super) async fn exec(
 ) -> Result<(), CliError> {
     let (service, command) = program.words.split_at(1);
     if command.is_empty() {
-        return Err(CliError::usage("COMMAND", "name the program after the service"));
+        return Err(CliError::usage("COMMAND", "specify a command after the service"));
     }
     let context = at.open(service).await?;
     let streams = program.streams();
@@ -229,7 +231,8 @@ async fn one_off(context: &ComposeContext<'_>, args: &Run, name: &str) -> Result
 pub(super) async fn copy(at: ProjectLoader<'_>, args: &Copy) -> Result<(), CliError> {
     let [from, to] = [&args.from, &args.to]
         .map(|text| text.split_once(':').filter(|_| !text.starts_with(['/', '.'])));
-    let wrong = || CliError::usage("cp", "write SERVICE:PATH for exactly one of the two");
+    let wrong =
+        || CliError::usage("cp", "exactly one of the two paths must have the form SERVICE:PATH");
     let (service, path) = from.xor(to).ok_or_else(wrong)?;
     let context = at.open(&[service.to_owned()]).await?;
     let mut all: Vec<Container> = context.replicas(service).await?;
@@ -239,7 +242,10 @@ pub(super) async fn copy(at: ProjectLoader<'_>, args: &Copy) -> Result<(), CliEr
         return Err(CliError::failed(format!("no container found for service \"{service}\"")));
     }
     if args.from == "-" && all.len() > 1 {
-        return Err(CliError::usage("--index", "the standard input goes to one replica: name it"));
+        return Err(CliError::usage(
+            "--index",
+            "required when copying from standard input to a service with several replicas",
+        ));
     }
     for item in all {
         let inside = format!("{}:{path}", item.name());

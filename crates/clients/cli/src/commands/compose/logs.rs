@@ -23,22 +23,22 @@ use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Logs {
-    /// Go on until all containers have ended
+    /// Keep streaming logs until all containers have exited
     #[arg(short, long)]
     follow: bool,
-    /// So many of the last lines of each container
+    /// Number of lines to show from the end of each container's log
     #[arg(short = 'n', long, default_value = "all", value_name = "LINES")]
     tail: String,
-    /// Lines since a time, or since a while such as 10m
+    /// Show logs since a timestamp (2026-01-31T12:00:00) or a relative time (10m)
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
-    /// Lines until a time
+    /// Show logs before a timestamp or a relative time
     #[arg(long, value_name = "TIME", conflicts_with = "follow")]
     until: Option<String>,
-    /// Only the replica with this number
+    /// Only show the logs of this replica
     #[arg(long, value_name = "NUMBER")]
     index: Option<u64>,
-    /// The same as --timestamps
+    /// Short for --timestamps
     #[arg(short = 't')]
     times: bool,
     #[command(flatten)]
@@ -49,13 +49,13 @@ pub(super) struct Logs {
 
 #[derive(clap::Args, Clone, Copy, Debug)]
 pub(super) struct Look {
-    /// Show the time of each line
+    /// Show a timestamp on each line
     #[arg(long)]
     timestamps: bool,
-    /// Leave out the names of containers
+    /// Do not prefix lines with container names
     #[arg(long)]
     no_log_prefix: bool,
-    /// Use no colours
+    /// Do not use colors
     #[arg(long)]
     no_color: bool,
 }

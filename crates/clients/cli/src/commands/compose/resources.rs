@@ -18,13 +18,13 @@ use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Pull {
-    /// Go on when an image cannot be pulled
+    /// Continue if an image cannot be pulled
     #[arg(long)]
     ignore_pull_failures: bool,
-    /// Leave out services that have `build`
+    /// Skip services that have a `build` section
     #[arg(long)]
     ignore_buildable: bool,
-    /// Which images to pull
+    /// When to pull images
     #[arg(long, default_value = "always", value_parser = ["always", "missing"])]
     policy: String,
     #[command(flatten)]
@@ -33,13 +33,13 @@ pub(super) struct Pull {
 
 #[derive(clap::Args, Clone, Debug, Default)]
 pub(super) struct ImagePolicy {
-    /// When to pull images, instead of `pull_policy`
+    /// When to pull images; overrides `pull_policy`
     #[arg(long, value_name = "WHEN", value_parser = ["always", "missing", "never"])]
     pull: Option<String>,
-    /// Build images, also those that are there
+    /// Build images even if they already exist
     #[arg(long)]
     pub(super) build: bool,
-    /// Build no image, even if it is missing
+    /// Do not build images, even if they are missing
     #[arg(long, conflicts_with = "build")]
     pub(super) no_build: bool,
 }
@@ -122,7 +122,7 @@ impl ComposeContext<'_> {
         } else {
             Err(service.error(format!("this node has no image {name}")).into())
         };
-        let hint = "`shoal compose build` makes it";
+        let hint = "run `shoal compose build` to build it";
         result.map_err(|error| if service["build"].is_present() { error.hint(hint) } else { error })
     }
 
@@ -152,20 +152,22 @@ impl ComposeContext<'_> {
             };
             return match old.is_some() || (kind == "networks" && is_in_swarm().await) {
                 true => Ok(()),
-                false => Err(node.error(format!("{line} is external, and does not exist")).into()),
+                false => Err(node
+                    .error(format!("{line} is declared as external but does not exist"))
+                    .into()),
             };
         }
         if let Some(labels) = old.as_ref().map(|old| &old["Labels"]) {
             let warn = |text: &str| self.board.warn(&format!("{line} {text}"));
             if labels[label::PROJECT] != self.project.name.as_str() {
-                warn("was not made for this project: write `external: true` to share it");
+                warn("was not created for this project: set `external: true` to share it");
                 return Ok(());
             }
             if labels.get(label::HASH).is_none_or(|hash| *hash == body["Labels"][label::HASH]) {
                 return Ok(());
             }
             if kind == "volumes" {
-                warn("keeps its data and its old settings: remove it to get the new ones");
+                warn("keeps its data and its old settings: remove it to apply the new ones");
                 return Ok(());
             }
             let mut on_it = self.all().await?;
@@ -185,6 +187,6 @@ fn should_pull(policy: &str, service: &YamlNode, is_there: bool) -> Result<bool,
         // A node keeps no time of the last pull, and asking for a known image costs little.
         "always" | "refresh" | "daily" | "weekly" => true,
         _ if policy.starts_with("every_") => true,
-        _ => return Err(service["pull_policy"].error("write always, missing or never").into()),
+        _ => return Err(service["pull_policy"].error("use always, missing or never").into()),
     })
 }

@@ -18,17 +18,17 @@ use crate::output::{ListLayout, Row, row_of};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Ps {
-    /// Also stopped ones, and those of `compose run`
+    /// Include stopped containers and containers created by `compose run`
     #[arg(short, long)]
     all: bool,
-    /// Only those in this state
+    /// Only list containers in this state
     #[arg(long, value_name = "STATE")]
     #[arg(value_parser = STATES)]
     status: Vec<String>,
-    /// Print the names of their services
+    /// Print only the service names
     #[arg(long)]
     services: bool,
-    /// Do not shorten ids and commands
+    /// Do not truncate the output
     #[arg(long)]
     no_trunc: bool,
     #[command(flatten)]
@@ -39,7 +39,7 @@ pub(super) struct Ps {
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Ls {
-    /// Also projects whose containers are stopped
+    /// Include stopped projects
     #[arg(short, long)]
     all: bool,
     #[command(flatten)]
@@ -48,27 +48,28 @@ pub(super) struct Ls {
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Port {
-    /// Number of the replica
+    /// Replica number, if the service has several containers
     #[arg(long, value_name = "NUMBER")]
     index: Option<u64>,
     /// Protocol of the port
     #[arg(long, default_value = "tcp", value_parser = ["tcp", "udp", "sctp"])]
     protocol: String,
+    /// Service name
     #[arg(value_name = "SERVICE")]
     name: String,
-    /// Port of the container
+    /// Container port
     port: u16,
 }
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Events {
-    /// One JSON object for each
+    /// Print each event as a JSON object
     #[arg(long)]
     json: bool,
-    /// Begin at a time, or a while ago such as 10m
+    /// Include past events since a timestamp (2026-01-31T12:00:00) or a relative time (10m)
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
-    /// End at a time
+    /// Stop streaming at this time
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
     #[command(flatten)]

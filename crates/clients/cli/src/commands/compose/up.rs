@@ -19,7 +19,7 @@ use crate::error::CliError;
 pub(super) struct Create {
     #[command(flatten)]
     pub(super) policy: Policy,
-    /// Leave out the services that these depend on
+    /// Skip the services' dependencies
     #[arg(long)]
     no_deps: bool,
     #[command(flatten)]
@@ -28,16 +28,16 @@ pub(super) struct Create {
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Up {
-    /// Return when the containers have started
+    /// Run the containers in the background
     #[arg(short, long, conflicts_with = "foreground")]
     detach: bool,
-    /// Return when they are healthy, or run if they have no health check
+    /// Wait until the containers are healthy, or running if they have no health check
     #[arg(long, conflicts_with = "foreground")]
     wait: bool,
-    /// Give up waiting after so long
+    /// Maximum number of seconds to wait
     #[arg(long, value_name = "SECONDS")]
     wait_timeout: Option<u64>,
-    /// Only create the containers
+    /// Create the containers without starting them
     #[arg(long, conflicts_with = "foreground")]
     no_start: bool,
     #[command(flatten)]
@@ -51,34 +51,35 @@ pub(super) struct Up {
 #[derive(clap::Args, Debug)]
 #[group(id = "foreground")]
 struct Foreground {
-    /// Stop all containers when one ends
+    /// Stop all containers if any container exits
     #[arg(long)]
     abort_on_container_exit: bool,
-    /// Stop all containers when one fails
+    /// Stop all containers if any container fails
     #[arg(long)]
     abort_on_container_failure: bool,
-    /// Stop all containers when one ends, and exit with the code of this service
+    /// Stop all containers if any container exits, and exit with this service's exit code
     #[arg(long, value_name = "SERVICE")]
     exit_code_from: Option<String>,
-    /// Show the output of this service only
+    /// Only show the output of this service
     #[arg(long, value_name = "SERVICE")]
     attach: Vec<String>,
     /// Do not show the output of this service
     #[arg(long, value_name = "SERVICE")]
     no_attach: Vec<String>,
-    /// Also show the output of services that the named ones depend on
+    /// Also show the output of dependencies
     #[arg(long)]
     attach_dependencies: bool,
-    /// Copy changed files into containers, as `compose watch` does
+    /// Sync changed files into containers, like `compose watch`
     #[arg(short, long, conflicts_with = "no_build")]
     watch: bool,
 }
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Scale {
-    /// Leave out the services that these depend on
+    /// Skip the services' dependencies
     #[arg(long)]
     no_deps: bool,
+    /// Number of containers to run for a service
     #[arg(value_name = "SERVICE=NUMBER", value_parser = parse_scale, required = true)]
     counts: Vec<(String, u64)>,
 }
@@ -91,7 +92,9 @@ impl Create {
     pub(super) fn load<'a>(&self, at: ProjectLoader<'a>) -> Result<ComposeContext<'a>, CliError> {
         let mut context = at.load(&self.services.names)?;
         if context.selected.is_empty() {
-            return Err(CliError::failed("no service selected").hint("name one, or a --profile"));
+            return Err(
+                CliError::failed("no service selected").hint("specify a service or a --profile")
+            );
         }
         if !self.no_deps {
             context.add_dependencies()?;

@@ -162,7 +162,9 @@ async fn sync(
                 context.put_files(&item.path("/archive?path=/&copyUIDGID=1"), &[file]).await?;
             }
             Some(Err(error)) => context.board.warn(&format!("{}: {error}", file.display())),
-            None => context.board.warn(&format!("{}: too large; use cp", file.display())),
+            None => context
+                .board
+                .warn(&format!("{}: too large to sync; use `shoal compose cp`", file.display())),
         }
     }
     Ok(())

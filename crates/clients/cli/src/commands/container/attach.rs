@@ -22,33 +22,34 @@ use crate::flags::create::Streams;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Start {
-    /// Show the container's output, send it signals, and end with its exit code
+    /// Attach to the container's output, forward signals, and exit with its exit code
     #[arg(short, long)]
     attach: bool,
-    /// The same, and pass the standard input on
+    /// Like --attach, and also attach standard input
     #[arg(short, long)]
     interactive: bool,
-    /// Keys in a row that leave the program running
+    /// Key sequence that detaches and leaves the process running
     #[arg(long, value_name = "KEYS", default_value = DetachKeys::DEFAULT)]
     detach_keys: DetachKeys,
+    /// Container names or IDs
     #[arg(value_name = "CONTAINER", required = true)]
     containers: Vec<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Attach {
-    /// Keys in a row that leave the program running
+    /// Key sequence that detaches and leaves the process running
     #[arg(long, value_name = "KEYS", default_value = DetachKeys::DEFAULT)]
     detach_keys: DetachKeys,
-    /// Do not pass the standard input on
+    /// Do not attach standard input
     #[arg(long)]
     no_stdin: bool,
-    /// Send signals to the program, such as that of ctrl-c
+    /// Forward signals, such as Ctrl+C, to the process
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_value_t = true, default_missing_value = "true")]
     #[arg(action = clap::ArgAction::Set)]
     sig_proxy: bool,
-    /// A task such as web.1, a service with one task, or a container
+    /// A container, a task such as web.1, or a service that has one task
     #[arg(value_name = "CONTAINER")]
     container: String,
 }
@@ -58,7 +59,7 @@ pub(super) async fn start(daemon: &mut Daemon, args: &Start) -> Result<(), CliEr
         return sequentially(daemon, &args.containers, "start").await;
     }
     let [name] = args.containers.as_slice() else {
-        return Err(CliError::failed("--attach: only one container can be attached to"));
+        return Err(CliError::failed("--attach: cannot attach to more than one container"));
     };
     let details = daemon.get_raw(&format!("{}/json", path_of(name))).await?;
     let path = path_of(details["Id"].as_str().unwrap_or(name));
@@ -178,7 +179,7 @@ async fn begin_wait(
         let status: Option<ExitStatus> = read_json(response).await?;
         drop(waiter);
         let status =
-            status.ok_or_else(|| CliError::disconnected("the daemon gave no exit code"))?;
+            status.ok_or_else(|| CliError::disconnected("the daemon returned no exit code"))?;
         match status.error["Message"].as_str() {
             None | Some("") => Ok(status.status_code),
             Some(message) => Err(CliError::failed(message)),

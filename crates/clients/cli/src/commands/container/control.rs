@@ -18,6 +18,7 @@ use crate::flags::create::resources::Resources;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Names {
+    /// Container names or IDs
     #[arg(value_name = "CONTAINER", required = true)]
     pub(super) containers: Vec<String>,
 }
@@ -27,33 +28,38 @@ pub(crate) struct Stop {
     /// Signal to send [default: the container's stop signal]
     #[arg(short, long, value_name = "SIGNAL")]
     signal: Option<String>,
-    /// Time until the container is killed; -1 for no limit [default: its stop timeout]
+    /// Seconds to wait before killing the container, or -1 for no limit [default: the container's
+    /// stop timeout]
     #[arg(short, long, alias = "time", value_name = "SECONDS")]
     timeout: Option<i64>,
+    /// Container names or IDs
     #[arg(value_name = "CONTAINER", required = true)]
     containers: Vec<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Kill {
-    /// Signal to send
+    /// Signal to send, by name or number
     #[arg(short, long, value_name = "SIGNAL", default_value = "KILL")]
     signal: String,
-    /// Tasks such as web.1, or containers
+    /// Containers, or tasks such as web.1
     #[arg(value_name = "CONTAINER", required = true)]
     containers: Vec<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Rename {
+    /// Container name or ID
     #[arg(value_name = "CONTAINER")]
     container: String,
+    /// New name for the container
     #[arg(value_name = "NEW_NAME")]
     name: String,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Update {
+    /// Container names or IDs
     #[arg(value_name = "CONTAINER", required = true)]
     containers: Vec<String>,
     #[command(flatten)]
@@ -62,15 +68,16 @@ pub(crate) struct Update {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Rm {
-    /// Kill containers that run, and accept that one does not exist
+    /// Kill running containers first, and ignore containers that do not exist
     #[arg(short, long)]
     force: bool,
-    /// Remove the link /CONTAINER/ALIAS instead
+    /// Remove the link /CONTAINER/ALIAS instead of a container
     #[arg(short, long)]
     link: bool,
-    /// Remove their anonymous volumes too
+    /// Also remove their anonymous volumes
     #[arg(short, long)]
     volumes: bool,
+    /// Container names or IDs
     #[arg(value_name = "CONTAINER", required = true)]
     containers: Vec<String>,
 }

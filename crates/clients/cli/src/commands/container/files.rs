@@ -14,15 +14,17 @@ use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Diff {
+    /// Container name or ID
     #[arg(value_name = "CONTAINER")]
     container: String,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Export {
-    /// File to write instead of standard output
+    /// Write to this file instead of standard output
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
+    /// Container name or ID
     #[arg(value_name = "CONTAINER")]
     container: String,
 }
@@ -32,13 +34,15 @@ pub(crate) struct Commit {
     /// Author of the image
     #[arg(short, long, value_name = "NAME")]
     author: Option<String>,
-    /// Do not pause the container while its files are read
+    /// Do not pause the container during the commit
     #[arg(long)]
     no_pause: bool,
     // Docker's earlier spelling.
+    /// Pause the container during the commit (the default)
     #[arg(short, long, hide = true, num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", conflicts_with = "no_pause")]
     pause: Option<bool>,
+    /// Container name or ID
     #[arg(value_name = "CONTAINER")]
     container: String,
     #[command(flatten)]

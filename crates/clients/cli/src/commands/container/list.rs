@@ -15,23 +15,23 @@ use crate::output::{ListLayout, Row, human, row_of};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Ps {
-    /// Containers that have ended too
+    /// Include stopped containers
     #[arg(short, long)]
     pub(crate) all: bool,
-    /// Only so many of the newest, ended ones too
+    /// Show the N most recently created containers, including stopped ones
     #[arg(short = 'n', long, value_name = "N")]
     pub(crate) last: Option<u32>,
-    /// Only the newest, even if it has ended
+    /// Show the most recently created container, even if it is stopped
     #[arg(short, long)]
     pub(crate) latest: bool,
-    /// Show the sizes of their writable layers
+    /// Show the size of each container's writable layer
     #[arg(short, long)]
     pub(crate) size: bool,
     #[command(flatten)]
     pub(crate) filters: Filters,
     #[command(flatten)]
     pub(crate) format: ListFormat,
-    /// Print IDs, images and commands in full
+    /// Do not truncate the output
     #[arg(long)]
     pub(crate) no_trunc: bool,
 }

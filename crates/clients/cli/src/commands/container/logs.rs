@@ -11,24 +11,25 @@ use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Logs {
-    /// Show the labels and variables that the log options name
+    /// Show the labels and environment variables selected by the log options
     #[arg(long)]
     pub(crate) details: bool,
-    /// Go on with new lines
+    /// Keep streaming new log lines
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// Only lines since a time (2026-01-31T12:00:00) or for as long (10m)
+    /// Show logs since a timestamp (2026-01-31T12:00:00) or a relative time (10m)
     #[arg(long, value_name = "TIME", default_value = "", hide_default_value = true)]
     pub(crate) since: String,
-    /// Only lines before a time
+    /// Show logs before a timestamp or a relative time
     #[arg(long, value_name = "TIME", default_value = "", hide_default_value = true)]
     pub(crate) until: String,
-    /// Only so many of the last lines, or all
+    /// Number of lines to show from the end of the log, or all
     #[arg(short = 'n', long, value_name = "N", default_value = "all")]
     pub(crate) tail: String,
-    /// Show when each line was written
+    /// Show a timestamp on each line
     #[arg(short, long)]
     pub(crate) timestamps: bool,
+    /// Container name or ID
     #[arg(value_name = "CONTAINER")]
     pub(crate) container: String,
 }
@@ -36,7 +37,9 @@ pub(crate) struct Logs {
 /// If the name is a service rather than a container, points to the right command.
 async fn hint_at_service_logs(daemon: &mut Daemon, name: &str, error: CliError) -> CliError {
     match daemon.get_raw(&format!("/services/{}", percent_encode(name))).await {
-        Ok(_) => error.hint(format!("`shoal service logs {name}` shows those of all its tasks")),
+        Ok(_) => {
+            error.hint(format!("run `shoal service logs {name}` to see the logs of all its tasks"))
+        }
         Err(_) => error,
     }
 }
@@ -94,7 +97,7 @@ impl Output {
             return Ok(next_chunk(&mut self.body).await?.map(|bytes| (StdStream::Stdout, bytes)));
         };
         loop {
-            let broken = |_| CliError::invalid_response(&"these are no lines of a log");
+            let broken = |_| CliError::invalid_response(&"the stream is not in the log format");
             if let Some(frame) = frames.next_frame().map_err(broken)? {
                 return Ok(Some(frame));
             }

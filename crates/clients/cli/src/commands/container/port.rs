@@ -12,9 +12,10 @@ use crate::output::human;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Port {
+    /// Container name or ID
     #[arg(value_name = "CONTAINER")]
     container: String,
-    /// Only print where this port of the container is published
+    /// Only show the mapping for this container port
     #[arg(value_name = "PORT[/PROTOCOL]")]
     port: Option<String>,
 }

@@ -20,13 +20,13 @@ use crate::flags::create::{CreateOptions, Pull, Streams};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Run {
-    /// Leave the container running and print its ID
+    /// Run the container in the background and print its ID
     #[arg(short, long, conflicts_with = "attach")]
     detach: bool,
-    /// Keys in a row that leave the program running
+    /// Key sequence that detaches and leaves the process running
     #[arg(long, value_name = "KEYS", default_value = DetachKeys::DEFAULT)]
     detach_keys: DetachKeys,
-    /// Send signals to the program, such as that of ctrl-c
+    /// Forward signals, such as Ctrl+C, to the process
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_value_t = true, default_missing_value = "true")]
     #[arg(action = clap::ArgAction::Set)]
@@ -92,8 +92,8 @@ async fn create_container(
         return pull_and_create(daemon, args, &body).await;
     };
     let failed = |error: std::io::Error| match error.kind() {
-        ErrorKind::AlreadyExists => CliError::failed(format!("--cidfile: {path} exists"))
-            .hint("make sure that its container does not run, and delete it"),
+        ErrorKind::AlreadyExists => CliError::failed(format!("--cidfile: {path} already exists"))
+            .hint("make sure that its container is not running, then delete the file"),
         _ => CliError::failed(format!("--cidfile: cannot write {path}: {error}")),
     };
     // Made first: scripts use it as a lock.

@@ -159,7 +159,7 @@ fn remove_file(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
 }
 
 fn escape_error(name: &Path) -> io::Error {
-    io::Error::other(format!("{} leads elsewhere", name.display()))
+    io::Error::other(format!("{} points outside the destination", name.display()))
 }
 
 #[cfg(test)]
@@ -216,7 +216,7 @@ mod tests {
         let link = format!("->{}", outside.path().display());
         let bad = archive(&[("x/", ""), ("x/out", &link), ("x/out/file", "!")]);
         let error = unpack(&bad[..], dir.path(), "x".as_ref()).unwrap_err();
-        assert!(error.to_string().contains("leads elsewhere"), "{error}");
+        assert!(error.to_string().contains("points outside the destination"), "{error}");
         assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
     }
 

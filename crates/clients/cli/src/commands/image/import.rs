@@ -16,7 +16,7 @@ pub(crate) struct Import {
     /// Platform of the image, such as linux/arm64
     #[arg(long, value_name = "PLATFORM")]
     platform: Option<String>,
-    /// Tar archive of a file system, or - for standard input
+    /// Tar archive of a filesystem: a file, a URL, or - for standard input
     #[arg(value_name = "FILE|URL|-")]
     source: String,
     #[command(flatten)]
@@ -28,7 +28,7 @@ pub(crate) struct NewImage {
     /// Dockerfile instruction to apply, such as 'ENV A=1'
     #[arg(short, long, value_name = "INSTRUCTION")]
     change: Vec<String>,
-    /// Comment in the image's history
+    /// Comment to record in the image's history
     #[arg(short, long, value_name = "TEXT")]
     message: Option<String>,
     /// Name of the new image
@@ -42,7 +42,9 @@ impl NewImage {
         if let Some(reference) = &self.reference
             && ImageName::parse(reference).map_err(CliError::from_daemon)?.digest.is_some()
         {
-            return Err(CliError::failed(format!("`{reference}`: a new image has no digest yet")));
+            return Err(CliError::failed(format!(
+                "`{reference}`: the name of a new image cannot include a digest"
+            )));
         }
         let reference = self.reference.as_deref().map(tagged);
         let (repository, tag) = reference.as_deref().map(split_tag).unzip();

@@ -14,12 +14,13 @@ use crate::output::{ListLayout, Row, human, row_of};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Push {
-    /// Push all tags that the repository has here
+    /// Push all of the repository's tags on this node
     #[arg(short, long)]
     pub(crate) all_tags: bool,
-    /// Only print the name
+    /// Only print the image name
     #[arg(short, long)]
     pub(crate) quiet: bool,
+    /// Image to push
     #[arg(value_name = "NAME[:TAG]")]
     pub(crate) reference: String,
 }
@@ -30,12 +31,13 @@ pub(crate) struct Search {
     pub(crate) filters: Filters,
     #[command(flatten)]
     pub(crate) format: ListFormat,
-    /// Most results to ask for, up to 100
+    /// Maximum number of results, up to 100
     #[arg(long, value_name = "NUMBER", default_value_t = 25)]
     pub(crate) limit: u32,
-    /// Print descriptions in full
+    /// Do not truncate the output
     #[arg(long)]
     pub(crate) no_trunc: bool,
+    /// Search term, optionally prefixed with a registry
     #[arg(value_name = "[REGISTRY/]TERM")]
     pub(crate) term: String,
 }
@@ -43,7 +45,9 @@ pub(crate) struct Search {
 pub(crate) async fn push(daemon: &mut Daemon, args: &Push) -> Result<(), CliError> {
     let mut reference = tagged(&args.reference);
     match (args.all_tags, reference == args.reference) {
-        (true, true) => return Err(CliError::usage("--all-tags", "write the name without a tag")),
+        (true, true) => {
+            return Err(CliError::usage("--all-tags", "specify the name without a tag"));
+        }
         (true, false) => reference.clone_from(&args.reference),
         (false, false) if !args.quiet => print_line("Using default tag: latest")?,
         (false, _) => {}

@@ -25,7 +25,8 @@ pub(crate) async fn download(
     output: Option<&Path>,
 ) -> Result<(), CliError> {
     if output.is_none() && io::stdout().is_terminal() {
-        let message = "cowardly refusing to save to a terminal: name a file or redirect";
+        let message =
+            "cowardly refusing to save to a terminal: specify a file or redirect the output";
         return Err(CliError::usage("--output", message));
     }
     let response = daemon.send(request(Method::GET, path, Body::default())?).await?;

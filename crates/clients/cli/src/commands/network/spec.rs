@@ -13,23 +13,23 @@ use crate::flags::values::labels;
 pub(super) fn from_args(args: &Create) -> Result<(NetworkSpec, NetworkScope), CliError> {
     let driver = NetworkDriver::from_name(&args.driver).ok_or_else(|| {
         CliError::usage("--driver", format!("could not find plugin {}", args.driver))
-            .hint("there are: overlay, bridge, macvlan, ipvlan")
+            .hint("available drivers: overlay, bridge, macvlan, ipvlan")
     })?;
     let side = match args.scope.as_deref() {
         None if driver == NetworkDriver::Overlay || args.ingress => NetworkScope::Cluster,
         None | Some("local") => NetworkScope::Node,
         Some("swarm") => NetworkScope::Cluster,
         Some(other) => {
-            let message = format!("unknown scope `{other}`: swarm or local");
+            let message = format!("unknown scope `{other}`: use swarm or local");
             return Err(CliError::usage("--scope", message));
         }
     };
     if args.ipam_driver != "default" {
-        let message = format!("unknown driver {}: there is only default", args.ipam_driver);
+        let message = format!("unknown driver {}: only default is supported", args.ipam_driver);
         return Err(CliError::usage("--ipam-driver", message));
     }
     if let Some((key, _)) = args.ipam_opt.first() {
-        let message = format!("unknown option {key}: the default driver has none");
+        let message = format!("unknown option {key}: the default IPAM driver has no options");
         return Err(CliError::usage("--ipam-opt", message));
     }
     let spec = NetworkSpec {
@@ -79,7 +79,10 @@ fn pools(args: &Create) -> Result<Vec<IpamPool>, CliError> {
     }
     for (name, text) in &args.aux_address {
         let address: IpAddr = text.parse().map_err(|_| {
-            CliError::usage("--aux-address", format!("`{name}={text}` has no address: write a=b"))
+            CliError::usage(
+                "--aux-address",
+                format!("`{name}={text}` has no address: use NAME=ADDRESS"),
+            )
         })?;
         let Some(pool) = pool_of(&mut pools, address) else {
             let message = format!("no matching subnet for aux-address {address}");

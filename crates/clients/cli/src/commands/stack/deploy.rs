@@ -23,7 +23,7 @@ pub(crate) struct Deploy {
     files: Files,
     #[command(flatten)]
     plan: PlanOptions,
-    /// Give the nodes your logins to the images' registries
+    /// Send your registry credentials to the nodes, so that they can pull private images
     #[arg(long)]
     with_registry_auth: bool,
     #[command(flatten)]
@@ -36,7 +36,7 @@ pub(crate) struct Diff {
     files: Files,
     #[command(flatten)]
     plan: PlanOptions,
-    /// Exit with 2 if something would change
+    /// Exit with code 2 if there are changes
     #[arg(long)]
     exit_code: bool,
 }
@@ -54,7 +54,10 @@ pub(super) async fn diff(daemon: &mut Daemon, args: &Diff) -> Result<(), CliErro
         lines.push(match change.update {
             None => format!("+ {}", change.line()),
             Some(_) => {
-                format!("~ {}\n    new content replaces the tasks that use it", change.line())
+                format!(
+                    "~ {}\n    the content changed, so the tasks that use it will be replaced",
+                    change.line()
+                )
             }
         });
     }
@@ -73,7 +76,10 @@ pub(super) async fn diff(daemon: &mut Daemon, args: &Diff) -> Result<(), CliErro
 /// The services to remove. Warns of those that stay.
 fn pruned(plan: &DeployPlan, options: &PlanOptions) -> Vec<String> {
     if !options.prune && !plan.orphans.is_empty() {
-        eprintln!("WARNING: not in the files: {}; --prune removes them", plan.orphans.join(", "));
+        eprintln!(
+            "WARNING: not in the Compose files: {}; use --prune to remove them",
+            plan.orphans.join(", ")
+        );
     }
     if options.prune { plan.orphans.clone() } else { Vec::new() }
 }
@@ -124,7 +130,7 @@ async fn apply(
         for file in files {
             let id = ids.get(&(kind, file.name.clone())).and_then(|id| id.parse().ok());
             file.id =
-                id.ok_or_else(|| CliError::invalid_response(&format!("{} has no id", file.name)))?;
+                id.ok_or_else(|| CliError::invalid_response(&format!("{} has no ID", file.name)))?;
         }
     }
     let (path, words) = match old {

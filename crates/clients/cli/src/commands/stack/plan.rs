@@ -19,10 +19,10 @@ use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct PlanOptions {
-    /// Remove services that the files do not have any more
+    /// Remove services that are no longer in the Compose files
     #[arg(long)]
     pub(super) prune: bool,
-    /// When to ask the registry for the digest of a tag
+    /// When to query the registry to pin an image tag to a digest
     #[arg(long, value_name = "WHEN", default_value = "always")]
     #[arg(value_parser = ["always", "changed", "never"])]
     resolve_image: String,
@@ -170,7 +170,7 @@ fn keep_live_settings(
     old: &ServiceSpec,
 ) -> Result<(), CliError> {
     if spec.mode.name() != old.mode.name() {
-        let text = format!("service {name} is {}, and a mode cannot change", old.mode.name());
+        let text = format!("service {name} is {}, and its mode cannot be changed", old.mode.name());
         let error = CliError::from(project.service(name)?.error(text));
         return Err(error.hint(format!("remove it first: shoal service rm {}", spec.name)));
     }
@@ -192,23 +192,33 @@ async fn resource(
     let refuse = |reason: &str| Err(node.error(format!("{kind}.{key}: {name} {reason}")).into());
     let is_local = old.is_some_and(|old| old["Scope"] == "local");
     if is_local && types::NetworkId::from_predefined_name(name).is_none() {
-        return refuse("is a network of this node alone: remove it, as `shoal compose down` does");
+        return refuse(
+            "is a local network of this node: remove it first, for example with `shoal compose \
+             down`",
+        );
     }
     if node["external"].is_set() {
-        return if old.is_some() { Ok(None) } else { refuse("is external, and does not exist") };
+        return if old.is_some() {
+            Ok(None)
+        } else {
+            refuse("is declared as external but does not exist")
+        };
     }
     let body = stack::resource_request(project, kind, key, &read_file)?;
     let Some(old) = old else { return Ok(Some(ResourceChange { kind, body, update: None })) };
     if old.get("Spec").unwrap_or(old)["Labels"][NAMESPACE] != project.name.as_str() {
-        return refuse("exists outside this stack: write `external: true`, or another `name`");
+        return refuse(
+            "already exists outside this stack: set `external: true`, or use another `name`",
+        );
     }
     if kind == "networks" {
         let is_same = |flag: &str| (old[flag] == true) == (body[flag] == true);
         return match is_superset(old, &body) && is_same("Internal") && is_same("Attachable") {
             true => Ok(None),
-            false => {
-                refuse("has other settings, and a network cannot change: give it a new `name`")
-            }
+            false => refuse(
+                "exists with different settings, and networks cannot be changed: give it a new \
+                 `name`",
+            ),
         };
     }
     let id = percent_encode(id_of(old));
@@ -247,7 +257,7 @@ pub(in crate::commands) fn compare(path: &str, old: &Json, new: &Json, lines: &m
         }
         // Only the order of networks has an effect: it is that of the interfaces.
         if lines.len() == before && name == "Networks" {
-            lines.push(format!("{name}: another order"));
+            lines.push(format!("{name}: order changed"));
         }
     } else if matches!(name, "Secrets" | "Configs") {
         let files = |list: &Json| -> Json {

@@ -27,22 +27,23 @@ const RECONNECT_POLL: Duration = Duration::from_millis(200);
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Backup {
-    /// File with the key; it is made if it does not exist [default: print a new key]
+    /// File with the encryption key, created if it does not exist [default: print a new key]
     #[arg(long, value_name = "FILE")]
     pub(super) key_file: Option<PathBuf>,
-    /// Have the leader write a backup now and on this cron schedule (@daily), or stop it with `off`
+    /// Back up now and then on this cron schedule, such as @daily; `off` stops scheduled backups
     #[arg(long, value_name = "CRON")]
     schedule: Option<String>,
     /// Time zone of the schedule, such as Europe/Berlin [default: UTC]
     #[arg(long, value_name = "ZONE", requires = "schedule")]
     pub(super) timezone: Option<String>,
-    /// Hours, days, weeks, months and years of which one backup is kept [default: 7d 4w 12m]
+    /// Retention policy: how many hourly, daily, weekly, monthly and yearly backups to keep
+    /// [default: 7d 4w 12m]
     #[arg(long, value_name = "POLICY", requires = "schedule")]
     pub(super) keep: Option<String>,
-    /// Secret with the credentials for a target in S3
+    /// Secret that contains the credentials for an S3 target
     #[arg(long, value_name = "NAME", requires = "schedule")]
     pub(super) secret: Option<String>,
-    /// Show the schedule and the last result; the exit code is 1 if the last attempt failed
+    /// Show the schedule and the last result; exit with code 1 if the last attempt failed
     #[arg(long, conflicts_with_all = ["key_file", "schedule", "file"])]
     status: bool,
     /// File to write; with --schedule, a directory on the managers or s3://BUCKET/PREFIX
@@ -52,15 +53,15 @@ pub(crate) struct Backup {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Restore {
-    /// File with the key [default: ask for it, or read standard input]
+    /// File with the encryption key [default: prompt for it, or read standard input]
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
     #[command(flatten)]
     addresses: Addresses,
-    /// File with the credentials for S3, in the same form as the secret of `swarm backup --secret`
+    /// File with the S3 credentials, in the same format as the secret for `swarm backup --secret`
     #[arg(long, value_name = "FILE")]
     s3_credentials: Option<PathBuf>,
-    /// File that `swarm backup` wrote, or the directory or s3://BUCKET/PREFIX of scheduled backups
+    /// Backup file, or the directory or s3://BUCKET/PREFIX that contains scheduled backups
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
@@ -73,7 +74,7 @@ pub(crate) struct Adopt {
     /// Do not ask for confirmation
     #[arg(short, long)]
     force: bool,
-    /// Name of the service, as `swarm unknown` lists it
+    /// Service name, as listed by `swarm unknown`
     #[arg(value_name = "SERVICE")]
     service: String,
 }
@@ -103,7 +104,7 @@ pub(super) fn read_or_create_key(key_file: Option<&Path>) -> Result<String, CliE
 
 fn new_key() -> Result<String, CliError> {
     let key =
-        pki::UnlockKey::generate().ok_or_else(|| CliError::failed("no key could be drawn"))?;
+        pki::UnlockKey::generate().ok_or_else(|| CliError::failed("cannot generate a key"))?;
     Ok(key.text().to_string())
 }
 
@@ -111,21 +112,21 @@ fn save_or_print_key(key: &str, key_file: Option<&Path>) -> Result<(), CliError>
     match key_file {
         Some(path) => save(path, format!("{key}\n").as_bytes()),
         None => print_line(format!(
-            "Keep this key apart from the file. It is shown only now:\n\n    {key}\n"
+            "Store this key separately from the backup. It will not be shown again:\n\n    {key}\n"
         )),
     }
 }
 
 async fn write_file(daemon: &mut Daemon, args: &Backup, path: &Path) -> Result<(), CliError> {
     if args.key_file.as_deref().is_some_and(|key| resolved(key) == resolved(path)) {
-        return Err(CliError::usage("--key-file", "name another file than that of the backup"));
+        return Err(CliError::usage("--key-file", "must not be the same file as the backup"));
     }
     // A rename would replace a device file.
     if path.metadata().is_ok_and(|meta| !meta.is_file()) {
-        return Err(CliError::usage("FILE", "name a regular file"));
+        return Err(CliError::usage("FILE", "must be a regular file"));
     }
     if is_bucket(path) {
-        return Err(CliError::usage("FILE", "backups go to S3 only with --schedule"));
+        return Err(CliError::usage("FILE", "backups to S3 require --schedule"));
     }
     let known = args.key_file.as_deref().filter(|path| path.exists());
     let key = known.map_or_else(new_key, |path| read_text("--key-file", path))?;
@@ -138,7 +139,7 @@ async fn write_file(daemon: &mut Daemon, args: &Backup, path: &Path) -> Result<(
         save_or_print_key(&key, args.key_file.as_deref())?;
     }
     save(path, &file)?;
-    print_line(format!("The swarm is saved in {}.", path.display()))
+    print_line(format!("Saved the swarm backup to {}.", path.display()))
 }
 
 fn is_bucket(path: &Path) -> bool {
@@ -151,8 +152,11 @@ fn source(args: &Restore) -> Result<(Option<String>, Vec<u8>), CliError> {
         (Some(credentials), true) => {
             Ok((Some(args.file.display().to_string()), load(credentials)?))
         }
-        (None, true) => Err(CliError::usage("--s3-credentials", "is needed for a backup in S3")),
-        (Some(_), false) => Err(CliError::usage("--s3-credentials", "needs s3://BUCKET/PREFIX")),
+        (None, true) => Err(CliError::usage("--s3-credentials", "required for backups to S3")),
+        (Some(_), false) => Err(CliError::usage(
+            "--s3-credentials",
+            "requires a target of the form s3://BUCKET/PREFIX",
+        )),
         (None, false) if args.file.is_dir() => {
             Ok((Some(resolved(&args.file).display().to_string()), Vec::new()))
         }
@@ -164,7 +168,7 @@ pub(super) async fn restore(daemon: &mut Daemon, args: &Restore) -> Result<(), C
     let (from, file) = source(args)?;
     let key = match &args.key_file {
         Some(path) => read_text("--key-file", path)?,
-        None => crate::commands::login::read_secret("Enter the key of the file: ")?,
+        None => crate::commands::login::read_secret("Enter the backup key: ")?,
     };
     let addresses = &args.addresses;
     let availability = args.addresses.availability.to_possible_value();
@@ -179,13 +183,13 @@ pub(super) async fn restore(daemon: &mut Daemon, args: &Restore) -> Result<(), C
     let response: Value =
         read_json(send(daemon, &path, &key, docker_api::full(file)).await?).await?;
     response["Source"].as_str().filter(|source| !source.is_empty()).map_or(Ok(()), print_line)?;
-    print_line("The swarm is restored: this node is its only manager.")?;
+    print_line("Swarm restored: this node is its only manager.")?;
     let hours = types::limits::RESTORE_WINDOW.0 / 3_600_000;
     print_line(format!(
-        "The join tokens are new: `shoal swarm join-token worker` prints one.\n\
+        "The join tokens have changed: run `shoal swarm join-token worker` to get a new one.\n\
          Nodes that were removed after the backup are members again: check `shoal node ls`.\n\
-         Settings, such as --worker-images, are as they were at the backup.\n\
-         Nodes that joined after the backup are admitted for the next {hours} hours."
+         Settings, such as --worker-images, are as they were at the time of the backup.\n\
+         Nodes that joined after the backup can rejoin for the next {hours} hours."
     ))?;
     let started = Instant::now();
     while response["AddressIsKnown"] == true
@@ -201,7 +205,7 @@ pub(super) async fn rejoin(daemon: &mut Daemon, address: &str) -> Result<(), Cli
     daemon
         .execute(Method::POST, &format!("/shoal/swarm/rejoin?address={}", percent_encode(address)))
         .await?;
-    print_line(format!("This node follows the swarm at {address}."))
+    print_line(format!("This node rejoined the swarm at {address}."))
 }
 
 pub(super) async fn unknown(daemon: &mut Daemon, remove: Option<&str>) -> Result<(), CliError> {
@@ -212,7 +216,7 @@ pub(super) async fn unknown(daemon: &mut Daemon, remove: Option<&str>) -> Result
     let Unknown { tasks, awaited } = daemon.get(UNKNOWN).await?;
     if !awaited.is_empty() {
         print_line(format!(
-            "Not here yet: {}. Run `shoal swarm rejoin ADDRESS` on each.",
+            "Not reconnected yet: {}. Run `shoal swarm rejoin ADDRESS` on each.",
             awaited.join(", ")
         ))?;
     }
@@ -226,7 +230,10 @@ pub(super) async fn unknown(daemon: &mut Daemon, remove: Option<&str>) -> Result
     };
     let head = "SERVICE\tNODE\tSTATE\tUNKNOWN TO THE SWARM BECAUSE".to_owned();
     print(&align(&[head].into_iter().chain(tasks.iter().map(row)).collect::<Vec<_>>()))?;
-    eprintln!("They stay until `shoal service adopt NAME` or `shoal swarm unknown --remove NAME`.");
+    eprintln!(
+        "These tasks stay until you run `shoal service adopt NAME` or `shoal swarm unknown \
+         --remove NAME`."
+    );
     Ok(())
 }
 
@@ -246,7 +253,10 @@ pub(crate) async fn adopt(daemon: &mut Daemon, args: &Adopt) -> Result<(), CliEr
     }
     let shown = templates["Fingerprint"].as_str().unwrap_or_default();
     daemon.execute(Method::POST, &format!("{path}/adopt?fingerprint={shown}")).await?;
-    eprintln!("Nodes do not store published ports, update settings and logins: set them again.");
+    eprintln!(
+        "Nodes do not store published ports, update settings or registry credentials: set them \
+         again."
+    );
     print_line(service)
 }
 
@@ -274,7 +284,7 @@ pub(super) async fn send(
     body: Body,
 ) -> Result<Response<Body>, CliError> {
     let key = HeaderValue::from_str(key.trim())
-        .map_err(|_| CliError::usage("--key-file", "must hold one line, the key"))?;
+        .map_err(|_| CliError::usage("--key-file", "must contain only the key, on one line"))?;
     let mut requested = request(Method::POST, path, body)?;
     requested.headers_mut().insert("shoal-backup-key", key);
     daemon.send(requested).await

@@ -25,11 +25,11 @@ pub(super) async fn set(
 ) -> Result<(), CliError> {
     if schedule == "off" {
         daemon.execute(Method::DELETE, SCHEDULE).await?;
-        return print_line("The swarm is no longer backed up on a schedule. Existing files stay.");
+        return print_line("Scheduled swarm backups are off. Existing backups are kept.");
     }
     let target = args.file.as_deref().and_then(|target| target.to_str());
     let target =
-        target.ok_or_else(|| CliError::usage("FILE", "name a directory or s3://BUCKET"))?;
+        target.ok_or_else(|| CliError::usage("FILE", "specify a directory or s3://BUCKET"))?;
     // Saved first, so that no backup is ever written with a key that nobody has.
     let key = read_or_create_key(args.key_file.as_deref())?;
     let options = query([
@@ -42,7 +42,9 @@ pub(super) async fn set(
     let response = send(daemon, &format!("{SCHEDULE}?{options}"), &key, Body::default()).await?;
     let answer: Value = read_json(response).await?;
     let file = answer["File"].as_str().unwrap_or(target);
-    print_line(format!("The swarm is saved in {file}, and again on the schedule {schedule}."))
+    print_line(format!(
+        "Saved the swarm backup to {file}. Further backups run on the schedule {schedule}."
+    ))
 }
 
 /// Fails unless the last attempt succeeded, so that monitoring can use the exit code.

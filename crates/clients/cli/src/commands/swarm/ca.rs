@@ -26,7 +26,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Ca) -> Result<(), CliError> 
 
 /// Waits until every node trusts only the new CA. Returns `false` if the user interrupts.
 async fn wait_for_rotation(daemon: &mut Daemon, quiet: bool) -> Result<bool, CliError> {
-    let hint = "the change goes on when these nodes are back, or removed with \
+    let hint = "the rotation will continue when these nodes are back, or when you remove them with \
                 `shoal node rm --force NODE`";
     let look = async || {
         let swarm: Swarm = daemon.get("/swarm").await?;
@@ -44,7 +44,7 @@ fn is_late(node: &Node) -> bool {
 }
 
 fn progress(count: usize, late: &[&Node]) -> String {
-    let text = format!("{} of {count} nodes have followed", count - late.len());
+    let text = format!("{} of {count} nodes rotated", count - late.len());
     let named = |node: &&Node| match node.status.state.as_str() {
         "ready" => node.description.hostname.clone(),
         state => format!("{} ({state})", node.description.hostname),
@@ -80,8 +80,8 @@ mod tests {
             node("e", "ready"),
         ];
         let late: Vec<&Node> = nodes.iter().collect();
-        assert_eq!(progress(9, &[]), "9 of 9 nodes have followed");
-        assert_eq!(progress(9, &late[..2]), "7 of 9 nodes have followed; waiting for a, b (down)");
+        assert_eq!(progress(9, &[]), "9 of 9 nodes rotated");
+        assert_eq!(progress(9, &late[..2]), "7 of 9 nodes rotated; waiting for a, b (down)");
         assert!(progress(9, &late).ends_with("waiting for a, b (down), c, 2 more"));
     }
 }

@@ -11,7 +11,7 @@ use crate::error::CliError;
 pub(super) async fn rotate(daemon: &mut Daemon, args: &RotateNetworkKey) -> Result<(), CliError> {
     let mut now: KeyRotationStatus = daemon.post("/shoal/network-key/rotate", &()).await?;
     let wanted = now.generation;
-    let hint = "the change goes on; see the log of the daemon on these nodes";
+    let hint = "the rotation continues in the background; check the daemon's log on these nodes";
     let look = async || {
         now = daemon.get("/shoal/network-key").await?;
         // If someone has rotated the keys again, this rotation must have finished.
@@ -29,16 +29,18 @@ pub(super) async fn rotate(daemon: &mut Daemon, args: &RotateNetworkKey) -> Resu
 
 fn summary(now: &KeyRotationStatus, wanted: u32, detached: bool) -> String {
     let text = match detached {
-        true => format!("Nodes change their keys of encrypted networks to generation {wanted}."),
+        true => format!("Nodes are rotating their network encryption keys to generation {wanted}."),
         false => format!(
-            "Successfully rotated the keys of encrypted networks: generation {wanted}, on {}.",
+            "Successfully rotated the network encryption keys to generation {wanted} on {}.",
             nodes(now.live)
         ),
     };
     match now.away {
         0 => text,
-        1 => format!("{text}\n1 node is away and gets its key when it is back."),
-        down => format!("{text}\n{down} nodes are away and get their keys when they are back."),
+        1 => format!("{text}\n1 node is down and will rotate its key when it is back."),
+        down => {
+            format!("{text}\n{down} nodes are down and will rotate their keys when they are back.")
+        }
     }
 }
 
@@ -57,7 +59,7 @@ fn progress(now: &KeyRotationStatus) -> String {
 fn waits(now: &KeyRotationStatus) -> String {
     let shown = now.lags.iter().take(NAMED_MAX);
     let mut texts: Vec<String> =
-        shown.map(|lag| format!("{} waits for {}", lag.name, lag.waits_for)).collect();
+        shown.map(|lag| format!("{} is waiting for {}", lag.name, lag.waits_for)).collect();
     if now.lags.len() > NAMED_MAX {
         texts.push(format!("and {} more", now.lags.len() - NAMED_MAX));
     }
@@ -84,9 +86,12 @@ mod tests {
 
     #[test]
     fn progress_names_who_is_waited_for() {
-        assert_eq!(progress(&at(3, 0, &["a"])), "2 of 3 nodes are done: a waits for its new key");
+        assert_eq!(
+            progress(&at(3, 0, &["a"])),
+            "2 of 3 nodes are done: a is waiting for its new key"
+        );
         let many = progress(&at(9, 0, &["a", "b", "c", "d", "e"]));
-        assert!(many.starts_with("4 of 9 nodes are done: a waits"), "{many}");
+        assert!(many.starts_with("4 of 9 nodes are done: a is waiting"), "{many}");
         assert!(many.ends_with("and 2 more"), "{many}");
     }
 
@@ -94,12 +99,14 @@ mod tests {
     fn the_summary_mentions_nodes_that_are_down() {
         assert_eq!(
             summary(&at(3, 0, &[]), 2, false),
-            "Successfully rotated the keys of encrypted networks: generation 2, on 3 nodes."
+            "Successfully rotated the network encryption keys to generation 2 on 3 nodes."
         );
         let down = summary(&at(1, 1, &[]), 2, false);
-        assert!(down.ends_with("on 1 node.\n1 node is away and gets its key when it is back."));
+        assert!(
+            down.ends_with("on 1 node.\n1 node is down and will rotate its key when it is back.")
+        );
         let down = summary(&at(1, 2, &["a"]), 2, true);
-        assert!(down.starts_with("Nodes change their keys"), "{down}");
-        assert!(down.ends_with("2 nodes are away and get their keys when they are back."));
+        assert!(down.starts_with("Nodes are rotating their network encryption keys"), "{down}");
+        assert!(down.ends_with("2 nodes are down and will rotate their keys when they are back."));
     }
 }

@@ -21,70 +21,84 @@ use crate::output::{ListLayout, Row, human, row_of};
 pub(crate) enum Command {
     /// Move a volume and its tasks to another node
     ///
-    /// The data is copied while the tasks run; they stop for the last changes only. Naming the
-    /// volume's present node calls a move off.
-    Move { volume: String, node: String },
-    /// Start the tasks of a volume whose node or disk is lost
+    /// The data is copied while the tasks keep running, and they only stop for the final sync. To
+    /// cancel a move, specify the volume's current node.
+    Move {
+        /// Volume name
+        volume: String,
+        /// Node to move the volume to
+        node: String,
+    },
+    /// Force a failover of a volume whose node or disk is lost
     Start {
-        /// Take the copy however old it is; without a copy, an empty volume
+        /// Use the standby copy no matter how old it is, or an empty volume if there is no copy
         #[arg(long, required = true)]
         accept_loss: bool,
+        /// Volume name
         volume: String,
     },
-    /// Put kept data in the place of its volume, whose present data is kept in turn
+    /// Replace a volume's data with a retained volume, and retain the current data
     ///
-    /// The other volumes of its task also get the data that was kept at the same time.
+    /// The task's other volumes also switch to the data that was retained at the same time.
     Use {
-        /// Leave the other volumes of its task as they are
+        /// Do not change the task's other volumes
         #[arg(long)]
         only: bool,
+        /// Retained volume, as listed by `volume ls --cluster`
         #[arg(value_name = "VOLUME.kept-TIME")]
         kept: String,
     },
-    /// Back up a volume now, to the target in its label shoal.backup
+    /// Back up a volume now, to the target in its shoal.backup label
     ///
-    /// The other volumes of its task that have backups are captured at the same moment.
+    /// If the task's other volumes have backups configured, they are captured at the same point in
+    /// time.
     Backup {
-        /// Accept a target that has no repository, or another one than earlier backups went to
+        /// Accept a target that has no repository, or a different one from earlier backups
         #[arg(long)]
         new_repository: bool,
-        /// Cancel the backup, verification or prune that is under way
+        /// Cancel the running backup, verification or prune
         #[arg(long, conflicts_with = "new_repository")]
         cancel: bool,
+        /// Volume name
         volume: String,
     },
-    /// Restore the last backup of a volume to a temporary directory, and check it
+    /// Verify a volume's latest backup by restoring it to a temporary directory
     ///
-    /// The command in the label shoal.backup-verify-command, if any, runs on the restored data in a
-    /// container of the service's image. The volume and its tasks are not touched.
-    Verify { volume: String },
-    /// List the backups of a volume; without a name, the volumes that have none
+    /// If the label shoal.backup-verify-command is set, that command runs on the restored data in a
+    /// container with the service's image. The volume and its tasks are not affected.
+    Verify {
+        /// Volume name
+        volume: String,
+    },
+    /// List a volume's backups, or the volumes that have no backups
     Backups {
-        /// Print the password with which restic reads the backups
+        /// Print the password that restic needs to read the backups
         #[arg(long, conflicts_with_all = ["format", "quiet"])]
         key: bool,
         #[command(flatten)]
         format: ListFormat,
+        /// Volume name; omit it to list the volumes that have no backups
         volume: Option<String>,
     },
-    /// Restore the last backup of a volume
+    /// Restore a volume from its latest backup
     ///
-    /// The other volumes of its task go back to the same moment. Tasks stop only once the backup
-    /// has been fetched, and the present data is kept as VOLUME.kept-TIME. If the volume's node is
-    /// down, it is restored on another node.
+    /// The task's other volumes are restored to the same point in time. Tasks keep running until
+    /// the backup has been downloaded, and the current data is retained as VOLUME.kept-TIME. If the
+    /// volume's node is down, the volume is restored on another node.
     Restore {
-        /// The last backup up to this time (2026-12-24T18:00:00Z), or up to so long ago (36h)
+        /// Use the latest backup up to this time (2026-12-24T18:00:00Z) or this long ago (36h)
         #[arg(long, value_name = "TIME")]
         at: Option<String>,
-        /// Make a new volume of this name on the same node, and leave the tasks running
+        /// Restore to a new volume with this name on the same node, and leave the tasks running
         #[arg(long = "as", value_name = "NAME")]
         name: Option<String>,
-        /// Leave the other volumes of its task as they are
+        /// Do not change the task's other volumes
         #[arg(long, conflicts_with = "name")]
         only: bool,
-        /// Accept another repository at the target than the one that the backups went to
+        /// Accept a different repository at the target from the one that earlier backups used
         #[arg(long)]
         new_repository: bool,
+        /// Volume name
         volume: String,
     },
 }
@@ -105,7 +119,10 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
             // An empty variable in a script must not mean "the last backup, in place".
             let given = [("--at", &at), ("--as", &name)];
             if let Some((flag, _)) = given.iter().find(|(_, value)| value.as_deref() == Some("")) {
-                return Err(CliError::usage(flag, "it is empty: write a value, or leave it out"));
+                return Err(CliError::usage(
+                    flag,
+                    "the value is empty: give a value, or omit the option",
+                ));
             }
             let at = at.as_deref().map(parse_backup_time).transpose()?.map(|at| at.0.to_string());
             let options = query([
@@ -214,7 +231,8 @@ async fn backups(daemon: &mut Daemon, volume: &str, format: &ListFormat) -> Resu
     let marked = all.iter().filter(|item| item["IsAfterEmptyStart"] == true).count();
     if marked > 0 {
         eprintln!(
-            "WARNING: {marked} of these were made after an empty start, so a restore skips them"
+            "WARNING: {marked} of these backups were made after the volume started empty, so a \
+             restore skips them"
         );
     }
     let row = |item: &Value| {

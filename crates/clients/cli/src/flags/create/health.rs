@@ -15,22 +15,22 @@ pub(super) struct Health {
     #[arg(long, value_name = "COMMAND")]
     #[serde(skip)]
     health_cmd: Option<String>,
-    /// Time between two checks
+    /// Time between health checks
     #[arg(long = "health-interval", value_name = "DURATION", value_parser = parse_nanos)]
     interval: Option<u64>,
-    /// Time that one check may take
+    /// Time limit for one health check
     #[arg(long = "health-timeout", value_name = "DURATION", value_parser = parse_nanos)]
     timeout: Option<u64>,
-    /// Time after the start in which failed checks do not count
+    /// Startup period in which failed checks do not count
     #[arg(long = "health-start-period", value_name = "DURATION", value_parser = parse_nanos)]
     start_period: Option<u64>,
-    /// Time between two checks in that period
+    /// Time between health checks during the start period
     #[arg(long = "health-start-interval", value_name = "DURATION", value_parser = parse_nanos)]
     start_interval: Option<u64>,
-    /// Failed checks in a row that make the container unhealthy
+    /// Consecutive failed checks that make the container unhealthy
     #[arg(long = "health-retries", value_name = "N")]
     retries: Option<u32>,
-    /// Turn the image's health check off
+    /// Disable the image's health check
     #[arg(long, conflicts_with_all = ["health_cmd", "interval", "timeout", "retries"])]
     #[arg(conflicts_with_all = ["start_period", "start_interval"])]
     #[serde(skip)]

@@ -19,41 +19,41 @@ use crate::flags::values::parse_label;
 #[command(next_help_heading = "Privileges and isolation")]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct HostAccess {
-    /// Give the container all capabilities and devices of the host
+    /// Give the container all capabilities and access to the host's devices
     #[arg(long)]
     privileged: bool,
-    /// Add a capability, or ALL
+    /// Add a Linux capability, or ALL
     #[arg(long, value_name = "CAPABILITY")]
     #[serde(serialize_with = "as_capabilities")]
     cap_add: Vec<String>,
-    /// Drop a capability, or ALL
+    /// Drop a Linux capability, or ALL
     #[arg(long, value_name = "CAPABILITY")]
     #[serde(serialize_with = "as_capabilities")]
     cap_drop: Vec<String>,
-    /// no-new-privileges, seccomp=FILE|unconfined, apparmor=PROFILE, label=… or
+    /// Security option: no-new-privileges, seccomp=FILE|unconfined, apparmor=PROFILE, label=… or
     /// systempaths=unconfined
     #[arg(long, value_name = "OPTION")]
     #[serde(skip)]
     security_opt: Vec<String>,
-    /// Further group of the program
+    /// Add the user to a supplementary group, by name or GID
     #[arg(long, value_name = "GROUP")]
     group_add: Option<Vec<String>>,
-    /// Device of the host as PATH[:TARGET][:rwm], or its CDI name
+    /// Add a host device: PATH[:TARGET][:rwm], or a CDI name
     #[arg(long, value_name = "DEVICE", value_parser = parse_host_device)]
     #[serde(skip)]
     device: Vec<Device>,
-    /// Allow devices by their numbers, such as 'c 188:* rwm'
+    /// Add a device cgroup rule, such as 'c 188:* rwm'
     #[arg(long = "device-cgroup-rule", value_name = "RULE", value_parser = parse_rule)]
     device_cgroup_rules: Option<Vec<String>>,
-    /// GPUs: all, a number, or device=0,1
+    /// GPUs to use: all, a count, or device=0,1
     #[arg(long, value_name = "GPUS", value_parser = parse_gpus)]
     #[serde(skip)]
     gpus: Vec<DeviceRequest>,
-    /// Kernel parameter of the container's namespaces
+    /// Set a namespaced kernel parameter
     #[arg(long = "sysctl", value_name = "KEY=VALUE", value_parser = parse_sysctl)]
     #[serde(serialize_with = "as_map")]
     sysctls: Vec<(String, String)>,
-    /// Run an init process that forwards signals and reaps children
+    /// Run an init process that forwards signals and reaps zombie processes
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", hide_possible_values = true)]
     init: Option<bool>,
@@ -73,14 +73,14 @@ pub(super) struct HostAccess {
     /// Cgroup namespace
     #[arg(long = "cgroupns", value_name = "MODE", value_parser = ["host", "private"])]
     cgroupns_mode: Option<String>,
-    /// Annotation in the OCI configuration
+    /// Add an annotation to the OCI configuration
     #[arg(long = "annotation", value_name = "KEY=VALUE", value_parser = parse_label)]
     #[serde(serialize_with = "as_map")]
     annotations: Vec<(String, String)>,
-    /// OCI runtime; only the default one exists
+    /// OCI runtime; only the default is supported
     #[arg(long, value_name = "NAME")]
     runtime: Option<String>,
-    /// Isolation technology; Linux has only default
+    /// Isolation technology; Linux only supports default
     #[arg(long, value_name = "NAME")]
     isolation: Option<String>,
 }
@@ -116,10 +116,10 @@ fn security_option(text: &str) -> Result<String, CliError> {
         Some(("seccomp", path)) if !matches!(path, "unconfined" | "builtin") => {
             let profile = read_text("--security-opt", Path::new(path))?;
             let profile: Json = serde_json::from_str(&profile)
-                .map_err(|error| wrong(format!("{path} is not JSON: {error}")))?;
+                .map_err(|error| wrong(format!("{path} is not valid JSON: {error}")))?;
             Ok(format!("seccomp={profile}"))
         }
-        None if text != "no-new-privileges" => Err(wrong(format!("`{text}`: write key=value"))),
+        None if text != "no-new-privileges" => Err(wrong(format!("`{text}`: use key=value"))),
         _ => Ok(text.to_owned()),
     }
 }
@@ -151,7 +151,7 @@ fn parse_rule(text: &str) -> Result<String, String> {
         {
             Ok(text.to_owned())
         }
-        _ => Err("write type, numbers and access, such as 'c 188:* rwm'".into()),
+        _ => Err("expected a type, device numbers and access, such as 'c 188:* rwm'".into()),
     }
 }
 
@@ -159,7 +159,7 @@ fn parse_sysctl(text: &str) -> Result<(String, String), String> {
     let (key, value) = parse_pair(text)?;
     let namespaced = ["net.", "fs.mqueue.", "kernel.msg", "kernel.sem", "kernel.shm"];
     if !namespaced.iter().any(|prefix| key.starts_with(prefix)) {
-        return Err(format!("`{key}` belongs to no namespace of a container"));
+        return Err(format!("`{key}` is not a namespaced kernel parameter"));
     }
     Ok((key, value))
 }
@@ -168,6 +168,6 @@ fn parse_pid_mode(text: &str) -> Result<String, String> {
     let is_shared = text.strip_prefix("container:").is_some_and(|name| !name.is_empty());
     match is_shared || matches!(text, "" | "host") {
         true => Ok(text.to_owned()),
-        false => Err("write host or container:NAME".into()),
+        false => Err("use host or container:NAME".into()),
     }
 }

@@ -27,10 +27,10 @@ use crate::flags::values::{labels, parse_label};
 #[derive(clap::Args, Debug)]
 #[command(disable_help_flag = true, args_override_self = true)]
 pub(crate) struct CreateOptions {
-    /// Image, and what replaces its command
+    /// Image to run, optionally followed by a command and its arguments
     #[arg(value_name = "IMAGE [COMMAND] [ARG...]", required = true, trailing_var_arg = true)]
     image_and_args: Vec<String>,
-    /// Name of the container [default: a random one]
+    /// Container name [default: a random name]
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
     /// Write the container's ID to a file, which must not exist
@@ -42,7 +42,7 @@ pub(crate) struct CreateOptions {
     /// When to pull the image
     #[arg(long, value_name = "WHEN", default_value = "missing")]
     pub(crate) pull: Pull,
-    /// Show no progress of a pull
+    /// Do not show pull progress
     #[arg(short, long)]
     pub(crate) quiet: bool,
     /// Remove the container and its anonymous volumes when it exits
@@ -89,48 +89,48 @@ struct Process {
     #[arg(short, long, value_name = "STREAM", ignore_case = true)]
     #[serde(skip)]
     attach: Vec<StandardStream>,
-    /// Keep the standard input open, and pass it on
+    /// Keep standard input open and attach it
     #[arg(short = 'i', long = "interactive")]
     open_stdin: bool,
-    /// Give the program a terminal
+    /// Allocate a pseudo-terminal
     #[arg(short, long)]
     tty: bool,
-    /// Replace the image's entry point; an empty one removes it
+    /// Override the image's entrypoint; an empty string removes it
     #[arg(long, value_name = "PROGRAM")]
     #[serde(skip)]
     entrypoint: Option<String>,
-    /// Set an environment variable; without a value, this command's own
+    /// Set an environment variable; NAME alone takes the value from your environment
     #[arg(short, long, value_name = "NAME=VALUE", value_parser = parse_variable)]
     #[serde(skip)]
     env: Vec<String>,
-    /// File with environment variables
+    /// Read environment variables from a file
     #[arg(long, value_name = "FILE")]
     #[serde(skip)]
     env_file: Vec<PathBuf>,
-    /// Label of the container
+    /// Set a label on the container
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = parse_label)]
     #[serde(skip)]
     label: Vec<(String, String)>,
-    /// File with labels, one a line
+    /// Read labels from a file, one per line
     #[arg(long, value_name = "FILE")]
     #[serde(skip)]
     label_file: Vec<PathBuf>,
-    /// Host name of the container [default: its short ID]
+    /// Container hostname [default: its short ID]
     #[arg(short, long, value_name = "NAME")]
     hostname: Option<String>,
     /// NIS domain name of the container
     #[arg(long, value_name = "NAME")]
     domainname: Option<String>,
-    /// User and group: NAME|UID[:GROUP|GID]
+    /// User and group to run as: NAME|UID[:GROUP|GID]
     #[arg(short, long, value_name = "USER")]
     user: Option<String>,
-    /// Working directory
+    /// Working directory inside the container
     #[arg(short, long = "workdir", value_name = "DIR")]
     working_dir: Option<String>,
     /// Signal that stops the container
     #[arg(long, value_name = "SIGNAL")]
     stop_signal: Option<String>,
-    /// Time between that signal and the kill; -1 for no limit
+    /// Seconds to wait after the stop signal before killing the container, or -1 for no limit
     #[arg(long, value_name = "SECONDS")]
     stop_timeout: Option<i64>,
 }
@@ -222,7 +222,7 @@ fn parse_variable(text: &str) -> Result<String, String> {
 pub(crate) fn parse_pair(text: &str) -> Result<(String, String), String> {
     match text.contains('=') {
         true => parse_label(text),
-        false => Err(format!("`{text}` has no value: write key=value")),
+        false => Err(format!("`{text}` has no value: use key=value")),
     }
 }
 

@@ -18,55 +18,55 @@ use crate::flags::values::labels;
 #[command(next_help_heading = "Networks")]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Networking {
-    /// Publish a port or a range on the host, such as 8080:80 or 127.0.0.1::53/udp
+    /// Publish a port or port range on the host, such as 8080:80 or 127.0.0.1::53/udp
     #[arg(short, long, value_name = "[[ADDRESS:]PORT:]PORT", value_parser = parse_publish)]
     #[serde(skip)]
     publish: Vec<Bindings>,
-    /// Publish all exposed ports on free ports of the host
+    /// Publish all exposed ports on free host ports
     #[arg(short = 'P', long = "publish-all")]
     publish_all_ports: bool,
-    /// Expose a port or a range
+    /// Expose a port or port range
     #[arg(long, value_name = "PORT", value_parser = parse_expose)]
     #[serde(skip)]
     expose: Vec<Bindings>,
-    /// A network, host, none or container:NAME; or name=NETWORK with alias, ip, ip6, mac-address,
-    /// link-local-ip, driver-opt and gw-priority [default: bridge]
+    /// Network to connect to: a name, host, none or container:NAME; or name=NETWORK with alias, ip,
+    /// ip6, mac-address, link-local-ip, driver-opt and gw-priority [default: bridge]
     #[arg(long, alias = "net", value_name = "NETWORK", value_parser = parse_network)]
     #[serde(skip)]
     network: Vec<(String, Endpoint)>,
-    /// Further name of the container on its first network
+    /// Add a DNS alias for the container on its first network
     #[arg(long, alias = "net-alias", value_name = "NAME")]
     #[serde(skip)]
     network_alias: Vec<String>,
-    /// IPv4 address on that network
+    /// IPv4 address on the first network
     #[arg(long, value_name = "ADDRESS")]
     #[serde(skip)]
     ip: Option<Ipv4Addr>,
-    /// IPv6 address on that network
+    /// IPv6 address on the first network
     #[arg(long, value_name = "ADDRESS")]
     #[serde(skip)]
     ip6: Option<Ipv6Addr>,
-    /// Link-local address on that network
+    /// Link-local address on the first network
     #[arg(long, value_name = "ADDRESS")]
     #[serde(skip)]
     link_local_ip: Vec<IpAddr>,
-    /// MAC address on that network
+    /// MAC address on the first network
     #[arg(long, value_name = "ADDRESS", value_parser = parse_mac)]
     #[serde(skip)]
     mac_address: Option<String>,
-    /// Know another container by its name, or as NAME:ALIAS by an alias
+    /// Link to another container, as NAME or NAME:ALIAS
     #[arg(long = "link", value_name = "CONTAINER", value_parser = parse_link)]
     links: Option<Vec<String>>,
-    /// Entry of /etc/hosts; the address may be host-gateway
+    /// Add an entry to /etc/hosts; the address can be host-gateway
     #[arg(long = "add-host", value_name = "NAME:ADDRESS", value_parser = parse_host)]
     extra_hosts: Option<Vec<String>>,
     /// DNS server
     #[arg(long, value_name = "ADDRESS")]
     dns: Option<Vec<IpAddr>>,
-    /// Option of the resolver, such as ndots:2
+    /// DNS resolver option, such as ndots:2
     #[arg(long = "dns-option", alias = "dns-opt", value_name = "OPTION")]
     dns_options: Option<Vec<String>>,
-    /// DNS search domain; a dot for none
+    /// DNS search domain, or . for none
     #[arg(long, value_name = "DOMAIN", value_parser = parse_domain)]
     dns_search: Option<Vec<String>>,
 }
@@ -80,19 +80,19 @@ pub(crate) struct Endpoint {
     /// IPv6 address, such as 2001:db8::33
     #[arg(long, value_name = "ADDRESS")]
     ip6: Option<Ipv6Addr>,
-    /// Further name of the container on the network
+    /// Add a DNS alias for the container on the network
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     alias: Vec<String>,
-    /// Know another container by its name, or as NAME:ALIAS by an alias
+    /// Link to another container, as NAME or NAME:ALIAS
     #[arg(long, value_name = "CONTAINER", value_parser = parse_link)]
     link: Vec<String>,
     /// Link-local address
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     link_local_ip: Vec<IpAddr>,
-    /// Option of the network's driver
+    /// Network driver option
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_pair)]
     driver_opt: Vec<(String, String)>,
-    /// The network with the highest priority has the default route
+    /// Gateway priority; the network with the highest priority provides the default route
     #[arg(long, value_name = "N")]
     gw_priority: Option<i64>,
     #[arg(skip)]
@@ -172,7 +172,7 @@ where
     if *field == T::default() {
         field.clone_from(given);
     } else if *given != T::default() {
-        return Err(CliError::usage(option, "is also given within --network"));
+        return Err(CliError::usage(option, "is also set in --network"));
     }
     Ok(())
 }
@@ -212,20 +212,20 @@ fn parse_mac(text: &str) -> Result<String, String> {
     let is_byte = |text: &&str| text.len() == 2 && text.bytes().all(|c| c.is_ascii_hexdigit());
     match bytes.len() == 6 && bytes.iter().all(is_byte) {
         true => Ok(bytes.join(":").to_ascii_lowercase()),
-        false => Err("write a MAC address, such as 92:d0:c6:0a:29:33".into()),
+        false => Err("expected a MAC address, such as 92:d0:c6:0a:29:33".into()),
     }
 }
 
 fn parse_link(text: &str) -> Result<String, String> {
     match text.is_empty() || text.matches(':').count() > 1 {
-        true => Err("write NAME or NAME:ALIAS".into()),
+        true => Err("use NAME or NAME:ALIAS".into()),
         false => Ok(text.to_owned()),
     }
 }
 
 fn parse_host(text: &str) -> Result<String, String> {
     let parts = text.split_once(['=', ':']).filter(|(name, _)| !name.is_empty());
-    let (name, address) = parts.ok_or("write NAME:ADDRESS")?;
+    let (name, address) = parts.ok_or("use NAME:ADDRESS")?;
     let address = unbracketed(address);
     if address != "host-gateway" && address.parse::<IpAddr>().is_err() {
         return Err(format!("`{address}` is not an IP address"));

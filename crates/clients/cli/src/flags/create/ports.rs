@@ -51,7 +51,7 @@ fn parse_long(text: &str) -> Result<Bindings, String> {
             Some(("published", value)) => published = value,
             Some(("target", value)) => target = value,
             Some(("protocol", value)) => protocol = value,
-            _ => return Err(format!("invalid field `{field}`: published, target or protocol")),
+            _ => return Err(format!("invalid field `{field}`: use published, target or protocol")),
         }
     }
     bindings("", published, &format!("{target}/{protocol}"))

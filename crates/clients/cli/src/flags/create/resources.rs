@@ -22,25 +22,25 @@ pub(crate) struct Resources {
     /// Number of CPUs, such as 0.5
     #[arg(long = "cpus", value_name = "N", value_parser = parse_cpus)]
     nano_cpus: Option<u64>,
-    /// Weight among containers that compete for CPU time
+    /// Relative CPU weight when containers compete for CPU time
     #[arg(short, long, value_name = "N")]
     cpu_shares: Option<i64>,
-    /// Period of the CPU quota
+    /// Length of the CPU quota period
     #[arg(long, value_name = "MICROSECONDS")]
     cpu_period: Option<i64>,
-    /// CPU time in each period
+    /// CPU time allowed per period
     #[arg(long, value_name = "MICROSECONDS")]
     cpu_quota: Option<i64>,
-    /// Period of real-time scheduling
+    /// Length of the real-time scheduling period
     #[arg(long = "cpu-rt-period", value_name = "MICROSECONDS")]
     cpu_realtime_period: Option<i64>,
-    /// Real-time CPU time in each period
+    /// Real-time CPU time allowed per period
     #[arg(long = "cpu-rt-runtime", value_name = "MICROSECONDS")]
     cpu_realtime_runtime: Option<i64>,
     /// CPUs to run on, such as 0-3 or 0,1
     #[arg(long, value_name = "LIST")]
     cpuset_cpus: Option<String>,
-    /// NUMA nodes to take memory from
+    /// NUMA memory nodes to use
     #[arg(long, value_name = "LIST")]
     cpuset_mems: Option<String>,
     /// Memory limit, such as 512m
@@ -49,13 +49,13 @@ pub(crate) struct Resources {
     /// Soft memory limit
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
     memory_reservation: Option<u64>,
-    /// Limit of memory and swap together; -1 for unlimited swap
+    /// Limit for memory plus swap, or -1 for unlimited swap
     #[arg(long, value_name = "SIZE", value_parser = parse_swap)]
     memory_swap: Option<i64>,
-    /// Limit of processes; -1 for none
+    /// Maximum number of processes, or -1 for no limit
     #[arg(long, value_name = "N")]
     pids_limit: Option<i64>,
-    /// Weight of block I/O, from 10 to 1000
+    /// Relative block I/O weight, from 10 to 1000
     #[arg(long, value_name = "N")]
     blkio_weight: Option<u16>,
 }
@@ -71,36 +71,36 @@ impl Resources {
 #[command(next_help_heading = "Restarts and limits")]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct FixedLimits {
-    /// Weight of block I/O on one device
+    /// Relative block I/O weight for one device
     #[arg(long, value_name = "DEVICE:N", value_parser = parse_weight)]
     blkio_weight_device: Option<Vec<Json>>,
-    /// Limit of bytes read from a device in a second
+    /// Limit the bytes per second read from a device
     #[arg(long = "device-read-bps", value_name = "DEVICE:SIZE", value_parser = parse_bps)]
     blkio_device_read_bps: Option<Vec<Json>>,
-    /// Limit of bytes written to a device in a second
+    /// Limit the bytes per second written to a device
     #[arg(long = "device-write-bps", value_name = "DEVICE:SIZE", value_parser = parse_bps)]
     blkio_device_write_bps: Option<Vec<Json>>,
-    /// Limit of reads from a device in a second
+    /// Limit the read operations per second on a device
     #[arg(long, value_name = "DEVICE:N", value_parser = parse_iops)]
     #[serde(rename = "BlkioDeviceReadIOps")]
     device_read_iops: Option<Vec<Json>>,
-    /// Limit of writes to a device in a second
+    /// Limit the write operations per second on a device
     #[arg(long, value_name = "DEVICE:N", value_parser = parse_iops)]
     #[serde(rename = "BlkioDeviceWriteIOps")]
     device_write_iops: Option<Vec<Json>>,
-    /// Tendency to swap, from 0 to 100
+    /// How readily the kernel swaps out the container's memory, from 0 to 100
     #[arg(long, value_name = "N", value_parser = -1..=100)]
     memory_swappiness: Option<i64>,
     /// Do not kill the container when it is out of memory
     #[arg(long)]
     oom_kill_disable: bool,
-    /// Preference of the host's OOM killer, from -1000 to 1000
+    /// OOM score adjustment, from -1000 to 1000; a higher score is killed first
     #[arg(long, value_name = "N")]
     oom_score_adj: Option<i64>,
-    /// Cgroup that the container's is made in
+    /// Parent cgroup for the container
     #[arg(long, value_name = "PATH")]
     cgroup_parent: Option<String>,
-    /// Limit of the process, such as nofile=1024:2048
+    /// Set a ulimit, such as nofile=1024:2048
     #[arg(long, value_name = "NAME=SOFT[:HARD]", value_parser = parse_ulimit)]
     #[serde(skip)]
     ulimit: Vec<Ulimit>,
@@ -121,7 +121,7 @@ fn parse_restart(text: &str) -> Result<Json, String> {
 
 fn split_device(text: &str) -> Result<(&str, &str), String> {
     let parts = text.rsplit_once(':').filter(|(path, _)| path.starts_with("/dev/"));
-    parts.ok_or_else(|| "write a device and an amount, such as /dev/sda:100".to_owned())
+    parts.ok_or_else(|| "expected a device and a value, such as /dev/sda:100".to_owned())
 }
 
 fn parse_weight(text: &str) -> Result<Json, String> {

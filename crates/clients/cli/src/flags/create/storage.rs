@@ -18,38 +18,38 @@ use crate::flags::values::{labels, parse_bytes, parse_label};
 #[command(next_help_heading = "Storage and logs")]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Storage {
-    /// Mount a volume, or a path of the host
+    /// Mount a volume or a host path
     #[arg(short, long, value_name = "[SOURCE:]TARGET[:OPTIONS]", value_parser = parse_volume)]
     #[serde(skip)]
     volume: Vec<String>,
-    /// Mount in the long form, such as type=bind,source=/a,target=/b,readonly
+    /// Add a mount in the long syntax, such as type=bind,source=/a,target=/b,readonly
     #[arg(long = "mount", value_name = "MOUNT", value_parser = parse_local_mount)]
     mounts: Option<Vec<Mount>>,
     /// Mount a tmpfs
     #[arg(long, value_name = "TARGET[:OPTIONS]", value_parser = parse_tmpfs)]
     #[serde(serialize_with = "as_map")]
     tmpfs: Vec<(String, String)>,
-    /// Mount the volumes of another container; add :ro to only read them
+    /// Mount another container's volumes; append :ro for read-only
     #[arg(long, value_name = "CONTAINER")]
     volumes_from: Option<Vec<String>>,
-    /// Driver of the volumes that are created
+    /// Driver for newly created volumes
     #[arg(long, value_name = "DRIVER")]
     volume_driver: Option<String>,
-    /// Mount the root file system read-only
+    /// Make the container's root filesystem read-only
     #[arg(long = "read-only")]
     readonly_rootfs: bool,
     /// Size of /dev/shm
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
     shm_size: Option<u64>,
-    /// Option of the writable layer, such as size=1g
+    /// Storage option for the writable layer, such as size=1g
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_pair)]
     #[serde(serialize_with = "as_map")]
     storage_opt: Vec<(String, String)>,
-    /// Log driver
+    /// Log driver: json-file, local, none, journald, syslog, gelf or fluentd
     #[arg(long, value_name = "DRIVER")]
     #[serde(skip)]
     log_driver: Option<String>,
-    /// Option of the log driver, such as max-size=10m
+    /// Log driver option, such as max-size=10m
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
     #[serde(skip)]
     log_opt: Vec<(String, String)>,
@@ -64,7 +64,7 @@ impl Storage {
     pub(super) fn host_config(&self) -> Result<Json, CliError> {
         let driver = self.log_driver.as_deref().unwrap_or_default();
         if driver == "none" && !self.log_opt.is_empty() {
-            return Err(CliError::usage("--log-opt", "the driver none has no options"));
+            return Err(CliError::usage("--log-opt", "the log driver none has no options"));
         }
         let mut binds = Vec::new();
         for volume in &self.volume {
@@ -80,7 +80,7 @@ impl Storage {
 
 fn parse_volume(text: &str) -> Result<String, String> {
     if text.split(':').any(str::is_empty) {
-        return Err("a part is empty: write for example data:/data:ro".into());
+        return Err("a part is empty: use a value such as data:/data:ro".into());
     }
     match text.split_once(':') {
         Some((source, rest)) => Ok(format!("{}:{rest}", absolute(source)?)),

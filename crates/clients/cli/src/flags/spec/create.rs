@@ -17,7 +17,7 @@ pub(crate) fn create(args: &Create) -> Result<ServiceSpec, CliError> {
     let (image, arguments) = args
         .image_and_args
         .split_first()
-        .ok_or_else(|| CliError::usage("IMAGE", "name the image to run"))?;
+        .ok_or_else(|| CliError::usage("IMAGE", "specify the image to run"))?;
     let mut env = Vec::new();
     for path in &args.env_file {
         environment::merge(&mut env, environment::read(path)?);

@@ -1,0 +1,134 @@
+//! The examples that `--help` and the CLI reference show for common commands.
+//!
+//! They are kept in one table so that a test can parse each of them.
+
+use clap::Command;
+
+const EXAMPLES: &[(&str, &[&str])] = &[
+    ("shoal daemon", &["shoal daemon --metrics-addr 127.0.0.1:9323"]),
+    ("shoal swarm init", &["shoal swarm init --advertise-addr 192.0.2.10"]),
+    ("shoal swarm join", &["shoal swarm join --token TOKEN 192.0.2.10:2377"]),
+    ("shoal swarm join-token", &["shoal swarm join-token worker"]),
+    ("shoal swarm update", &["shoal swarm update --autolock"]),
+    (
+        "shoal swarm backup",
+        &[
+            "shoal swarm backup --key-file swarm.key swarm.backup",
+            "shoal swarm backup --schedule @daily --key-file swarm.key /mnt/backup/swarm",
+        ],
+    ),
+    ("shoal swarm restore", &["shoal swarm restore --key-file swarm.key swarm.backup"]),
+    (
+        "shoal node update",
+        &[
+            "shoal node update --availability drain node2",
+            "shoal node update --label-add zone=a node2",
+        ],
+    ),
+    (
+        "shoal service create",
+        &[
+            "shoal service create --name web --replicas 3 --publish 8080:80 nginx",
+            "shoal service create --name cache --mount source=cache,target=/data redis",
+            "shoal service create --name tick --mode replicated-job --schedule @daily alpine date",
+        ],
+    ),
+    (
+        "shoal service update",
+        &[
+            "shoal service update --image nginx:1.27 --update-order start-first web",
+            "shoal service update --env-add LOG_LEVEL=debug web",
+        ],
+    ),
+    ("shoal service scale", &["shoal service scale web=5"]),
+    ("shoal service rollback", &["shoal service rollback web"]),
+    ("shoal service ps", &["shoal service ps --filter desired-state=running web"]),
+    ("shoal service logs", &["shoal service logs --follow --tail 100 web"]),
+    ("shoal service inspect", &["shoal service inspect --pretty web"]),
+    ("shoal stack deploy", &["shoal stack deploy -c compose.yaml shop"]),
+    ("shoal stack diff", &["shoal stack diff -c compose.yaml shop"]),
+    ("shoal compose up", &["shoal compose up --detach --build"]),
+    ("shoal compose exec", &["shoal compose exec web sh"]),
+    (
+        "shoal network create",
+        &[
+            "shoal network create --driver overlay --attachable backend",
+            "shoal network create --driver overlay --opt encrypted private",
+        ],
+    ),
+    ("shoal network check", &["shoal network check backend"]),
+    ("shoal secret create", &["shoal secret create db_password password.txt"]),
+    ("shoal secret update", &["shoal secret update db_password new-password.txt"]),
+    ("shoal config create", &["shoal config create nginx_conf nginx.conf"]),
+    ("shoal volume create", &["shoal volume create --label shoal.copies=1 data"]),
+    ("shoal volume ls", &["shoal volume ls --cluster"]),
+    ("shoal volume move", &["shoal volume move data node2"]),
+    ("shoal volume backup", &["shoal volume backup data"]),
+    (
+        "shoal volume restore",
+        &["shoal volume restore data", "shoal volume restore --at 36h --as data-old data"],
+    ),
+    ("shoal image pull", &["shoal image pull nginx:1.27"]),
+    ("shoal image save", &["shoal image save --output app.tar app:1.0"]),
+    ("shoal image load", &["shoal image load --input app.tar"]),
+    ("shoal build", &["shoal build --tag app:1.0 ."]),
+    (
+        "shoal run",
+        &["shoal run --rm -it alpine sh", "shoal run --detach --name web --publish 8080:80 nginx"],
+    ),
+    ("shoal exec", &["shoal exec -it web.1 sh"]),
+    ("shoal logs", &["shoal logs --follow --since 10m web"]),
+    ("shoal cp", &["shoal cp web.1:/etc/nginx/nginx.conf ."]),
+    ("shoal explain", &["shoal explain service web", "shoal explain task web.1"]),
+    ("shoal events", &["shoal events --since 1h --filter type=service"]),
+    ("shoal login", &["shoal login --username alice registry.example.com"]),
+    ("shoal ui", &["shoal ui", "shoal -H ssh://admin@manager1 ui"]),
+    ("shoal completion", &["shoal completion bash"]),
+];
+
+/// Returns the examples for a command such as `shoal service create`.
+pub(crate) fn of(path: &str) -> &'static [&'static str] {
+    let found = EXAMPLES.iter().find(|(command, _)| *command == path);
+    found.map(|(_, lines)| *lines).unwrap_or_default()
+}
+
+pub(crate) fn heading(examples: &[&str]) -> &'static str {
+    if examples.len() == 1 { "Example:" } else { "Examples:" }
+}
+
+/// Appends the examples to the help of the command at `path` and of its subcommands.
+pub(crate) fn with_examples(mut command: Command, path: &str) -> Command {
+    let examples = of(path);
+    if !examples.is_empty() {
+        command = command.after_help(format!("{}\n  {}", heading(examples), examples.join("\n  ")));
+    }
+    command.mut_subcommands(|child| {
+        let path = format!("{path} {}", child.get_name());
+        with_examples(child, &path)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{BuildInfo, command};
+
+    #[test]
+    fn every_example_parses_and_is_in_the_help_of_its_command() {
+        let root = command(BuildInfo { version: "0", commit: "0" });
+        for (path, lines) in EXAMPLES {
+            let words = path.split(' ').chain(["--help"]);
+            let help = root.clone().try_get_matches_from(words).unwrap_err().to_string();
+            for line in *lines {
+                assert!(help.contains(line), "{line}\n{help}");
+                let matches = root
+                    .clone()
+                    .try_get_matches_from(line.split(' '))
+                    .unwrap_or_else(|error| panic!("{line}: {error}"));
+                let chain = std::iter::successors(matches.subcommand(), |(_, m)| m.subcommand());
+                let names: Vec<&str> = chain.map(|(name, _)| name).collect();
+                assert_eq!(format!("shoal {}", names.join(" ")), *path, "{line}");
+            }
+        }
+    }
+}
