@@ -47,7 +47,9 @@ impl DataPathState {
                     filters.insert(scope, filter);
                 }
                 Ok(None) => {}
-                Err(error) => tracing::debug!(?scope, %error, "a network is made later"),
+                Err(error) => {
+                    tracing::debug!(?scope, %error, "cannot create a network yet; retrying later")
+                }
             }
         }
         if loaders.is_empty() {
@@ -84,7 +86,11 @@ impl DataPathState {
                     whole.remove(&scope);
                 }
                 Err(error) => {
-                    tracing::debug!(?scope, %error, "not loaded in full; comparing everything");
+                    tracing::debug!(
+                        ?scope,
+                        %error,
+                        "bulk load was incomplete; running a full resync"
+                    );
                     whole.insert(scope);
                 }
             }

@@ -132,7 +132,11 @@ impl DataPath {
             match looked {
                 Ok(found) => drop(open.insert(scope, found)),
                 Err(error) => {
-                    tracing::warn!(?scope, error = %chain(&error), "connections not looked at");
+                    tracing::warn!(
+                        ?scope,
+                        error = %chain(&error),
+                        "cannot inspect open connections"
+                    );
                     unknown.insert(scope);
                 }
             }
@@ -150,7 +154,11 @@ impl DataPath {
                 Ok(own) => drop(answer.send(tracked + own)),
                 Err(error) => {
                     let id = &container.id;
-                    tracing::warn!(id, error = %chain(&error), "its sockets were not looked at");
+                    tracing::warn!(
+                        id,
+                        error = %chain(&error),
+                        "cannot inspect a container's sockets"
+                    );
                 }
             }
         }

@@ -28,7 +28,7 @@ impl InstanceNames {
         let allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
         if instance.is_empty() || instance.len() > 32 || !instance.bytes().all(allowed) {
             return Err(io::Error::other(format!(
-                "instance id {instance:?} must be 1 to 32 letters, digits and hyphens"
+                "instance ID {instance:?} must be 1 to 32 letters, digits and hyphens"
             )));
         }
         let hash = fnv(instance);

@@ -113,10 +113,10 @@ impl DataPath {
     /// daemon of this instance left. Running containers keep their networking.
     pub async fn open(options: DataPathOptions) -> Result<Self, RuntimeError> {
         let namespace = namespace::persistent::own_namespace()
-            .map_err(|error| failed("find the network namespace", &chain(&error)))?;
+            .map_err(|error| failed("cannot find the network namespace", &chain(&error)))?;
         let DataPathOptions { run_dir, instance_id, subnet, address, encryption, resolver_port } =
             options;
-        let (node, namespace) = blocking("prepare the network", move || {
+        let (node, namespace) = blocking("cannot prepare the network", move || {
             let spares = NamespacePool::start(namespace.try_clone()?, resolver_port)?;
             let names = InstanceNames::new(&instance_id)?;
             let mut node = DataPathState::open(
@@ -179,18 +179,23 @@ impl DataPath {
 
     /// Sets the ports that another process holds, which are therefore not published.
     pub async fn set_unavailable(&self, ports: BTreeSet<PortBinding>) -> Result<(), RuntimeError> {
-        self.with_node("set the ports", move |node| node.set_unavailable(ports)).await
+        self.with_node("cannot set the published ports", move |node| node.set_unavailable(ports))
+            .await
     }
 
     /// Sets where the managers listen. Containers cannot reach these ports, or the VXLAN port, on
     /// any node.
     pub async fn set_managers(&self, managers: BTreeSet<SocketAddr>) -> Result<(), RuntimeError> {
-        self.with_node("guard the managers", move |node| node.set_managers(&managers)).await
+        self.with_node("cannot protect the managers' ports", move |node| {
+            node.set_managers(&managers)
+        })
+        .await
     }
 
     /// Sets the source address of this node's VXLAN packets.
     pub async fn set_address(&self, address: Option<IpAddr>) -> Result<(), RuntimeError> {
-        self.with_node("set the data path address", move |node| node.set_address(address)).await
+        self.with_node("cannot set the data path address", move |node| node.set_address(address))
+            .await
     }
 
     /// Like [`NodeNetworking::attach`], but sends the container's links to `begun` as soon as its
@@ -202,7 +207,7 @@ impl DataPath {
         started: oneshot::Sender<LocalContainer>,
     ) -> Result<NetworkSandbox, RuntimeError> {
         check_id(&wanted.id)?;
-        let step = "attach the task to the network";
+        let step = "cannot attach the task to the network";
         let inner = Arc::clone(&self.inner);
         let wanted = wanted.clone();
         let tell = |container: &LocalContainer| drop(started.send(container.clone()));
@@ -213,7 +218,7 @@ impl DataPath {
             let _ = done.send(inner.run_and_publish(|node| node.attach(&wanted, tell)));
             inner.node().after_attach(&wanted);
         }));
-        let attached = attached.await.map_err(|_| failed(step, &"it ended before its time"))?;
+        let attached = attached.await.map_err(|_| failed(step, &"it stopped unexpectedly"))?;
         attached.map_err(|error| failed(step, &chain(&error)))
     }
 
@@ -224,12 +229,15 @@ impl DataPath {
             return Ok(());
         }
         let id = id.to_owned();
-        self.with_node("lead to the resolver", move |node| node.set_resolver(&id, port)).await
+        self.with_node("cannot redirect DNS to the resolver", move |node| {
+            node.set_resolver(&id, port)
+        })
+        .await
     }
 
     /// Describes this node's data path, which ends at `address`, for the managers.
     pub async fn survey(&self, address: Option<IpAddr>) -> Result<types::DataPath, RuntimeError> {
-        self.with_node("look at the node's links", move |node| node.survey(address)).await
+        self.with_node("cannot list the node's interfaces", move |node| node.survey(address)).await
     }
 
     /// Compares everything with the kernel, repairs it, and returns the number of differences.
@@ -252,8 +260,8 @@ impl DataPath {
             let thoroughly = tick + 1 == CHECKS_PER_COMPARISON;
             match self.reconcile(thoroughly).await {
                 Ok(0) => {}
-                Ok(count) => tracing::warn!(count, "the network was not as wanted: mended"),
-                Err(error) => tracing::warn!(%error, "the network cannot be mended"),
+                Ok(count) => tracing::warn!(count, "repaired the network configuration"),
+                Err(error) => tracing::warn!(%error, "cannot repair the network configuration"),
             }
             if thoroughly {
                 self.update_conditions().await;
@@ -262,11 +270,11 @@ impl DataPath {
     }
 
     async fn reconcile(&self, thoroughly: bool) -> Result<usize, RuntimeError> {
-        self.with_node("repair the network", move |node| node.repair(thoroughly)).await
+        self.with_node("cannot repair the network", move |node| node.repair(thoroughly)).await
     }
 
     async fn update_conditions(&self) {
-        match self.with_node("look for what is wrong", DataPathState::conditions).await {
+        match self.with_node("cannot check for network problems", DataPathState::conditions).await {
             Ok(now) => {
                 self.inner.conditions.send_if_modified(|known| {
                     let other = *known != now;
@@ -274,19 +282,19 @@ impl DataPath {
                     other
                 });
             }
-            Err(error) => tracing::warn!(%error, "the node's conditions are not known"),
+            Err(error) => tracing::warn!(%error, "cannot determine the node's network conditions"),
         }
     }
 
     /// Describes how the kernel differs from the desired state of one network, without repairing
     /// it.
     pub async fn check(&self, network: NetworkId) -> Result<Vec<String>, RuntimeError> {
-        self.with_node("check the network", move |node| node.check(network)).await
+        self.with_node("cannot check the network", move |node| node.check(network)).await
     }
 
     /// Removes every trace of this instance: the containers' networks, the rules and the mounts.
     pub async fn remove_all(&self) -> Result<(), RuntimeError> {
-        self.with_node("remove the network", DataPathState::remove_all).await
+        self.with_node("cannot remove the network", DataPathState::remove_all).await
     }
 
     /// Runs `work` on the node, on a thread that may block.
@@ -304,7 +312,7 @@ impl DataPath {
     /// this thread if the runtime has others, because it takes little longer than handing it to
     /// another thread.
     async fn program(&self, update: NetworkMapUpdate) -> Result<TrackedAddresses, RuntimeError> {
-        let step = "program the network";
+        let step = "cannot configure the network";
         let is_here =
             is_small(&update) && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
         let inner = Arc::clone(&self.inner);
@@ -355,7 +363,8 @@ impl NodeNetworking for DataPath {
     async fn detach(&self, id: &str) -> Result<(), RuntimeError> {
         check_id(id)?;
         let id = id.to_owned();
-        self.with_node("detach the task from the network", move |node| node.detach(&id)).await
+        self.with_node("cannot detach the task from the network", move |node| node.detach(&id))
+            .await
     }
 
     async fn connections(&self, id: &str) -> Vec<NetworkId> {
@@ -369,7 +378,7 @@ impl NodeNetworking for DataPath {
     }
 
     async fn list_attached(&self) -> Result<Vec<String>, RuntimeError> {
-        self.with_node("observe the network", DataPathState::observe).await
+        self.with_node("cannot inspect the network", DataPathState::observe).await
     }
 }
 

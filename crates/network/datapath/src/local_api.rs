@@ -30,29 +30,33 @@ pub struct ConnectOptions {
 impl DataPath {
     /// Sets the node's local networks at startup.
     pub async fn set_local(&self, networks: Vec<LocalNetwork>) -> Result<(), RuntimeError> {
-        self.with_node("make the node's own networks", move |node| node.set_local(networks)).await
+        self.with_node("cannot create the node's local networks", move |node| {
+            node.set_local(networks)
+        })
+        .await
     }
 
     /// Chooses subnets for a new local network. Fails if the requested ones are in use, or none is
     /// free.
     pub async fn plan_local(&self, spec: NetworkSpec) -> Result<Vec<Subnet>, Fault> {
-        self.try_with_node("choose subnets", move |node| node.plan_local(&spec)).await
+        self.try_with_node("cannot choose subnets", move |node| node.plan_local(&spec)).await
     }
 
     /// Creates a local network, unless it exists. If that fails, nothing of it is left.
     pub async fn create_local(&self, network: LocalNetwork) -> Result<(), Fault> {
-        self.try_with_node("make the network", move |node| node.create_local(&network)).await
+        self.try_with_node("cannot create the network", move |node| node.create_local(&network))
+            .await
     }
 
     /// Removes a local network. Fails if a container is on it.
     pub async fn remove_local(&self, id: NetworkId) -> Result<(), Fault> {
-        self.try_with_node("remove the network", move |node| node.remove_local(id)).await
+        self.try_with_node("cannot remove the network", move |node| node.remove_local(id)).await
     }
 
     /// Connects a running container to a local network. If that fails, nothing has changed.
     pub async fn connect_container(&self, id: &str, options: ConnectOptions) -> Result<(), Fault> {
         let id = id.to_owned();
-        self.try_with_node("connect the container", move |node| {
+        self.try_with_node("cannot connect the container", move |node| {
             node.connect_container(&id, &options)
         })
         .await
@@ -62,7 +66,7 @@ impl DataPath {
     /// requires the network.
     pub async fn disconnect_container(&self, id: &str, network: NetworkId) -> Result<(), Fault> {
         let id = id.to_owned();
-        self.try_with_node("disconnect the container", move |node| {
+        self.try_with_node("cannot disconnect the container", move |node| {
             node.disconnect_container(&id, network)
         })
         .await
@@ -153,8 +157,8 @@ impl DataPathState {
         };
         let refuse = |code, message| Err(Fault::new(code, message));
         if container.links.is_empty() {
-            let message = "container cannot be connected to a network: it has that of the host, \
-                           or none";
+            let message =
+                "container cannot be connected to a network: its network mode is host or none";
             return refuse(ErrorCode::FailedPrecondition, message.to_owned());
         }
         let name = container.names.first().map_or(id, String::as_str);
@@ -165,7 +169,7 @@ impl DataPathState {
         }
         if container.links.len() >= NETWORKS_PER_CONTAINER_MAX {
             let message =
-                format!("container {name} is on {NETWORKS_PER_CONTAINER_MAX} networks already");
+                format!("container {name} is already on {NETWORKS_PER_CONTAINER_MAX} networks");
             return refuse(ErrorCode::FailedPrecondition, message);
         }
         Ok(container)
@@ -186,15 +190,14 @@ impl DataPathState {
             if !known.is_assignable(address) {
                 let nets: Vec<String> = known.nets().map(|net| net.to_string()).collect();
                 let message = format!(
-                    "{address} is no address that a container of network {} may have: its subnets \
-                     are {}",
+                    "{address} is not a valid container address on network {}: its subnets are {}",
                     known.spec.name,
                     nets.join(", ")
                 );
                 return Err(Fault::invalid(flag, message));
             }
             if let Some(other) = self.address_owner(network, address) {
-                let message = format!("Address already in use: {address} is that of {other}");
+                let message = format!("Address already in use: {address} belongs to {other}");
                 return Err(Fault { code: ErrorCode::Conflict, ..Fault::invalid(flag, message) });
             }
         }
@@ -234,7 +237,7 @@ impl DataPathState {
             )),
             Some(AttachedBy::Service | AttachedBy::Managers) => Some(Fault::new(
                 ErrorCode::FailedPrecondition,
-                format!("container {name} is on network {title} because its service is"),
+                format!("container {name} is attached to network {title} by its service"),
             )),
         };
         if let Some(fault) = fault {

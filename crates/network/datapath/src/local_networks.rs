@@ -52,7 +52,7 @@ impl DataPathState {
                     && !own.contains(&link)
                     && !is_link_scoped(route.net);
                 if counts {
-                    routes.push((route.net, format!("route of this host ({link})")));
+                    routes.push((route.net, format!("host route ({link})")));
                 }
             }
         }
@@ -151,11 +151,11 @@ impl DataPathState {
                 let taken = |other: &&LocalNetwork| other.bridge_name() == Some(name);
                 if let Some(other) = self.local.values().find(taken) {
                     let other = &other.spec.name;
-                    return bad(format!("bridge name {name} is that of network {other} already"));
+                    return bad(format!("bridge name {name} is already used by network {other}"));
                 }
                 match find(name) {
                     Some(link) if link.kind != "bridge" => {
-                        bad(format!("link {name} of this host is no bridge"))
+                        bad(format!("host interface {name} is not a bridge"))
                     }
                     _ => Ok(()),
                 }
@@ -164,9 +164,11 @@ impl DataPathState {
                 let is_vlan = split_vlan(parent).is_some_and(|(base, _)| find(base).is_some());
                 match find(parent) {
                     Some(link) if link.name == netplan::link::LOOPBACK => {
-                        bad("the loopback cannot be the parent of a network".to_owned())
+                        bad("the loopback interface cannot be the parent of a network".to_owned())
                     }
-                    None if !is_vlan => bad(format!("parent={parent}: this host has no such link")),
+                    None if !is_vlan => {
+                        bad(format!("parent={parent}: this host has no such interface"))
+                    }
                     Some(_) | None => Ok(()),
                 }
             }
@@ -210,7 +212,7 @@ impl DataPathState {
                 Ok(differing) => count += differing,
                 Err(error) => {
                     let name = &network.spec.name;
-                    tracing::warn!(network = name, %error, "a network is not as it should be");
+                    tracing::warn!(network = name, %error, "cannot configure a local network");
                 }
             }
         }
@@ -292,7 +294,7 @@ impl DataPathState {
         let first = format!("{}{first}", self.names.link_prefix);
         self.host.route.request(devices::add_device(&first, device))?;
         let Some(index) = self.host.index_of(&first)? else {
-            return Err(io::Error::other(format!("{first} vanished")));
+            return Err(io::Error::other(format!("{first} disappeared")));
         };
         let whose = devices::set_alias(index, &self.names.alias);
         if let Err(error) = self.host.route.batch(vec![whose, devices::rename(index, name)], &[]) {
@@ -306,7 +308,7 @@ impl DataPathState {
     fn try_child_link(&mut self, network: &LocalNetwork) -> io::Result<Result<(), Fault>> {
         let parent = self.local_device(network);
         let Some(parent) = self.host.index_of(&parent)? else {
-            return Err(io::Error::other(format!("parent {parent} is not there")));
+            return Err(io::Error::other(format!("parent {parent} does not exist")));
         };
         let name = format!("{}try", self.names.link_prefix);
         let part = ChildLink { name: &name, parent, mac: [0; 6], mtu: 0, namespace: None };
@@ -397,7 +399,9 @@ impl DataPathState {
         }
         let Some(stands_on) = stands_on else {
             let name = &network.spec.name;
-            return Err(io::Error::other(format!("network {name}: link {device} is not there")));
+            return Err(io::Error::other(format!(
+                "network {name}: interface {device} does not exist"
+            )));
         };
         let namespace = self.containers.open_one(id)?;
         if network.spec.driver != NetworkDriver::Bridge {
@@ -412,7 +416,7 @@ impl DataPathState {
             VethEnd { name: &interface.name, mac: end.hardware, mtu, namespace: Some(&namespace) };
         self.host.route.request(add_pair(&near, &far))?;
         let Some(port) = self.host.index_of(&end.link)? else {
-            return Err(io::Error::other(format!("{} vanished", end.link)));
+            return Err(io::Error::other(format!("{} disappeared", end.link)));
         };
         if end.v6.is_none() {
             // A link-local address would be announced to every other container on the bridge.
@@ -452,7 +456,7 @@ impl DataPathState {
         };
         self.host.route.request(devices::add_child_link(network, &part))?;
         let Some(index) = inside.index_of(&name)? else {
-            return Err(io::Error::other(format!("{name} vanished")));
+            return Err(io::Error::other(format!("{name} disappeared")));
         };
         inside.route.request(devices::rename(index, &interface.name))
     }
@@ -535,15 +539,20 @@ fn creation_failed(network: &LocalNetwork, error: &io::Error) -> Fault {
         Some(libc::EOPNOTSUPP) if network.parent().is_none() && driver != "bridge" => {
             return Fault::invalid(
                 "--opt",
-                "parent: name the link of this host that it is a part of",
+                "parent: specify the host interface to attach the network to",
             )
-            .hint("this kernel has no dummy links, which would stand in for one");
+            .hint(
+                "this kernel does not support dummy interfaces, which a network without a parent \
+                 needs",
+            );
         }
-        Some(libc::EOPNOTSUPP) => format!("this kernel has no {driver} links"),
-        Some(libc::EBUSY) => "another kind of network, or its mode, has it for itself".to_owned(),
+        Some(libc::EOPNOTSUPP) => format!("this kernel does not support {driver} interfaces"),
+        Some(libc::EBUSY) => {
+            "the parent is in exclusive use by a network of another type or mode".to_owned()
+        }
         _ => error.to_string(),
     };
-    let message = format!("network {name}: {driver}{parent} cannot be made: {what}");
+    let message = format!("network {name}: cannot create {driver}{parent}: {what}");
     Fault { field: "--driver".into(), ..Fault::new(ErrorCode::FailedPrecondition, message) }
 }
 

@@ -50,9 +50,10 @@ impl DataPath {
             let inner = self.clone().inner;
             let make =
                 move || enter(&inner.namespace, || PooledNamespace::create(inner.resolver_port));
-            created = Some(blocking("make a network namespace", make).await.map_err(internal)?);
+            created =
+                Some(blocking("cannot create a network namespace", make).await.map_err(internal)?);
         }
-        self.try_with_node("attach the container", move |node| {
+        self.try_with_node("cannot attach the container", move |node| {
             match node.plan_standalone(&wanted) {
                 Ok(plan) => node.apply_standalone(&wanted.id, &plan, created).map(|()| Ok(plan)),
                 Err(fault) => Ok(Err(fault)),
@@ -75,7 +76,7 @@ impl DataPath {
             node.plan_outbound(&mut after, &before)?;
             node.reshape(&id, &after)
         };
-        self.with_node("disconnect the container", part).await.map_err(internal)
+        self.with_node("cannot disconnect the container", part).await.map_err(internal)
     }
 
     /// Removes the namespace and everything that leads to it. It is not an error if it is missing.
@@ -92,7 +93,7 @@ impl DataPath {
         // Links that vanish before the plan is updated would look like damage.
         let _alive = self.inner.containers.open_one(id);
         // Remove the mount first: the next daemon drops a record that has no mount.
-        let step = "detach the container";
+        let step = "cannot detach the container";
         let id = id.to_owned();
         let namespaces = self.inner.containers.clone();
         let name = id.clone();

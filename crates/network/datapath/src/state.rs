@@ -161,7 +161,11 @@ impl DataPathState {
     /// Older kernels have no timeout objects, and use the host's timeouts.
     fn probe_host(&mut self) -> io::Result<()> {
         if let Err(error) = self.repair_scope(NamespaceId::Host) {
-            tracing::warn!(%error, "connections of the mesh get the host's own time-outs");
+            tracing::warn!(
+                %error,
+                "cannot set connection tracking timeouts for the routing mesh; using the host's \
+                 defaults"
+            );
             self.kernel.timeouts = false;
             self.repair_scope(NamespaceId::Host)?;
         }
@@ -304,7 +308,7 @@ impl DataPathState {
                 }
             };
             let settled = applied.or_else(|error| {
-                tracing::debug!(?scope, %error, "a change failed; comparing everything");
+                tracing::debug!(?scope, %error, "a network change failed; running a full resync");
                 self.repair_scope(scope).map(drop)
             });
             if result.is_ok() {
@@ -379,10 +383,10 @@ impl DataPathState {
     pub(crate) fn check(&mut self, network: NetworkId) -> io::Result<Vec<String>> {
         let scope = self.scope_of(network);
         let Some(wanted) = self.planner.desired(scope) else {
-            return Ok(vec![format!("this node takes no part in network {network}")]);
+            return Ok(vec![format!("this node is not attached to network {network}")]);
         };
         let Some(handle) = self.handles.get_mut(&scope) else {
-            return Ok(vec!["the namespace of the network is missing".to_owned()]);
+            return Ok(vec!["the network's namespace is missing".to_owned()]);
         };
         let mut all = Vec::new();
         if handle.index(link::VXLAN)?.is_none() {
@@ -393,12 +397,12 @@ impl DataPathState {
             (changes.routes.len(), "routes are missing"),
             (changes.neighbours.len() + changes.forwarding.len(), "peers are missing"),
             (changes.addresses.len(), "addresses are missing"),
-            (changes.edits.len(), "rules are not as wanted"),
-            (changes.routes_gone.len(), "routes are too many"),
-            (changes.later.len(), "entries of balancers are too many"),
+            (changes.edits.len(), "rules are out of date"),
+            (changes.routes_gone.len(), "routes are stale"),
+            (changes.later.len(), "load balancer entries are stale"),
         ] {
             if count > 0 {
-                all.push(format!("{count} {what}; they are mended within seconds"));
+                all.push(format!("{count} {what}; this should be repaired within seconds"));
             }
         }
         let parts = self.planner.networks().chain(self.planner.ingress());
@@ -519,7 +523,7 @@ fn find_mesh_subnets(
         routes.extend(all.filter(|route| Some(route.link) != gateway).map(|route| route.net));
     }
     choose_mesh_subnets(names, &own, &routes, requested)
-        .ok_or_else(|| io::Error::other("every candidate subnet is in use; name one"))
+        .ok_or_else(|| io::Error::other("every candidate subnet is in use; specify one"))
 }
 
 /// Returns a starting token that differs from that of any other process.

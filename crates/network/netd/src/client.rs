@@ -46,10 +46,10 @@ pub enum NetdError {
     #[error("netd cannot be reached: {0}")]
     Unreachable(String),
     /// It did not respond in time, and is being restarted.
-    #[error("netd does not answer")]
+    #[error("netd is not responding")]
     TimedOut,
     /// The container's namespace is gone, or the system is out of sockets.
-    #[error("names cannot be served to container {id}: {reason}")]
+    #[error("cannot serve DNS to container {id}: {reason}")]
     Container { id: String, reason: String },
     /// [`NetdClient::stop`] was called.
     #[error("netd was stopped")]

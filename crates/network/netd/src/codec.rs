@@ -10,13 +10,13 @@ use ipnet::IpNet;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// The peer is another program, or the stream is out of sync.
-    #[error("the message ends early")]
+    #[error("the message is truncated")]
     Short,
     /// A string is not valid UTF-8.
-    #[error("a text is not UTF-8")]
+    #[error("a string is not UTF-8")]
     Text,
     /// A field has an impossible value.
-    #[error("{0} has a value that it cannot have")]
+    #[error("{0} has an invalid value")]
     Value(&'static str),
 }
 

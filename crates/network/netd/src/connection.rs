@@ -93,7 +93,7 @@ async fn read_replies(mut read: OwnedReadHalf, replies: mpsc::Sender<(u32, Reply
                     }
                 }
                 Err(error) => {
-                    tracing::error!(%error, "netd cannot be understood");
+                    tracing::error!(%error, "invalid message from netd");
                     return;
                 }
             }

@@ -43,12 +43,12 @@ pub(crate) async fn start(executable: &Path, dir: &Path, build: &str) -> io::Res
         Ok(Ok(_)) if message == READY => Ok(()),
         Ok(_) => {
             let reason = std::fs::read_to_string(dir.join(LOG)).unwrap_or_default();
-            Err(io::Error::other(format!("netd ended at once: {}", reason.trim())))
+            Err(io::Error::other(format!("netd exited immediately: {}", reason.trim())))
         }
         Err(_) => {
             // It may have just exited.
             let _ = child.start_kill();
-            Err(io::Error::new(io::ErrorKind::TimedOut, "netd does not begin"))
+            Err(io::Error::new(io::ErrorKind::TimedOut, "netd did not start"))
         }
     }
 }

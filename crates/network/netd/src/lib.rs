@@ -121,7 +121,7 @@ pub fn run_if_netd() {
 /// Runs netd for the directory and build in `args`, and exits the process.
 pub fn main(args: &[OsString]) -> ! {
     let [dir, build] = args else {
-        eprintln!("shoal netd: exactly two arguments, a directory and a build, are expected");
+        eprintln!("shoal netd: expected exactly two arguments, a directory and a build ID");
         std::process::exit(EXIT_USAGE);
     };
     let code = match server::run(PathBuf::from(dir), build.to_string_lossy().into_owned()) {

@@ -104,7 +104,7 @@ pub(crate) enum Reply {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The peer is neither netd nor a Shoal daemon, or the stream is out of sync.
-    #[error("a frame of {length} bytes, the limit is {FRAME_BYTES_MAX}")]
+    #[error("a frame of {length} bytes exceeds the limit of {FRAME_BYTES_MAX}")]
     Length { length: usize },
     /// The payload is malformed.
     #[error("a frame of kind {kind} cannot be read")]

@@ -42,7 +42,7 @@ pub(crate) enum RunError {
         source: io::Error,
     },
     /// The system is out of threads, sockets or descriptors.
-    #[error("cannot begin")]
+    #[error("cannot start")]
     Start(#[source] io::Error),
 }
 
@@ -464,7 +464,7 @@ impl State {
         let requests = tunnels.chain(network_maps).chain(served).chain(ports);
         let requests = requests.map(|request| request.encode(0));
         if let Err(error) = self.journal.rewrite(requests) {
-            eprintln!("shoal netd: the state cannot be kept: {error}");
+            eprintln!("shoal netd: cannot save the state: {error}");
         }
     }
 }

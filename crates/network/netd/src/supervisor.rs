@@ -169,7 +169,7 @@ impl NetdSupervisor {
                 }
                 Event::HandoverExpired => self.stop_old().await,
                 Event::Unresponsive => {
-                    tracing::warn!("netd does not answer and is ended");
+                    tracing::warn!("netd is not responding; stopping it");
                     connection.kill();
                     // Its exit is handled like any other.
                     self.progress = Instant::now();
@@ -408,7 +408,7 @@ impl NetdSupervisor {
     /// Restarts netd until that works, and sends it the whole state. Returns `None` if no client is
     /// left.
     async fn reconnect(&mut self) -> Option<NetdConnection> {
-        tracing::warn!("netd is gone and is started again");
+        tracing::warn!("netd exited; restarting it");
         let unanswered = std::mem::take(&mut self.waiting);
         self.outbox.clear();
         self.resync_pending = 0;
@@ -466,14 +466,14 @@ impl NetdSupervisor {
             Ok((connection, found)) if found == build => connection,
             found => {
                 if let Ok((mut old, found)) = found {
-                    tracing::info!(found, build, "netd of another build is replaced");
+                    tracing::info!(found, build, "replacing a netd from another build");
                     old.request(&Request::Yield).await;
                     self.old = Some((old, Instant::now() + handover));
                 }
                 launch::start(&executable, &dir, &build).await?;
                 let (connection, started) = NetdConnection::open(&dir).await?;
                 if started != build {
-                    return Err(io::Error::other(format!("a netd of build {started} is there")));
+                    return Err(io::Error::other(format!("a netd of build {started} is running")));
                 }
                 connection
             }

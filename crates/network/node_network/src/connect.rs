@@ -152,7 +152,9 @@ impl NodeNetwork {
                 let what = if network.swarm {
                     format!("network {name} not manually attachable")
                 } else {
-                    format!("network {name} is a configuration: no container can be on it")
+                    format!(
+                        "network {name} is configuration-only: containers cannot be attached to it"
+                    )
                 };
                 return Err(Fault::new(ErrorCode::PermissionDenied, what));
             }

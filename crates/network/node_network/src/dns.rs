@@ -26,7 +26,7 @@ impl NodeNetwork {
         match self.netd.update_scope(MapSource::Node, change.as_ref().unwrap_or(&now)).await {
             Ok(()) => *reported = Some(now),
             Err(error) => {
-                tracing::warn!(error = %chain(&error), "names of the node's networks are not told");
+                tracing::warn!(error = %chain(&error), "cannot update DNS for the local networks");
             }
         }
     }

@@ -107,7 +107,7 @@ impl NodeNetwork {
         let wanted = self.encryption.wanted();
         let keys = tokio::task::spawn_blocking(move || files.sync(wanted, &droppable))
             .await
-            .context("keys of encrypted networks")??;
+            .context("cannot prepare the network encryption keys")??;
         if reported.as_ref() != Some(&keys) {
             self.path.set_keys(keys.clone()).await?;
             *reported = Some(keys);
@@ -172,7 +172,10 @@ impl NodeNetwork {
     async fn try_sync_keys(&self) -> bool {
         let settled = self.sync_keys().await;
         if let Err(error) = &settled {
-            tracing::warn!(error = format!("{error:#}"), "keys of encrypted networks");
+            tracing::warn!(
+                error = format!("{error:#}"),
+                "cannot prepare the network encryption keys"
+            );
             tokio::time::sleep(RETRY_PERIOD).await;
         }
         settled.is_err()
@@ -191,7 +194,7 @@ impl NodeNetwork {
         match self.netd.set_tunnels(tunnels.collect()).await {
             Ok(()) => true,
             Err(error) => {
-                tracing::warn!(error = %chain(&error), "tunnels are not served as they should be");
+                tracing::warn!(error = %chain(&error), "cannot configure the WireGuard tunnels");
                 tokio::time::sleep(RETRY_PERIOD).await;
                 false
             }
@@ -203,7 +206,10 @@ impl NodeNetwork {
         let seen = match self.netd.tunnels().await {
             Ok(seen) => seen,
             Err(error) => {
-                tracing::warn!(error = %chain(&error), "tunnels are not seen");
+                tracing::warn!(
+                    error = %chain(&error),
+                    "cannot get the status of the WireGuard tunnels"
+                );
                 return false;
             }
         };
@@ -217,14 +223,17 @@ impl NodeNetwork {
             if let Some(failure) = &tunnel.failure {
                 if !last.failed.contains(&tunnel.generation) {
                     let generation = tunnel.generation;
-                    tracing::error!(generation, failure, "a tunnel of encrypted networks fails");
+                    tracing::error!(generation, failure, "a WireGuard tunnel is failing");
                 }
                 now.failed.insert(tunnel.generation);
             }
         }
         let seen = seen.into_iter().map(from_netd).collect();
         if let Err(error) = self.path.report_tunnels(seen).await {
-            tracing::warn!(error = %chain(&error), "what is seen of tunnels is not told");
+            tracing::warn!(
+                error = %chain(&error),
+                "cannot report the status of the WireGuard tunnels"
+            );
         }
         let is_new = (&now.heard, &now.failed) != (&last.heard, &last.failed);
         *last = now;

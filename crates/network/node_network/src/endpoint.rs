@@ -194,9 +194,7 @@ fn parse_sysctl(text: &str) -> Result<(String, String), String> {
         {
             Ok((format!("net/{family}/{group}/IFNAME/{switch}"), value.to_owned()))
         }
-        _ => {
-            Err(format!("unrecognised network interface sysctl '{text}'; write net.X.Y.IFNAME.Z=V"))
-        }
+        _ => Err(format!("unrecognised network interface sysctl '{text}'; use net.X.Y.IFNAME.Z=V")),
     }
 }
 

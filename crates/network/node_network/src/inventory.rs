@@ -140,8 +140,9 @@ impl NodeNetwork {
         match self.find(text)? {
             KnownNetwork::Local(network) if !network.swarm => self.remove_local(&network).await,
             known => {
-                let message = format!("network {} is the cluster's", known.name());
-                Err(Fault::new(ErrorCode::NotAManager, message).hint("ask a manager"))
+                let message = format!("network {} is a cluster network", known.name());
+                Err(Fault::new(ErrorCode::NotAManager, message)
+                    .hint("run the command on a manager"))
             }
         }
     }
@@ -177,7 +178,7 @@ impl NodeNetwork {
             (None, _) => {
                 let message = format!("No such container: {text}");
                 Err(Fault::new(ErrorCode::NotFound, message)
-                    .hint("name one of this node: by its id, or as service.slot.id"))
+                    .hint("specify a container on this node, by ID or as service.slot.id"))
             }
             (Some(_), Some(_)) => {
                 let message = format!("multiple containers found with provided prefix: {text}");

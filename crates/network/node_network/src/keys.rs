@@ -66,7 +66,11 @@ impl NetworkKeys {
                 Ok(key) => drop(keys.insert(generation, key)),
                 // The newest key is generated again, and peers learn of it like any other key.
                 Err(error) => {
-                    tracing::error!(generation, error = format!("{error:#}"), "key unusable");
+                    tracing::error!(
+                        generation,
+                        error = format!("{error:#}"),
+                        "a network encryption key is unusable"
+                    );
                 }
             }
         }
@@ -111,7 +115,7 @@ impl NetworkKeys {
         let mut text = key.to_text();
         text.push('\n');
         pki::write_atomic(&path, text.as_bytes(), 0o600)?;
-        tracing::info!(generation, "a key for encrypted networks was made");
+        tracing::info!(generation, "generated a network encryption key");
         Ok(public_of(&key, path))
     }
 }

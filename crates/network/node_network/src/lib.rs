@@ -126,7 +126,7 @@ impl NodeNetwork {
         })
         .await;
         for part in lacking.await.unwrap_or_default() {
-            tracing::error!(part, "this kernel lacks what the network needs");
+            tracing::error!(part, "this kernel lacks features that container networking needs");
         }
         let path = path.context("network")?;
         let resolver = netd::NetdOptions::new(options.run_dir, build(&options.build)?);
@@ -148,9 +148,9 @@ impl NodeNetwork {
             reserving: Arc::default(),
             change_lock: Arc::default(),
         };
-        this.restore_local().await.context("the node's own networks")?;
+        this.restore_local().await.context("the node's local networks")?;
         this.sync_dns().await;
-        this.sync_keys().await.context("keys of encrypted networks")?;
+        this.sync_keys().await.context("network encryption keys")?;
         Ok(this)
     }
 
@@ -188,7 +188,7 @@ impl NodeNetwork {
     /// Removes every trace of the node's networking, once no container needs it.
     pub async fn remove_all(&self) -> Result<(), RuntimeError> {
         if let Err(error) = self.netd.stop().await {
-            tracing::warn!(error = %chain(&error), "netd goes on");
+            tracing::warn!(error = %chain(&error), "cannot stop netd");
         }
         self.path.remove_all().await
     }
@@ -247,13 +247,17 @@ impl NodeNetwork {
         for (id, port) in &ports.by_container {
             if let Err(error) = self.path.set_resolver(id, *port).await {
                 // The container is gone, or the data path's own loop will repair it.
-                tracing::warn!(container.id = id, error = %chain(&error), "resolver not led to");
+                tracing::warn!(
+                    container.id = id,
+                    error = %chain(&error),
+                    "cannot redirect a container's DNS to the resolver"
+                );
             }
         }
         match self.netd.settled(ports.epoch).await {
             Ok(()) => true,
             Err(error) => {
-                tracing::warn!(error = %chain(&error), "netd was not told");
+                tracing::warn!(error = %chain(&error), "cannot update netd");
                 tokio::time::sleep(RETRY_PERIOD).await;
                 false
             }
@@ -276,7 +280,7 @@ impl NodeNetwork {
         let missing = match self.netd.reserve(&wanted).await {
             Ok(missing) => missing,
             Err(error) => {
-                tracing::warn!(error = %chain(&error), "ports are not reserved");
+                tracing::warn!(error = %chain(&error), "cannot reserve the published ports");
                 tokio::time::sleep(RETRY_PERIOD).await;
                 return None;
             }
@@ -291,10 +295,13 @@ impl NodeNetwork {
             .map(|binding| (binding.protocol, binding.port))
             .collect();
         if let Err(error) = self.netd.forward_loopback6(&loopback).await {
-            tracing::warn!(error = %chain(&error), "published ports do not answer on ::1");
+            tracing::warn!(error = %chain(&error), "published ports are not reachable on ::1");
         }
         if let Err(error) = self.path.set_unavailable(missing.iter().copied().collect()).await {
-            tracing::warn!(error = %chain(&error), "ports that others hold may be published");
+            tracing::warn!(
+                error = %chain(&error),
+                "cannot exclude ports that other processes use from publishing"
+            );
             return None;
         }
         Some(missing)
@@ -364,7 +371,11 @@ impl NodeNetwork {
             if container.is_some_and(|item| self.is_isolated(&item) != is_closed)
                 && let Err(error) = self.update_resolver(&id).await
             {
-                tracing::warn!(container.id = id, error = %chain(&error), "names not as wanted");
+                tracing::warn!(
+                    container.id = id,
+                    error = %chain(&error),
+                    "cannot update the DNS records"
+                );
             }
         }
     }
@@ -372,7 +383,7 @@ impl NodeNetwork {
     async fn try_attach(&self, wanted: &ContainerNetwork) -> Result<NetworkSandbox, RuntimeError> {
         let networks = wanted.attachments.iter().map(|item| item.network).collect();
         self.ensure_local(networks).await.map_err(|fault| RuntimeError::Failed {
-            step: "make the node's part of a network",
+            step: "cannot set up the network on this node",
             problem: fault.message,
         })?;
         // Start the resolver while the links are being created.
@@ -411,7 +422,7 @@ impl NodeNetwork {
     async fn stop_resolver(&self, id: &str) -> Result<(), RuntimeError> {
         let released = self.netd.release(id).await;
         self.served.lock().remove(id);
-        released.map_err(|error| failed("stop serving names", &error))
+        released.map_err(|error| failed("cannot stop serving DNS", &error))
     }
 
     /// Starts the container's resolver, and returns its port.
@@ -443,7 +454,8 @@ impl NodeNetwork {
                 .flat_map(|end| end.options.peer_aliases.clone())
                 .collect(),
         };
-        let port = self.netd.serve(served).await.map_err(|error| failed("serve names", &error))?;
+        let port =
+            self.netd.serve(served).await.map_err(|error| failed("cannot serve DNS", &error))?;
         self.served.lock().insert(id.to_owned(), is_closed);
         Ok(port)
     }
@@ -470,7 +482,7 @@ impl NodeNetworking for NodeNetwork {
         if self.encryption.learn(&update)
             && let Err(error) = self.sync_keys().await
         {
-            tracing::warn!(error = format!("{error:#}"), "keys of encrypted networks");
+            tracing::warn!(error = format!("{error:#}"), "network encryption keys");
             self.encryption.try_again();
         }
         // Remove departing endpoints from DNS first, in case the data path is slow or fails.
@@ -484,7 +496,7 @@ impl NodeNetworking for NodeNetwork {
             Ok(()) => self.netd.update(&dns::of_overlays(&update)).await,
             failed => failed,
         };
-        reported.map_err(|error| failed("change names", &error))?;
+        reported.map_err(|error| failed("cannot change the DNS records", &error))?;
         if update.full || !update.networks.is_empty() {
             self.serve_changed().await;
         }
@@ -564,8 +576,8 @@ pub fn set_conditions(
 
 /// A different binary is a different build, even if it has the same version.
 fn build(version: &str) -> Result<String> {
-    let meta = std::fs::metadata("/proc/self/exe").context("this program")?;
-    let changed = meta.modified().context("this program")?;
+    let meta = std::fs::metadata("/proc/self/exe").context("cannot find the shoal executable")?;
+    let changed = meta.modified().context("cannot find the shoal executable")?;
     let changed = changed.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     Ok(format!("{version}-{}", changed.as_millis()))
 }

@@ -53,14 +53,15 @@ impl LocalNetworks {
         let (message, code) = match all.values().find(named) {
             Some(network) if network.spec.config_only => return Ok(network.spec.clone()),
             Some(_) => {
-                (format!("network \"{name}\" is no configuration network"), ErrorCode::Invalid)
+                (format!("network \"{name}\" is not a configuration network"), ErrorCode::Invalid)
             }
             None => {
                 (format!("configuration network \"{name}\" does not exist"), ErrorCode::NotFound)
             }
         };
         Err(Fault { code, ..Fault::invalid("--config-from", message) }.hint(
-            "make it on this node: shoal network create --config-only --subnet … -o parent=… NAME",
+            "create it on this node: shoal network create --config-only --subnet … -o parent=… \
+             NAME",
         ))
     }
 
@@ -118,7 +119,7 @@ impl NodeNetwork {
             return Err(name_taken(&spec.name));
         }
         if known.len() >= LOCAL_NETWORKS_MAX {
-            let message = format!("this node has {LOCAL_NETWORKS_MAX} networks already");
+            let message = format!("this node already has {LOCAL_NETWORKS_MAX} networks");
             return Err(Fault::new(ErrorCode::FailedPrecondition, message));
         }
         self.plan_and_create(spec, id, now, false).await
@@ -156,7 +157,7 @@ impl NodeNetwork {
                 Err(fault) if fault.code != ErrorCode::Conflict => {
                     let name = &network.spec.name;
                     let error = &fault.message;
-                    tracing::warn!(name, error, "a network is not taken away");
+                    tracing::warn!(name, error, "cannot remove a local network");
                 }
                 _ => {}
             }

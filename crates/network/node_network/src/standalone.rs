@@ -99,7 +99,11 @@ impl NodeNetwork {
         let container = container?;
         if let Err(fault) = self.publish(id, before.as_ref(), &container, &host).await {
             if let Err(fault) = self.roll_back(wanted, before).await {
-                tracing::warn!(container.id = id, %fault, "a failed attachment is not taken back");
+                tracing::warn!(
+                    container.id = id,
+                    %fault,
+                    "cannot undo a failed network attachment"
+                );
             }
             return Err(fault);
         }
@@ -132,7 +136,7 @@ impl NodeNetwork {
     }
 
     async fn reserve_for(&self, container: &LocalContainer) -> Result<(), Fault> {
-        let failed = || Fault::new(ErrorCode::Internal, "ports of the host cannot be reserved");
+        let failed = || Fault::new(ErrorCode::Internal, "cannot reserve host ports");
         let held = self.reserve().await.ok_or_else(failed)?.into_iter().find(|held| {
             let mut own = container.host_ports.iter();
             own.any(|own| {
@@ -233,7 +237,7 @@ fn check_combination(
     } else if targets.len() > NETWORKS_PER_CONTAINER_MAX {
         (
             ErrorCode::Invalid,
-            format!("a container is on at most {NETWORKS_PER_CONTAINER_MAX} networks"),
+            format!("a container can be on at most {NETWORKS_PER_CONTAINER_MAX} networks"),
         )
     } else {
         return Ok(());

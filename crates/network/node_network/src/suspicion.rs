@@ -38,7 +38,10 @@ impl NodeNetwork {
             };
             let result = self.apply_suspicions(wanted, &mut done).await;
             if let Err(error) = &result {
-                tracing::warn!(error = format!("{error:#}"), "suspicion is not carried out");
+                tracing::warn!(
+                    error = format!("{error:#}"),
+                    "cannot update the list of unreachable peers"
+                );
             }
             tokio::select! {
                 biased;
@@ -60,7 +63,10 @@ impl NodeNetwork {
         }
         let _guard = self.change_lock.lock().await;
         if wanted != done.suspected {
-            tracing::info!(count = wanted.len(), "suspected peers get no new connections");
+            tracing::info!(
+                count = wanted.len(),
+                "not sending new connections to peers that seem unreachable"
+            );
             let update = self.path.set_suspected(wanted.clone()).await.context("data path")?;
             done.suspected = wanted;
             let newer = |item: &EndpointPart| {

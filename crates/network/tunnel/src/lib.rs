@@ -49,22 +49,25 @@ pub use virtio_header::OffloadHeader;
 #[derive(Debug, thiserror::Error)]
 pub enum TunnelError {
     /// The system provides no random bytes.
-    #[error("no entropy for a key")]
+    #[error("cannot get random bytes for a key")]
     Entropy,
     /// A public key is not 32 bytes of base64.
-    #[error("not a public key: 32 bytes in base64 are expected")]
+    #[error("invalid public key: expected 32 bytes in base64")]
     Key,
     /// The same for a private key, which is not shown.
-    #[error("not a private key: 32 bytes in base64 are expected")]
+    #[error("invalid private key: expected 32 bytes in base64")]
     Private,
     /// The list of peers is longer than any cluster.
     #[error("more than {most} peers")]
     TooManyPeers { most: usize },
     /// Two peers, or a peer and this node, have the same key.
-    #[error("peer key {key}: another peer or this node has it too; each needs its own")]
+    #[error("peer key {key} is also used by another peer or by this node; keys must be unique")]
     SameKey { key: PublicKey },
     /// Two peers, or a peer and this node, have the same address.
-    #[error("peer address {address}: another peer or this node has it too; each needs its own")]
+    #[error(
+        "peer address {address} is also used by another peer or by this node; addresses must be \
+         unique"
+    )]
     SameAddress { address: Ipv4Addr },
     /// The system is out of threads or descriptors.
     #[error("the tunnel's threads cannot be started")]

@@ -13,7 +13,7 @@ use crate::virtio_header::{
 
 /// The virtio header does not match the packet, or asks for something unsupported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the super-packet and its header do not agree")]
+#[error("the super-packet does not match its header")]
 pub struct MalformedPacket;
 
 /// Calls `each` for every segment in order, and returns their number. Segments are built in place,

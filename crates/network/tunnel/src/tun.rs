@@ -72,7 +72,7 @@ impl Tun {
         ioctl_ptr(&file, libc::TUNGETIFF, &raw mut request)?;
         let flags = u16::from_ne_bytes([request.value[0], request.value[1]]);
         if flags & FLAGS != FLAGS {
-            let problem = "the descriptor is that of no TAP device with virtio headers";
+            let problem = "the file descriptor is not a TAP device with virtio headers";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, problem));
         }
         Self::negotiate(file, request.name(), max_offload)
@@ -96,7 +96,7 @@ impl Tun {
                 Err(error) => rejected = Some(error),
             }
         }
-        Err(rejected.unwrap_or_else(|| io::Error::other("no way to offload was tried")))
+        Err(rejected.unwrap_or_else(|| io::Error::other("no offload mode was tried")))
     }
 
     #[must_use]
@@ -188,7 +188,8 @@ impl InterfaceRequest {
         let mut bytes = [0; libc::IFNAMSIZ];
         let fits = name.len() < bytes.len() && !name.contains(['\0', '/']);
         if !fits {
-            let problem = format!("`{name}` is no name of a link: 15 bytes at most, no `/`");
+            let problem =
+                format!("`{name}` is not a valid interface name: use at most 15 bytes and no `/`");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, problem));
         }
         bytes[..name.len()].copy_from_slice(name.as_bytes());

@@ -104,7 +104,10 @@ impl AsFd for TunnelSocket {
 }
 
 fn unreachable_family() -> io::Error {
-    io::Error::new(io::ErrorKind::AddrNotAvailable, "an IPv6 endpoint and a socket of IPv4")
+    io::Error::new(
+        io::ErrorKind::AddrNotAvailable,
+        "cannot reach an IPv6 endpoint from an IPv4 socket",
+    )
 }
 
 /// A control message that holds one number.

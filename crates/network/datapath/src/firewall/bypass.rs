@@ -33,7 +33,7 @@ impl DataPath {
         if ports.is_empty() {
             return Ok(Vec::new());
         }
-        self.with_node("read the firewall", move |node| node.firewall_warnings(&ports)).await
+        self.with_node("cannot read the firewall", move |node| node.firewall_warnings(&ports)).await
     }
 }
 
@@ -85,6 +85,6 @@ fn warning(port: &PortRequest, closer: &str) -> String {
     };
     format!(
         "Published port {published}{target}/{protocol} bypasses this host's firewall ({closer}), \
-         which would not let it in. To keep other hosts out, publish it on 127.0.0.1."
+         which would otherwise block it. To keep other hosts out, publish it on 127.0.0.1."
     )
 }

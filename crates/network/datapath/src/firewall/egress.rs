@@ -26,7 +26,10 @@ pub(crate) fn has_hook() -> bool {
         NftSocket::open()?.install(&table, &[])
     });
     if let Err(error) = &found {
-        tracing::debug!(%error, "answers of the mesh are led back by a program");
+        tracing::debug!(
+            %error,
+            "no nftables egress hook; using a BPF program to route the mesh's replies"
+        );
     }
     found.is_ok()
 }

@@ -67,7 +67,11 @@ impl DataPathState {
         }
         for (table, error) in &refusals {
             if !self.host_info.closed_tables.contains(table) {
-                tracing::warn!(table, %error, "a table of somebody else takes no rules of ours");
+                tracing::warn!(
+                    table,
+                    %error,
+                    "cannot add Shoal's rules to another firewall's table"
+                );
             }
         }
         self.host_info.closed_tables = refusals.into_keys().collect();
@@ -145,14 +149,19 @@ impl DataPathState {
             if let Err(error) = socket.delete_foreign(&chain, handle) {
                 let table = chain.table;
                 let chain = chain.name;
-                tracing::warn!(table, chain, %error, "a rule of ours stays with somebody else");
+                tracing::warn!(
+                    table,
+                    chain,
+                    %error,
+                    "cannot remove Shoal's rule from another firewall's table"
+                );
             }
         }
         let chains = socket.base_chains()?;
         if !chains.iter().any(|chain| is_shoal_table(&chain.table) && chain.table != comment)
             && let Err(error) = socket.remove(INET, USER_CHAIN)
         {
-            tracing::warn!(table = USER_CHAIN, %error, "the administrator's table stays");
+            tracing::warn!(table = USER_CHAIN, %error, "cannot remove the table for user rules");
         }
         Ok(())
     }
@@ -212,8 +221,9 @@ impl DataPathState {
                 |chain: Chain| format!("the chain {} of {tool} drops by default", chain.name());
             if table.drops(Chain::Forward) && !table.allows_link(&gateway) {
                 all.push(format!(
-                    "{}: published ports and the way out of containers do not pass; \
-                     `{tool} -I FORWARD -i {gateway} -j ACCEPT` and the same with -o lets them",
+                    "{}: published ports and outbound container traffic are blocked; to allow \
+                     them, run `{tool} -I FORWARD -i {gateway} -j ACCEPT` and the same command \
+                     with -o",
                     head(Chain::Forward)
                 ));
             }
@@ -223,8 +233,8 @@ impl DataPathState {
             let closed = ports.iter().filter(|port| !table.allows_udp_port(**port));
             all.extend(closed.map(|port| {
                 format!(
-                    "{}: the data path does not pass; \
-                     `{tool} -I INPUT -p udp --dport {port} -j ACCEPT` lets it",
+                    "{}: the data path is blocked; to allow it, run `{tool} -I INPUT -p udp \
+                     --dport {port} -j ACCEPT`",
                     head(Chain::Input)
                 )
             }));
@@ -254,11 +264,9 @@ impl Allowance {
     fn describe(&self) -> (String, String) {
         let trust = |link| format!("--zone=trusted --add-interface={link}");
         match self {
-            Self::From(link) => (format!("what containers send out by {link}"), trust(link)),
-            Self::To(link) => (format!("what comes to containers by {link}"), trust(link)),
-            Self::Within(link) => {
-                (format!("what containers on {link} send each other"), trust(link))
-            }
+            Self::From(link) => (format!("outbound container traffic on {link}"), trust(link)),
+            Self::To(link) => (format!("inbound container traffic on {link}"), trust(link)),
+            Self::Within(link) => (format!("traffic between containers on {link}"), trust(link)),
             Self::Port(port) => (
                 format!("other nodes' packets to UDP port {port}"),
                 format!("--add-port={port}/udp"),
@@ -269,12 +277,12 @@ impl Allowance {
 
 fn allowed_message(table: &str, chain: &str, hook: u32) -> String {
     let what = match hook {
-        hook::FORWARD => "published ports and the way out of containers pass",
-        _ => "of this node's own ports only the data path's passes",
+        hook::FORWARD => "published ports and outbound container traffic are allowed",
+        _ => "only the data path port of this node is allowed",
     };
     format!(
-        "the firewall chain {chain} of table {table} drops by default: {what} by rules of ours at \
-         its end"
+        "the firewall chain {chain} of table {table} drops by default: {what} by rules that Shoal \
+         added at its end"
     )
 }
 
@@ -287,9 +295,9 @@ fn dropped_message(table: &str, chain: &str, what: &BTreeSet<Allowance>) -> Stri
                 .iter()
                 .map(|words| format!("`firewall-cmd --permanent {words}`"))
                 .collect();
-            format!("{}, then `firewall-cmd --reload`, lets it pass", reported.join(", "))
+            format!("to allow it, run {}, then `firewall-cmd --reload`", reported.join(", "))
         }
-        _ => "let it pass there".to_owned(),
+        _ => "allow it in that chain".to_owned(),
     };
     let dropped = dropped.join(" and ");
     format!("the firewall chain {chain} of table {table} drops {dropped}: {remedy}")

@@ -287,11 +287,11 @@ impl NetlinkSocket {
         let outcome = self.exchange(with_flags(message, ACKNOWLEDGE))?;
         match outcome.errors.into_iter().next() {
             Some((_, error)) => Err(error),
-            None => outcome
-                .responses
-                .into_iter()
-                .next()
-                .ok_or_else(|| io::Error::other("an acknowledgement without an answer")),
+            None => {
+                outcome.responses.into_iter().next().ok_or_else(|| {
+                    io::Error::other("received an acknowledgement without a response")
+                })
+            }
         }
     }
 
@@ -358,7 +358,7 @@ impl NetlinkSocket {
                     _ if outcome.responses.len() < RESPONSES_MAX => {
                         outcome.responses.push(payload.to_vec());
                     }
-                    _ => return Err(io::Error::other("a dump without end")),
+                    _ => return Err(io::Error::other("a netlink dump did not finish")),
                 }
             }
         }
@@ -371,7 +371,11 @@ fn with_kernel_message(code: i32, payload: &[u8]) -> io::Error {
     let words = payload.get(20..).and_then(|rest| attribute(rest, ERROR_MESSAGE));
     if let Some(words) = words {
         let words = String::from_utf8_lossy(words);
-        tracing::debug!(code, words = words.trim_end_matches('\0'), "the kernel refused");
+        tracing::debug!(
+            code,
+            words = words.trim_end_matches('\0'),
+            "the kernel rejected the request"
+        );
     }
     io::Error::from_raw_os_error(code)
 }

@@ -56,7 +56,7 @@ type Feature<T> = (&'static str, &'static str, T);
 type Trial = fn() -> io::Result<()>;
 
 const WHOLE: [Feature<Trial>; 5] = [
-    ("pairs of links", "veth", || {
+    ("veth pairs", "veth", || {
         let end =
             |name, last| VethEnd { name, mac: [2, 0, 0, 0, 0, last], mtu: 1500, namespace: None };
         RouteSocket::open()?.request(add_pair(&end("a", 1), &end("b", 2)))
@@ -70,7 +70,7 @@ const WHOLE: [Feature<Trial>; 5] = [
     ("bridges", "bridge", || {
         RouteSocket::open()?.request(add_device("c", Device::Bridge([2, 0, 0, 0, 0, 4])))
     }),
-    ("the way back of answers to other nodes", "cls_bpf, sch_ingress", || {
+    ("routing replies back to other nodes", "cls_bpf, sch_ingress", || {
         if egress::has_hook() {
             return Ok(());
         }
@@ -78,7 +78,7 @@ const WHOLE: [Feature<Trial>; 5] = [
         let loopback = space.index(link::LOOPBACK)?;
         loopback.map_or(Ok(()), |loopback| egress::ensure(&mut space, loopback))
     }),
-    ("nftables' counters", "nft_counter, nft_objref", || {
+    ("nftables counters", "nft_counter, nft_objref", || {
         let rules = vec![Rule::new().count("try")];
         let chain = Chain::base("try", "filter", hook::INPUT, priority::FILTER, rules);
         let table = Table::new(INET, "count", Vec::new(), Vec::new(), vec![chain]);
@@ -88,17 +88,17 @@ const WHOLE: [Feature<Trial>; 5] = [
 
 const RULES: [Feature<fn() -> BaseChain>; 7] = [
     ("nftables", "nf_tables", || ("filter", hook::PREROUTING, Rule::new().accept())),
-    ("nftables' ct", "nft_ct", || ("filter", hook::PREROUTING, Rule::new().state(NEW))),
-    ("nftables' fib", "nft_fib_inet", || {
+    ("nftables ct", "nft_ct", || ("filter", hook::PREROUTING, Rule::new().state(NEW))),
+    ("nftables fib", "nft_fib_inet", || {
         ("filter", hook::PREROUTING, Rule::new().match_local_destination())
     }),
-    ("nftables' numgen", "nft_numgen", || ("filter", hook::PREROUTING, Rule::new().random(2, 0))),
-    ("nftables' reject", "nft_reject_inet", || ("filter", hook::INPUT, Rule::new().reject())),
-    ("nftables' nat", "nft_nat, nft_chain_nat", || {
+    ("nftables numgen", "nft_numgen", || ("filter", hook::PREROUTING, Rule::new().random(2, 0))),
+    ("nftables reject", "nft_reject_inet", || ("filter", hook::INPUT, Rule::new().reject())),
+    ("nftables nat", "nft_nat, nft_chain_nat", || {
         let rule = Rule::for_family(Family::V4).value(0, &[127, 0, 0, 1]).dnat(Family::V4, 0, None);
         ("nat", hook::PREROUTING, rule)
     }),
-    ("nftables' masquerade", "nft_masq", || ("nat", hook::POSTROUTING, Rule::new().masquerade())),
+    ("nftables masquerade", "nft_masq", || ("nat", hook::POSTROUTING, Rule::new().masquerade())),
 ];
 
 #[cfg(test)]

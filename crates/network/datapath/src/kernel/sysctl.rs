@@ -116,7 +116,7 @@ fn set(name: &str, value: &str) {
 
 fn write(name: &str, value: &str) {
     if let Err(error) = fs::write(path(name), value) {
-        tracing::debug!(name, value, %error, "a switch of the kernel stays as it is");
+        tracing::debug!(name, value, %error, "cannot set a kernel parameter");
     }
 }
 

@@ -269,7 +269,7 @@ impl DataPathState {
             } else if self.planner.is_taken(&plan, &all) {
                 let name = protocol.name();
                 return Err(io::Error::other(format!(
-                    "port {published}/{name} of this node is taken"
+                    "port {published}/{name} is already in use on this node"
                 )));
             }
             all.push(plan);
@@ -298,7 +298,7 @@ impl DataPathState {
                 return Ok(plan.published);
             }
         }
-        Err(io::Error::other("no free port of this node was found"))
+        Err(io::Error::other("no free port is left on this node"))
     }
 
     /// Creates the missing links, and configures the container's ends. A namespace that was just

@@ -430,7 +430,7 @@ impl NamespaceHandle {
             }
         };
         if !changes.is_empty() {
-            tracing::debug!(?changes, "a namespace is not as wanted");
+            tracing::debug!(?changes, "cannot configure a network namespace");
         }
         self.try_apply(Vec::new(), &changes)?;
         if let Some(filter) = &mut self.filter {

@@ -122,7 +122,7 @@ impl NamespacePool {
         };
         let thread = std::thread::Builder::new().name("netns".into()).stack_size(STACK_BYTES);
         if let Err(error) = thread.spawn(serve) {
-            tracing::warn!(%error, "no namespaces are made ahead of time");
+            tracing::warn!(%error, "cannot create spare network namespaces");
         }
         let inherited = enter(&host, || Ok(sysctl::inherited()))?;
         Ok(Self {
@@ -369,7 +369,7 @@ impl PooledNamespace {
     fn connect(&mut self, planned: PlannedPair, place: &OwnedFd) {
         match veth::prepare(place, &planned, &self.namespace, &mut self.inside) {
             Ok((far, mac)) => self.links.push(PreparedPair { planned, far, mac }),
-            Err(error) => tracing::debug!(%error, "no link was prepared"),
+            Err(error) => tracing::debug!(%error, "cannot prepare a spare interface"),
         }
     }
 

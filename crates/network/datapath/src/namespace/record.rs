@@ -38,7 +38,7 @@ impl AttachmentRecords {
             match parse(&text) {
                 Some(container) => all.push((name, container)),
                 None => {
-                    tracing::warn!(container.id = name, "the record of a network is unreadable");
+                    tracing::warn!(container.id = name, "cannot read a container's network record");
                     let _ = fs::remove_file(entry.path());
                 }
             }

@@ -103,7 +103,7 @@ impl DataPathState {
         if let Some(device) = device.filter(|_| !has_hook)
             && let Err(error) = egress::ensure(handle, device)
         {
-            tracing::debug!(%error, "answers to clients of other nodes do not find back");
+            tracing::debug!(%error, "cannot set up the return path to clients on other nodes");
         }
         for family in [V4, V6] {
             let rules = handle.route.rules(family)?;
@@ -295,7 +295,7 @@ impl DataPathState {
             handle.route.delete_links(&devices, group)
         });
         if let Err(error) = removed {
-            tracing::debug!(name, %error, "the devices of a namespace could not be removed");
+            tracing::debug!(name, %error, "cannot remove the interfaces of a network namespace");
         }
         self.sandboxes.remove(name)
     }

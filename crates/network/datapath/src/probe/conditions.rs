@@ -17,14 +17,14 @@ impl DataPathState {
         let unavailable = self.planner.unavailable().intersection(self.planner.bindings());
         let mut ports: Vec<PortBinding> = unavailable.copied().collect();
         let held = |binding: &PortBinding| {
-            format!("port {} is held by a program of this host: not published", describe(binding))
+            format!("port {} is in use by a host process: not published", describe(binding))
         };
         let mut taken: Vec<String> = ports.iter().map(held).collect();
         let contested = self.planner.contested();
         taken.extend(contested.iter().map(|binding| {
             let holder = self.planner.container_on(binding).and_then(|item| item.names.first());
             format!(
-                "port {} is held by container {}: not published for service {}",
+                "port {} is in use by container {}: not published for service {}",
                 describe(binding),
                 holder.map_or("", String::as_str),
                 self.planner.service_on(binding).unwrap_or_default(),
@@ -47,8 +47,8 @@ impl DataPathState {
                 && count.saturating_mul(100) > most.saturating_mul(TRACKED_PERCENT_MAX)
             {
                 full.push(format!(
-                    "the connections tracked in {name} fill over {TRACKED_PERCENT_MAX} % of the \
-                     table of {most}: raise net.netfilter.nf_conntrack_max"
+                    "the connection tracking table in {name} is over {TRACKED_PERCENT_MAX} % full \
+                     (limit {most}): raise net.netfilter.nf_conntrack_max"
                 ));
             }
         }

@@ -86,7 +86,7 @@ impl DataPath {
         &self,
         suspected: BTreeSet<u32>,
     ) -> Result<NetworkMapUpdate, RuntimeError> {
-        let step = "suspect peers";
+        let step = "cannot mark peers as unreachable";
         let (update, departed) =
             self.with_node(step, move |node| node.set_suspected(suspected)).await?;
         self.flush_flows_soon(departed);
@@ -130,13 +130,14 @@ impl DataPath {
         network: NetworkId,
     ) -> Result<NetworkCheck, RuntimeError> {
         let problems = self.check(network).await?;
-        let unknown_senders =
-            self.with_node("look for strangers", move |n| n.unknown_senders(network)).await?;
+        let unknown_senders = self
+            .with_node("cannot check for unknown senders", move |n| n.unknown_senders(network))
+            .await?;
         let paths = match tokio::time::timeout(MEASURE_TIMEOUT, self.measure(network)).await {
             Ok(paths) => paths?,
-            Err(_) => return Err(failed("measure the paths", &"it takes too long")),
+            Err(_) => return Err(failed("cannot measure the paths", &"timed out")),
         };
-        let step = "look at the tunnels";
+        let step = "cannot inspect the tunnels";
         let paths = self.with_node(step, move |node| node.check_tunnels(network, paths)).await?;
         Ok(NetworkCheck { network, problems, paths, unknown_senders })
     }
@@ -153,9 +154,9 @@ impl DataPath {
         let peers = peers.into_iter().find(|(_, peers)| peers.network == network);
         let Some((scope, peers)) = peers else { return Ok(Vec::new()) };
         let socket =
-            self.with_node("open a socket for probes", move |n| n.open_probe(scope)).await?;
+            self.with_node("cannot open a socket for probes", move |n| n.open_probe(scope)).await?;
         let asker = socket.map(AsyncProbeSocket::new).transpose();
-        let asker = asker.map_err(|error| failed("open a socket for probes", &error))?;
+        let asker = asker.map_err(|error| failed("cannot open a socket for probes", &error))?;
         let mut measure = PathMeasurement::new(&peers);
         let started = Instant::now();
         let mut ticks = tokio::time::interval(MEASURE_TICK.as_duration());
@@ -179,7 +180,7 @@ impl DataPath {
                         measure.record_reply(echo.number, echo.size, echo.round_us);
                     }
                 }
-                Some(Err(error)) => return Err(failed("hear answers to probes", &error)),
+                Some(Err(error)) => return Err(failed("cannot receive probe responses", &error)),
                 None => {
                     let now = Millis::from_duration(started.elapsed());
                     let Some(all) = measure.next(now) else { return Ok(measure.results()) };
@@ -250,13 +251,15 @@ impl MonitorTask {
     }
 
     async fn open(&mut self, scope: NamespaceId) -> bool {
-        let opened =
-            self.path.with_node("open a socket for probes", move |n| n.open_probe(scope)).await;
+        let opened = self
+            .path
+            .with_node("cannot open a socket for probes", move |n| n.open_probe(scope))
+            .await;
         let asker = match opened {
             Ok(Some(socket)) => AsyncProbeSocket::new(socket),
             Ok(None) => return false,
             Err(error) => {
-                tracing::debug!(?scope, %error, "the peers of a network are not watched");
+                tracing::debug!(?scope, %error, "cannot monitor the peers of a network");
                 return false;
             }
         };

@@ -117,7 +117,7 @@ impl DataPathState {
     ) -> Result<(), Fault> {
         if end.hardware != [0; 6] && !devices::has_own_macs(network) {
             let message = format!(
-                "interfaces on network {} have the address of its parent",
+                "interfaces on network {} share the MAC address of its parent",
                 network.spec.name
             );
             return Err(Fault::invalid("--mac-address", message));
@@ -148,7 +148,7 @@ fn name_interfaces(plan: &mut LocalContainer, known: &LocalContainer) -> Result<
         } else if ["lo", MESH_INTERFACE].contains(&name)
             || plan.links[..at].iter().any(|end| end.interface == name)
         {
-            let message = format!("the container has an interface {name} already");
+            let message = format!("the container already has an interface {name}");
             return Err(Fault::new(ErrorCode::Conflict, message));
         }
     }

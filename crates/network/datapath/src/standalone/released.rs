@@ -119,7 +119,11 @@ fn delete_links(mut socket: RouteSocket, group: u32, links: &Receiver<u32>) {
         std::thread::sleep(BATCH_DELAY);
         let all: Vec<u32> = links.try_iter().take(RELEASED_MAX).chain([first]).collect();
         if let Err(error) = socket.delete_links(&all, group) {
-            tracing::warn!(%error, "links of stopped containers stay until their namespaces end");
+            tracing::warn!(
+                %error,
+                "cannot delete the interfaces of stopped containers; they will go away with their \
+                 namespaces"
+            );
         }
     }
 }

@@ -171,7 +171,7 @@ fn unencrypted_packets_are_dropped_and_reported() {
         let near_counts = counts(&lab.hosts[0].path).await;
         assert_eq!(near_counts[CLEAR_OUT], 5, "it did not leave the peer");
         assert_eq!(counts(path).await[CLEAR_IN], 5, "the stranger's");
-        assert!(output().await.unwrap().message.contains("come to this host"));
+        assert!(output().await.unwrap().message.contains("receives unencrypted packets"));
         let status = path.encryption_status().await.unwrap();
         assert_eq!((status.clear_in, status.clear_out, status.strange), (5, 0, 0));
         let check = path.diagnose(network(1)).await.unwrap();
@@ -502,10 +502,10 @@ fn tunnel_problems_are_reported() {
         };
         path.update(lab.update_for(0)).await.unwrap();
         let output = problem().await;
-        assert!(output.contains("this node has no key of its own"), "{output}");
+        assert!(output.contains("this node has no network encryption key"), "{output}");
         path.set_keys(runners[0].keys()).await.unwrap();
         let output = problem().await;
-        assert!(output.contains("has published no key of generation 1 yet"), "{output}");
+        assert!(output.contains("has not published a key of generation 1 yet"), "{output}");
         // The other end has a key, and its port is closed.
         let wall = Rule::new().protocol(UDP).load(PayloadBase::Transport, 2, 2, 0);
         let wall = wall.equals(0, &4794u16.to_be_bytes()).drop();
@@ -519,7 +519,7 @@ fn tunnel_problems_are_reported() {
         runners[0].serve(&lab.hosts[0]).await;
         runners[0].serve(&lab.hosts[0]).await;
         let output = problem().await;
-        assert!(output.contains("is UDP port 4794 closed at 192.0.2.12"), "{output}");
+        assert!(output.contains("is UDP port 4794 blocked at 192.0.2.12"), "{output}");
         for host in &lab.hosts {
             enter(&host.namespace, || NftSocket::open()?.remove(INET, "wall")).unwrap();
         }
@@ -532,7 +532,7 @@ fn tunnel_problems_are_reported() {
         lab.shrink(1, 1400);
         runners[0].serve(&lab.hosts[0]).await;
         let output = problem().await;
-        assert!(output.contains("packets of 1370 bytes do not pass"), "{output}");
+        assert!(output.contains("packets of 1370 bytes are dropped"), "{output}");
         lab.shrink(1, 1500);
         // Its key differs from the one that it published.
         runners[1].generate_key(1);
@@ -544,7 +544,7 @@ fn tunnel_problems_are_reported() {
         path.update(wrong).await.unwrap();
         runners[0].serve(&lab.hosts[0]).await;
         let output = problem().await;
-        assert!(output.contains("no handshake with it"), "{output}");
+        assert!(output.contains("no handshake with the node"), "{output}");
     });
 }
 

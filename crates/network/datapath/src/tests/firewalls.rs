@@ -152,7 +152,7 @@ fn check_passes(recording: &'static str) {
         for host in &lab.hosts {
             let output = conditions(host).await;
             assert!(
-                output.contains("by rules of ours") && !output.contains("let it pass"),
+                output.contains("by rules that Shoal added") && !output.contains("allow it"),
                 "{output}"
             );
             host.path.with_node("leave", DataPathState::remove_firewall_rules).await.unwrap();

@@ -283,8 +283,8 @@ fn a_running_container_is_connected_and_disconnected_and_its_connections_go_on()
             assert!(fault.message.contains(part), "{}", fault.message);
         }
         for (desired, part) in [
-            (joining(own.id, Some("10.77.0.1"), &[]), "is no address"),
-            (joining(own.id, Some("10.78.0.9"), &[]), "is no address"),
+            (joining(own.id, Some("10.77.0.1"), &[]), "is not a valid container address"),
+            (joining(own.id, Some("10.78.0.9"), &[]), "is not a valid container address"),
             (joining(own.id, Some("10.77.0.2"), &[]), "Address already in use"),
         ] {
             let fault = path.connect_container("peer", desired).await.unwrap_err();
@@ -295,7 +295,7 @@ fn a_running_container_is_connected_and_disconnected_and_its_connections_go_on()
             assert!(fault.message.contains(part), "{}", fault.message);
         }
         let fault = path.disconnect_container("other", own.id).await.unwrap_err();
-        assert!(fault.message.contains("because its service is"), "{}", fault.message);
+        assert!(fault.message.contains("by its service"), "{}", fault.message);
         path.disconnect_container("task", own.id).await.unwrap();
         assert!(
             path.disconnect_container("task", own.id)
@@ -419,8 +419,8 @@ fn options_of_bridges_are_obeyed() {
         assert_eq!(seen, "beyond 10.77.0.2", "no masquerade");
         assert!(run_in(&namespace_of(&item.netns), "ip link show eth0").contains("mtu 1400"));
         for (number, options, part) in [
-            (2, [(local_option::BRIDGE_NAME, "theirs")], "is that of network own1 already"),
-            (3, [(local_option::BRIDGE_NAME, "eth0")], "is no bridge"),
+            (2, [(local_option::BRIDGE_NAME, "theirs")], "is already used by network own1"),
+            (3, [(local_option::BRIDGE_NAME, "eth0")], "is not a bridge"),
         ] {
             let other = network(number, NetworkDriver::Bridge, "10.78.0.0/24", &options);
             let fault = create(&path, other).await.unwrap_err();
@@ -428,11 +428,7 @@ fn options_of_bridges_are_obeyed() {
         }
         let overlapping = network(4, NetworkDriver::Bridge, "192.0.2.128/25", &[]);
         let fault = create(&path, overlapping).await.unwrap_err();
-        assert!(
-            fault.message.contains("route of this host (eth0) 192.0.2.0/24"),
-            "{}",
-            fault.message
-        );
+        assert!(fault.message.contains("host route (eth0) 192.0.2.0/24"), "{}", fault.message);
         for id in ["one", "two"] {
             path.detach(id).await.unwrap();
         }
@@ -532,9 +528,9 @@ fn an_unsupported_network_is_rejected_at_creation() {
     in_lab(1, async |lab| {
         let path = lab.hosts[0].path.clone();
         for (driver, options, part) in [
-            (NetworkDriver::Macvlan, &[("parent", "eth9")][..], "this host has no such link"),
-            (NetworkDriver::Macvlan, &[("parent", "lo")], "the loopback cannot be"),
-            (NetworkDriver::Ipvlan, &[("parent", "eth9.7")], "this host has no such link"),
+            (NetworkDriver::Macvlan, &[("parent", "eth9")][..], "this host has no such interface"),
+            (NetworkDriver::Macvlan, &[("parent", "lo")], "the loopback interface cannot be"),
+            (NetworkDriver::Ipvlan, &[("parent", "eth9.7")], "this host has no such interface"),
         ] {
             let fault =
                 create(&path, network(1, driver, "10.9.0.0/24", options)).await.unwrap_err();
@@ -543,11 +539,19 @@ fn an_unsupported_network_is_rejected_at_creation() {
         let lan = network(1, NetworkDriver::Ipvlan, "192.0.2.0/24", &[("parent", "eth0")]);
         if let Err(fault) = create(&path, lan).await {
             assert_eq!(fault.field, "--driver");
-            assert!(fault.message.contains("this kernel has no ipvlan links"), "{}", fault.message);
+            assert!(
+                fault.message.contains("this kernel does not support ipvlan interfaces"),
+                "{}",
+                fault.message
+            );
         }
         let alone = network(2, NetworkDriver::Macvlan, "10.9.0.0/24", &[]);
         if let Err(fault) = create(&path, alone).await {
-            assert!(fault.message.contains("parent: name the link"), "{}", fault.message);
+            assert!(
+                fault.message.contains("parent: specify the host interface"),
+                "{}",
+                fault.message
+            );
         }
     });
 }

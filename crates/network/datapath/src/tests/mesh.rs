@@ -345,7 +345,7 @@ fn a_port_that_a_node_chose_for_a_container_stays_the_containers() {
         assert_eq!(request(&lab.client, (host_v4(11), port)).unwrap(), "one 192.0.2.100");
         let output = path.inner.node().conditions().unwrap();
         assert_eq!(output[0].code, types::ConditionCode::PortTaken);
-        let held = format!("port {port}/tcp is held by container one");
+        let held = format!("port {port}/tcp is in use by container one");
         assert_eq!(output[0].message, format!("{held}: not published for service service1"));
         let binding = PortBinding { protocol: PortProtocol::Tcp, port, address: None };
         assert_eq!(output[0].ports, [binding]);

@@ -143,7 +143,7 @@ impl DataPathState {
         let backend = match self.backend() {
             Ok(backend) => backend,
             Err(error) => {
-                tracing::warn!(%error, "whether the kernel has WireGuard cannot be found out");
+                tracing::warn!(%error, "cannot determine whether the kernel supports WireGuard");
                 return Ok(None);
             }
         };

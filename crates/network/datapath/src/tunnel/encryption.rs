@@ -163,13 +163,14 @@ impl DataPath {
 
     /// Sets all of this node's keys, by generation.
     pub async fn set_keys(&self, keys: BTreeMap<u32, TunnelKey>) -> Result<(), RuntimeError> {
-        self.with_node("take the keys of encrypted networks", move |node| node.set_keys(keys)).await
+        self.with_node("cannot apply the network encryption keys", move |node| node.set_keys(keys))
+            .await
     }
 
     /// Reports the state of netd's tunnels. Call this about once a second, and whenever the tunnels
     /// have changed. It has no effect if the kernel encrypts.
     pub async fn report_tunnels(&self, seen: Vec<TunnelObservation>) -> Result<(), RuntimeError> {
-        self.with_node("look at the tunnels", move |node| node.report_tunnels(seen)).await
+        self.with_node("cannot inspect the tunnels", move |node| node.report_tunnels(seen)).await
     }
 
     /// Returns the current state of the tunnels, whichever backend runs them.
@@ -180,7 +181,7 @@ impl DataPath {
 
     /// Returns the last known state of all tunnels, without querying the kernel.
     pub async fn encryption_status(&self) -> Result<EncryptionStatus, RuntimeError> {
-        self.with_node("look at the tunnels", |node| Ok(node.encryption_status())).await
+        self.with_node("cannot inspect the tunnels", |node| Ok(node.encryption_status())).await
     }
 
     /// Checks the tunnels to the other nodes of a network. An unencrypted network has none.
@@ -189,6 +190,7 @@ impl DataPath {
         network: NetworkId,
     ) -> Result<Vec<TunnelCheckResult>, RuntimeError> {
         let peers = self.peers_of(network);
-        self.with_node("look at the tunnels", move |node| node.tunnels_to(network, peers)).await
+        self.with_node("cannot inspect the tunnels", move |node| node.tunnels_to(network, peers))
+            .await
     }
 }

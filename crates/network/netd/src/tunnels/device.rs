@@ -31,26 +31,26 @@ pub(crate) enum TunnelSetupError {
     },
     /// Other users may be able to read the key.
     #[error(
-        "the key file {path} has mode {mode:04o} and owner {owner}: only this process's user may \
-         have access, with mode 0600"
+        "the key file {path} has mode {mode:04o} and owner {owner}: it must belong to this \
+         process's user and have mode 0600"
     )]
     KeyAccess { path: PathBuf, mode: u32, owner: u32 },
     /// The file does not contain a key.
-    #[error("the key file {path} holds no key")]
+    #[error("the key file {path} contains no key")]
     KeyText {
         path: PathBuf,
         #[source]
         source: TunnelError,
     },
     /// Another process, possibly an older netd, has the port.
-    #[error("UDP port {port} cannot be had")]
+    #[error("cannot bind UDP port {port}")]
     Socket {
         port: u16,
         #[source]
         source: io::Error,
     },
     /// The namespace is gone, or another netd still has the device.
-    #[error("device {device} in {netns} cannot be had")]
+    #[error("cannot open device {device} in {netns}")]
     Device {
         device: String,
         netns: PathBuf,
@@ -58,10 +58,10 @@ pub(crate) enum TunnelSetupError {
         source: io::Error,
     },
     /// Two peers are indistinguishable, or a thread could not be started.
-    #[error("the tunnel does not begin")]
+    #[error("cannot start the tunnel")]
     Engine(#[source] TunnelError),
     /// A helper thread has died.
-    #[error("the tunnel does not begin")]
+    #[error("cannot start the tunnel")]
     Thread,
 }
 

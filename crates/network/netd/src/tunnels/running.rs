@@ -99,12 +99,12 @@ impl RunningTunnel {
     /// Returns why the tunnel has stopped working, if it has.
     pub(super) fn failure(&self) -> Option<String> {
         if let Some(failure) = self.engine.failure() {
-            return Some(format!("the tunnel does not go on: {failure}"));
+            return Some(format!("the tunnel stopped: {failure}"));
         }
         let TunnelConfig { netns, .. } = &*self.tunnel;
         match namespace_id(netns) {
             Ok(space) if space == self.namespace => None,
-            Ok(_) => Some(format!("{} is another network namespace now", netns.display())),
+            Ok(_) => Some(format!("{} is now a different network namespace", netns.display())),
             Err(error) => Some(format!("network namespace {}: {error}", netns.display())),
         }
     }
@@ -194,7 +194,7 @@ fn select_peers(
     let rejected = (!rejected.is_empty()).then(|| {
         rejected.truncate(NAMED_MAX);
         let numbers = rejected.join(", ");
-        format!("not served, with a key or an address that this or another node has: {numbers}")
+        format!("skipped peers with a duplicate key or address: {numbers}")
     });
     (fit, rejected)
 }

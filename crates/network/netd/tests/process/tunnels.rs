@@ -396,7 +396,7 @@ fn keys() {
     let mut tunnel = hosts[0].tunnel(1, vec![hosts[1].peer(1)]);
     tunnel.key_file = hosts[0].key_file(2);
     hosts[0].set(&clients[0], vec![tunnel]);
-    fails("holds no key");
+    fails("contains no key");
     // It is tried until it works.
     #[expect(clippy::disallowed_methods, reason = "the test's own files")]
     std::fs::set_permissions(&path, mode(0o600)).unwrap();
@@ -430,7 +430,7 @@ fn ports() {
     let tunnel = hosts[0].tunnel(1, vec![hosts[1].peer(1)]);
     hosts[0].set(&clients[0], vec![tunnel]);
     let failure = || hosts[0].first(&clients[0]).failure.unwrap_or_default();
-    let reported = format!("UDP port {} cannot be had", port(1));
+    let reported = format!("cannot bind UDP port {}", port(1));
     until("a failure with the port", || failure().contains(&reported));
     drop(held);
     hosts[0].route(&hosts[1], "wg1");

@@ -70,7 +70,11 @@ impl NetworkAttacher {
         if self.managers.info_now().is_some_and(|facts| facts.connected)
             && let Err(fault) = self.try_report(id).await
         {
-            tracing::debug!(container.id = id, %fault, "the managers are told of a guest later");
+            tracing::debug!(
+                container.id = id,
+                %fault,
+                "cannot report an external endpoint to the managers; retrying later"
+            );
         }
     }
 
@@ -97,10 +101,15 @@ impl NetworkAttacher {
         let Err(fault) = self.try_report(&id).await else { return };
         // The network was removed, or the address reassigned, while this node was unreachable.
         if matches!(fault.code, ErrorCode::NotFound | ErrorCode::Conflict) {
-            tracing::warn!(container.id = id, %fault, "a container loses a network of the cluster");
+            tracing::warn!(
+                container.id = id,
+                %fault,
+                "disconnecting a container from a cluster network that was removed or reassigned \
+                 its address"
+            );
             let kept = self.network.recorded_networks(endpoint);
             if let Err(fault) = self.network.disconnect_from_cluster(&id, kept).await {
-                tracing::warn!(container.id = id, %fault, "a container is not disconnected yet");
+                tracing::warn!(container.id = id, %fault, "cannot disconnect a container yet");
             }
         }
     }
@@ -115,12 +124,15 @@ impl NetworkAttacher {
         ids.extend(self.network.stale_external_endpoints().iter().map(ToString::to_string));
         let release = |id: String| async move {
             if let Err(fault) = self.set_endpoint(&id, Vec::new(), Vec::new()).await {
-                tracing::warn!(container.id = id, %fault, "addresses are not given back");
+                tracing::warn!(container.id = id, %fault, "cannot release a container's addresses");
             }
         };
         let all = futures::stream::iter(ids).for_each_concurrent(CONCURRENT_REPORTS, release);
         if timeout(REPORT_TIMEOUT, all).await.is_err() {
-            tracing::warn!("containers' addresses stay in the cluster until this node is removed");
+            tracing::warn!(
+                "cannot release the containers' addresses; they stay allocated until this node is \
+                 removed"
+            );
         }
     }
 

@@ -107,7 +107,7 @@ impl NetworkAttacher {
     /// Warns about ports that other hosts will reach although this host's firewall blocks them.
     pub async fn firewall_warnings(&self, ports: &[PortRequest]) -> Vec<String> {
         self.network.path().firewall_warnings(ports).await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "published ports are not compared with the firewall");
+            tracing::warn!(%error, "cannot check published ports against the host firewall");
             Vec::new()
         })
     }

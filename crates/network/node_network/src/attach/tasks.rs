@@ -70,8 +70,8 @@ impl NetworkAttacher {
             Err(fault) => return Err(fault),
         };
         if container.links.is_empty() {
-            let message = "container cannot be connected to a network: it has that of the host, \
-                           or none";
+            let message =
+                "container cannot be connected to a network: its network mode is host or none";
             return Err(Fault::new(ErrorCode::FailedPrecondition, message));
         }
         self.connect_task(&id, network, options).await
@@ -103,7 +103,7 @@ impl NetworkAttacher {
             Ok(()) => Ok(()),
             Err(reason) => {
                 self.disconnect_task(id, network, ROLLBACK_TIMEOUT).await.unwrap_or_else(|fault| {
-                    tracing::warn!(task.id = id, %fault, "a connection is not taken back yet");
+                    tracing::warn!(task.id = id, %fault, "cannot undo a network connection yet");
                 });
                 Err(attach_failed(&reason))
             }
@@ -119,8 +119,10 @@ impl NetworkAttacher {
         match timeout(ROLLBACK_TIMEOUT, taken_back).await {
             Ok(Ok(())) => {}
             Ok(Err(fault)) if fault.code == ErrorCode::NotFound => {}
-            Ok(Err(fault)) => tracing::warn!(%fault, "a connection may not be taken back"),
-            Err(_) => tracing::warn!("a connection may not be taken back: no answer"),
+            Ok(Err(fault)) => {
+                tracing::warn!(%fault, "a network connection may not have been undone")
+            }
+            Err(_) => tracing::warn!("a network connection may not have been undone: no response"),
         }
     }
 
@@ -180,9 +182,9 @@ impl NetworkAttacher {
             }
             (Some(AttachedBy::Service), _) => {
                 let message =
-                    format!("container {name} is on network {network} because its service is");
+                    format!("container {name} is attached to network {network} by its service");
                 Err(Fault::new(ErrorCode::FailedPrecondition, message)
-                    .hint("change the service: shoal service update --network-rm"))
+                    .hint("update the service instead: shoal service update --network-rm"))
             }
             (Some(_), Some(network)) => self.network.disconnect_local(&id, network).await,
             (Some(_), None) => self.disconnect_task(&id, known.id, CONNECT_TIMEOUT).await,
@@ -212,7 +214,7 @@ impl From<KnownNetwork> for ResolvedNetwork {
 
 /// A task's container has the task's ID.
 pub(super) fn task_of(id: &str) -> Result<TaskId, Fault> {
-    let message = || format!("container {id} is no task's");
+    let message = || format!("container {id} does not belong to a task");
     id.parse().map_err(|_| Fault::new(ErrorCode::FailedPrecondition, message()))
 }
 

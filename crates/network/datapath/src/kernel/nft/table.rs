@@ -337,7 +337,7 @@ impl NftSocket {
         match self.find(table)? {
             TableState::Matching(print) => Ok(print),
             TableState::Missing | TableState::Different => {
-                Err(io::Error::other(format!("the table {} vanished", table.name)))
+                Err(io::Error::other(format!("the table {} disappeared", table.name)))
             }
         }
     }

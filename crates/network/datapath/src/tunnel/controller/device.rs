@@ -127,7 +127,7 @@ impl DataPathState {
                 }
                 Err(error) => error,
             };
-            tracing::warn!(generation, port, error = %failure, "an encrypting device is not ready");
+            tracing::warn!(generation, port, error = %failure, "a WireGuard device is not ready");
             all.push(TunnelObservation {
                 generation: *generation,
                 failure: Some(failure.to_string()),
@@ -156,7 +156,7 @@ impl DataPathState {
             kernel.set_key(name, &*read_key(&key.private)?, port)?;
             device = kernel.device(name)?;
             if device.public != Some(key.public) {
-                let problem = format!("{} is not the key of this node", key.private.display());
+                let problem = format!("{} is not this node's key", key.private.display());
                 return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
             }
         } else if device.port != port {
@@ -221,7 +221,7 @@ fn read_key(path: &Path) -> io::Result<Zeroizing<[u8; 32]>> {
     let decoded = STANDARD.decode_slice(text.trim_ascii(), bytes.as_mut());
     let mut key = Zeroizing::new([0; 32]);
     if decoded != Ok(key.len()) {
-        let problem = format!("{}: 32 bytes in base64 are expected", path.display());
+        let problem = format!("{}: expected 32 bytes in base64", path.display());
         return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
     }
     key.copy_from_slice(&bytes[..32]);

@@ -22,8 +22,8 @@ impl DataPathState {
         let counts = self.host.counts()?;
         let mut all = Vec::new();
         for (counter, text) in [
-            (CLEAR_IN, "unencrypted packets of encrypted networks come to this host"),
-            (CLEAR_OUT, "unencrypted packets of encrypted networks would leave this host"),
+            (CLEAR_IN, "this host receives unencrypted packets for encrypted networks"),
+            (CLEAR_OUT, "this host tries to send unencrypted packets for encrypted networks"),
         ] {
             if self.has_risen(counter, counts.get(counter).copied().unwrap_or_default()) {
                 all.push(format!("{text}: they are dropped"));
@@ -112,13 +112,13 @@ impl DataPathState {
     fn explain_missing_key(&self, node: &TunnelNode) -> String {
         let own = self.encryption.keys.iter().flat_map(BTreeMap::keys).copied().max();
         match own {
-            None => "this node has no key of its own for encrypted networks yet".to_owned(),
+            None => "this node has no network encryption key yet".to_owned(),
             Some(own) if node.doubles.contains(&own) => {
-                "the node has the key of another one, which alone is led to: it has to make one \
-                 of its own"
+                "the node has the same key as another node, which gets all the traffic: it must \
+                 generate its own key"
                     .to_owned()
             }
-            Some(own) => format!("the node has published no key of generation {own} yet"),
+            Some(own) => format!("the node has not published a key of generation {own} yet"),
         }
     }
 
@@ -131,13 +131,15 @@ impl DataPathState {
     ) -> String {
         let device = link::tunnel(generation);
         let Some(tunnel) = tunnel else {
-            return format!("nobody serves the device {device} of this node");
+            return format!("no process is serving the WireGuard device {device} on this node");
         };
         if let Some(failure) = &tunnel.failure {
-            return format!("the device {device} of this node does not work: {failure}");
+            return format!("the WireGuard device {device} on this node is down: {failure}");
         }
         let Some(peer) = peer else {
-            return format!("the device {device} of this node does not know the peer yet");
+            return format!(
+                "the WireGuard device {device} on this node does not have the peer yet"
+            );
         };
         let ports = self.planner.own().map(|own| own.encryption.ports);
         let port = encryption_port(ports.unwrap_or_default(), generation);
@@ -145,20 +147,20 @@ impl DataPathState {
             ["wrong-key", "unknown-peer"].iter().filter_map(|cause| tunnel.drops.get(*cause)).sum();
         if peer.handshake_age.is_none_or(|age| age >= SESSION_LIFE) {
             let doubt = match wrong {
-                0 => format!("is UDP port {port} closed at {} or at this node?", node.address),
+                0 => format!("is UDP port {port} blocked at {} or on this node?", node.address),
                 _ => format!(
-                    "{wrong} messages with other keys than the published ones were dropped here: \
-                     does it, or this node, use a key that was replaced?"
+                    "{wrong} messages with unpublished keys were dropped here: is either node \
+                     using a key that was replaced?"
                 ),
             };
-            return format!("no handshake with it: {doubt}");
+            return format!("no handshake with the node: {doubt}");
         }
         if let Some(path) =
             path.filter(|path| path.answered > 0 && path.measured_mtu < path.wanted_mtu)
         {
             return format!(
-                "packets of {} bytes do not pass, of {} they do: the link's own size, encrypted, \
-                 is more than the way between the nodes takes",
+                "packets of {} bytes are dropped, but packets of {} get through: with encryption \
+                 overhead, the interface's MTU exceeds the path MTU between the nodes",
                 path.wanted_mtu, path.measured_mtu
             );
         }
@@ -169,27 +171,26 @@ impl DataPathState {
     pub(crate) fn tunnel_problems(&mut self) -> io::Result<Vec<String>> {
         let Some(wanted) = self.planner.desired(NamespaceId::Tunnel) else { return Ok(Vec::new()) };
         let Some(space) = self.handles.get_mut(&NamespaceId::Tunnel) else {
-            return Ok(vec!["the namespace of encrypted networks is missing".to_owned()]);
+            return Ok(vec!["the namespace for encrypted networks is missing".to_owned()]);
         };
         let changes = space.differences(wanted)?;
         let mut all = Vec::new();
         if !changes.is_empty() {
             let count = changes.len();
             all.push(format!(
-                "{count} things of the tunnel are not as wanted; they are mended within seconds"
+                "{count} tunnel settings are out of date; this should be repaired within seconds"
             ));
         }
         let keys = self.encryption.keys.iter().flat_map(BTreeMap::keys);
         for name in keys.map(|generation| link::tunnel(*generation)) {
             if space.index_of(name)?.is_none() {
-                all.push(format!("the device {name} of encrypted networks is missing"));
+                all.push(format!("the device {name} for encrypted networks is missing"));
             }
         }
         let (strange, lately) = self.count_unauthorized()?;
         if lately {
             all.push(format!(
-                "{strange} packets came through the tunnel from nodes that are not on the network \
-                 that they named: dropped"
+                "dropped {strange} tunnel packets from nodes that are not on the target network"
             ));
         }
         Ok(all)

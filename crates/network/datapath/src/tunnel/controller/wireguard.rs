@@ -27,7 +27,8 @@ impl GenericNetlink {
         let answer = socket.query(message)?;
         let id = answer.get(4..).and_then(|rest| attribute(rest, FAMILY_ID));
         let id = id.and_then(|bytes| bytes.first_chunk().copied()).map(u16::from_ne_bytes);
-        let family = id.ok_or_else(|| io::Error::other(format!("{family} has no number")))?;
+        let family =
+            id.ok_or_else(|| io::Error::other(format!("{family} has no netlink family ID")))?;
         Ok(Self { socket, family })
     }
 
