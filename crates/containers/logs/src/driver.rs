@@ -215,7 +215,7 @@ impl LogForwarder {
     fn log_failure(&self, error: &io::Error) {
         let id = &self.container_id;
         let driver = &self.driver.name;
-        tracing::warn!(task.id = %id, driver, %error, "log lines are not sent; trying again");
+        tracing::warn!(task.id = %id, driver, %error, "cannot send log lines; retrying");
     }
 }
 

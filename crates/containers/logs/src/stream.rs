@@ -33,15 +33,15 @@ async fn send_logs(
     let follow = options.follow;
     let path = container.dir().join(files::LOG);
     let open_path = path.clone();
-    let mut reader = blocking("open the log", move || {
-        LogReader::open(&open_path, options).map_err(io_failed("open the log", &open_path))
+    let mut reader = blocking("cannot open the log", move || {
+        LogReader::open(&open_path, options).map_err(io_failed("cannot open the log", &open_path))
     })
     .await?;
     loop {
         // Check this before reading, so that output written just before the exit is still read.
         let ended = container.is_finished();
-        let step = io_failed("read the log", &path);
-        let (back, batch) = blocking("read the log", move || {
+        let step = io_failed("cannot read the log", &path);
+        let (back, batch) = blocking("cannot read the log", move || {
             let batch = reader.next_batch().map_err(step)?;
             Ok((reader, batch))
         })

@@ -27,8 +27,8 @@ pub(crate) fn default_profile() -> &'static str {
     SAID.call_once(|| {
         tracing::warn!(
             %error,
-            "containers run without an AppArmor profile: it takes the package apparmor, and \
-             securityfs mounted at /sys/kernel/security"
+            "containers run without an AppArmor profile: install the apparmor package and mount \
+             securityfs at /sys/kernel/security"
         );
     });
     ""

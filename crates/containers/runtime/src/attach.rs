@@ -56,7 +56,7 @@ pub(crate) async fn attach(
         !wanted.stdin || container.record.standalone().is_some_and(|own| !own.stdin_once);
     let mut writer = InputWriter { stream: writer, stays_open };
     let sent = writer.send(ShimRequest::Attach(wanted)).await;
-    sent.map_err(io_failed("attach to the container", &container.run_dir))?;
+    sent.map_err(io_failed("cannot attach to the container", &container.run_dir))?;
     let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
     tokio::spawn(read_ahead(Arc::clone(container), reader, sender));
     let reader =

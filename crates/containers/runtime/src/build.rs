@@ -92,4 +92,4 @@ impl ContainerRuntime {
     }
 }
 
-const STEP: &str = "make a layer";
+const STEP: &str = "cannot create a layer";

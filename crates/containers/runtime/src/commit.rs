@@ -23,7 +23,7 @@ impl ContainerRuntime {
             let kept = self.inner.images.pause_gc().await;
             let view = self.open_view(&container, ViewScope::Layer).await?;
             let inner = Arc::clone(&self.inner);
-            let image = blocking("make the image", move || {
+            let image = blocking("cannot create the image", move || {
                 // Locals are dropped in reverse order, so the view is gone before a start can mount
                 // the layer again.
                 let _layer_lock = layer_lock;

@@ -198,7 +198,7 @@ impl Container {
         let group = &self.record.cgroup;
         self.cgroups
             .freeze(group, FREEZE_TIMEOUT)
-            .map_err(io_failed("pause the container", group))?;
+            .map_err(io_failed("cannot pause the container", group))?;
         self.paused.store(true, Ordering::Relaxed);
         Ok(())
     }
@@ -211,7 +211,7 @@ impl Container {
             // On cgroup v2 a frozen container can be killed, which removes its cgroup.
             && self.cgroups.is_frozen(group)
         {
-            return Err(io_failed("unpause the container", group)(error));
+            return Err(io_failed("cannot unpause the container", group)(error));
         }
         self.paused.store(false, Ordering::Relaxed);
         Ok(())
@@ -263,10 +263,10 @@ impl Container {
     /// Opens a separate connection for attached streams, if the shim supports that.
     pub(crate) async fn connect(&self) -> Result<UnixStream, RuntimeError> {
         if self.features.load(Ordering::Relaxed) == 0 {
-            let problem = "it was started by an earlier release: replace it first";
-            return Err(refused("attach to the container", problem));
+            let problem = "it was started by an older release: replace it first";
+            return Err(refused("cannot attach to the container", problem));
         }
-        connect(&self.run_dir).await.map_err(io_failed("reach the container", &self.run_dir))
+        connect(&self.run_dir).await.map_err(io_failed("cannot reach the container", &self.run_dir))
     }
 
     /// Waits until `reached` returns `true`.
@@ -288,11 +288,11 @@ impl Container {
     ) -> Result<(), RuntimeError> {
         let (ours, theirs) = UnixStream::pair()
             .and_then(|(a, b)| Ok((a, b.into_std()?)))
-            .map_err(io_failed("make the shim's connection", &self.run_dir))?;
+            .map_err(io_failed("cannot create the shim's socket", &self.run_dir))?;
         let this = Arc::clone(self);
         let binary = Arc::clone(binary);
         let runtime = tokio::runtime::Handle::current();
-        let child = blocking("start the shim", move || {
+        let child = blocking("cannot start the shim", move || {
             let _inside = runtime.enter();
             this.spawn_shim(&binary, theirs, readers)
         })
@@ -303,7 +303,10 @@ impl Container {
         if !given.is_empty() {
             let bytes: Vec<u8> = file_requests(&given).flat_map(|piece| piece.encode()).collect();
             let sent = ours.write_all(&bytes).await;
-            sent.map_err(io_failed("give the container its files", &self.run_dir))?;
+            sent.map_err(io_failed(
+                "cannot send secrets and configs to the container",
+                &self.run_dir,
+            ))?;
         }
         let this = Arc::clone(self);
         tokio::spawn(async move {
@@ -321,10 +324,10 @@ impl Container {
         control: std::os::unix::net::UnixStream,
         readers: usize,
     ) -> Result<tokio::process::Child, RuntimeError> {
-        let step = io_failed("start the shim", &self.run_dir);
+        let step = io_failed("cannot start the shim", &self.run_dir);
         let lock = try_lock(&self.run_dir.join(files::LOCK))
             .map_err(&step)?
-            .ok_or_else(|| refused("start the shim", "another one runs already"))?;
+            .ok_or_else(|| refused("cannot start the shim", "another shim is already running"))?;
         control.set_nonblocking(false).map_err(&step)?;
         let log = OpenOptions::new()
             .create(true)
@@ -448,7 +451,11 @@ impl Container {
                 Ok(Some(report)) => self.apply(report),
                 Ok(None) => return true,
                 Err(error) => {
-                    tracing::warn!(task.id = %self.record.id, %error, "shim talks nonsense");
+                    tracing::warn!(
+                        task.id = %self.record.id,
+                        %error,
+                        "invalid message from the shim"
+                    );
                     return false;
                 }
             }
@@ -489,7 +496,7 @@ impl Container {
             FailureKind::User => RuntimeError::Invalid { field: "user", problem: message },
             FailureKind::Workdir => RuntimeError::Invalid { field: "workdir", problem: message },
             FailureKind::NoSpace => RuntimeError::NoSpace { path: self.dir.clone() },
-            FailureKind::Other => refused("start the container", message),
+            FailureKind::Other => refused("cannot start the container", message),
         }
     }
 
@@ -509,9 +516,9 @@ impl Container {
 
     /// Called when the shim is gone or unresponsive. It kills all of the container's processes.
     async fn declare_lost(self: &Arc<Self>) {
-        tracing::warn!(task.id = %self.record.id, "the container's shim vanished");
+        tracing::warn!(task.id = %self.record.id, "the container's shim exited unexpectedly");
         let this = Arc::clone(self);
-        let killed = blocking("kill a lost container", move || {
+        let killed = blocking("cannot kill a lost container", move || {
             if let Ok(Some(state)) =
                 safefs::read_record::<StateRecord>(&this.run_dir.join(files::STATE))
                 && state.shim.is_alive()
@@ -522,7 +529,11 @@ impl Container {
             this.kill_cgroup()
         });
         if let Err(error) = killed.await {
-            tracing::error!(task.id = %self.record.id, %error, "processes of a lost container");
+            tracing::error!(
+                task.id = %self.record.id,
+                %error,
+                "cannot kill the processes of a lost container"
+            );
         }
         self.advance(Phase::Lost);
     }
@@ -540,7 +551,7 @@ impl Container {
             let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL);
             return Ok(());
         }
-        Err(refused("end the container's shim", "it holds its lock and stays"))
+        Err(refused("cannot stop the container's shim", "it is still running and holds its lock"))
     }
 
     /// Returns `true` if the process belongs to the container.
@@ -554,7 +565,7 @@ impl Container {
         self.cgroups
             .kill(group, KILL_TIMEOUT)
             .and_then(|()| self.cgroups.remove(group, KILL_TIMEOUT))
-            .map_err(io_failed("kill the container's processes", group))
+            .map_err(io_failed("cannot kill the container's processes", group))
     }
 }
 

@@ -57,7 +57,7 @@ impl ContainerRuntime {
     ) -> BoxFuture<'a, Result<BoxStream<io::Result<Bytes>>, RuntimeError>> {
         Box::pin(async move {
             let (view, subtree, _) = self.find_path(id, path).await?;
-            let subtree = check_archivable("copy from the container", subtree).await?;
+            let subtree = check_archivable("cannot copy from the container", subtree).await?;
             Ok(stream_from_writer(Box::new(move |out| {
                 let _mounted = view;
                 write_subtree(subtree, out)
@@ -75,7 +75,7 @@ impl ContainerRuntime {
         archive: BoxStream<io::Result<Bytes>>,
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
-            let step = "copy into the container";
+            let step = "cannot copy into the container";
             let path = ContainerPath::new(path)?;
             let (container, layer) = self.inner.lock_layer(id).await?;
             if container.record.standalone().is_none() {
@@ -111,7 +111,7 @@ impl ContainerRuntime {
         let container = self.container(id)?;
         let path = ContainerPath::new(path)?;
         let view = self.open_view(&container, ViewScope::Mounts(Access::Read)).await?;
-        blocking("look into the container", move || {
+        blocking("cannot access the container's filesystem", move || {
             let missing = |error| path.lookup_error(&container, &error);
             let root = view.root.subdir(&path.dir).map_err(missing)?;
             let subtree = Subtree { root, from: path.name.clone(), top: path.top.clone() };
@@ -148,7 +148,7 @@ struct ContainerPath {
 impl ContainerPath {
     fn new(text: &str) -> Result<Self, RuntimeError> {
         if text.is_empty() {
-            return Err(invalid("path", "name a path of the container"));
+            return Err(invalid("path", "specify a path in the container"));
         }
         let path = Path::new(text);
         let itself = text.ends_with('/') || text.ends_with("/.") || text == ".";
@@ -174,7 +174,7 @@ impl ContainerPath {
                 RuntimeError::NoContainer { id: format!("path {path} in container {name}") }
             }
             io::ErrorKind::NotADirectory => invalid("path", format!("{path} is not a directory")),
-            _ => refused("look into the container", format!("{path}: {error}")),
+            _ => refused("cannot access the container's filesystem", format!("{path}: {error}")),
         }
     }
 }

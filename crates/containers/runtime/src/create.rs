@@ -293,7 +293,10 @@ fn custom_seccomp_filter(
 
 fn machine() -> Result<seccomp::Architecture, RuntimeError> {
     seccomp::Architecture::current().ok_or_else(|| {
-        refused("compile the system call filter", "this machine's architecture is not supported")
+        refused(
+            "cannot compile the system call filter",
+            "this machine's architecture is not supported",
+        )
     })
 }
 
@@ -304,7 +307,7 @@ fn save_filter(inner: &Inner, program: &[seccomp::Instruction]) -> Result<PathBu
     let name = format!("{}.bpf", &digest["sha256:".len()..][..32]);
     let path = inner.options.run_dir.join(crate::FILTERS_DIR).join(name);
     safefs::write_atomic(&path, &bytes)
-        .map_err(io_failed("write the system call filter", &path))?;
+        .map_err(io_failed("cannot write the system call filter", &path))?;
     Ok(path)
 }
 
@@ -319,7 +322,8 @@ fn write_directories(
     spec: &OciConfig,
 ) -> Result<(), RuntimeError> {
     let run_dir = &launch.run_dir;
-    create_dir(run_dir).map_err(io_failed("make the container's run directory", run_dir))?;
+    create_dir(run_dir)
+        .map_err(io_failed("cannot create the container's run directory", run_dir))?;
     let dir = inner.container_dir(&config.id);
     let staging = inner.images.ingest_path()?;
     create_writable_layer(&staging, config, record)
@@ -328,14 +332,14 @@ fn write_directories(
         .map_err(io::Error::from)
         .and_then(|spec| fs::write(staging.join(files::SPEC), spec))
         .and_then(|()| write_files(&staging, config, record, launch))
-        .map_err(io_failed("write the container's files", &staging));
+        .map_err(io_failed("cannot write the container's files", &staging));
     let renamed = written.and_then(|()| match fs::rename(&staging, &dir) {
         // Another thread created it meanwhile.
         Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {
             inner.images.discard(&staging);
             Ok(())
         }
-        other => other.map_err(io_failed("name the container's directory", &dir)),
+        other => other.map_err(io_failed("cannot resolve the container's directory", &dir)),
     });
     if renamed.is_err() {
         inner.images.discard(&staging);
@@ -356,7 +360,7 @@ pub(crate) fn create_writable_layer(
         .try_for_each(|name| fs::create_dir(dir.join(name)))
         // The container's root directory takes its mode from the upper one.
         .and_then(|()| safefs::set_mode(safefs::open(&dir.join("upper"))?, 0o755))
-        .map_err(io_failed("write the container's files", dir))?;
+        .map_err(io_failed("cannot write the container's files", dir))?;
     size.map_or(Ok(()), |size| create_quota_image(dir, size, record))
 }
 
@@ -367,8 +371,8 @@ fn create_quota_image(dir: &Path, size: u64, record: &ContainerRecord) -> Result
     let created = fs::File::create(&path)
         .and_then(|file| file.set_len(size))
         .and_then(|()| fs::create_dir(dir.join(files::QUOTA_MOUNT)));
-    created.map_err(io_failed("make room for the container's layer", &path))?;
-    let step = "limit the container's layer";
+    created.map_err(io_failed("cannot allocate disk space for the container's layer", &path))?;
+    let step = "cannot limit the size of the container's layer";
     // Only a layer that is used after a crash needs a journal.
     let journal = if record.is_durable() { "has_journal" } else { "^has_journal" };
     let result = Command::new("mkfs.ext4")
@@ -378,7 +382,7 @@ fn create_quota_image(dir: &Path, size: u64, record: &ContainerRecord) -> Result
     match result {
         Ok(output) if output.status.success() => Ok(()),
         Ok(output) => Err(refused(step, String::from_utf8_lossy(&output.stderr).trim())),
-        Err(error) => Err(refused(step, format!("mkfs.ext4, of e2fsprogs: {error}"))),
+        Err(error) => Err(refused(step, format!("mkfs.ext4 (from e2fsprogs): {error}"))),
     }
 }
 

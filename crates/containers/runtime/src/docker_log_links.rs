@@ -51,7 +51,11 @@ impl DockerLogLinks {
             .and_then(|()| symlink(target.join(files::LOG), dir.join(format!("{name}-json.log"))));
         match created {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                tracing::warn!(task.id = %id, %error, "collectors do not see a container's log");
+                tracing::warn!(
+                    task.id = %id,
+                    %error,
+                    "cannot link a container's log for log collectors"
+                );
             }
             _ => {}
         }

@@ -121,8 +121,9 @@ impl ContainerRuntime {
             over.iter().for_each(|id| drop(execs.remove(id)));
         }
         if execs.len() >= EXECS_MAX {
-            let problem = format!("{EXECS_MAX} programs were asked for already and have not ended");
-            return Err(refused("run a program in the container", problem));
+            let problem =
+                format!("the container already has {EXECS_MAX} unfinished exec instances");
+            return Err(refused("cannot run a command in the container", problem));
         }
         execs.insert(id.clone(), Exec { container, config, process: None });
         Ok(id)
@@ -139,7 +140,7 @@ impl ContainerRuntime {
                 .open_view(&self.container(container)?, ViewScope::Mounts(Access::Read))
                 .await?;
             let user = user.to_owned();
-            blocking("find the user", move || {
+            blocking("cannot find the user", move || {
                 let mounted = view;
                 find_user(&mounted.root, &user)
                     .map(drop)
@@ -170,18 +171,24 @@ impl ContainerRuntime {
         Box::pin(async move {
             let inner = Arc::clone(&self.inner);
             let name = id.to_owned();
-            let process =
-                blocking("prepare a program", move || prepare(&inner, &name, wanted.is_some()))
-                    .await?;
+            let process = blocking("cannot prepare the command", move || {
+                prepare(&inner, &name, wanted.is_some())
+            })
+            .await?;
             process.launch(&self.inner.binary, 0).await?;
             let settled = |phase: &Phase| !matches!(phase, Phase::Created | Phase::Starting);
             let phase = tokio::time::timeout(START_TIMEOUT, process.wait_for(settled)).await;
-            let phase =
-                phase.map_err(|_| refused("start the program", "its shim does not answer"))?;
+            let phase = phase
+                .map_err(|_| refused("cannot start the command", "its shim is not responding"))?;
             tokio::spawn(clean_up(Arc::clone(&process)));
             match phase {
                 Phase::Failed { error, .. } => return Err(error),
-                Phase::Lost => return Err(refused("start the program", "its shim vanished")),
+                Phase::Lost => {
+                    return Err(refused(
+                        "cannot start the command",
+                        "its shim exited unexpectedly",
+                    ));
+                }
                 _ => {}
             }
             match wanted {
@@ -239,7 +246,7 @@ impl ContainerRuntime {
 
 /// Returns the PID of a container in which a process can be started now.
 fn require_joinable(container: &Container) -> Result<u32, RuntimeError> {
-    let step = "run a program in the container";
+    let step = "cannot run a command in the container";
     if container.is_paused() {
         return Err(refused(step, format!("container {} is paused", container.name())));
     }
@@ -255,7 +262,10 @@ fn prepare(inner: &Arc<Inner>, id: &str, attached: bool) -> Result<Arc<Container
     let mut execs = inner.execs.lock();
     let exec = execs.get_mut(id).ok_or_else(|| no_exec(id))?;
     if exec.process.is_some() {
-        return Err(refused("start the program", format!("exec command {id} has already run")));
+        return Err(refused(
+            "cannot start the command",
+            format!("exec command {id} has already run"),
+        ));
     }
     let container = &exec.container;
     let record = ContainerRecord {
@@ -274,9 +284,10 @@ fn prepare(inner: &Arc<Inner>, id: &str, attached: bool) -> Result<Arc<Container
     let run_dir = &process.run_dir;
     let read = |name: &str| {
         let path = container.dir.join(name);
-        fs::read(&path).map_err(io_failed("read the container's files", &path))
+        fs::read(&path).map_err(io_failed("cannot read the container's files", &path))
     };
-    let wrong = |error: serde_json::Error| refused("read the container's files", error.to_string());
+    let wrong =
+        |error: serde_json::Error| refused("cannot read the container's files", error.to_string());
     let config: OciConfig = serde_json::from_slice(&read(files::CONFIG)?).map_err(wrong)?;
     let whole: LaunchRecord = serde_json::from_slice(&read(files::LAUNCH)?).map_err(wrong)?;
     let launch = launch(container, &exec.config, &config, whole, run_dir.clone(), attached)?;
@@ -287,7 +298,7 @@ fn prepare(inner: &Arc<Inner>, id: &str, attached: bool) -> Result<Arc<Container
         fs::write(dir.join(files::SPEC), serde_json::to_vec(&config)?)?;
         fs::write(dir.join(files::LAUNCH), serde_json::to_vec(&launch)?)
     };
-    written().map_err(io_failed("prepare a program", dir))?;
+    written().map_err(io_failed("cannot prepare the command", dir))?;
     Ok(Arc::clone(exec.process.insert(Arc::new(process))))
 }
 
@@ -304,7 +315,7 @@ fn launch(
     let first = match state {
         Ok(Some(state)) if state.container.pid == pid => state.container,
         _ => ProcessIdentity::observe(pid)
-            .map_err(io_failed("find the container's program", &container.run_dir))?,
+            .map_err(io_failed("cannot find the container's main process", &container.run_dir))?,
     };
     let user = &config.process.user;
     let (user, groups) = match wanted.user.as_str() {
@@ -361,7 +372,7 @@ fn exec_spec(mut config: OciConfig, wanted: &ExecConfig) -> Result<OciConfig, Ru
 /// Removes the files of an exec process after it has exited.
 async fn clean_up(process: Arc<Container>) {
     process.wait_for(Phase::has_ended).await;
-    let removed = blocking("clean up after a program", move || {
+    let removed = blocking("cannot clean up after an exec", move || {
         let _ = process.wait_for_shim(SHIM_EXIT_TIMEOUT);
         let _ = safefs::remove(&process.dir);
         let _ = safefs::remove(&process.run_dir);

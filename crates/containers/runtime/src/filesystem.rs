@@ -63,7 +63,8 @@ impl ContainerRuntime {
     ) -> BoxFuture<'a, Result<BoxStream<io::Result<Bytes>>, RuntimeError>> {
         Box::pin(async move {
             let root = self.open_view(&self.container(id)?, ViewScope::Rootfs).await?.root;
-            let subtree = check_archivable("export the container", Subtree::whole(root)).await?;
+            let subtree =
+                check_archivable("cannot export the container", Subtree::whole(root)).await?;
             Ok(stream_from_writer(Box::new(move |out| write_subtree(subtree, out))))
         })
     }
@@ -135,11 +136,11 @@ fn open_running(
     let view = FilesystemView::of_running(&container.dir, scope, pid).map_err(&step)?;
     match container.has_process(pid) && first.is_alive() {
         true => Ok(view),
-        false => Err(refused(STEP, "it has just ended")),
+        false => Err(refused(STEP, "it has just exited")),
     }
 }
 
-const STEP: &str = "look into the container";
+const STEP: &str = "cannot access the container's filesystem";
 const MOUNT_POINTS: [&str; 6] =
     ["/dev", "/proc", "/sys", "/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
 const START_TIMEOUT: Duration = Duration::from_secs(50);

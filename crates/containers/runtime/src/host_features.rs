@@ -41,7 +41,7 @@ impl Inner {
             // The v2 root cgroup has no limit files. Container IDs never contain a dot.
             let group = self.options.instance_cgroup().join("features.probe");
             if let Err(error) = self.cgroups.create(&group, &Resources::default()) {
-                tracing::warn!(%error, "the limits that this machine offers are not known");
+                tracing::warn!(%error, "cannot detect which resource limits this host supports");
             }
             let features = detect(self, &self.cgroups.dirs(&group));
             self.cgroups.remove_unused(&group);

@@ -124,8 +124,8 @@ impl ContainerRuntime {
     ) -> BoxFuture<'a, Result<serde_json::Value, RuntimeError>> {
         Box::pin(async move {
             let path = self.container(id)?.dir.join(files::SPEC);
-            blocking("read the container's configuration", move || {
-                let step = io_failed("read the container's configuration", &path);
+            blocking("cannot read the container's configuration", move || {
+                let step = io_failed("cannot read the container's configuration", &path);
                 let bytes = std::fs::read(&path).map_err(&step)?;
                 serde_json::from_slice(&bytes).map_err(|error| step(error.into()))
             })
@@ -142,7 +142,7 @@ impl ContainerRuntime {
             let dir = self.container(id)?.dir.clone();
             let spec = self.oci_config(id).await?;
             let config: OciConfig = serde_json::from_value(spec).map_err(|error| {
-                refused("read the container's configuration", error.to_string())
+                refused("cannot read the container's configuration", error.to_string())
             })?;
             let fact = |mount: &Mount| {
                 let has = |word: &str| mount.options.iter().any(|option| option == word);

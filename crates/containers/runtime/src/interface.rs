@@ -51,7 +51,7 @@ impl ContainerBackend for ContainerRuntime {
         let kept = self.inner.images.pause_gc().await;
         let inner = Arc::clone(&self.inner);
         let config = config.clone();
-        blocking("create the container", move || {
+        blocking("cannot create the container", move || {
             let _kept = kept;
             create::create(&inner, &config)
         })

@@ -172,10 +172,11 @@ impl ContainerRuntime {
     pub fn open(options: RuntimeOptions) -> BoxFuture<'static, Result<Self, RuntimeError>> {
         Box::pin(async move {
             check_instance_id(&options.instance_id)?;
-            let inner = blocking("open the runtime", move || Inner::open(options)).await?;
+            let inner = blocking("cannot open the runtime", move || Inner::open(options)).await?;
             let runtime = Self { inner: Arc::new(inner) };
             let inner = Arc::clone(&runtime.inner);
-            let found = blocking("look for containers", move || inner.load_containers()).await?;
+            let found =
+                blocking("cannot look for containers", move || inner.load_containers()).await?;
             for container in &found {
                 if container.phase() != Phase::Created {
                     log_driver::start_forwarding(container);
@@ -185,7 +186,8 @@ impl ContainerRuntime {
                     Phase::Created | Phase::Exited(_) | Phase::Failed { .. } => {}
                     Phase::Lost => {
                         let container = Arc::clone(container);
-                        blocking("kill a lost container", move || container.kill_cgroup()).await?;
+                        blocking("cannot kill a lost container", move || container.kill_cgroup())
+                            .await?;
                     }
                 }
             }
@@ -206,7 +208,7 @@ impl ContainerRuntime {
     pub fn release_cgroups(&self) -> BoxFuture<'_, Result<bool, RuntimeError>> {
         Box::pin(async move {
             let inner = Arc::clone(&self.inner);
-            blocking("remove unused control groups", move || {
+            blocking("cannot remove unused control groups", move || {
                 // The last shim leaves its cgroup shortly after it releases its lock.
                 let deadline = Instant::now() + RELEASE_TIMEOUT;
                 while !inner.release_cgroups() {
@@ -243,14 +245,16 @@ impl Inner {
                 .recursive(true)
                 .mode(0o700)
                 .create(&dir)
-                .map_err(io_failed("make the runtime's directories", &dir))?;
+                .map_err(io_failed("cannot create the runtime's directories", &dir))?;
         }
-        let step = io_failed("prepare the shim's binary", &options.binary);
+        let step = io_failed("cannot prepare the shim's binary", &options.binary);
         let binary = ShimBinary::create(&options.binary, &options.run_dir).map_err(step)?;
         let cgroups = Cgroups::detect()
-            .map_err(io_failed("find the control groups", Path::new("/sys/fs/cgroup")))?;
-        let boot_id = shim::process::boot_id()
-            .map_err(io_failed("read the boot id", Path::new("/proc/sys/kernel/random/boot_id")))?;
+            .map_err(io_failed("cannot find the cgroups", Path::new("/sys/fs/cgroup")))?;
+        let boot_id = shim::process::boot_id().map_err(io_failed(
+            "cannot read the boot ID",
+            Path::new("/proc/sys/kernel/random/boot_id"),
+        ))?;
         let layers_in_use = || {
             let dirs = fs::read_dir(options.data_dir.join(CONTAINERS_DIR)).into_iter().flatten();
             let records = dirs.filter_map(|dir| ContainerRecord::read(&dir.ok()?.path()).ok()?);
@@ -286,11 +290,11 @@ impl Inner {
     /// an interrupted creation.
     fn load_containers(self: &Arc<Self>) -> Result<Vec<Arc<Container>>, RuntimeError> {
         let dir = self.options.data_dir.join(CONTAINERS_DIR);
-        let entries = fs::read_dir(&dir).map_err(io_failed("read the containers", &dir))?;
+        let entries = fs::read_dir(&dir).map_err(io_failed("cannot read the containers", &dir))?;
         for entry in entries.flatten() {
             let path = entry.path();
             let Some(record) = ContainerRecord::read(&path)? else {
-                tracing::warn!(path = %path.display(), "container without a record: removed");
+                tracing::warn!(path = %path.display(), "removed a container that had no record");
                 self.images.discard(&path);
                 continue;
             };
@@ -303,7 +307,7 @@ impl Inner {
         if let Err(error) =
             self.docker_log_links.rebuild(found.iter().map(|c| c.record.id.as_str()))
         {
-            tracing::warn!(%error, "collectors do not see the containers' logs");
+            tracing::warn!(%error, "cannot link the containers' logs for log collectors");
         }
         Ok(found)
     }
@@ -336,7 +340,7 @@ impl Inner {
         }
         names.remove(shim::SHIMS_CGROUP);
         for name in names.iter().filter(|name| self.container(name).is_none()) {
-            tracing::warn!(task.id = %name, "leftovers without a record: removed");
+            tracing::warn!(task.id = %name, "removed leftover container files that had no record");
             let group = group.join(name);
             let ended = self
                 .cgroups
@@ -345,11 +349,11 @@ impl Inner {
             // Its shim is still writing the exit record.
             let run_dir = run_dirs.join(name);
             if !wait_for_shim_exit(&run_dir, ORPHAN_TIMEOUT) {
-                tracing::error!(task.id = %name, "a shim without a record does not end");
+                tracing::error!(task.id = %name, "cannot stop a shim that has no record");
             }
             let _ = safefs::remove(&run_dir);
             if let Err(error) = ended {
-                tracing::error!(task.id = %name, %error, "leftovers stay");
+                tracing::error!(task.id = %name, %error, "cannot remove leftover container files");
             }
         }
     }
@@ -393,7 +397,7 @@ impl Inner {
         let lock = Arc::clone(&self.existing(id)?.shared.layer_lock).lock_owned();
         let busy = |_| {
             interfaces::runtime_errors::refused(
-                "wait for the container's files",
+                "cannot wait for the container's files",
                 "they are being copied",
             )
         };
@@ -405,7 +409,7 @@ impl Inner {
     fn sync_containers(&self) -> Result<(), RuntimeError> {
         let dir = self.options.data_dir.join(CONTAINERS_DIR);
         let synced = fs::File::open(&dir).and_then(|dir| dir.sync_all());
-        synced.map_err(io_failed("sync the containers", &dir))
+        synced.map_err(io_failed("cannot sync the containers", &dir))
     }
 
     fn container(&self, id: &str) -> Option<Arc<Container>> {
@@ -439,7 +443,11 @@ impl Inner {
         for name in &record.own_volumes {
             if let Err(error) = self.volumes.remove_blocking(name, DeletionPermit::named_by_user())
             {
-                tracing::warn!(volume = %name, %error, "a container's own volume stays");
+                tracing::warn!(
+                    volume = %name,
+                    %error,
+                    "cannot remove a container's anonymous volume"
+                );
             }
         }
         for name in record.volumes.iter().filter(|name| self.user_of_volume(name).is_none()) {

@@ -25,7 +25,7 @@ pub(crate) async fn start(
     id: &str,
     clients: Vec<AttachOptions>,
 ) -> Result<Vec<(OutputReader, InputWriter)>, RuntimeError> {
-    let step = "start the container";
+    let step = "cannot start the container";
     if clients.len() > CLIENTS_MAX {
         return Err(refused(step, format!("more than {CLIENTS_MAX} clients are attached")));
     }
@@ -34,7 +34,7 @@ pub(crate) async fn start(
     let (_, layer) = inner.lock_layer(id).await?;
     let (container, guard) = inner.lock_container(id).await?;
     if container.record.standalone().is_some_and(|own| own.run == 0) {
-        return Err(refused(step, "no run of it has been prepared"));
+        return Err(refused(step, "it has not been prepared for starting"));
     }
     let binary = Arc::clone(&inner.binary);
     // Keeps running if the caller is cancelled, so that the shim is always monitored.
@@ -49,7 +49,7 @@ pub(crate) async fn start(
         }
         Ok(attached)
     });
-    started.await.map_err(|_| refused(step, "the starting task ended"))?
+    started.await.map_err(|_| refused(step, "the start was interrupted"))?
 }
 
 pub(crate) async fn launch(
@@ -67,11 +67,11 @@ pub(crate) async fn launch(
     let settled = |phase: &Phase| !matches!(phase, Phase::Created | Phase::Starting);
     let phase = tokio::time::timeout(START_TIMEOUT, container.wait_for(settled))
         .await
-        .map_err(|_| refused("start the container", "the shim does not answer"))?;
+        .map_err(|_| refused("cannot start the container", "the shim is not responding"))?;
     match phase {
         Phase::Failed { error, .. } if own_start => Err(error),
         Phase::Lost if own_start => {
-            Err(refused("start the container", last_shim_message(container)))
+            Err(refused("cannot start the container", last_shim_message(container)))
         }
         _ => Ok(()),
     }
@@ -81,7 +81,10 @@ pub(crate) async fn launch(
 fn last_shim_message(container: &Container) -> String {
     let log = std::fs::read_to_string(container.dir.join(files::SHIM_LOG)).unwrap_or_default();
     let last = log.lines().rev().find(|line| !line.trim().is_empty());
-    last.map_or_else(|| "the shim ended without a word".to_owned(), |line| line.trim().to_owned())
+    last.map_or_else(
+        || "the shim exited without reporting a result".to_owned(),
+        |line| line.trim().to_owned(),
+    )
 }
 
 /// Sends the stop signal, and kills the container after the grace period.
@@ -112,11 +115,11 @@ pub(crate) async fn kill(container: &Arc<Container>) -> Result<(), RuntimeError>
     }
     // The shim hasn't killed it, so kill the cgroup directly. The monitor notices the shim's exit.
     let this = Arc::clone(container);
-    blocking("kill the container", move || this.kill_cgroup()).await?;
+    blocking("cannot kill the container", move || this.kill_cgroup()).await?;
     tokio::time::timeout(KILL_TIMEOUT, container.wait_for(Phase::has_ended))
         .await
         .map(drop)
-        .map_err(|_| refused("kill the container", "its shim does not report the end"))
+        .map_err(|_| refused("cannot kill the container", "its shim did not report that it exited"))
 }
 
 /// Kills the container and removes everything that belongs to it.
@@ -131,7 +134,7 @@ pub(crate) async fn remove(inner: &Arc<Inner>, id: &str) -> Result<(), RuntimeEr
     }
     let this = Arc::clone(&container);
     let owner = Arc::clone(inner);
-    blocking("remove the container", move || {
+    blocking("cannot remove the container", move || {
         let _guard = guard;
         this.wait_for_shim(SHIM_EXIT_TIMEOUT)?;
         this.kill_cgroup()?;
@@ -142,7 +145,7 @@ pub(crate) async fn remove(inner: &Arc<Inner>, id: &str) -> Result<(), RuntimeEr
             owner.sync_containers()?;
         }
         safefs::remove(&this.run_dir)
-            .map_err(io_failed("remove the run directory", &this.run_dir))?;
+            .map_err(io_failed("cannot remove the run directory", &this.run_dir))?;
         owner.docker_log_links.remove(&this.record.id);
         owner.forget(&this.record.id);
         owner.release_volumes(&this.record);

@@ -25,7 +25,10 @@ pub(crate) async fn wait_for_listeners(container: &Container, ports: &[u16]) {
     let wanted: BTreeSet<u16> = ports.iter().copied().collect();
     let mut period = POLL_PERIOD_MIN;
     while let Phase::Running { pid, .. } = container.phase() {
-        let found = blocking("look who listens", move || Ok(listening_ports(pid))).await;
+        let found = blocking("cannot list the container's listening ports", move || {
+            Ok(listening_ports(pid))
+        })
+        .await;
         if found.is_ok_and(|found| wanted.is_subset(&found)) {
             return;
         }

@@ -62,10 +62,10 @@ impl ContainerRuntime {
     ) -> BoxFuture<'a, Result<ProcessList, RuntimeError>> {
         Box::pin(async move {
             let container = self.container(id)?;
-            container.require_running("list the container's processes")?;
+            container.require_running("cannot list the container's processes")?;
             let columns = parse_columns(options)?;
             let cgroups = self.inner.cgroups.clone();
-            blocking("list the container's processes", move || {
+            blocking("cannot list the container's processes", move || {
                 let now = HostSnapshot::read();
                 let mut pids = cgroups.processes(&container.record.cgroup);
                 pids.sort_unstable();
@@ -99,7 +99,7 @@ fn parse_columns(options: &str) -> Result<Vec<&'static Column>, RuntimeError> {
                 list.push_str(words.next().unwrap_or_default());
             }
             other => {
-                let problem = format!("{other}: use -ef, aux, or -o with names of columns");
+                let problem = format!("{other}: use -ef, aux, or -o with column names");
                 return Err(invalid("ps_args", problem));
             }
         }
@@ -112,7 +112,10 @@ fn parse_columns(options: &str) -> Result<Vec<&'static Column>, RuntimeError> {
             COLUMNS.iter().find(|(known, _, _)| *known == name || long_name(name) == *known);
         found.ok_or_else(|| {
             let known: Vec<&str> = COLUMNS.iter().map(|(name, _, _)| *name).collect();
-            invalid("ps_args", format!("no column `{name}`: there are {}", known.join(", ")))
+            invalid(
+                "ps_args",
+                format!("unknown column `{name}`: available columns are {}", known.join(", ")),
+            )
         })
     };
     let mut columns: Vec<&'static Column> = list.split(',').map(find).collect::<Result<_, _>>()?;
@@ -304,7 +307,7 @@ mod tests {
             "USER PID %CPU %MEM VSZ RSS TTY STAT START TIME COMMAND"
         );
         assert_eq!(titles("-o pid,%cpu,comm").unwrap(), "PID %CPU COMMAND");
-        assert!(titles("-o nope").unwrap_err().contains("no column `nope`"));
+        assert!(titles("-o nope").unwrap_err().contains("unknown column `nope`"));
         assert!(titles("--forest").unwrap_err().starts_with("ps_args: "));
     }
 }

@@ -76,7 +76,7 @@ pub(crate) struct StandaloneRecord {
 impl ContainerRecord {
     /// Reads the record in a container's directory. `None` means that the directory is a leftover.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, RuntimeError> {
-        let step = "read the containers";
+        let step = "cannot read the containers";
         let path = dir.join(RECORD_FILE);
         let bytes = match fs::read(&path) {
             Ok(bytes) => bytes,
@@ -103,14 +103,15 @@ impl ContainerRecord {
 
     /// Replaces the record in the container's directory.
     pub(crate) fn save(&self, dir: &Path) -> Result<(), RuntimeError> {
-        let bytes = serde_json::to_vec(self).map_err(|error| failed("write the record", &error))?;
+        let bytes = serde_json::to_vec(self)
+            .map_err(|error| failed("cannot write the container's record", &error))?;
         self.save_file(&dir.join(RECORD_FILE), &bytes)
     }
 
     /// Replaces one of the container's files atomically, and syncs it if the container is durable.
     pub(crate) fn save_file(&self, path: &Path, bytes: &[u8]) -> Result<(), RuntimeError> {
         let write = if self.is_durable() { safefs::write_atomic } else { safefs::write_volatile };
-        write(path, bytes).map_err(io_failed("write the container's files", path))
+        write(path, bytes).map_err(io_failed("cannot write the container's files", path))
     }
 
     pub(crate) fn standalone(&self) -> Option<&StandaloneRecord> {

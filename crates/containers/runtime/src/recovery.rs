@@ -82,7 +82,7 @@ fn exit_phase(record: ExitRecord) -> Phase {
         Some(message) => {
             let error = match exit.code {
                 126 | 127 => RuntimeError::NotExecutable { message, code: exit.code },
-                _ => refused("start the container", message),
+                _ => refused("cannot start the container", message),
             };
             Phase::Failed { error, exit }
         }

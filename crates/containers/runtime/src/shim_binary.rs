@@ -28,7 +28,13 @@ impl ShimBinary {
         if memory_may_be_executed() {
             match sealed_copy(binary) {
                 Ok(fd) => return Ok(Self::Sealed(fd)),
-                Err(error) => tracing::warn!(%error, "no sealed copy; using a read-only mount"),
+                Err(error) => {
+                    tracing::warn!(
+                        %error,
+                        "cannot create a sealed copy of the shim binary; using a read-only mount \
+                         instead"
+                    )
+                }
             }
         }
         mounted_copy(binary, run_dir).map(Self::Mounted)

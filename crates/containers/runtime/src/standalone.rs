@@ -70,7 +70,7 @@ impl ContainerRuntime {
             let kept = self.inner.images.pause_gc().await;
             let inner = Arc::clone(&self.inner);
             let config = config.clone();
-            blocking("create the container", move || {
+            blocking("cannot create the container", move || {
                 let _kept = kept;
                 create::create(&inner, &config, &settings)
             })
@@ -86,7 +86,7 @@ impl ContainerRuntime {
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
             let container = self.container(id)?;
-            blocking("save the container's settings", move || {
+            blocking("cannot save the container's settings", move || {
                 let _alone = container.shared.saving.lock();
                 container.record.save_file(&container.dir.join(SETTINGS_FILE), &settings)
             })
@@ -98,7 +98,7 @@ impl ContainerRuntime {
     /// of one that is not durable may be empty or truncated.
     pub fn standalone_settings(&self) -> BoxFuture<'_, Result<Vec<SavedSettings>, RuntimeError>> {
         Box::pin(async move {
-            let step = "read the containers' settings";
+            let step = "cannot read the containers' settings";
             let all = self.inner.all_containers();
             blocking(step, move || {
                 let mut found = Vec::new();
@@ -183,7 +183,7 @@ impl MountSources for RecordedSources<'_> {
 
     fn image(&self, reference: &str) -> Result<Vec<String>, RuntimeError> {
         let other =
-            || refused(prepare_run::STEP, format!("it was not made with image {reference}"));
+            || refused(prepare_run::STEP, format!("it was not created from image {reference}"));
         self.inner.images.layer_links(self.images.get(reference).ok_or_else(other)?)
     }
 

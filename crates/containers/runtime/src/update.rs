@@ -21,7 +21,7 @@ impl ContainerRuntime {
     /// Freezes all processes of a running container.
     pub fn pause<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
-            let step = "pause the container";
+            let step = "cannot pause the container";
             self.with_container_locked(step, id, move |_, container| {
                 container.require_running(step)?;
                 container.freeze()
@@ -33,8 +33,10 @@ impl ContainerRuntime {
     /// Resumes a paused container. Does nothing if it is not paused.
     pub fn unpause<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
-            self.with_container_locked("unpause the container", id, |_, container| container.thaw())
-                .await
+            self.with_container_locked("cannot unpause the container", id, |_, container| {
+                container.thaw()
+            })
+            .await
         })
     }
 
@@ -46,7 +48,7 @@ impl ContainerRuntime {
         limits: &'a ResourceLimits,
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
-            let step = "update the container's limits";
+            let step = "cannot update the container's limits";
             let limits = limits.clone();
             self.with_container_locked(step, id, move |inner, container| {
                 container.require_running(step)?;
@@ -66,7 +68,7 @@ impl ContainerRuntime {
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
             let name = name.to_owned();
-            self.with_container_locked("rename the container", id, move |_, container| {
+            self.with_container_locked("cannot rename the container", id, move |_, container| {
                 let record = ContainerRecord { name, ..container.record.clone() };
                 record.save(&container.dir)?;
                 *container.shared.name.lock() = record.name;
@@ -83,7 +85,7 @@ impl ContainerRuntime {
         lines: &'a [(IpAddr, String)],
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
-            let step = "write the container's hosts";
+            let step = "cannot write the container's hosts file";
             let lines = lines.to_vec();
             self.with_container_locked(step, id, move |_, container| {
                 let dir = &container.dir;

@@ -64,7 +64,7 @@ impl ContainerRuntime {
             let container = self.container(id)?;
             let Phase::Running { pid, .. } = container.phase() else { return Ok(None) };
             let cgroups = self.inner.cgroups.clone();
-            blocking("read what the container uses", move || {
+            blocking("cannot read the container's resource usage", move || {
                 let group = CgroupDirs(cgroups.dirs(&container.record.cgroup));
                 let interfaces = read(Path::new(&format!("/proc/{pid}/net/dev")));
                 Ok(Some(ContainerUsage {

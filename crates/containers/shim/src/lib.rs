@@ -72,7 +72,7 @@ pub fn run_if_shim() {
 /// Runs the shim for the directory in `args[0]`, and exits the process.
 pub fn main(args: Vec<OsString>) -> ! {
     let [dir] = args.as_slice() else {
-        eprintln!("shoal shim: exactly one argument, the container's directory, is expected");
+        eprintln!("shoal shim: expected exactly one argument, the container's directory");
         std::process::exit(EXIT_USAGE);
     };
     if let Err(error) = sys::check_single_threaded() {

@@ -39,7 +39,7 @@ pub fn boot_id() -> io::Result<String> {
 fn start_ticks(pid: u32) -> io::Result<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
     parse_start_ticks(&stat)
-        .ok_or_else(|| io::Error::other(format!("/proc/{pid}/stat: not a living process")))
+        .ok_or_else(|| io::Error::other(format!("/proc/{pid}/stat: not a running process")))
 }
 
 /// The name in parentheses may itself contain spaces and parentheses.

@@ -144,13 +144,13 @@ pub enum FailureKind {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The peer is not one of our shims or daemons, or the stream is out of sync.
-    #[error("a frame of {length} bytes, the limit is {FRAME_BYTES_MAX}")]
+    #[error("a frame of {length} bytes exceeds the limit of {FRAME_BYTES_MAX}")]
     TooLong { length: usize },
     /// Same causes as `TooLong`.
     #[error("a frame of type {kind} is too short")]
     Short { kind: u8 },
     /// Same causes as `TooLong`.
-    #[error("a text in a frame of type {kind} is not UTF-8")]
+    #[error("a string in a frame of type {kind} is not UTF-8")]
     Text { kind: u8 },
 }
 

@@ -56,7 +56,7 @@ impl SecretReceiver {
             chunk.bytes = std::mem::take(&mut before.bytes);
         }
         if chunk.bytes.len() > FILE_BYTES_MAX {
-            return Err(io::Error::other("a file is larger than any secret or config"));
+            return Err(io::Error::other("a file exceeds the size limit for secrets and configs"));
         }
         if !chunk.last {
             self.partial.push(chunk);

@@ -98,15 +98,15 @@ pub(crate) fn start(
     }
     let rootfs = quota::open(dir, Access::Write)
         .and_then(|own| mount_overlay(launch, &own, dir))
-        .map_err(step("mount the root filesystem"))?;
+        .map_err(step("cannot mount the root filesystem"))?;
     volumes::mount_images(&launch.layers_dir, &launch.more.images)
-        .map_err(step("mount an image"))?;
+        .map_err(step("cannot mount an image"))?;
     let config = complete_config(dir, launch, &rootfs)?;
     cgroups
         .create(&launch.cgroup, &config.linux.resources)
-        .map_err(step("make the container's group"))?;
+        .map_err(step("cannot create the container's cgroup"))?;
     if !launch.more.donors.iter().all(ProcessIdentity::is_alive) {
-        let message = "a container whose namespaces it joins does not run any more".to_owned();
+        let message = "a container whose namespaces it joins is no longer running".to_owned();
         return Err(StartFailure::new(FailureKind::Other, message));
     }
     execute(launch, config, None, cgroups)
@@ -123,21 +123,23 @@ fn execute(
         true => (None, None),
         false => {
             let (streams, stdio) = create_pipes(&config.process.user, launch.more.stdin)
-                .map_err(step("make the program's pipes"))?;
+                .map_err(step("cannot create the process's pipes"))?;
             (Some(streams), Some(stdio))
         }
     };
-    let filter = read_filter(&launch.seccomp).map_err(step("read the system call filter"))?;
+    let filter =
+        read_filter(&launch.seccomp).map_err(step("cannot read the system call filter"))?;
     let init = launch.more.init;
     let mut job = SpawnRequest { config, filter, join, streams, dies_with_parent: true, init };
     let started = executor::spawn(&job, cgroups)?;
     job.streams = None;
     let stdio = match started.terminal {
-        None => stdio
-            .ok_or_else(|| StartFailure::step("find the streams", &io::ErrorKind::Other.into()))?,
+        None => stdio.ok_or_else(|| {
+            StartFailure::step("cannot find the standard streams", &io::ErrorKind::Other.into())
+        })?,
         Some(master) => {
             let copy = master.try_clone().and_then(|copy| set_nonblocking(&copy).map(|()| copy));
-            let stdin = copy.map_err(step("copy the terminal"))?;
+            let stdin = copy.map_err(step("cannot duplicate the terminal's file descriptor"))?;
             StdioFds { stdin: Some(stdin), stdout: master, stderr: None, terminal: true }
         }
     };
@@ -151,14 +153,15 @@ fn complete_exec_config(
     container: &ProcessIdentity,
 ) -> Result<(OciConfig, OwnedFd), StartFailure> {
     let step = |name| move |error: io::Error| StartFailure::step(name, &error);
-    let process = sys::pidfd_open(container.pid as i32).map_err(step("find the container"))?;
+    let process =
+        sys::pidfd_open(container.pid as i32).map_err(step("cannot find the container"))?;
     // The PID may have been reused by now. After this check it can't be.
     if !container.is_alive() {
-        let message = "the container does not run any more".to_owned();
+        let message = "the container is no longer running".to_owned();
         return Err(StartFailure::new(FailureKind::Other, message));
     }
     let root = Root::open(&PathBuf::from(format!("/proc/{}/root", container.pid)))
-        .map_err(step("open the container's root"))?;
+        .map_err(step("cannot open the container's root"))?;
     let mut config = read_spec(dir)?;
     let user = find_user(&root, launch)?;
     let process_config = &mut config.process;
@@ -173,13 +176,14 @@ fn complete_exec_config(
 fn read_spec(dir: &Path) -> Result<OciConfig, StartFailure> {
     safefs::read_record::<OciConfig>(&dir.join(files::SPEC))
         .and_then(|config| config.ok_or_else(|| io::ErrorKind::NotFound.into()))
-        .map_err(|error| StartFailure::step("read the configuration", &error))
+        .map_err(|error| StartFailure::step("cannot read the configuration", &error))
 }
 
 fn find_user(root: &Root, launch: &LaunchRecord) -> Result<ResolvedUser, StartFailure> {
     let text = |path: &str| {
         let text = root.read_text(Path::new(path));
-        let text = text.map_err(|error| StartFailure::step("read the image's users", &error))?;
+        let text =
+            text.map_err(|error| StartFailure::step("cannot read the image's users", &error))?;
         Ok::<_, StartFailure>(text.unwrap_or_default())
     };
     resolve_user(&launch.user, &launch.groups, &text("etc/passwd")?, &text("etc/group")?)
@@ -194,10 +198,10 @@ fn complete_config(
     rootfs: &Path,
 ) -> Result<OciConfig, StartFailure> {
     let io_step = |name| move |error: io::Error| StartFailure::step(name, &error);
-    let root = Root::open(rootfs).map_err(io_step("open the root filesystem"))?;
+    let root = Root::open(rootfs).map_err(io_step("cannot open the root filesystem"))?;
     let user = find_user(&root, launch)?;
     let mut config = read_spec(dir)?;
-    volumes::prepare(&root, &launch.more.volumes).map_err(io_step("prepare a volume"))?;
+    volumes::prepare(&root, &launch.more.volumes).map_err(io_step("cannot prepare a volume"))?;
     create_directories(&root, &launch.directories)?;
     create_workdir(&root, &config.process.cwd, &user)?;
     let process = &mut config.process;
@@ -214,7 +218,7 @@ fn complete_config(
     serde_json::to_vec(&config)
         .map_err(io::Error::from)
         .and_then(|bytes| std::fs::write(dir.join(files::CONFIG), bytes))
-        .map_err(io_step("write the configuration"))?;
+        .map_err(io_step("cannot write the configuration"))?;
     Ok(config)
 }
 
@@ -237,7 +241,7 @@ fn create_directories(root: &Root, paths: &[PathBuf]) -> Result<(), StartFailure
         // Leave anything that the image already has at this path.
         if root.open_at(path, OFlag::O_PATH).is_err() {
             root.open_or_create_dir(path).map_err(|error| {
-                let message = format!("make {} in the image: {error}", path.display());
+                let message = format!("cannot create {} in the image: {error}", path.display());
                 StartFailure::new(FailureKind::Other, message)
             })?;
         }
@@ -324,7 +328,7 @@ fn read_filter(path: &Path) -> io::Result<Vec<libc::sock_filter>> {
         })
         .collect();
     if instructions.is_empty() || bytes.len() % 8 != 0 {
-        return Err(io::Error::other(format!("{}: not a filter", path.display())));
+        return Err(io::Error::other(format!("{}: not a seccomp filter", path.display())));
     }
     Ok(instructions)
 }

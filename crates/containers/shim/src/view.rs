@@ -103,7 +103,7 @@ fn in_private_mount_namespace<T: Send>(
         work()
     };
     let done = std::thread::scope(|scope| scope.spawn(alone).join());
-    done.unwrap_or_else(|_| Err(io::Error::other("the thread that mounts has ended")))
+    done.unwrap_or_else(|_| Err(io::Error::other("the mount thread stopped unexpectedly")))
 }
 
 /// Returns the path of the mounted root.

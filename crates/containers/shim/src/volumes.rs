@@ -88,7 +88,8 @@ pub(crate) fn clone_shm(donor: &ProcessIdentity) -> io::Result<OwnedFd> {
     let own = File::open("/proc/self/ns/mnt")?;
     let theirs =
         File::open(format!("/proc/{}/ns/mnt", donor.pid)).ok().filter(|_| donor.is_alive());
-    let gone = || io::Error::other("the container whose memory it shares does not run any more");
+    let gone =
+        || io::Error::other("the container whose shared memory it uses is no longer running");
     setns(theirs.ok_or_else(gone)?, CloneFlags::CLONE_NEWNS)?;
     let copy = sys::clone_mounts(Path::new("/dev/shm"));
     setns(own, CloneFlags::CLONE_NEWNS)?;
@@ -122,8 +123,10 @@ fn bind_below(root: &Root, subpath: &Path, at: &Path) -> io::Result<()> {
 /// Takes a lock, because several containers may start with the same empty volume. If a killed shim
 /// left a copy behind, it is redone, or moved into place if it was complete.
 fn fill(root: &Root, volume: &VolumeSetup) -> io::Result<()> {
-    let holder =
-        volume.path.parent().ok_or_else(|| io::Error::other("a volume without a place"))?;
+    let holder = volume
+        .path
+        .parent()
+        .ok_or_else(|| io::Error::other("the volume's path has no parent directory"))?;
     let lock = File::open(holder)?;
     lock.lock()?;
     ignore_missing(fs::remove_file(holder.join(OLD_MARK)))?;

@@ -375,7 +375,11 @@ impl Supervisor {
         };
         if let Err(fault) = updated.await {
             if is_live && let Err(error) = runtime.update_limits(&container.id, &before).await {
-                tracing::warn!(container.id = container.id, %error, "limits not set back");
+                tracing::warn!(
+                    container.id = container.id,
+                    %error,
+                    "cannot restore the container's previous limits"
+                );
             }
             return Err(with_step(&step)(fault));
         }
@@ -386,7 +390,7 @@ impl Supervisor {
 
 async fn with_deadline<T>(deadline: Instant, work: impl Future<Output = T>) -> Result<T, Fault> {
     timeout_at(deadline, work).await.map_err(|_| {
-        let message = "the container does not react; the daemon goes on trying";
+        let message = "the container is not responding; the daemon will keep trying";
         Fault::new(types::ErrorCode::TimedOut, message)
     })
 }

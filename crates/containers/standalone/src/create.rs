@@ -99,7 +99,10 @@ impl Supervisor {
             let (name, read_only) = mounts::parse_volumes_from(source)?;
             let other = find(self.runtime(), name).map_err(|fault| invalid(fault.message))?;
             let other = self.get(&other.id).ok_or_else(|| {
-                Fault::invalid("VolumesFrom", format!("{name} is a task: name its volumes with -v"))
+                Fault::invalid(
+                    "VolumesFrom",
+                    format!("{name} is a task: mount its volumes by name with -v"),
+                )
             })?;
             for mut point in other.draft().mounts {
                 point.mount.read_only |= read_only;

@@ -75,7 +75,11 @@ impl Supervisor {
         }
         for id in attached.iter().filter(|id| supervisor.runtime().inspect(id).is_none()) {
             if let Err(fault) = supervisor.networks().detach_standalone(id).await {
-                tracing::warn!(container.id = id, %fault, "network of a removed container stays");
+                tracing::warn!(
+                    container.id = id,
+                    %fault,
+                    "cannot release the network of a removed container"
+                );
             }
         }
         // Load all goals before the first start, which may have to wait for another container.
@@ -89,14 +93,18 @@ impl Supervisor {
         let runtime = self.runtime();
         let Some(facts) = runtime.inspect(id) else { return };
         let settings = serde_json::from_slice(bytes).unwrap_or_else(|error| {
-            tracing::error!(container.name = facts.name, %error, "settings are damaged");
+            tracing::error!(
+                container.name = facts.name,
+                %error,
+                "a container's settings are damaged"
+            );
             ContainerSettings::salvaged(&facts)
         });
         // A rename stores the settings first.
         if facts.name != settings.name
             && let Err(error) = runtime.rename(id, &settings.name).await
         {
-            tracing::warn!(container.id = id, %error, "rename not finished");
+            tracing::warn!(container.id = id, %error, "cannot finish renaming a container");
         }
         self.0.names.lock().insert(settings.name.clone(), id.to_owned());
         let running = self.has_process(id);

@@ -112,7 +112,11 @@ impl Supervisor {
         if container.snapshot().attached
             && let Err(fault) = self.apply_network(container, &mut settings).await
         {
-            tracing::warn!(container.name = settings.name, %fault, "network not repaired");
+            tracing::warn!(
+                container.name = settings.name,
+                %fault,
+                "cannot repair a container's network"
+            );
             return;
         }
         self.store_best_effort(container, settings).await;
@@ -150,7 +154,11 @@ impl Supervisor {
             return;
         }
         if let Err(fault) = self.networks().detach_standalone(&container.id).await {
-            tracing::warn!(container.id = container.id, %fault, "network not released");
+            tracing::warn!(
+                container.id = container.id,
+                %fault,
+                "cannot release a container's network"
+            );
         }
         container.publish(|now| now.attached = false);
     }

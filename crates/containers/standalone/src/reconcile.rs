@@ -166,7 +166,7 @@ impl Supervisor {
             Ok::<(), Fault>(())
         };
         if let Err(fault) = stopped.await {
-            tracing::warn!(container.id = id, %fault, "container not stopped yet");
+            tracing::warn!(container.id = id, %fault, "the container has not stopped yet");
         }
         if was_paused && order.is_orderly {
             self.emit(container, "unpause", &[]);
@@ -210,7 +210,7 @@ impl Supervisor {
                 && let Err(error) =
                     runtime.volumes().remove(volume, DeletionPermit::named_by_user()).await
             {
-                tracing::warn!(volume, %error, "an anonymous volume stays");
+                tracing::warn!(volume, %error, "cannot remove an anonymous volume");
             }
         }
     }
@@ -248,7 +248,11 @@ impl Supervisor {
     ) {
         let saved = self.runtime().save_settings(&container.id, settings.to_bytes()).await;
         if let Err(error) = saved {
-            tracing::warn!(container.id = container.id, %error, "settings not stored");
+            tracing::warn!(
+                container.id = container.id,
+                %error,
+                "cannot save a container's settings"
+            );
         }
     }
 }

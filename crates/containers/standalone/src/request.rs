@@ -107,17 +107,15 @@ fn check_config(config: &ContainerCreateConfig) -> Result<(), Fault> {
         [] => Ok(()),
         [kind, ..] if kind == "NONE" => Ok(()),
         [kind, _, ..] if kind == "CMD" || kind == "CMD-SHELL" => Ok(()),
-        _ => {
-            Err(Fault::invalid("Healthcheck.Test", "write NONE, or CMD or CMD-SHELL and a command"))
-        }
+        _ => Err(Fault::invalid("Healthcheck.Test", "use NONE, or CMD or CMD-SHELL and a command")),
     }
 }
 
 /// Rejects fields that Shoal does not support.
 pub(crate) fn check_unsupported(host: &HostConfig) -> Result<(), Fault> {
-    let windows = "is for Windows";
+    let windows = "is only supported on Windows";
     let realtime = "real-time scheduling is not supported";
-    let kernel_memory = "kernel memory has no limit of its own any more: use Memory";
+    let kernel_memory = "kernel memory limits are no longer supported: use Memory";
     let has_options = host.device_requests.iter().any(|item| !item.options.is_empty());
     let fields = [
         ("CpuCount", host.cpu_count != 0, windows),
@@ -129,7 +127,7 @@ pub(crate) fn check_unsupported(host: &HostConfig) -> Result<(), Fault> {
         ("KernelMemory", host.kernel_memory != 0, kernel_memory),
         ("KernelMemoryTCP", host.kernel_memory_tcp != 0, kernel_memory),
         ("Cgroup", !host.cgroup.is_empty(), "is not supported: use CgroupParent"),
-        ("DeviceRequests.Options", has_options, "no device driver here takes options"),
+        ("DeviceRequests.Options", has_options, "device driver options are not supported"),
     ];
     let given = fields.into_iter().find(|(_, is_given, _)| *is_given);
     given.map_or(Ok(()), |(field, _, reason)| Err(Fault::invalid(field, reason)))

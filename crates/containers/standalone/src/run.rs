@@ -133,7 +133,7 @@ impl Supervisor {
 
     async fn fail_run(&self, container: &StandaloneContainer, fault: &Fault, policy: ExitPolicy) {
         let mut settings = container.draft();
-        tracing::warn!(container.name = settings.name, %fault, "container not started");
+        tracing::warn!(container.name = settings.name, %fault, "cannot start the container");
         let error = fault.to_string();
         let code = exit_code_of(&error);
         let at = self.now();

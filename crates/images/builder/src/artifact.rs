@@ -27,7 +27,7 @@ impl BuildOutput {
     pub(crate) fn of(artifact: &dyn Artifact) -> Result<&Self> {
         (artifact as &dyn Any)
             .downcast_ref()
-            .ok_or_else(|| BuildError::new("the result is not of this builder"))
+            .ok_or_else(|| BuildError::new("the result does not belong to this builder"))
     }
 }
 
@@ -49,7 +49,7 @@ impl Artifact for BuildOutput {
     fn locate(&self, path: &str) -> Result<PathBuf> {
         match self {
             Self::Files(tree) => Ok(tree.locate(path)?),
-            _ => Err(BuildError::new("files of a result can only be read with --output")),
+            _ => Err(BuildError::new("the files of a build result can only be read with --output")),
         }
     }
 }

@@ -51,7 +51,7 @@ impl<'a> Build<'a> {
         if !is_native {
             let own = &self.builder.platform;
             return Err(format!(
-                "this node is {own} and pulls no images of {platform}: load it first"
+                "this node is {own} and cannot pull {platform} images: load the image first"
             )
             .into());
         }
@@ -67,8 +67,8 @@ impl<'a> Build<'a> {
             .is_some_and(|image| image.is_from_worker());
         base_image(&config.map_err(|error| match is_from_worker {
             true => BuildError::new(error).with_step(
-                "a worker has an image of this name, but builds on other nodes never use it \
-                 (build it on a manager); from the registry",
+                "a worker has an image with this name, but builds on other nodes cannot use it \
+                 (build it on a manager); pulling from the registry failed",
             ),
             false => BuildError::new(error),
         })?)
@@ -96,7 +96,7 @@ impl<'a> Build<'a> {
                 _ => {}
             }
         }
-        let changed = |_| format!("{reference} has changed during the build: build again").into();
+        let changed = |_| format!("{reference} changed during the build: build again").into();
         self.runtime().images().pin_image(id).await.map_err(changed)
     }
 
@@ -108,7 +108,7 @@ impl<'a> Build<'a> {
         {
             return Ok(Some((config_json, snapshot)));
         }
-        Err(format!("the client has sent no result for {reference}").into())
+        Err(format!("the client sent no result for {reference}").into())
     }
 
     async fn login(self, reference: &str) -> Result<Option<RegistryAuth>> {

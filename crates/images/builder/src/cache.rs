@@ -192,7 +192,7 @@ impl BuildCache {
             self.save()
         });
         if let Err(failure) = tidied.await {
-            tracing::warn!(%failure, "the build cache is not saved");
+            tracing::warn!(%failure, "cannot save the build cache");
         }
     }
 

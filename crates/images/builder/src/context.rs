@@ -203,8 +203,8 @@ impl<'a> Build<'a> {
             }
             None if is_url(url) => vertex.run(self.download(url, name, "", &vertex)).await,
             None => Err(format!(
-                "the context {url:?} is not supported: name a directory, an \
-                image, a URL or a git repository"
+                "the context {url:?} is not supported: specify a directory, an image, a URL or a \
+                 Git repository"
             )
             .into()),
         }

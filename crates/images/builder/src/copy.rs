@@ -24,7 +24,7 @@ pub(crate) fn copy(into: &Tree, copy: &Copy, trees: &[Tree], mut room_bytes: u64
     let is_known = |name: &str| matches!(name, "" | "root") || name.parse::<u32>().is_ok();
     if copy.link && !copy.chown.split(':').all(is_known) {
         return Err(format!(
-            "--chown={}: --link cannot read the image's users, write numbers",
+            "--chown={}: --link cannot look up the image's users: use numeric IDs",
             copy.chown
         )
         .into());

@@ -28,7 +28,7 @@ impl Build<'_> {
         attrs.extend(is_named_here.then(|| (NAMED_BY_MANAGER.to_owned(), "true".to_owned())));
         let response = buildkit::client::delegate(connection, self.job, attrs).await?;
         let id = response.get(export::ID_KEYS[0]).filter(|id| id.starts_with("sha256:"));
-        let id = id.ok_or_else(|| format!("node {node} names no image"))?;
+        let id = id.ok_or_else(|| format!("node {node} returned no image"))?;
         let vertex = self.job.vertex(&format!("fetching the image from node {node}"));
         match is_named_here {
             true => vertex.run(self.fetch_result(&node_id, id)).await.map(Some),
@@ -56,7 +56,7 @@ impl Build<'_> {
     async fn fetch_result(self, builder: &str, id: &str) -> Result<BuildOutput> {
         let builder = builder.parse().map_err(BuildError::new)?;
         self.image_sharing().fetch_from_builder(builder, id).await.map_err(BuildError::new)?;
-        self.outcome_of(id).await?.ok_or_else(|| format!("{id} was removed meanwhile").into())
+        self.outcome_of(id).await?.ok_or_else(|| format!("{id} was removed in the meantime").into())
     }
 
     async fn outcome_of(self, id: &str) -> Result<Option<BuildOutput>> {
@@ -79,7 +79,7 @@ impl Build<'_> {
             }
             tokio::time::sleep(PAUSE).await;
         }
-        Err(format!("{name} was built, but the cluster does not know it as {id}").into())
+        Err(format!("{name} was built, but the cluster has not recorded it as {id}").into())
     }
 }
 

@@ -47,7 +47,7 @@ pub(crate) fn names(exporter: &Exporter) -> Result<Vec<String>> {
     let whole = |name: &str| {
         let tagged = ImageName::parse(name).ok().and_then(|name| name.tagged());
         tagged.ok_or_else(|| {
-            format!("invalid tag {name:?}: write [registry/]name[:tag], the name in lower case")
+            format!("invalid tag {name:?}: use [registry/]name[:tag], with the name in lowercase")
                 .into()
         })
     };

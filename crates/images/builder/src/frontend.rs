@@ -138,7 +138,7 @@ impl Build<'_> {
             }
             facts.images.extend(try_join_all(lookups).await?);
         }
-        Err(format!("the Dockerfile names more than {IMAGES_MAX} images").into())
+        Err(format!("the Dockerfile refers to more than {IMAGES_MAX} images").into())
     }
 
     fn check_entitlements(self, plan: &BuildPlan, source: &Arc<DockerfileSource>) -> Result<()> {

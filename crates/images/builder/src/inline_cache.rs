@@ -55,7 +55,10 @@ impl Build<'_> {
             if let Err(failure) =
                 self.import(name, Some(&built.id), wanted, &self.job.vertex("")).await
             {
-                tracing::debug!(%failure, "the cluster's last image is no cache");
+                tracing::debug!(
+                    %failure,
+                    "cannot use the cluster's previous image as a build cache"
+                );
             }
         }
         imported

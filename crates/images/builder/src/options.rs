@@ -88,7 +88,7 @@ impl Sandbox {
         Ok(Self {
             hosts: list(job, "add-hosts"),
             shm_bytes: count("shm-size")?,
-            ulimits: ulimits.ok_or_else(|| BuildError::new("--ulimit: write NAME=SOFT[:HARD]"))?,
+            ulimits: ulimits.ok_or_else(|| BuildError::new("--ulimit: use NAME=SOFT[:HARD]"))?,
             limits: ResourceLimits {
                 memory: count("memory")?,
                 memory_swap: count("memswap")?,
@@ -118,7 +118,7 @@ fn check_supported(job: &BuildJob) -> Result<()> {
     }
     if let Some(other) = job.cache_imports.iter().find(|item| item.kind != "registry") {
         return Err(
-            format!("--cache-from type={} is not supported: name an image", other.kind).into()
+            format!("--cache-from type={} is not supported: specify an image", other.kind).into()
         );
     }
     Ok(())
@@ -141,6 +141,6 @@ pub(crate) fn is_on(job: &BuildJob, key: &str) -> bool {
 
 fn number<T: std::str::FromStr>(job: &BuildJob, key: &str) -> Result<Option<T>> {
     let text = job.attr(key);
-    let wrong = |_| format!("{key}: {text:?} is not a whole number in range").into();
+    let wrong = |_| format!("{key}: {text:?} is not an integer in the allowed range").into();
     (!text.is_empty()).then(|| text.parse().map_err(wrong)).transpose()
 }

@@ -42,7 +42,7 @@ impl Tree {
     pub(crate) fn below(self, path: &str) -> Result<Self> {
         match self.locate(path)? {
             root if root.is_dir() => Ok(Self { root, ..self }),
-            _ => Err(format!("{path:?} is no directory of the context").into()),
+            _ => Err(format!("{path:?} is not a directory in the build context").into()),
         }
     }
 

@@ -112,6 +112,6 @@ impl BuildJob {
     pub fn session(&self) -> Result<&ClientSession, BuildError> {
         self.client
             .as_ref()
-            .ok_or_else(|| BuildError::new("the client has opened no session for its files"))
+            .ok_or_else(|| BuildError::new("the client did not open a session to send its files"))
     }
 }

@@ -95,7 +95,7 @@ fn next_packet(incoming: &mut impl Packets) -> Result<Packet, Status> {
 }
 
 fn connection_lost() -> Status {
-    Status::aborted("the transfer of files broke off")
+    Status::aborted("the file transfer was interrupted")
 }
 
 async fn blocking<T: Send + 'static>(

@@ -121,7 +121,7 @@ pub(crate) async fn serve(stream: Box<dyn Connection>, response: Services) {
         .serve_connection(TokioIo::new(stream), service);
     // Clients also connect just to test that they can.
     if let Err(error) = served.await {
-        tracing::debug!(%error, "a connection for builds has ended");
+        tracing::debug!(%error, "build connection closed");
     }
 }
 

@@ -165,7 +165,7 @@ impl BuildkitServer {
     async fn solve(&self, request: SolveRequest) -> Result<BTreeMap<String, String>, Status> {
         let build = self.build(&request.reference)?;
         let taken =
-            |_| Status::already_exists(format!("build {} exists already", request.reference));
+            |_| Status::already_exists(format!("build {} already exists", request.reference));
         build.request.set(request.clone()).map_err(taken)?;
         let _ending = EndOnDrop(Arc::clone(&build));
         if request.definition.is_some() {
@@ -226,7 +226,7 @@ impl BuildkitServer {
         builds.retain(|_, build| build.strong_count() > 0);
         if builds.len() >= BUILDS_MAX {
             return Err(Status::resource_exhausted(format!(
-                "more than {BUILDS_MAX} builds at once"
+                "more than {BUILDS_MAX} concurrent builds"
             )));
         }
         let build = Arc::default();
@@ -245,7 +245,8 @@ impl BuildkitServer {
 
     fn artifact(&self, id: &str) -> Result<Arc<dyn Artifact>, BuildError> {
         let found = self.builds().iter().find_map(|build| build.artifacts.lock().get(id).cloned());
-        found.ok_or_else(|| format!("the result {id} is gone: build it again").into())
+        found
+            .ok_or_else(|| format!("the result {id} is no longer available: build it again").into())
     }
 }
 

@@ -174,7 +174,7 @@ impl ClientSession {
     ) -> Result<Option<R>, BuildError> {
         let response =
             tokio::time::timeout(RESPONSE_TIMEOUT, self.channel.unary(path, question)).await;
-        match response.map_err(|_| BuildError::new("the client does not answer"))? {
+        match response.map_err(|_| BuildError::new("the client is not responding"))? {
             Err(status) if matches!(status.code(), Code::NotFound | Code::Unimplemented) => {
                 Ok(None)
             }

@@ -145,7 +145,11 @@ impl LedgerFile {
         let read = std::fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
         let content = read.unwrap_or_else(|error| {
             if error.kind() != std::io::ErrorKind::NotFound {
-                tracing::warn!(path = %path.display(), %error, "origins of images are forgotten");
+                tracing::warn!(
+                    path = %path.display(),
+                    %error,
+                    "cannot load the records of image origins; starting with none"
+                );
             }
             Ledger::default()
         });
@@ -174,7 +178,7 @@ impl LedgerFile {
         });
         written.await.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
             RuntimeError::Failed {
-                step: "record the image's origin",
+                step: "cannot record the image's origin",
                 problem: format!("{error:#}"),
             }
         })

@@ -48,7 +48,7 @@ impl ImageReporter for NoCluster {
 /// The error for a report that cannot be sent right now.
 #[must_use]
 pub fn no_leader() -> Fault {
-    Fault::new(ErrorCode::Unavailable, "no leader answers")
+    Fault::new(ErrorCode::Unavailable, "no leader is reachable")
 }
 
 /// This node's part in sharing images with the rest of the cluster.

@@ -131,7 +131,7 @@ impl ImageSharing {
             None => None,
         };
         announced.unwrap_or_else(|| Err(no_leader())).map_err(|fault| {
-            Fault::new(fault.code, format!("other nodes learn of this later: {fault}"))
+            Fault::new(fault.code, format!("other nodes will learn of this later: {fault}"))
         })
     }
 
@@ -220,7 +220,7 @@ impl ImageSharing {
         let report = if is_offer { Report::Offered } else { Report::Named };
         match self.cluster.report_image(report((&record).into())).await {
             Err(fault) if fault.code == ErrorCode::Invalid => {
-                tracing::warn!(name, %fault, "the image stays on this node");
+                tracing::warn!(name, %fault, "the image is only available on this node");
                 return Ok(Some(fault));
             }
             reported => reported?,
@@ -245,7 +245,10 @@ impl ImageSharing {
 }
 
 fn not_shared(reason: &str) -> Fault {
-    Fault::new(ErrorCode::PermissionDenied, format!("the image stays on this node: {reason}"))
+    Fault::new(
+        ErrorCode::PermissionDenied,
+        format!("the image is only available on this node: {reason}"),
+    )
 }
 
 fn internal(error: RuntimeError) -> Fault {

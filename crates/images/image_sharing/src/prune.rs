@@ -48,7 +48,7 @@ impl ImageSharing {
                 .await
                 {
                     Ok(Ok(())) => released.push(id),
-                    Ok(Err(fault)) => tracing::info!(image = id, %fault, "image is not pruned"),
+                    Ok(Err(fault)) => tracing::info!(image = id, %fault, "cannot prune an image"),
                     Err(_) => has_leader = false,
                 }
             }
@@ -98,7 +98,12 @@ impl ImageSharing {
             }
             let requested = Instant::now();
             let Err(error) = self.verify_copy_on(replica, id).await else { return true };
-            tracing::info!(image = id, node.id = %replica, %error, "its copy is not verified");
+            tracing::info!(
+                image = id,
+                node.id = %replica,
+                %error,
+                "its copy has not been verified"
+            );
             silent.extend((requested.elapsed() >= SLOW_FAILURE).then_some(replica));
         }
         false

@@ -63,7 +63,7 @@ impl ImageSharing {
                 kept = self.take_name(&record).await;
             }
             if let Err(error) = kept {
-                tracing::debug!(image = record.name, %error, "no spare copy yet");
+                tracing::debug!(image = record.name, %error, "cannot replicate an image yet");
             }
         }
     }
@@ -106,7 +106,7 @@ impl ImageSharing {
     async fn remove_stale_copies(&self) {
         let epoch = self.table.borrow().as_ref().map(|table| table.epoch);
         if let Err(fault) = self.announce().await {
-            return tracing::debug!(%fault, "names of images are reported later");
+            return tracing::debug!(%fault, "cannot report image names; retrying later");
         }
         // The ledger has entered the epoch that was read before, and perhaps no later one.
         let has_ended = |key: &ImageKey| {
@@ -121,7 +121,9 @@ impl ImageSharing {
             match self.remove_copy(key).await {
                 Ok(true) => gone.push(key.clone()),
                 Ok(false) => {}
-                Err(error) => tracing::debug!(image = key.0, %error, "a copy stays for now"),
+                Err(error) => {
+                    tracing::debug!(image = key.0, %error, "cannot remove an image replica yet")
+                }
             }
         }
         let noted = self.ledger.change(|ledger| {
@@ -133,7 +135,7 @@ impl ImageSharing {
             });
         });
         if let Err(error) = noted.await {
-            tracing::warn!(%error, "removed copies stay on record");
+            tracing::warn!(%error, "cannot update the records of removed image replicas");
         }
     }
 

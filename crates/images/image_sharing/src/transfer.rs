@@ -85,15 +85,16 @@ impl ImageSharing {
                 }
             };
             let Err(error) = fetched else { return Ok(()) };
-            tracing::debug!(image, %error, "not fetched yet");
+            tracing::debug!(image, %error, "cannot fetch the image yet");
             failures += 1;
             // A corruption error is more useful than a later node's "not found".
             if !last.as_ref().is_some_and(|last| last.contains("cannot reproduce layer")) {
                 last = Some(error.to_string());
             }
         }
-        let problem = format!("{image}: {}", last.as_deref().unwrap_or("its nodes are busy"));
-        Err(RuntimeError::Failed { step: "fetch the image from another node", problem })
+        let problem =
+            format!("{image}: {}", last.as_deref().unwrap_or("the nodes that have it are busy"));
+        Err(RuntimeError::Failed { step: "cannot fetch the image from another node", problem })
     }
 
     /// `true` if this node is a manager that names the results of the builds it gives to builders.
@@ -146,7 +147,7 @@ impl ImageSharing {
         tracing::info!(image, "image fetched from another node");
         // Report before the link closes, so that the next node in line can fetch from this one.
         if let Err(fault) = self.cluster.report_image(Report::Fetched(image.to_owned())).await {
-            tracing::debug!(image, %fault, "the leader learns of the copy later");
+            tracing::debug!(image, %fault, "cannot report the fetched image to the leader yet");
         }
         Ok(())
     }

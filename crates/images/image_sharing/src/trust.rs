@@ -139,7 +139,11 @@ impl ImageSharing {
         {
             Ok(Ok(true)) => true,
             Ok(Ok(false)) => {
-                tracing::warn!(image = pinned, id, "the digest means another image; pulling it");
+                tracing::warn!(
+                    image = pinned,
+                    id,
+                    "the digest refers to a different image; pulling it"
+                );
                 agent::pull(&self.runtime, pinned, login).await.is_ok()
             }
             Ok(Err(_)) | Err(_) => false,

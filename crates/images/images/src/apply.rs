@@ -284,7 +284,7 @@ impl LayerApplier {
         let found = own.map_or_else(|| self.find_below(&target), |own| Ok(Some(own)))?;
         let (fd, stat) = found.ok_or_else(|| {
             invalid_data(format!(
-                "{} links to {}, which is not there",
+                "{} links to {}, which does not exist",
                 path.display(),
                 target.display()
             ))

@@ -32,8 +32,8 @@ pub(crate) fn load(
     path: &Path,
     progress: &mut Progress<'_>,
 ) -> Result<Vec<StoredImage>, RuntimeError> {
-    let plain = uncompressed_file(path).map_err(io_failed("read the archive", path))?;
-    let index = ArchiveIndex::read(plain).map_err(io_failed("read the archive", path))?;
+    let plain = uncompressed_file(path).map_err(io_failed("cannot read the archive", path))?;
+    let index = ArchiveIndex::read(plain).map_err(io_failed("cannot read the archive", path))?;
     let images = if index.contains(DOCKER_MANIFEST) {
         docker_images(&index)?
     } else if index.contains(OCI_INDEX) {
@@ -45,7 +45,7 @@ pub(crate) fn load(
         ));
     };
     if images.is_empty() {
-        return Err(invalid("archive", "it holds no image"));
+        return Err(invalid("archive", "it contains no image"));
     }
     images.into_iter().map(|image| add_image(store, &index, image, progress)).collect()
 }
@@ -118,7 +118,7 @@ fn oci_manifest(
         return parse(&bytes, &entry.digest).map(Some);
     }
     if nesting == 0 {
-        return Err(invalid("archive", "its indexes are nested too deep"));
+        return Err(invalid("archive", "its indexes are nested too deeply"));
     }
     let list: ManifestIndex = parse(&bytes, &entry.digest)?;
     match choose_platform(&list.manifests) {
@@ -141,7 +141,11 @@ fn add_image(
     if diff_ids.len() != found.layers.len() {
         return Err(invalid(
             "archive",
-            format!("{} layers, the configuration has {}", found.layers.len(), diff_ids.len()),
+            format!(
+                "{} layers, but the configuration lists {}",
+                found.layers.len(),
+                diff_ids.len()
+            ),
         ));
     }
     let mut size_bytes = 0u64;
@@ -194,7 +198,8 @@ fn add_layer(
         Err(loose) => store.store_on(position, loose, below)?,
     };
     let Some(digest) = digest else { return Ok(kept) };
-    io::copy(&mut stored, &mut io::sink()).map_err(|error| failed("read the archive", &error))?;
+    io::copy(&mut stored, &mut io::sink())
+        .map_err(|error| failed("cannot read the archive", &error))?;
     let actual = stored.finish();
     if actual != digest {
         // The content has the right digest all the same, so the layer itself is good.
@@ -273,7 +278,7 @@ impl ArchiveIndex {
             file.seek(SeekFrom::Start(offset))?;
             Ok(file.take(size))
         };
-        open().map_err(io_failed("read the archive", &self.path))
+        open().map_err(io_failed("cannot read the archive", &self.path))
     }
 
     fn document(&self, name: &str) -> Result<Vec<u8>, RuntimeError> {
@@ -282,7 +287,7 @@ impl ArchiveIndex {
             return Err(invalid("archive", format!("{name} is larger than {DOCUMENT_BYTES_MAX}")));
         }
         let mut bytes = Vec::new();
-        reader.read_to_end(&mut bytes).map_err(io_failed("read the archive", &self.path))?;
+        reader.read_to_end(&mut bytes).map_err(io_failed("cannot read the archive", &self.path))?;
         Ok(bytes)
     }
 
@@ -294,7 +299,10 @@ impl ArchiveIndex {
         let bytes = self.document(&blob_path(digest))?;
         let actual = digest_of(&bytes);
         if actual != digest {
-            return Err(refused("check the archive", format!("{digest} has content {actual}")));
+            return Err(refused(
+                "cannot check the archive",
+                format!("digest mismatch: expected {digest}, got {actual}"),
+            ));
         }
         Ok(bytes)
     }

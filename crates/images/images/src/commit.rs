@@ -116,7 +116,7 @@ fn copy_layer(store: &DiskStore, upper: Root) -> Result<(StagedLayer, String), R
                 Err(failed(STEP, &error))
             }
             Ok(_) => unpacked,
-            Err(_) => Err(refused(STEP, "reading the container's layer broke off")),
+            Err(_) => Err(refused(STEP, "reading the container's layer was interrupted")),
         }
     })
 }
@@ -132,7 +132,7 @@ pub struct ImageDraft {
 impl ImageDraft {
     pub fn new(new: NewImage) -> Result<Self, RuntimeError> {
         let tagged = |name: &String| {
-            let digest = || invalid("tag", format!("`{name}` has a digest: write a tag"));
+            let digest = || invalid("tag", format!("`{name}` has a digest: use a tag"));
             parse_image_name(name)?.tagged().ok_or_else(digest)
         };
         let references = new.reference.iter().map(tagged).collect::<Result<_, _>>()?;
@@ -153,7 +153,10 @@ impl ImageDraft {
             || parts.contains(&"")
             || parts.first().is_some_and(|os| *os != "linux")
         {
-            return Err(invalid("platform", format!("{:?} is not like linux/amd64", new.platform)));
+            return Err(invalid(
+                "platform",
+                format!("{:?} is not a platform such as linux/amd64", new.platform),
+            ));
         }
         fields.extend(PLATFORM.into_iter().zip(parts).map(|(key, part)| (key.into(), part.into())));
         Ok(Self { references, fields, history_entry })
@@ -207,7 +210,7 @@ impl ImageDraft {
     }
 }
 
-const STEP: &str = "make the image";
+const STEP: &str = "cannot create the image";
 const PLATFORM: [&str; 3] = ["os", "architecture", "variant"];
 /// The settings that an image can have. Others, such as the host name, belong to the container.
 const CONFIG_FIELDS: [&str; 13] = [

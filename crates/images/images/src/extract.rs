@@ -103,8 +103,7 @@ struct FileLocation {
 
 impl FileLocation {
     fn open(root: &Root, path: &Path) -> io::Result<Self> {
-        let name =
-            path.file_name().ok_or_else(|| invalid_data("an entry without a name"))?.to_owned();
+        let name = path.file_name().ok_or_else(|| invalid_data("an entry has no name"))?.to_owned();
         let dir = path.parent().unwrap_or(Path::new(""));
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY;
         let parent = match root.open_at(dir, flags) {
@@ -141,8 +140,8 @@ fn create_hard_link(
     into: &FileLocation,
     entry: &TarEntry,
 ) -> io::Result<()> {
-    let target =
-        entry_path(base, &entry.target)?.ok_or_else(|| invalid_data("a link to a directory"))?;
+    let target = entry_path(base, &entry.target)?
+        .ok_or_else(|| invalid_data("a hard link points to a directory"))?;
     let from = FileLocation::open(root, &target)?;
     let flags = AtFlags::empty();
     Ok(linkat(&from.parent, from.name.as_os_str(), &into.parent, into.name.as_os_str(), flags)?)

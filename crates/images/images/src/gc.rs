@@ -111,7 +111,7 @@ fn collect_if_due(inner: &Inner) {
 
 fn trash_unused_layers(inner: &Inner) {
     if let Err(error) = inner.disk.trash_unused(&inner.held_layers()) {
-        tracing::warn!(%error, "unused layers stay");
+        tracing::warn!(%error, "cannot remove unused layers");
     }
 }
 

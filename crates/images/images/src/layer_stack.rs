@@ -74,7 +74,7 @@ impl Pins {
         if layers.len() > LAYERS_MAX {
             return Err(refused(
                 STEP,
-                format!("max depth exceeded: an image has at most {LAYERS_MAX} layers"),
+                format!("max depth exceeded: an image can have at most {LAYERS_MAX} layers"),
             ));
         }
         let layers = Arc::new(layers);
@@ -255,4 +255,4 @@ pub fn pack_directory(dir: &Path) -> io::Result<BoxStream<io::Result<Bytes>>> {
     Ok(stream_from_writer(Box::new(move |out| write_subtree(part, out))))
 }
 
-const STEP: &str = "make a layer";
+const STEP: &str = "cannot create a layer";

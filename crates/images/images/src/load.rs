@@ -43,14 +43,14 @@ async fn load(
     let _kept = pause_gc(inner).await;
     let dir = inner.disk.ingest_path()?;
     let path = dir.join("archive");
-    let step = io_failed("receive the archive", &path);
+    let step = io_failed("cannot receive the archive", &path);
     let received = async {
         let mut file = tokio::fs::File::create(&path).await.map_err(&step)?;
         let mut space = SpaceBudget::new(&dir);
         loop {
             let next = tokio::time::timeout(IDLE_TIMEOUT, stream.next())
                 .await
-                .map_err(|_| refused("receive the archive", "the sender has stopped"))?;
+                .map_err(|_| refused("cannot receive the archive", "the sender stopped sending"))?;
             let Some(chunk) = next else { break };
             let chunk = chunk.map_err(&step)?;
             space.reserve(chunk.len() as u64).map_err(&step)?;
@@ -62,7 +62,7 @@ async fn load(
         Ok(()) => {
             let store = Arc::clone(&inner.disk);
             let progress = sender.clone();
-            blocking("load the archive", move || {
+            blocking("cannot load the archive", move || {
                 archive::load(&store, &path, &mut |item| {
                     // A slow reader may miss progress updates, but not the final result.
                     let _ = progress.try_send(Ok(PullItem::Progress(item)));

@@ -30,7 +30,7 @@ impl ImageStore {
         Box::pin(async move {
             let inner = Arc::clone(&self.inner);
             let reference = reference.to_owned();
-            let lines = blocking("remove the image", move || {
+            let lines = blocking("cannot remove the image", move || {
                 inner.disk.remove(&reference, force, |id| inner.users.container_using(id))
             })
             .await?;
@@ -49,7 +49,7 @@ impl ImageStore {
             let image = image.to_owned();
             let name = name.to_owned();
             let store = Arc::clone(&self.inner.disk);
-            blocking("name the image", move || {
+            blocking("cannot tag the image", move || {
                 let missing = || RuntimeError::ImageMissing {
                     reference: image.clone(),
                     detail: String::new(),
@@ -57,7 +57,7 @@ impl ImageStore {
                 let mut found = store.find(&image)?.ok_or_else(missing)?;
                 let tagged = parse_image_name(&name)?.tagged();
                 let tagged = tagged
-                    .ok_or_else(|| invalid("tag", format!("`{name}` has a digest: write a tag")))?;
+                    .ok_or_else(|| invalid("tag", format!("`{name}` has a digest: use a tag")))?;
                 found.references.push(tagged);
                 store.add_image(found).map(drop)
             })

@@ -48,12 +48,13 @@ impl ImageStore {
                 let pull = pull(&inner.disk, &reference, auth, &inner.registry, &sender, &held);
                 // A panic must not look like a successful pull.
                 let pull = std::panic::AssertUnwindSafe(pull).catch_unwind();
+                let step = "cannot pull the image";
                 tokio::select! {
                     biased;
                     // The caller has cancelled the pull.
-                    () = sender.closed() => Err(refused("pull the image", "nobody waits for it")),
+                    () = sender.closed() => Err(refused(step, "it was cancelled")),
                     result = pull => result.unwrap_or_else(|_| {
-                        Err(refused("pull the image", "it broke off; see the daemon's log"))
+                        Err(refused(step, "it was interrupted; see the daemon's log"))
                     }),
                 }
             };
@@ -78,7 +79,7 @@ async fn pull(
     for session in registry.mirror_sessions(&name, reference) {
         match pull_from(store, &name, Arc::new(session), progress, held).await {
             Ok(image) => return Ok(image),
-            Err(error) => tracing::warn!(%error, "not pulled from a mirror"),
+            Err(error) => tracing::warn!(%error, "cannot pull from a registry mirror"),
         }
     }
     let session = registry.session(&name, reference, auth);
@@ -98,7 +99,10 @@ async fn pull_from(
     let config_bytes = session.fetch_document(&manifest.config).await?;
     let config = ImageConfig::parse(&config_bytes)?;
     if config.rootfs.diff_ids.len() != manifest.layers.len() {
-        return Err(refused("pull the image", "manifest and configuration differ in layers"));
+        return Err(refused(
+            "cannot pull the image",
+            "the manifest and the configuration list different layers",
+        ));
     }
     let layers = manifest.layers.iter().cloned().zip(layer_positions(&config.rootfs.diff_ids));
     let missing = layers.clone().filter(|(_, position)| store.find_layer(position).is_none());
@@ -144,7 +148,7 @@ async fn pull_from(
         layers,
     };
     let store = Arc::clone(store);
-    blocking("record the image", move || {
+    blocking("cannot record the image", move || {
         store.add_image(image).inspect(|_| store.save_manifests(&chain))
     })
     .await
@@ -178,10 +182,13 @@ async fn fetch_layer(
         let mut shared = SharedReader { reader: &mut reader, digest: &digest };
         let staged = store.unpack(&position, &mut shared, || match digest.borrow().as_deref() {
             Some(actual) if actual == wanted => Ok(()),
-            Some(actual) => {
-                Err(refused("pull the image", format!("{wanted} has content {actual}")))
+            Some(actual) => Err(refused(
+                "cannot pull the image",
+                format!("digest mismatch: expected {wanted}, got {actual}"),
+            )),
+            None => {
+                Err(refused("cannot pull the image", format!("{wanted} was not read completely")))
             }
-            None => Err(refused("pull the image", format!("{wanted} was not read to its end"))),
         })?;
         let staged = staged.hold(held);
         Ok(match store.store_if_independent(&position, staged)? {
@@ -193,7 +200,8 @@ async fn fetch_layer(
     let report = |current| report_progress(&progress, &short, "Downloading", current, total);
     let download = session.download(&layer, sender, &report);
     let (downloaded, unpacked) = futures::join!(download, unpacked);
-    let unpacked = unpacked.map_err(|_| refused("unpack a layer", "the unpacking task ended"))?;
+    let unpacked = unpacked
+        .map_err(|_| refused("cannot unpack a layer", "the unpacking task stopped unexpectedly"))?;
     // A failed unpack also aborts the download, so report the unpack error first.
     match (downloaded, unpacked) {
         (Ok(()), result) => {

@@ -44,7 +44,7 @@ impl PendingLayers {
                 FetchedLayer::Staged { place, loose, turn } => {
                     let store = Arc::clone(&self.store);
                     let below = self.names.clone();
-                    blocking("settle a layer", move || {
+                    blocking("cannot finalize a layer", move || {
                         let _guard = turn;
                         store.store_on(&place, *loose, &below)
                     })

@@ -75,7 +75,7 @@ impl ImageStore {
 
     fn matching_tags(&self, reference: &str) -> Result<BTreeSet<String>, RuntimeError> {
         let name = parse_image_name(reference)?;
-        let digest = || invalid("tag", format!("`{reference}` has a digest: push a tag"));
+        let digest = || invalid("tag", format!("`{reference}` has a digest: push a tag instead"));
         let tagged = name.tagged().ok_or_else(digest)?;
         let has_tag = reference.rsplit('/').next().is_some_and(|last| last.contains(':'));
         let any = format!("{}:", name.repository());
@@ -230,7 +230,7 @@ fn compress(store: &DiskStore, layer: &str) -> Result<(RemoteBlob, File), Runtim
         let media_type = oci_media_type("gzip");
         Ok((RemoteBlob { repository, media_type, digest, size, diff_id }, spool.file))
     };
-    write().map_err(io_failed("compress a layer", &dir))
+    write().map_err(io_failed("cannot compress a layer", &dir))
 }
 
 struct Spool {

@@ -77,7 +77,8 @@ pub(crate) fn config_with_layers(config: &str, digests: Value) -> io::Result<Str
         return Ok(config.to_owned());
     }
     let fields = document.as_object_mut();
-    let fields = fields.ok_or_else(|| io::Error::other("the image's configuration is none"))?;
+    let fields =
+        fields.ok_or_else(|| io::Error::other("the image's configuration is not a JSON object"))?;
     fields.insert("rootfs".into(), json!({ "type": "layers", "diff_ids": digests }));
     Ok(document.to_string())
 }

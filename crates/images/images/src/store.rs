@@ -67,13 +67,13 @@ impl DiskStore {
     ) -> Result<Self, RuntimeError> {
         for name in [LAYERS_DIR, INGEST_DIR, TRASH_DIR] {
             let path = data_dir.join(name);
-            create_dir(&path).map_err(io_failed("make the image store", &path))?;
+            create_dir(&path).map_err(io_failed("cannot create the image store", &path))?;
         }
         let links = data_dir.join(LAYERS_DIR).join(LINKS_DIR);
-        create_dir(&links).map_err(io_failed("make the image store", &links))?;
+        create_dir(&links).map_err(io_failed("cannot create the image store", &links))?;
         let path = data_dir.join(DATABASE);
         let database = localdb::open(&path).map_err(|error| {
-            refused("open the image records", format!("{}: {error}", path.display()))
+            refused("cannot open the image records", format!("{}: {error}", path.display()))
         })?;
         let mut known = load(&database)?;
         if known.layers.is_empty() {
@@ -125,7 +125,9 @@ impl DiskStore {
             .iter()
             .map(|id| match known.layers.contains_key(id) {
                 true => Ok(format!("{LINKS_DIR}/{}", short_name(id))),
-                false => Err(refused("find the image's layers", format!("layer {id} is missing"))),
+                false => {
+                    Err(refused("cannot find the image's layers", format!("layer {id} is missing")))
+                }
             })
             .collect()
     }
@@ -149,7 +151,7 @@ impl DiskStore {
         }
         let missing = changed[0].layers.iter().find(|id| !known.layers.contains_key(*id)).cloned();
         if let Some(id) = missing {
-            return Err(refused("record the image", format!("layer {id} is missing")));
+            return Err(refused("cannot record the image", format!("layer {id} is missing")));
         }
         self.write(&changed, &[], &known.layers)?;
         let added = changed[0].clone();
@@ -184,7 +186,7 @@ impl DiskStore {
                 return Err(invalid(
                     "image",
                     format!(
-                        "{text} has several names ({}); remove them or force it",
+                        "{text} has several names ({}); remove them, or use --force",
                         image.references.join(", ")
                     ),
                 ));
@@ -200,7 +202,9 @@ impl DiskStore {
         if let Some(container) = in_use(&image.id).filter(|_| !force) {
             return Err(invalid(
                 "image",
-                format!("{text} is used by container {container}; remove that or force it"),
+                format!(
+                    "{text} is used by container {container}; remove the container, or use --force"
+                ),
             ));
         }
         let mut known = self.known();
@@ -266,7 +270,7 @@ impl DiskStore {
     pub(crate) fn ingest_path(&self) -> Result<PathBuf, RuntimeError> {
         let number = self.next_id.fetch_add(1, Ordering::Relaxed);
         let path = self.data_dir.join(INGEST_DIR).join(format!("{}-{number}", clock::now_ms()));
-        create_dir(&path).map_err(io_failed("make room for a layer", &path))?;
+        create_dir(&path).map_err(io_failed("cannot create a directory for a layer", &path))?;
         Ok(path)
     }
 
@@ -282,7 +286,7 @@ impl DiskStore {
             None => open_database(&self.data_dir)?,
         };
         write(&database, changed, removed, layers)
-            .map_err(|error| failed("write the image records", &*error))?;
+            .map_err(|error| failed("cannot write the image records", &*error))?;
         *current = Some(database);
         Ok(())
     }
@@ -298,14 +302,14 @@ impl DiskStore {
         let recorded: BTreeSet<PathBuf> =
             known.layers.keys().map(|id| self.layer_dir(id)).collect();
         let dir = self.layers_dir();
-        let entries = fs::read_dir(&dir).map_err(io_failed("read the layers", &dir))?;
+        let entries = fs::read_dir(&dir).map_err(io_failed("cannot read the layers", &dir))?;
         for path in entries.flatten().map(|entry| entry.path()) {
             if !recorded.contains(&path) && path.file_name().is_some_and(|n| n != LINKS_DIR) {
                 self.discard(&path);
             }
         }
         for id in known.layers.keys() {
-            self.create_link(id).map_err(io_failed("link a layer", &dir))?;
+            self.create_link(id).map_err(io_failed("cannot link a layer", &dir))?;
         }
         Ok(())
     }
@@ -357,7 +361,7 @@ impl StoreIndex {
         let mut found = self.images.values().filter(|image| image.id.starts_with(prefix));
         let first = found.next();
         if found.next().is_some() {
-            return Err(invalid("image", format!("{prefix} is the beginning of several ids")));
+            return Err(invalid("image", format!("{prefix} matches several image IDs")));
         }
         Ok(first.cloned())
     }
@@ -416,14 +420,14 @@ pub(crate) fn familiar_name(name: &str) -> &str {
 
 fn open_database(data_dir: &Path) -> Result<Database, RuntimeError> {
     let path = data_dir.join(DATABASE);
-    Database::create(&path).map_err(|error| failed("open the image records", &error))
+    Database::create(&path).map_err(|error| failed("cannot open the image records", &error))
 }
 
 fn load(database: &Database) -> Result<StoreIndex, RuntimeError> {
-    let step = "read the image records";
+    let step = "cannot read the image records";
     read(database)
         .map_err(|error| failed(step, &*error))?
-        .ok_or_else(|| refused(step, "they were written by a later release"))
+        .ok_or_else(|| refused(step, "they were written by a newer release"))
 }
 
 type AnyError = Box<dyn std::error::Error + Send + Sync>;

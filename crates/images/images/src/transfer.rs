@@ -67,7 +67,10 @@ impl ImageOffer {
     fn validate(&self) -> Result<ImageConfig, RuntimeError> {
         let actual = digest_of(self.config_json.as_bytes());
         if actual != self.id {
-            return Err(refused(RECEIVE_STEP, format!("{} has content {actual}", self.id)));
+            return Err(refused(
+                RECEIVE_STEP,
+                format!("digest mismatch: expected {}, got {actual}", self.id),
+            ));
         }
         let config = ImageConfig::parse(self.config_json.as_bytes())?;
         // A manifest would pass as the configuration of an image without layers, and its hash, the
@@ -82,11 +85,14 @@ impl ImageOffer {
         if let Some(pinned) = self.digests.iter().find(|pinned| !self.proves(pinned)) {
             return Err(refused(
                 RECEIVE_STEP,
-                format!("no manifest shows that {pinned} is this image"),
+                format!("no manifest proves that {pinned} is this image"),
             ));
         }
         if config.rootfs.diff_ids.len() != self.layers.len() {
-            return Err(refused(RECEIVE_STEP, "offer and configuration differ in layers"));
+            return Err(refused(
+                RECEIVE_STEP,
+                "the offer and the configuration list different layers",
+            ));
         }
         let mut names = self.references.iter().chain(&self.digests);
         names.try_for_each(|name| parse_image_name(name).map(drop))?;
@@ -105,7 +111,7 @@ impl ImageStore {
             let kept = pause_gc(&self.inner).await;
             let image = self.inner.image(reference)?;
             let store = Arc::clone(&self.inner.disk);
-            let step = "describe the image";
+            let step = "cannot describe the image";
             blocking(step, move || {
                 let _kept = kept;
                 let StoredImage { id, references, digests, config_json, layers, .. } = image;
@@ -131,7 +137,7 @@ impl ImageStore {
             let kept = pause_gc(&self.inner).await;
             let image = self.inner.image(reference)?;
             let store = Arc::clone(&self.inner.disk);
-            let step = "verify the image";
+            let step = "cannot verify the image";
             blocking(step, move || {
                 let _kept = kept;
                 let diff_ids = ImageConfig::parse(image.config_json.as_bytes())?.rootfs.diff_ids;
@@ -290,7 +296,7 @@ impl ImageStore {
         Box::pin(async move {
             let image = self.inner.image(image)?;
             let store = Arc::clone(&self.inner.disk);
-            blocking("check the image", move || Ok(store.has_unverified_layer(&image))).await
+            blocking("cannot check the image", move || Ok(store.has_unverified_layer(&image))).await
         })
     }
 
@@ -326,7 +332,7 @@ impl ImageStore {
             let id = id.to_owned();
             let tag = tag.to_owned();
             let store = Arc::clone(&self.inner.disk);
-            blocking("untag the image", move || store.untag(&id, &tag)).await
+            blocking("cannot untag the image", move || store.untag(&id, &tag)).await
         })
     }
 
@@ -346,12 +352,12 @@ impl ImageStore {
             }
             // Leave out its tags, as one may move to another image meanwhile.
             let named = StoredImage { references: Vec::new(), digests: vec![pinned], ..found };
-            blocking("name the image", move || store.add_image(named).map(drop)).await
+            blocking("cannot tag the image", move || store.add_image(named).map(drop)).await
         })
     }
 }
 
-const RECEIVE_STEP: &str = "take the image from another node";
+const RECEIVE_STEP: &str = "cannot receive the image from another node";
 
 /// How many received chunks may wait to be unpacked.
 const CHUNKS_MAX: usize = 4;

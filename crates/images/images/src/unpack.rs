@@ -154,7 +154,9 @@ impl LayerDir {
 
     /// Creates a hard link to `target`.
     pub(crate) fn link(&self, target: &Path, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
-        let target_name = target.file_name().ok_or_else(|| invalid_data("a link to the root"))?;
+        let target_name = target
+            .file_name()
+            .ok_or_else(|| invalid_data("a link points to the root directory"))?;
         let from = self.open_dir(target.parent().unwrap_or(Path::new("")))?;
         Ok(linkat(&from, target_name, parent, name, AtFlags::empty())?)
     }
@@ -230,7 +232,7 @@ impl Unpacker {
     fn add_whiteout(&mut self, directory: &Path, hidden: &[u8]) -> io::Result<()> {
         match hidden {
             b".wh..opq" => drop(self.needs.opaque_dirs.insert(directory.to_owned())),
-            b"" | b"." | b".." => return Err(invalid_data("a mark that removes no name")),
+            b"" | b"." | b".." => return Err(invalid_data("a whiteout has no valid name")),
             // Internal metadata of AUFS.
             _ if hidden.starts_with(b".wh.") => {}
             _ => drop(self.needs.whiteouts.insert(directory.join(OsStr::from_bytes(hidden)))),
@@ -303,8 +305,11 @@ impl Unpacker {
         let target = clean_path(Path::new(OsStr::from_bytes(&entry.target)))?;
         let directory = target.parent().unwrap_or(Path::new(""));
         let directory = resolve(directory, |path| self.layer.link_at(path))?;
-        let target =
-            directory.join(target.file_name().ok_or_else(|| invalid_data("a link to the root"))?);
+        let target = directory.join(
+            target
+                .file_name()
+                .ok_or_else(|| invalid_data("a link points to the root directory"))?,
+        );
         // An implicit directory may be a symlink in a lower layer.
         if self.layer.find(&target)?.is_some_and(|(_, stat)| !is_dir(&stat)) {
             return self.layer.link(&target, parent, name);
@@ -345,7 +350,7 @@ pub(crate) fn clean_path(path: &Path) -> io::Result<PathBuf> {
             Component::RootDir | Component::CurDir => {}
             Component::ParentDir | Component::Prefix(_) => {
                 let path = safefs::abbreviate(path, SHOWN_BYTES_MAX);
-                return Err(invalid_data(format!("path {path} leads out of the layer")));
+                return Err(invalid_data(format!("path {path} points outside the layer")));
             }
         }
     }
@@ -374,7 +379,7 @@ pub(crate) fn create<R: TarSource>(
         EntryKind::Char => safefs::create_node(parent, name, SFlag::S_IFCHR, device),
         EntryKind::Block => safefs::create_node(parent, name, SFlag::S_IFBLK, device),
         EntryKind::Fifo => safefs::create_node(parent, name, SFlag::S_IFIFO, 0),
-        EntryKind::HardLink => Err(invalid_data("a hard link has no content")),
+        EntryKind::HardLink => Err(invalid_data("a hard link has no target")),
     }
 }
 

@@ -111,7 +111,7 @@ pub(crate) async fn connect(
     transports: &[Transport],
 ) -> Result<(Connection, AuthScheme), LoginError> {
     let late = |_| LoginError::Temporary {
-        error: refused("log in to the registry", format!("{host} does not answer in time")),
+        error: refused("cannot log in to the registry", format!("{host} did not respond in time")),
         after: None,
     };
     tokio::time::timeout(LOGIN_TIMEOUT, try_transports(host, transports)).await.map_err(late)?
@@ -127,7 +127,7 @@ async fn try_transports(
         let registry = LoginTarget { connection: &connection, scopes: "" };
         let error = match connection.get(connection.url("/v2/"), &ClientAuth::Anonymous).await {
             Ok(response) if transports.len() > 1 && is_wrong_transport(*transport, &response) => {
-                LoginError::Final(failed(&registry, "does not speak HTTP without TLS"))
+                LoginError::Final(failed(&registry, "does not accept plain HTTP"))
             }
             Ok(response) => {
                 let scheme = required_scheme(&registry, &response)?;
@@ -165,7 +165,7 @@ pub(crate) async fn log_in(
     match tokio::time::timeout(LOGIN_TIMEOUT, exchange(registry, scheme, credentials)).await {
         Ok(result) => result,
         Err(_) => {
-            let error = failed(registry, "does not answer in time");
+            let error = failed(registry, "did not respond in time");
             Err(LoginError::Temporary { error, after: None })
         }
     }
@@ -185,18 +185,19 @@ pub(crate) async fn check_credentials(
     match response.status() {
         status if !status.is_success() && !connection.is_same_origin(response.url()) => {
             let other = redirect::origin_of(response.url());
-            let words = format!("redirects to {other}, which says {status}; log in there instead");
+            let words =
+                format!("redirects to {other}, which returned {status}; log in there instead");
             Err(LoginError::Final(failed(&registry, &words)))
         }
         status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
-            Err(LoginError::Denied(format!("it says {status}")))
+            Err(LoginError::Denied(format!("it returned {status}")))
         }
-        _ => check_status(&registry, &response, "the login"),
+        _ => check_status(&registry, &response, "the credentials"),
     }
 }
 
 fn failed(registry: &LoginTarget<'_>, problem: &str) -> RuntimeError {
-    refused("log in to the registry", format!("{} {problem}", registry.connection.host))
+    refused("cannot log in to the registry", format!("{} {problem}", registry.connection.host))
 }
 
 async fn exchange(
@@ -216,7 +217,7 @@ async fn exchange(
         (AuthScheme::Password, Some(RegistryAuth::IdentityToken(_))) => {
             return Err(LoginError::Final(failed(
                 registry,
-                "takes no identity tokens; log in with a name and a password",
+                "does not accept identity tokens; log in with a username and a password",
             )));
         }
         _ => return lasting(ClientAuth::Anonymous),
@@ -230,17 +231,16 @@ async fn exchange(
             Err(RequestError::Refused { words, .. }) => words,
             _ => String::new(),
         };
-        return Err(LoginError::Denied(format!("its token server says {status}{words}")));
+        return Err(LoginError::Denied(format!("its token server returned {status}{words}")));
     }
-    let what = if is_identity { "the identity token" } else { "the request for a token" };
+    let what = if is_identity { "the identity token" } else { "the token request" };
     check_status(registry, &response, what)?;
     // A truncated body fails to parse.
     let body = read_body(response, RESPONSE_BYTES_MAX).await;
     let body = body.map_err(|error| request_failed(registry, &error.into()))?;
-    let tokens: TokenResponse = serde_json::from_slice(&body).map_err(|_| {
-        LoginError::Final(failed(registry, "answers with something else than a token"))
-    })?;
-    tokens.login().ok_or_else(|| LoginError::Final(failed(registry, "answers without a token")))
+    let tokens: TokenResponse = serde_json::from_slice(&body)
+        .map_err(|_| LoginError::Final(failed(registry, "returned an invalid token response")))?;
+    tokens.login().ok_or_else(|| LoginError::Final(failed(registry, "returned no token")))
 }
 
 async fn request_token(
@@ -251,12 +251,12 @@ async fn request_token(
     let connection = registry.connection;
     let refuse = |words| LoginError::Final(failed(registry, words));
     let realm = connection.url("/").join(&challenge.realm);
-    let mut realm = realm.map_err(|_| refuse("names a token server whose URL is invalid"))?;
+    let mut realm = realm.map_err(|_| refuse("refers to a token server with an invalid URL"))?;
     if credentials.is_some()
         && connection.transport == Transport::VerifiedTls
         && realm.scheme() != "https"
     {
-        return Err(refuse("names a token server without TLS; nothing was sent to it"));
+        return Err(refuse("refers to a token server without TLS; nothing was sent to it"));
     }
     let sent = if let Some(RegistryAuth::IdentityToken(identity)) = credentials {
         let form = encode_form(&[
@@ -295,20 +295,21 @@ fn request_failed(registry: &LoginTarget<'_>, error: &SendError) -> LoginError {
         if words.contains("InvalidContentType") {
             return LoginError::Final(failed(
                 registry,
-                "does not speak TLS; if it is meant to, add it to insecure_registries of this node",
+                "does not support TLS; if that is intended, add it to insecure_registries on this \
+                 node",
             ));
         }
         if words.contains("invalid peer certificate") {
             let host = &registry.connection.host;
             let hint = format!(
-                "shows a certificate that is not taken ({words}); the authority's belongs into \
-                 /etc/docker/certs.d/{host}/ca.crt on this node, or among the system's"
+                "presented an untrusted certificate ({words}); put its CA certificate in \
+                 /etc/docker/certs.d/{host}/ca.crt on this node, or in the system's trust store"
             );
             return LoginError::Final(failed(registry, &hint));
         }
     }
     let is_final = error.is_final();
-    let error = failed(registry, &format!("cannot be asked: {words}"));
+    let error = failed(registry, &format!("cannot be reached: {words}"));
     if is_final { LoginError::Final(error) } else { LoginError::Temporary { error, after: None } }
 }
 
@@ -328,7 +329,7 @@ fn check_status(
         let error = failed(registry, &format!("is not ready ({status})"));
         return Err(LoginError::Temporary { error, after: retry_after(response) });
     }
-    let words = format!("does not take {what} ({status}); log in again");
+    let words = format!("rejected {what} ({status}); log in again");
     Err(LoginError::Final(failed(registry, &words)))
 }
 
@@ -564,11 +565,11 @@ pub(crate) mod tests {
         let elsewhere = "Location: http://127.0.0.1:1/\r\n";
         let basic = http("401 Unauthorized", "WWW-Authenticate: Basic realm=\"r\"\r\n", "");
         for (answers, words) in [
-            (vec![denied(), http("401 Unauthorized", "", "hush")], "does not take the identity"),
+            (vec![denied(), http("401 Unauthorized", "", "hush")], "rejected the identity"),
             (vec![denied(), http("307 Temporary Redirect", elsewhere, "")], "must not receive"),
-            (vec![denied(), http("200 OK", "", "{}")], "without a token"),
-            (vec![denied(), http("200 OK", "", "<html>")], "something else than a token"),
-            (vec![basic], "takes no identity tokens"),
+            (vec![denied(), http("200 OK", "", "{}")], "returned no token"),
+            (vec![denied(), http("200 OK", "", "<html>")], "an invalid token response"),
+            (vec![basic], "does not accept identity tokens"),
         ] {
             let (address, server) = serve(answers);
             let Err(LoginError::Final(error)) = try_login(&address, identity()).await else {

@@ -86,7 +86,7 @@ impl RegistrySession {
             repository: name.path.clone(),
             scopes: format!("repository:{}:pull", name.path),
             source_scopes: String::new(),
-            step: "pull the image",
+            step: "cannot pull the image",
             reference,
             credentials,
             policy: TransportPolicy::Named(insecure.to_vec()),
@@ -183,7 +183,10 @@ impl RegistrySession {
             if let Some(wanted) = self.digest()
                 && wanted != digest
             {
-                return Err(refused("pull the image", format!("{wanted} has content {digest}")));
+                return Err(refused(
+                    "cannot pull the image",
+                    format!("digest mismatch: expected {wanted}, got {digest}"),
+                ));
             }
             let mut chain = ManifestChain::default();
             for _ in 0..=NESTING_MAX {
@@ -200,12 +203,13 @@ impl RegistrySession {
                 })?;
                 let (next, actual) = self.manifest_bytes(&chosen.digest).await?;
                 if actual != chosen.digest {
-                    let problem = format!("{} has content {actual}", chosen.digest);
-                    return Err(refused("pull the image", problem));
+                    let problem =
+                        format!("digest mismatch: expected {}, got {actual}", chosen.digest);
+                    return Err(refused("cannot pull the image", problem));
                 }
                 bytes = next;
             }
-            Err(refused("pull the image", "its indexes are nested too deep"))
+            Err(refused("cannot pull the image", "its indexes are nested too deeply"))
         })
     }
 
@@ -237,7 +241,7 @@ impl RegistrySession {
             }
         };
         if bytes.len() as u64 > DOCUMENT_BYTES_MAX {
-            return Err(refused("pull the image", "its manifest is too large"));
+            return Err(refused("cannot pull the image", "its manifest is too large"));
         }
         let digest = digest_of(&bytes);
         Ok((bytes.into(), digest))
@@ -248,7 +252,7 @@ impl RegistrySession {
         bytes: &[u8],
     ) -> Result<T, RuntimeError> {
         serde_json::from_slice(bytes)
-            .map_err(|error| refused("pull the image", format!("its manifest: {error}")))
+            .map_err(|error| refused("cannot pull the image", format!("invalid manifest: {error}")))
     }
 
     /// Downloads a small blob into memory and verifies its digest.
@@ -275,8 +279,9 @@ impl RegistrySession {
             downloaded?;
             let actual = digest_of(&bytes);
             if actual != descriptor.digest {
-                let problem = format!("{} has content {actual}", descriptor.digest);
-                return Err(refused("pull the image", problem));
+                let problem =
+                    format!("digest mismatch: expected {}, got {actual}", descriptor.digest);
+                return Err(refused("cannot pull the image", problem));
             }
             Ok(bytes)
         })
@@ -376,7 +381,7 @@ impl RegistrySession {
 
     fn denied(&self, message: &str) -> RuntimeError {
         if self.step == upload::PUSH_STEP {
-            let hint = "push access denied, log in as a user who may write there";
+            let hint = "push access denied: log in as a user with write access";
             return refused(self.step, format!("{}: {hint} ({message})", self.display_name));
         }
         RuntimeError::ImageMissing {
@@ -401,9 +406,9 @@ impl From<DownloadError> for RuntimeError {
         match download {
             DownloadError::Failed(error) => error,
             DownloadError::Broken(error) => {
-                refused("pull the image", base::chain(&error).to_string())
+                refused("cannot pull the image", base::chain(&error).to_string())
             }
-            DownloadError::ReceiverGone => refused("pull the image", "unpacking stopped"),
+            DownloadError::ReceiverGone => refused("cannot pull the image", "unpacking stopped"),
         }
     }
 }

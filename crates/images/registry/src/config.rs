@@ -56,7 +56,7 @@ impl ImageConfig {
             return Err(invalid("image configuration", format!("more than {LAYERS_MAX} layers")));
         }
         if let Some(bad) = config.rootfs.diff_ids.iter().find(|id| !is_digest(id)) {
-            return Err(invalid("image configuration", format!("{bad:?} is not a layer's digest")));
+            return Err(invalid("image configuration", format!("{bad:?} is not a layer digest")));
         }
         Ok(config)
     }

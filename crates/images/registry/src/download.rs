@@ -40,7 +40,7 @@ impl RegistryClient {
         authorization: Option<String>,
     ) -> BoxFuture<'a, Result<(Body, Option<SystemTime>), RuntimeError>> {
         Box::pin(async move {
-            let step = "download the file";
+            let step = "cannot download the file";
             let with_scheme =
                 if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
             let url =
@@ -77,7 +77,7 @@ impl RegistryClient {
             let response = redirect::send(url, follow, get).await;
             let response = response.map_err(|error| failed(step, &error))?;
             if !response.status().is_success() {
-                return Err(refused(step, format!("the server answers {}", response.status())));
+                return Err(refused(step, format!("the server returned {}", response.status())));
             }
             let modified = response.headers().get(header::LAST_MODIFIED);
             let modified =

@@ -132,7 +132,7 @@ pub(crate) fn api_host(registry: &str) -> &str {
 pub(crate) fn login_failed(host: &str, error: LoginError) -> RuntimeError {
     match error {
         LoginError::Denied(message) => {
-            refused("log in to the registry", format!("{host}: unauthorized: {message}"))
+            refused("cannot log in to the registry", format!("{host}: unauthorized: {message}"))
         }
         LoginError::Temporary { error, .. } | LoginError::Final(error) => error,
     }

@@ -17,7 +17,7 @@ use crate::transport::read_body;
 #[derive(Debug, thiserror::Error)]
 pub enum RequestError {
     /// The registry responded with an error, with an OCI distribution error code if it sent one.
-    #[error("it says {status}{words}")]
+    #[error("it returned {status}{words}")]
     Refused { status: StatusCode, codes: Vec<String>, words: String, after: Option<Duration> },
     #[error("the connection failed")]
     Transport(#[from] SendError),

@@ -59,10 +59,7 @@ async fn search(
     insecure: &[String],
 ) -> Result<Vec<SearchResult>, RuntimeError> {
     if term.is_empty() || term.contains("://") {
-        return Err(invalid(
-            "term",
-            format!("{term:?}: write WORD or HOST/WORD, without a scheme"),
-        ));
+        return Err(invalid("term", format!("{term:?}: use WORD or HOST/WORD, without a scheme")));
     }
     let (host, query) = split_term(term);
     let denied = |error| login_failed(host, error);
@@ -96,16 +93,17 @@ async fn search(
     let problem = match (status.as_u16(), serde_json::from_slice::<Page>(&body)) {
         (200, Ok(page)) => return Ok(page.results.into_iter().take(limit).collect()),
         (200 | 404 | 405 | 501, _) => format!(
-            "{host} cannot search; {} lists its repositories, and /v2/NAME/tags/list their tags",
+            "{host} does not support search; {} lists its repositories, and /v2/NAME/tags/list \
+             lists their tags",
             connection.url("/v2/_catalog")
         ),
-        (401 | 403, _) => format!("{host} says {status}; log in first"),
-        _ => format!("{host} says {status}"),
+        (401 | 403, _) => format!("{host} returned {status}; log in first"),
+        _ => format!("{host} returned {status}"),
     };
     Err(refused(STEP, problem))
 }
 
-const STEP: &str = "search the registry";
+const STEP: &str = "cannot search the registry";
 
 #[cfg(test)]
 mod tests {

@@ -49,12 +49,12 @@ impl TlsSettings {
                 match read_certificates(&path) {
                     Ok(found) => trust.ca_certificates.extend(found),
                     // Docker skips it too, as the registry may not need it.
-                    Err(error) => tracing::warn!(%error, "an authority for a registry is not read"),
+                    Err(error) => tracing::warn!(%error, "cannot read a registry's CA certificate"),
                 }
             } else if let Some(stem) = name.strip_suffix(".cert") {
                 let key = format!("{stem}.key");
                 if !names.contains(&key) {
-                    let words = format!("{key} is missing; authorities end in .crt");
+                    let words = format!("{key} is missing; CA certificates must end in .crt");
                     return Err(with_path(&path, &io::Error::other(words)));
                 }
                 if trust.client_identity.is_none() {
@@ -127,7 +127,7 @@ fn read_certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
     let read = CertificateDer::pem_file_iter(path).map_err(|error| with_path(path, &error))?;
     let found: Vec<_> = read.filter_map(Result::ok).collect();
     if found.is_empty() {
-        return Err(with_path(path, &"holds no certificate in PEM form"));
+        return Err(with_path(path, &"contains no PEM certificate"));
     }
     Ok(found)
 }

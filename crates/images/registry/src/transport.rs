@@ -91,14 +91,15 @@ impl Connection {
         transport: Transport,
         dir: &Path,
     ) -> Result<Self, RuntimeError> {
-        let failed = |words: String| refused("reach the registry", format!("{host}: {words}"));
+        let failed =
+            |words: String| refused("cannot reach the registry", format!("{host}: {words}"));
         let trust = match transport {
             Transport::Plain => TlsSettings::default(),
             _ => TlsSettings::from_dir(dir).map_err(|error| failed(error.to_string()))?,
         };
         if transport == Transport::VerifiedTls && trust.has_no_cas() {
-            let words = "no authority is known that vouches for certificates; are CA certificates \
-                         installed (package ca-certificates)?";
+            let words =
+                "no trusted CA certificates found; is the ca-certificates package installed?";
             return Err(failed(words.to_owned()));
         }
         let tls = if transport == Transport::VerifiedTls {
@@ -209,7 +210,8 @@ fn proxies(variable: impl Fn(&str) -> Option<String>) -> Result<Vec<Proxy>, Stri
     ] {
         if let Some((name, address)) = first(name) {
             // Leave out the address, as it may contain a password.
-            let proxy = make(address).map_err(|_| format!("{name} is no proxy's address"))?;
+            let proxy =
+                make(address).map_err(|_| format!("{name} is not a valid proxy address"))?;
             found.push(proxy.no_proxy(except.clone()));
         }
     }
@@ -286,6 +288,6 @@ mod tests {
         client.get(format!("http://{address}/v2/")).send().await.unwrap();
         server.join().unwrap();
         let wrong = |name: &str| (name == "https_proxy").then(|| "http://[".to_owned());
-        assert_eq!(proxies(wrong).unwrap_err(), "HTTPS_PROXY is no proxy's address");
+        assert_eq!(proxies(wrong).unwrap_err(), "HTTPS_PROXY is not a valid proxy address");
     }
 }

@@ -34,7 +34,7 @@ impl<'a> BlobWriter<'a> {
             return blob
                 .open(&self.repository.key, &bytes[range.start as usize..range.end as usize]);
         }
-        let lacking = || invalid_data(format!("the repository lacks blob {}", key.1));
+        let lacking = || invalid_data(format!("blob {} is missing from the repository", key.1));
         let (pack, blob) = self.index.places(key).next().ok_or_else(lacking)?;
         let path = pack_path(pack);
         let sealed = self.repository.target.get(&path, Some(blob.range()))?;

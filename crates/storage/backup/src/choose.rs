@@ -47,13 +47,15 @@ pub fn choose_snapshot(
     match flaw {
         Some(Flaw::Incomplete(other)) => {
             return Err(invalid_data(format!(
-                "{other} has no backup from the same moment as one of {0}: `--only` restores {0} \
-                 alone",
+                "{other} has no backup from the same point in time as any backup of {0}: use \
+                 `--only` to restore just {0}",
                 own.volume
             )));
         }
-        Some(Flaw::Future) => notes.push("its time is in the future: check the clocks".into()),
-        Some(Flaw::AfterEmptyStart) => notes.push("it was made after an empty start".into()),
+        Some(Flaw::Future) => notes.push("it is dated in the future: check the clocks".into()),
+        Some(Flaw::AfterEmptyStart) => {
+            notes.push("it was made after the volume started empty".into())
+        }
         None => {}
     }
     if !own.unreadable.is_empty() {
@@ -85,8 +87,12 @@ fn describe_skipped(skipped: &[(&BackupSnapshot, Option<Flaw>)]) -> Vec<String> 
         let (newest, flaw) = &same[0];
         let reason = match flaw.as_ref()? {
             Flaw::Future => "dated in the future".to_owned(),
-            Flaw::AfterEmptyStart => "made after an empty start (--at TIME restores it)".to_owned(),
-            Flaw::Incomplete(other) => format!("with no backup of {other} from the same moment"),
+            Flaw::AfterEmptyStart => {
+                "made after the volume started empty (use --at TIME to restore it)".to_owned()
+            }
+            Flaw::Incomplete(other) => {
+                format!("with no backup of {other} from the same point in time")
+            }
         };
         Some(match same.len() - 1 {
             0 => format!("skipped backup {newest}, {reason}"),
@@ -134,7 +140,7 @@ mod tests {
             [2, 2, 3, 99]
         );
         let notes = choose_snapshot(&own, &[], None, NOW).unwrap().notes;
-        assert!(notes[0].contains("future") && notes[1].contains("empty start"), "{notes:?}");
+        assert!(notes[0].contains("future") && notes[1].contains("started empty"), "{notes:?}");
         assert!(
             choose_snapshot(&own, &[], Some(1), NOW)
                 .unwrap_err()
@@ -149,7 +155,7 @@ mod tests {
             choose_snapshot(&backups("data", &[(1, true, &[]), (2, true, &[])]), &[], None, NOW);
         let choice = choice.unwrap();
         assert_eq!(choice.snapshot.time_ms, 2 * HOUR);
-        assert_eq!(choice.notes, ["it was made after an empty start"]);
+        assert_eq!(choice.notes, ["it was made after the volume started empty"]);
     }
 
     #[test]

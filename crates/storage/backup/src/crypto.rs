@@ -84,12 +84,12 @@ impl MasterKey {
         let master: Value = serde_json::from_slice(&master)?;
         let parts =
             [&master["encrypt"], &master["mac"]["k"], &master["mac"]["r"]].map(decode_base64);
-        parts.concat().try_into().map(Self).map_err(|_| invalid_data("a key of another length"))
+        parts.concat().try_into().map(Self).map_err(|_| invalid_data("a key has the wrong length"))
     }
 
     fn from_password(file: &Value, password: &str) -> io::Result<Self> {
         let [n, r, p] = ["N", "r", "p"].map(|name| file[name].as_u64().unwrap_or(0));
-        let unfit = || invalid_data("a key with other parameters than restic's");
+        let unfit = || invalid_data("a key has parameters that differ from restic's");
         // This limits scrypt to 256 MiB of memory and a few seconds.
         if !n.is_power_of_two() || n < 1024 || n.saturating_mul(r) > 1 << 21 || p > 64 {
             return Err(unfit());
@@ -112,7 +112,7 @@ impl MasterKey {
     }
 
     pub(crate) fn open(&self, sealed: &[u8]) -> io::Result<Vec<u8>> {
-        let damaged = || invalid_data("it is damaged, or of another key");
+        let damaged = || invalid_data("it is damaged, or was encrypted with another key");
         let (iv, rest) = sealed.split_first_chunk::<16>().ok_or_else(damaged)?;
         let (text, mac) = rest.split_last_chunk::<16>().ok_or_else(damaged)?;
         if !bool::from(self.mac(iv, text).ct_eq(mac)) {
@@ -141,5 +141,7 @@ fn decode_base64(text: &Value) -> Vec<u8> {
 pub(crate) fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     let filled = ring::rand::SecureRandom::fill(&SystemRandom::new(), &mut bytes);
-    filled.map(|()| bytes).map_err(|_| io::Error::other("the system gives no random bytes"))
+    filled
+        .map(|()| bytes)
+        .map_err(|_| io::Error::other("cannot get random bytes from the operating system"))
 }

@@ -37,7 +37,7 @@ pub(crate) fn run<T: Send + 'static>(
     let thread = std::thread::Builder::new().spawn(move || drop(sender.send(call())))?;
     match receiver.recv_timeout(limit) {
         Ok(result) => result,
-        Err(RecvTimeoutError::Disconnected) => Err(io::Error::other("the call has panicked")),
+        Err(RecvTimeoutError::Disconnected) => Err(io::Error::other("the call panicked")),
         Err(RecvTimeoutError::Timeout) => {
             abandoned().push(Abandoned { share: share.to_owned(), at: Instant::now(), thread });
             Err(outage("check its server"))
@@ -63,7 +63,7 @@ fn abandoned() -> MutexGuard<'static, Vec<Abandoned>> {
 }
 
 fn outage(fix: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::HostUnreachable, format!("the share does not respond: {fix}"))
+    io::Error::new(io::ErrorKind::HostUnreachable, format!("the share is not responding: {fix}"))
 }
 
 #[cfg(test)]

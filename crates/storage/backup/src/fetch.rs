@@ -38,7 +38,7 @@ pub(crate) fn fetch(
             if let Some((pack, blob)) = index.places(key).nth(attempt) {
                 by_pack.entry(pack).or_default().push(blob);
             } else {
-                let lacking = || format!("the repository lacks blob {}", key.1);
+                let lacking = || format!("blob {} is missing from the repository", key.1);
                 unread.insert(key, reason.unwrap_or_else(lacking));
             }
         }

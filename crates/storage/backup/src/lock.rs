@@ -140,7 +140,7 @@ fn check_others(repository: &Repository, own: ContentId, exclusive: bool) -> io:
         if time.map_or_else(|| is_old(&file), |time| age(time) > STALE_AFTER) {
             remove(repository, id);
         } else if other.exclusive || exclusive {
-            return busy(format!("{} has locked the repository at {}", other.hostname, other.time));
+            return busy(format!("{} locked the repository at {}", other.hostname, other.time));
         }
     }
     for (id, file) in locks.unreadable {

@@ -119,7 +119,8 @@ impl Repository {
             let (directories, unread) = fetch_directories(self, index, &batch)?;
             require_all(unread).map_err(|error| {
                 invalid_data(format!(
-                    "{error}: find the damaged snapshot with `restic check`, and forget it"
+                    "{error}: find the damaged snapshot with `restic check`, and remove it with \
+                     `restic forget`"
                 ))
             })?;
             for node in directories.into_values().flatten() {

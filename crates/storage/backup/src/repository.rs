@@ -55,7 +55,10 @@ impl Repository {
             Ok(config) => Some(config),
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Err(_) if has_data => {
-                return target.with_path("data", Err(invalid_data("files of no repository")));
+                return target.with_path(
+                    "data",
+                    Err(invalid_data("the target has data files but no repository config")),
+                );
             }
             Err(_) => None,
         };
@@ -198,7 +201,8 @@ fn find_key(target: &BackupTarget, password: &str) -> io::Result<Option<MasterKe
 
 fn other_password(target: &BackupTarget) -> io::Error {
     invalid_data(format!(
-        "{} has another password: add that of `shoal volume backups --key` with `restic key add`",
+        "{} has a different password: add the one from `shoal volume backups --key` with `restic \
+         key add`",
         target.name()
     ))
 }

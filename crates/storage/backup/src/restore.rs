@@ -96,7 +96,9 @@ impl Restorer<'_> {
             for (parent, id) in std::mem::take(&mut level) {
                 let nodes = &directories[&id];
                 if tree.entries.is_empty() && nodes.len() != 1 || tree.entries.len() > ENTRIES_MAX {
-                    return Err(invalid_data(format!("snapshot {snapshot} is not of one volume")));
+                    return Err(invalid_data(format!(
+                        "snapshot {snapshot} does not contain exactly one volume"
+                    )));
                 }
                 for node in nodes {
                     let entry = TreeEntry { parent, ..node.to_entry()? };
@@ -123,7 +125,7 @@ impl Restorer<'_> {
                 if let Some((_, blob)) = index.places(*key).next() {
                     lengths.insert(key.1, blob.plain_length());
                 } else {
-                    unread.insert(*key, format!("the repository lacks blob {}", key.1));
+                    unread.insert(*key, format!("blob {} is missing from the repository", key.1));
                 }
             }
             Ok(unread)
@@ -152,7 +154,9 @@ impl Restorer<'_> {
             }
             places[&id].iter().try_for_each(|(object, offset)| {
                 if replication::free_bytes(objects)? < bytes.len() as u64 {
-                    return Err(io::Error::other("the node has no room for the restored data"));
+                    return Err(io::Error::other(
+                        "the node does not have enough disk space for the restored data",
+                    ));
                 }
                 let file = File::options().write(true).open(objects.join(object.to_string()))?;
                 file.write_all_at(&bytes, *offset)

@@ -49,7 +49,7 @@ impl S3Credentials {
                 .filter(|(name, _)| VARIABLE_NAMES.contains(&name.trim()))
                 .ok_or_else(|| {
                     wrong(format!(
-                        "line {number}: write NAME=value with one of {}",
+                        "line {number}: expected NAME=value, where NAME is one of {}",
                         VARIABLE_NAMES.join(", ")
                     ))
                 })?;
@@ -69,13 +69,13 @@ impl S3Credentials {
         };
         let region = region.or(default_region);
         let amazon = region.map(|region| format!("https://s3.{region}.amazonaws.com"));
-        let neither = || wrong("it needs AWS_ENDPOINT_URL, or AWS_REGION for Amazon's S3".into());
+        let neither = || wrong("it needs AWS_ENDPOINT_URL, or AWS_REGION for Amazon S3".into());
         let endpoint = Url::parse(endpoint.or(amazon.as_deref()).ok_or_else(neither)?).ok();
         let endpoint = endpoint
             .filter(|url| {
                 matches!(url.scheme(), "http" | "https") && !url.authority().contains('@')
             })
-            .ok_or_else(|| wrong("AWS_ENDPOINT_URL: write https://HOST[:PORT]".into()))?;
+            .ok_or_else(|| wrong("AWS_ENDPOINT_URL: use https://HOST[:PORT]".into()))?;
         Ok(Self { endpoint, region: region.unwrap_or("us-east-1").into(), key })
     }
 }
@@ -93,7 +93,7 @@ impl S3Bucket {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
         if !name.chars().all(is_plain) || place.split('/').any(|part| matches!(part, "." | "..")) {
             return Err(invalid_data(format!(
-                "shoal.backup: `s3://{place}`: write s3://BUCKET/PREFIX"
+                "shoal.backup: `s3://{place}`: use s3://BUCKET/PREFIX"
             )));
         }
         let bucket = rusty_s3::Bucket::new(access.endpoint, UrlStyle::Path, name, access.region);
@@ -150,7 +150,9 @@ impl S3Bucket {
             let page =
                 self.send_with_retries(|| self.client.get(action.sign(SIGNATURE_LIFETIME)))?;
             let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&page));
-            let page = page.map_err(|error| invalid_data(format!("the server's list: {error}")))?;
+            let page = page.map_err(|error| {
+                invalid_data(format!("invalid object listing from the server: {error}"))
+            })?;
             files.extend(page.contents.iter().map(|object| ListedFile {
                 name: object.key.rsplit('/').next().unwrap_or_default().to_owned(),
                 size: object.size.unwrap_or(0),
@@ -161,7 +163,7 @@ impl S3Bucket {
                 None => return Ok(files),
             }
         }
-        Err(invalid_data("the server's list has no end"))
+        Err(invalid_data("the server's object listing does not end"))
     }
 
     fn object(&self, path: &str) -> String {
@@ -210,7 +212,7 @@ fn error_code(body: &[u8]) -> String {
 fn response_error(status: u16, body: &[u8]) -> io::Error {
     let code = error_code(body);
     let kind = if code == "NoSuchKey" { io::ErrorKind::NotFound } else { io::ErrorKind::Other };
-    io::Error::new(kind, format!("the server answers {status} {code}"))
+    io::Error::new(kind, format!("the server returned {status} {code}"))
 }
 
 const CHECKSUM: &str = "content-md5";
@@ -248,7 +250,7 @@ mod tests {
             ("hush=".to_owned(), "line 1"),
             (String::new(), "needs AWS_ACCESS_KEY_ID"),
             (key.to_owned(), "needs AWS_ENDPOINT_URL"),
-            (format!("{key}AWS_ENDPOINT_URL=http://a:hush@localhost"), "write https://"),
+            (format!("{key}AWS_ENDPOINT_URL=http://a:hush@localhost"), "use https://"),
         ] {
             let error = S3Credentials::parse(&text).unwrap_err().to_string();
             assert!(error.contains(words) && !error.contains("hush"), "{error}");

@@ -36,7 +36,8 @@ impl<'a> Spool<'a> {
         self.add_to_file(bytes).or_else(|error| {
             self.memory_bytes += bytes.len();
             if self.memory_bytes > MEMORY_BYTES_MAX {
-                let problem = "the node has no room for what changes during the backup";
+                let problem = "the node does not have enough disk space for data that changes \
+                               during the backup";
                 return Err(io::Error::other(format!("{problem}: {error}")));
             }
             Ok(Spooled::Memory(bytes.to_vec()))

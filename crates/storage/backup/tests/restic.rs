@@ -192,7 +192,10 @@ fn damaged_and_foreign_repositories_are_rejected() {
     place.sh("rm $(ls -S repo/data/*/* | head -1)");
     place.save(&mut NoWriters);
     place.restore(&snapshot).unwrap();
-    for (dir, words) in [("repo", "another password"), ("", "files of no repository")] {
+    for (dir, words) in [
+        ("repo", "a different password"),
+        ("", "the target has data files but no repository config"),
+    ] {
         let opened =
             Repository::open_or_create(BackupTarget::Directory(place.0.path().join(dir)), "other");
         assert!(opened.err().unwrap().to_string().contains(words));

@@ -42,13 +42,13 @@ struct Inode {
 pub enum VolumeDirError {
     #[error("its directory is gone")]
     Gone,
-    #[error("its directory is there, but the file volume.json beside it is missing or damaged")]
+    #[error("its directory exists, but the volume.json file next to it is missing or damaged")]
     NoRecord,
-    #[error("the disk that belongs on its directory is not mounted")]
+    #[error("the disk for its directory is not mounted")]
     Unmounted,
-    #[error("another directory has taken the place of its own")]
+    #[error("its directory was replaced by a different one")]
     Replaced,
-    #[error("its disk fails: {0}")]
+    #[error("its disk is failing: {0}")]
     Failing(io::Error),
     /// The check itself failed, for example because the daemon is out of file descriptors.
     #[error("its directory cannot be checked: {0}")]

@@ -30,11 +30,11 @@ impl VolumeStore {
         let options: Vec<String> =
             option("o").split(',').filter(|word| !word.is_empty()).map(str::to_owned).collect();
         let options = resolve_addresses(kind, device, options)
-            .map_err(io_failed("find a server's address", &path))?;
+            .map_err(io_failed("cannot resolve the server's address", &path))?;
         mount_with_options(&path, kind, device, &options).map_err(|error| {
             let problem =
                 format!("volume {}: {device} on {}: {error}", volume.name, path.display());
-            refused("mount a volume", problem)
+            refused("cannot mount a volume", problem)
         })
     }
 
@@ -56,7 +56,7 @@ impl VolumeStore {
         if is_mounted(&path)
             && let Err(error) = nix::mount::umount2(&path, nix::mount::MntFlags::MNT_DETACH)
         {
-            tracing::warn!(volume = name, %error, "a volume stays mounted");
+            tracing::warn!(volume = name, %error, "cannot unmount a volume");
         }
     }
 }
@@ -84,7 +84,7 @@ fn resolve_addresses(kind: &str, device: &str, options: Vec<String>) -> io::Resu
     if is_cifs && !all.iter().any(names_server) {
         let server = device.trim_start_matches(['/', '\\']).split(['/', '\\']).next();
         let server = server.filter(|server| !server.is_empty()).ok_or_else(|| {
-            io::Error::other(format!("device {device} is not like //server/share"))
+            io::Error::other(format!("device {device} must have the form //server/share"))
         })?;
         all.push(resolve_address(format!("addr={server}"))?);
     }

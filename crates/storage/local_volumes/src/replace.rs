@@ -153,7 +153,7 @@ impl VolumeStore {
         if let Err(error) =
             safefs::write_record(&self.volume_dir(&kept)?.join(RECORD_FILE), &record)
         {
-            tracing::warn!(volume = kept, %error, "the reason for keeping it is not recorded");
+            tracing::warn!(volume = kept, %error, "cannot record why a volume was retained");
         }
         Ok(Some(kept))
     }

@@ -88,7 +88,7 @@ impl VolumeStore {
         listener: Box<dyn Fn(VolumeEvent) + Send + Sync>,
     ) -> Result<Self, RuntimeError> {
         let dir = data_dir.join("volumes");
-        fs::create_dir_all(&dir).map_err(io_failed("make the directory of volumes", &dir))?;
+        fs::create_dir_all(&dir).map_err(io_failed("cannot create the volumes directory", &dir))?;
         for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
             if entry.file_name().to_string_lossy().starts_with(REMOVED_PREFIX) {
                 let _ = safefs::remove(&entry.path());
@@ -124,7 +124,8 @@ impl VolumeStore {
             return Ok(None);
         }
         let path = self.dir.join(name).join(RECORD_FILE);
-        let found = read_record(&path).map_err(io_failed("read a volume's record", &path))?;
+        let found =
+            read_record(&path).map_err(io_failed("cannot read a volume's record", &path))?;
         // The directory's name wins, as a crash can come between renaming it and updating the
         // record.
         Ok(found.map(|volume: Volume| match volume.name == name {
@@ -134,7 +135,8 @@ impl VolumeStore {
     }
 
     pub fn list(&self) -> Result<Vec<Volume>, RuntimeError> {
-        let entries = fs::read_dir(&self.dir).map_err(io_failed("list volumes", &self.dir))?;
+        let entries =
+            fs::read_dir(&self.dir).map_err(io_failed("cannot list volumes", &self.dir))?;
         let names = entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
         let mut names: Vec<String> = names.collect();
         names.sort();
@@ -151,8 +153,9 @@ impl VolumeStore {
         if let Some(known) = self.find(&wanted.name)? {
             if !wanted.options.is_empty() && wanted.options != known.options {
                 let name = &wanted.name;
-                let problem = format!("volume {name} exists with other options: remove it first");
-                return Err(refused("create the volume", problem));
+                let problem =
+                    format!("volume {name} already exists with different options: remove it first");
+                return Err(refused("cannot create the volume", problem));
             }
             return Ok(known);
         }
@@ -164,14 +167,14 @@ impl VolumeStore {
             // directory.
             let problem =
                 format!("{} is damaged: delete it first", dir.join(RECORD_FILE).display());
-            return Err(refused("create the volume", problem));
+            return Err(refused("cannot create the volume", problem));
         }
         let volume = Volume { format: FORMAT, created_at_ms: now_ms(), ..wanted.clone() };
         let created = || -> io::Result<()> {
             fs::create_dir_all(dir.join(CONTENT_DIR))?;
             safefs::write_record(&dir.join(RECORD_FILE), &volume)
         };
-        created().map_err(io_failed("create the volume", &dir))?;
+        created().map_err(io_failed("cannot create the volume", &dir))?;
         drop(guard);
         self.changed.send_if_modified(|()| !volume.anonymous);
         (self.listener)(VolumeEvent::Created(volume.name.clone()));
@@ -191,7 +194,7 @@ impl VolumeStore {
             volume.labels.insert(ANONYMOUS_LABEL.to_owned(), String::new());
         }
         let store = Arc::clone(self);
-        Box::pin(blocking("create a volume", move || store.get_or_create(&volume)))
+        Box::pin(blocking("cannot create a volume", move || store.get_or_create(&volume)))
     }
 
     /// Returns the total size of the volume's files.
@@ -228,7 +231,7 @@ impl VolumeStore {
     ) -> BoxFuture<'static, Result<(), RuntimeError>> {
         let store = Arc::clone(self);
         let name = name.to_owned();
-        Box::pin(blocking("remove a volume", move || store.remove_blocking(&name, permit)))
+        Box::pin(blocking("cannot remove a volume", move || store.remove_blocking(&name, permit)))
     }
 
     /// Removes a volume and all of its files. The caller must make sure that no container uses it.
@@ -238,7 +241,7 @@ impl VolumeStore {
         let dir = self.dir.join(name);
         if is_mounted(&self.path(name)) {
             // Otherwise the files on the server would be removed with it.
-            return Err(refused("remove the volume", format!("{name} is still mounted")));
+            return Err(refused("cannot remove the volume", format!("{name} is still mounted")));
         }
         let known = self.find(name).ok().flatten();
         let is_named = known.as_ref().is_some_and(|volume| !volume.anonymous);
@@ -246,10 +249,14 @@ impl VolumeStore {
         if let Some(mark) = known.and_then(|volume| volume.mark)
             && let Err(error) = self.add_tombstone(&mark.id)
         {
-            tracing::warn!(volume = name, %error, "the removal is not recorded: a copy stays");
+            tracing::warn!(
+                volume = name,
+                %error,
+                "cannot record the removal of a volume; its standby copy will remain"
+            );
         }
         // Remove the record first, so that leftovers from a crash don't count as a volume.
-        let failed = io_failed("remove the volume", &dir);
+        let failed = io_failed("cannot remove the volume", &dir);
         fs::remove_file(dir.join(RECORD_FILE)).map_err(&failed)?;
         // A failover must not wait while a large directory is deleted. This can fail on a full
         // disk.

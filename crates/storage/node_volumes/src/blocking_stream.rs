@@ -63,7 +63,7 @@ impl BlockingStream {
         Handle::current().block_on(self.worker.unless_superseded(async {
             tokio::select! {
                 biased;
-                _ = self.breaks.changed() => Err(aborted("the other node has left this stream")),
+                _ = self.breaks.changed() => Err(aborted("the other node abandoned this stream")),
                 done = with_timeout(SILENCE_MAX, work(&mut self.stream)) => done,
             }
         }))?
@@ -73,7 +73,7 @@ impl BlockingStream {
 impl Read for BlockingStream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self.wait(async |stream| stream.read(buffer).await)? {
-            0 if !buffer.is_empty() => Err(aborted("the other node has closed the stream")),
+            0 if !buffer.is_empty() => Err(aborted("the other node closed the stream")),
             count => Ok(count),
         }
     }

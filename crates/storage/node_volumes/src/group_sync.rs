@@ -83,7 +83,10 @@ impl GroupMember {
     pub(crate) fn volume(&self) -> io::Result<Volume> {
         self.worker.check_current()?;
         let order = self.worker.shared.orders.borrow();
-        order.as_ref().map(|order| order.volume.clone()).ok_or_else(|| aborted("it has no order"))
+        order
+            .as_ref()
+            .map(|order| order.volume.clone())
+            .ok_or_else(|| aborted("it is no longer assigned to this node"))
     }
 
     /// Syncs the group and publishes the result, unless `is_done` finds that another member has
@@ -241,7 +244,7 @@ impl SyncParticipant {
             freeze_ms = freeze_time.0,
             listed,
             bytes,
-            "round confirmed"
+            "sync confirmed"
         );
         let remark = sync_remark(sender, writers, &stats);
         let mut status = slot.status();
@@ -334,7 +337,9 @@ fn sync_members(
     }
     let workers: Vec<VolumeWorker> = parts.iter().map(|part| part.member.worker.clone()).collect();
     let links = parts.iter_mut().map(|part| part.stream.link.as_mut());
-    let mut links = links.collect::<Option<Vec<_>>>().ok_or_else(|| aborted("it has no stream"))?;
+    let mut links = links
+        .collect::<Option<Vec<_>>>()
+        .ok_or_else(|| aborted("it has no connection to its standby"))?;
     on_duty(&workers, writers, |writers| sync_together(senders, &mut links, writers))
 }
 

@@ -144,7 +144,7 @@ impl JobMember {
         let volume = self.name();
         match &result {
             Ok(message) => tracing::info!(volume, "{message}"),
-            Err(error) => tracing::warn!(volume, action = ?job.action, %error, "job failed"),
+            Err(error) => tracing::warn!(volume, action = ?job.action, %error, "volume job failed"),
         }
         if result.is_ok() || self.worker.check_current().is_ok() {
             self.report(job, result.map_err(|error| error.to_string()), false);
@@ -227,7 +227,7 @@ impl VolumeWorker {
     pub(crate) fn own_directory(&self) -> io::Result<Option<Volume>> {
         match self.host.local_volume(&self.shared.name)? {
             Some(local) if !local.options.is_empty() => {
-                Err(io::Error::other(format!("volume {} is mounted from elsewhere", local.name)))
+                Err(io::Error::other(format!("volume {} mounts a share or a device", local.name)))
             }
             local => Ok(local),
         }

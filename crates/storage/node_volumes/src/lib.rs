@@ -103,7 +103,7 @@ async fn run(runtime: ContainerRuntime, links: VolumeWorkerChannels) {
             changed = orders.changed() => if changed.is_err() { return },
             Some(ended) = loops.running.join_next() => match ended {
                 Ok(id) => drop((loops.orders.remove(&id), node.volumes.lock().remove(&id))),
-                Err(error) => tracing::error!(%error, "a volume is no longer looked after"),
+                Err(error) => tracing::error!(%error, "a volume worker stopped unexpectedly"),
             },
             Some(_) = helpers.join_next() => {}
             Some((peer, stream)) = incoming.recv(), if helpers.len() < STREAMS_MAX => {

@@ -139,17 +139,19 @@ pub(crate) fn sync_remark(
         ));
     }
     let cause = match (sender.scanner.missed_write(), writers.untracked()) {
-        (Some(file), _) => format!("the tracker missed a write to {file:?}: whole files are read"),
-        (_, Some(reason)) => format!("whole files are read: {reason}"),
-        _ if stats.whole_bytes > LARGE_BYTES => "memory-mapped files are read whole".into(),
+        (Some(file), _) => {
+            format!("the change tracker missed a write to {file:?}: reading whole files")
+        }
+        (_, Some(reason)) => format!("reading whole files: {reason}"),
+        _ if stats.whole_bytes > LARGE_BYTES => "memory-mapped files are read in full".into(),
         _ if stats.listed > LARGE_FILES => {
-            format!("{} files are listed in each round", stats.listed)
+            format!("{} files are listed in each sync", stats.listed)
         }
         _ => return None,
     };
     Some(match min_sync_interval(stats).as_secs() {
         0 => cause,
-        seconds => format!("{cause}; rounds are at least {seconds} s apart"),
+        seconds => format!("{cause}; syncs are at least {seconds} s apart"),
     })
 }
 

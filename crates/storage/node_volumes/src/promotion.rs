@@ -60,7 +60,7 @@ impl VolumeHost {
 impl VolumeWorker {
     /// Leaves a primary with only its directory. Any leftover copy becomes a retained volume.
     pub(crate) fn tidy_primary(&self) -> io::Result<()> {
-        self.retain_copy("was a copy that has not been opened")?;
+        self.retain_copy("was a standby copy that was never promoted")?;
         self.mark_directory()?;
         self.unlink_objects(&self.shared.name)
     }
@@ -80,7 +80,7 @@ impl VolumeWorker {
         self.blocking(|worker| {
             let name = &worker.shared.name;
             worker.host.runtime.check_volume_idle(name)?;
-            let absent = || io::Error::other("this node has no whole copy to open");
+            let absent = || io::Error::other("this node has no complete copy to promote");
             let mut volume =
                 worker.build_copy(|copy| worker.check_for_damage(copy))?.ok_or_else(absent)?;
             volume.mark = Some(worker.own_mark());
@@ -92,7 +92,7 @@ impl VolumeWorker {
                 volume = name,
                 generation = worker.volume.generation,
                 kept,
-                "copy opened"
+                "promoted the standby copy"
             );
             worker.forget_copy();
             worker.unlink_objects(name)
@@ -151,17 +151,17 @@ impl VolumeWorker {
             Some(VolumeHandover { copy_of: Some(at), .. }) => {
                 Err(format!("was replaced by the copy of {at}"))
             }
-            _ => Err("was replaced while this node was away".into()),
+            _ => Err("was replaced while this node was unreachable".into()),
         };
         runtime.check_volume_idle(name)?;
         match verdict {
             Ok((permit, sender)) => {
                 self.recycle(permit, sender)?;
-                tracing::info!(volume = name, "volume has moved away");
+                tracing::info!(volume = name, "volume moved to another node");
             }
             Err(reason) => {
                 let kept = runtime.retain_volume(name, &reason)?;
-                let message = "a volume's data is kept under another name";
+                let message = "retained a volume's data under another name";
                 tracing::warn!(volume = name, kept, reason, "{message}");
             }
         }
@@ -180,7 +180,7 @@ impl VolumeWorker {
         const UNKNOWN: &str = "was moved, and could not be compared afterwards";
         let mut sender = sender.ok_or(UNKNOWN)?;
         if self.host.runtime.volumes().has_own_disk(&self.shared.name) {
-            return Err("was moved, and has a disk of its own".into());
+            return Err("was moved, and has a dedicated disk".into());
         }
         let is_verified = sender.is_proven();
         let is_unchanged = sender.has_sent_all(&|| self.check_running()).or(Err(UNKNOWN))?;
@@ -245,7 +245,12 @@ impl VolumeWorker {
         let staged = self.host.staged_dir(self.shared.id);
         let kept = self.host.runtime.volumes().retain_dir(&staged, volume, &reason)?;
         self.forget_copy();
-        tracing::warn!(volume = self.shared.name, kept, reason, "a copy is kept as a volume");
+        tracing::warn!(
+            volume = self.shared.name,
+            kept,
+            reason,
+            "retained a standby copy as a volume"
+        );
         self.unlink_objects(&kept)
     }
 

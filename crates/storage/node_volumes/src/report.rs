@@ -25,7 +25,7 @@ pub(crate) async fn refresh_periodically(node: Arc<VolumeHost>) {
     loop {
         let own = Arc::clone(&node);
         if let Err(error) = blocking(move || own.publish_all()).await {
-            tracing::debug!(%error, "volumes cannot be listed");
+            tracing::debug!(%error, "cannot list volumes");
             node.publish();
         }
         let _ = tokio::time::timeout(TICK, volumes.changed()).await;

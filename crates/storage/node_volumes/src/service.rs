@@ -100,9 +100,8 @@ impl VolumeService {
 
     /// Lists the backups of a volume whose primary is this node.
     pub async fn volume_backups(&self, name: &str) -> Result<BackupList, Fault> {
-        let missing = || {
-            Fault::new(ErrorCode::NotFound, format!("this node has no volume {name} of the swarm"))
-        };
+        let missing =
+            || Fault::new(ErrorCode::NotFound, format!("this node has no cluster volume {name}"));
         let order = self.volume_order(|volume| volume.name == name).ok_or_else(missing)?;
         crate::list_backups(order.volume, order.backup_keys).await
     }

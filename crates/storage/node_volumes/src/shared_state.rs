@@ -166,7 +166,7 @@ impl SharedVolume {
         // Managers that were restored may not know of the last failover.
         let has_newer = status.data.as_ref().is_some_and(|found| found.generation > generation);
         if !is_ordered || has_newer || !status.promise.renew(now()) {
-            return Err(aborted("this node does not hold that generation's copy"));
+            return Err(aborted("this node is not the standby for that generation"));
         }
         status.primary_heard_at = Some(now());
         Ok(())

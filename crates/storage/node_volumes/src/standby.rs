@@ -38,7 +38,7 @@ pub(crate) struct IncomingStream {
 /// Answers the requests on a lease stream, or hands a sync stream to the volume's worker.
 pub(crate) async fn accept(node: Arc<VolumeHost>, peer: NodeId, stream: PeerStream) {
     if let Err(error) = serve(&node, peer, stream).await {
-        tracing::debug!(node.id = %peer, %error, "a stream of a volume has ended");
+        tracing::debug!(node.id = %peer, %error, "a replication stream closed");
     }
 }
 
@@ -47,7 +47,7 @@ async fn serve(node: &VolumeHost, primary: NodeId, mut stream: PeerStream) -> io
         match with_timeout(GREETING_TIMEOUT, first_frame(&mut stream)).await? {
             Frame::Rounds(head) => (head, true),
             Frame::Questions(head) => (head, false),
-            _ => return Err(aborted("it names no volume")),
+            _ => return Err(aborted("it does not specify a volume")),
         };
     let id: VolumeId = head.id.parse().map_err(aborted)?;
     // The order may come a moment later; each one renews the report.
@@ -83,7 +83,7 @@ async fn serve(node: &VolumeHost, primary: NodeId, mut stream: PeerStream) -> io
 async fn first_frame(stream: &mut PeerStream) -> io::Result<Frame> {
     let length = stream.read_u32_le().await?;
     if length > GREETING_BYTES_MAX {
-        return Err(aborted(format!("a greeting of {length} bytes")));
+        return Err(aborted(format!("invalid greeting of {length} bytes")));
     }
     let mut bytes = vec![0; length as usize];
     stream.read_exact(&mut bytes).await?;
@@ -177,14 +177,14 @@ impl VolumeWorker {
     ) -> io::Result<()> {
         self.shared.renew_promise(self.host.id, primary, head.generation)?;
         if head.name != self.shared.name {
-            return Err(aborted("a stream of another volume"));
+            return Err(aborted("the stream belongs to another volume"));
         }
         let dir = self.host.copy_dir(self.shared.id);
         let own = Replica::read_header(&dir)?;
         let is_same_volume = own.is_none_or(|own| own.created_at_ms == head.created_at_ms);
         if last_copy::check(Deletion::Sync { is_same_volume }).is_err() {
             // Syncs of the new volume would wipe out the last that is left of the old one.
-            self.retain_copy("was the copy of a volume that has been made anew")?;
+            self.retain_copy("was the copy of a volume that has since been recreated")?;
         }
         let mut link = BlockingStream::new(stream, self, breaks);
         let received = self.with_copy(Replica::open_for_sync, &head, |copy| {
@@ -201,7 +201,10 @@ impl VolumeWorker {
         } else if received.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
             && !Replica::is_present(&dir)
         {
-            tracing::error!(volume = self.shared.name, "the copy has vanished, and is made again");
+            tracing::error!(
+                volume = self.shared.name,
+                "the standby copy disappeared; creating it again"
+            );
         } else {
             return received;
         }
@@ -234,7 +237,7 @@ impl VolumeWorker {
             self.report_scrub(copy);
             let HandledRequest::Prepared(round) = received? else { continue };
             if round.without_sync_fields() != head.without_sync_fields() {
-                return Err(aborted("a round of another volume"));
+                return Err(aborted("the sync belongs to another volume"));
             }
             let prepared = PreparedSync::new(&self.host, &self.shared, primary, round);
             commit_sync(link, copy, move |copied_at| prepared.commit(copied_at))?;

@@ -283,7 +283,7 @@ impl SyncSchedule {
         let work = move |_: &VolumeWorker| {
             let mut source = source.lock();
             let both = source.as_mut().zip(stream.link.as_mut());
-            let ((sender, _), link) = both.ok_or_else(|| aborted("the stream has been closed"))?;
+            let ((sender, _), link) = both.ok_or_else(|| aborted("the stream was closed"))?;
             work(sender, link).inspect_err(|_| stream.link = None)
         };
         worker.blocking(work).await

@@ -170,7 +170,7 @@ impl VolumeWorker {
     pub(crate) fn check_current(&self) -> io::Result<()> {
         let orders = &self.shared.orders;
         let goes_on = orders.has_changed().is_ok() && self.is_current(orders.borrow().as_ref());
-        if goes_on { Ok(()) } else { Err(aborted("the volume's order has changed")) }
+        if goes_on { Ok(()) } else { Err(aborted("the volume's assignment changed")) }
     }
 
     /// Waits until the order no longer asks for this work.
@@ -195,7 +195,7 @@ impl VolumeWorker {
     ) -> io::Result<T> {
         tokio::select! {
             biased;
-            () = self.superseded() => Err(aborted("the volume's order has changed")),
+            () = self.superseded() => Err(aborted("the volume's assignment changed")),
             done = work => Ok(done),
         }
     }
@@ -230,9 +230,9 @@ impl VolumeWorker {
             _ => (self.shared.status().problem.replace(error.to_string()), 5),
         };
         if before == message {
-            tracing::debug!(volume, %error, "work on a volume is tried again");
+            tracing::debug!(volume, %error, "retrying a volume operation");
         } else {
-            tracing::warn!(volume, %error, "work on a volume is held up");
+            tracing::warn!(volume, %error, "a volume operation is blocked");
         }
         self.host.publish();
         // A new phase ends the delay, because the tasks may be down during a move.

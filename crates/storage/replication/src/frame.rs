@@ -230,7 +230,8 @@ impl Frame {
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         let length = self.encoded_len();
         if length > FRAME_BYTES_MAX {
-            let problem = format!("its names and attributes take over {FRAME_BYTES_MAX} bytes");
+            let problem =
+                format!("its names and attributes are larger than {FRAME_BYTES_MAX} bytes");
             return Err(io::Error::new(io::ErrorKind::Unsupported, problem));
         }
         let mut bytes = Vec::with_capacity(4 + length);
@@ -244,7 +245,7 @@ impl Frame {
         from.read_exact(&mut length)?;
         let length = u32::from_le_bytes(length) as usize;
         if length > FRAME_BYTES_MAX {
-            return Err(invalid_data(format!("a frame of {length} bytes")));
+            return Err(invalid_data(format!("invalid frame of {length} bytes")));
         }
         let mut bytes = vec![0; length];
         from.read_exact(&mut bytes)?;
@@ -254,7 +255,9 @@ impl Frame {
     /// Reads a frame without its length.
     pub fn parse(bytes: &[u8]) -> io::Result<Self> {
         check_counts(bytes)?;
-        Envelope::decode(bytes)?.frame.ok_or_else(|| invalid_data("a frame of a later release"))
+        Envelope::decode(bytes)?
+            .frame
+            .ok_or_else(|| invalid_data("received a frame from a newer release"))
     }
 }
 
@@ -280,11 +283,13 @@ fn check_counts(frame: &[u8]) -> io::Result<()> {
     each_field(frame, NAMES_TAG, &mut count)?;
     if entries > ENTRIES_MAX || attributes > ATTRIBUTES_MAX {
         return Err(invalid_data(format!(
-            "a tree of {entries} entries with {attributes} attributes"
+            "invalid tree of {entries} entries with {attributes} attributes"
         )));
     }
     match frame.len() - tree_bytes {
-        bytes if bytes > OTHER_BYTES_MAX => Err(invalid_data(format!("a frame of {bytes} bytes"))),
+        bytes if bytes > OTHER_BYTES_MAX => {
+            Err(invalid_data(format!("invalid frame of {bytes} bytes")))
+        }
         _ => Ok(()),
     }
 }
@@ -302,7 +307,7 @@ fn each_field(
             continue;
         }
         let length = usize::try_from(decode_varint(&mut message)?).unwrap_or(usize::MAX);
-        visit(message.split_off(..length).ok_or_else(|| invalid_data("a frame that is cut off"))?)?;
+        visit(message.split_off(..length).ok_or_else(|| invalid_data("a frame is truncated"))?)?;
     }
     Ok(())
 }
@@ -336,6 +341,6 @@ mod tests {
         let Ok(Frame::End(state)) = Frame::parse(&frame(3)) else { panic!("the tags are wrong") };
         assert_eq!(state.tree.entries.len(), 3);
         let error = Frame::parse(&frame(ENTRIES_MAX + 1)).err().unwrap();
-        assert!(error.to_string().contains("a tree of 2000001 entries"), "{error}");
+        assert!(error.to_string().contains("invalid tree of 2000001 entries"), "{error}");
     }
 }

@@ -271,7 +271,7 @@ impl Listing {
                 item.map_or_else(|| own_place().symlink_metadata(), |item| item.metadata());
             let found = metadata.and_then(|metadata| {
                 if metadata.is_dir() && metadata.dev() != self.device {
-                    return Err(unsupported(format!("{:?} is another file system", own_path())));
+                    return Err(unsupported(format!("{:?} is on another file system", own_path())));
                 }
                 // A socket file is useless without the process that listens on it.
                 if metadata.file_type().is_socket() {

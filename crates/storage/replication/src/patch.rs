@@ -55,7 +55,7 @@ impl TreePatch {
         // No entry may be used twice, so that a small patch cannot make a huge tree.
         let mut is_used = vec![false; old.entries.len()];
         let mut entries = Vec::with_capacity(old.entries.len());
-        let mismatch = || invalid_data("a patch that does not fit the previous tree");
+        let mismatch = || invalid_data("a patch does not match the previous tree");
         for step in self.steps {
             for at in (step.from as usize..).take(step.count as usize) {
                 let entry = old.entries.get(at).filter(|_| !is_used[at]).ok_or_else(mismatch)?;

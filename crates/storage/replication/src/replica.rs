@@ -217,7 +217,7 @@ impl Replica {
     pub(crate) fn add(&mut self, data: BlockData) -> io::Result<()> {
         let length = data.bytes.len() as u64;
         if data.offset > DIRECTORY_BYTES_MAX || length + u64::from(data.zeros) > PIECE_BYTES {
-            return Err(invalid_data("data beyond the end of any file"));
+            return Err(invalid_data("received data beyond the maximum file size"));
         }
         if self.free_budget < length + BLOCK_BYTES {
             // Applying the journal may take as much again.
@@ -240,14 +240,14 @@ impl Replica {
         state.tree.validate()?;
         let encoded = state.encode_to_vec();
         if encoded.len() > FRAME_BYTES_MAX {
-            return Err(invalid_data(format!("a tree of {} bytes", encoded.len())));
+            return Err(invalid_data(format!("invalid tree of {} bytes", encoded.len())));
         }
         // A sync that cannot be promoted must not replace one that can.
         self.probe.try_tree(&state.tree, &self.dir)?;
         let mut written = [JOURNAL, PREPARED].map(|name| self.dir.join(name)).to_vec();
         for (object, size) in state.tree.sizes() {
             if size > DIRECTORY_BYTES_MAX {
-                return Err(invalid_data(format!("a file of {size} bytes")));
+                return Err(invalid_data(format!("invalid file of {size} bytes")));
             }
             match self.sizes.get(&object) {
                 None => {

@@ -135,7 +135,7 @@ impl Scanner {
     ) -> io::Result<()> {
         *total += hashes.len() as u64 + 16;
         if *total > 2 * DIRECTORY_BYTES_MAX / BLOCK_BYTES {
-            return Err(invalid_data("more hashes than a copy can have"));
+            return Err(invalid_data("more hashes than a copy can contain"));
         }
         self.objects.entry(object).or_default().hashes.extend(hashes);
         self.listing.changed.insert(object);

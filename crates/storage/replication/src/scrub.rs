@@ -176,7 +176,7 @@ impl Replica {
                 .map(|run| run.first as usize..run.first as usize + run.hashes.len())
                 .collect();
             if end.is_none_or(|end| ranges.iter().any(|range| range.end > end)) {
-                return Err(invalid_data("a check of blocks that the copy does not have"));
+                return Err(invalid_data("cannot check blocks that the copy does not have"));
             }
             let Some(mut file) = self.open_uncached(object, &ranges)? else { continue };
             for (run, range) in runs.iter().zip(ranges) {

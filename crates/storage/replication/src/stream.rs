@@ -235,5 +235,5 @@ pub(crate) fn expect_done(frame: &Frame) -> io::Result<()> {
 }
 
 pub(crate) fn unexpected_frame() -> io::Error {
-    invalid_data("a frame out of turn")
+    invalid_data("received a frame out of order")
 }

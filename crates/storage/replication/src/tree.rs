@@ -123,7 +123,7 @@ impl FileTree {
     /// Rejects a tree that no real directory could have.
     pub fn validate(&self) -> io::Result<()> {
         if !self.entries.first().is_some_and(TreeEntry::is_dir) {
-            return Err(invalid_data("a tree without a root"));
+            return Err(invalid_data("the tree has no root"));
         }
         // The length of each entry's path, counting a slash after it.
         let mut lengths = vec![0];
@@ -133,7 +133,7 @@ impl FileTree {
             if !is_plain || !self.entries[..at].get(*parent as usize).is_some_and(TreeEntry::is_dir)
             {
                 return Err(invalid_data(format!(
-                    "`{}` is no name in a directory",
+                    "`{}` is not a valid file name",
                     name.escape_ascii()
                 )));
             }

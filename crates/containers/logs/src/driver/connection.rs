@@ -189,7 +189,7 @@ impl Stream {
         let mut buffer = [0; 4096];
         loop {
             let count = match self.socket.try_read(&mut buffer) {
-                Ok(0) => return Err(io::Error::other("the receiver has closed the connection")),
+                Ok(0) => return Err(io::Error::other("the receiver closed the connection")),
                 Ok(count) => count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 Err(error) => return Err(error),
@@ -235,7 +235,7 @@ impl Stream {
             };
             if !is_there {
                 if first.since.elapsed() > SEND_TIMEOUT {
-                    let words = "the receiver does not acknowledge what it was sent";
+                    let words = "the receiver did not acknowledge the log lines";
                     return Err(io::Error::new(io::ErrorKind::TimedOut, words));
                 }
                 break;

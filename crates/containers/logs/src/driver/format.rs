@@ -408,7 +408,7 @@ fn select_entries(
         text => match Regex::new(text) {
             Ok(pattern) => Some(pattern),
             Err(error) => {
-                tracing::warn!(pattern = text, %error, "a pattern for log lines is not understood");
+                tracing::warn!(pattern = text, %error, "invalid multiline pattern for log lines");
                 None
             }
         },

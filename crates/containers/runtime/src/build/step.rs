@@ -93,12 +93,12 @@ impl ContainerRuntime {
                             code: exit.code,
                             is_out_of_memory: exit.oom,
                         }),
-                        _ => Err(refused(STEP, "its shim has vanished")),
+                        _ => Err(refused(STEP, "its shim exited unexpectedly")),
                     }
                 })
                 .await
             });
-            whole.await.map_err(|_| refused(STEP, "its task has ended"))?
+            whole.await.map_err(|_| refused(STEP, "its task stopped unexpectedly"))?
         })
     }
 }
@@ -116,7 +116,7 @@ async fn forward_output(
     loop {
         let event = tokio::select! {
             biased;
-            () = output.closed() => return Err(refused(STEP, "nobody waits for it")),
+            () = output.closed() => return Err(refused(STEP, "it was cancelled")),
             event = reader.next() => event,
         };
         match event {
@@ -207,7 +207,7 @@ impl MountSources for StepSources<'_> {
         _: Option<&str>,
         _: &VolumeOptions,
     ) -> Result<(String, PathBuf), RuntimeError> {
-        Err(refused(STEP, "it cannot have a volume"))
+        Err(refused(STEP, "a build step cannot have a volume"))
     }
 
     fn image(&self, key: &str) -> Result<Vec<String>, RuntimeError> {
@@ -225,4 +225,4 @@ impl MountSources for StepSources<'_> {
     }
 }
 
-const STEP: &str = "run the step";
+const STEP: &str = "cannot run the step";

@@ -79,13 +79,13 @@ pub(crate) fn parse(text: &str) -> Result<CdiFile, String> {
     let file: CdiFile = serde_saphyr::from_str(text).map_err(|error| first_line(&error))?;
     let major = file.cdi_version.split('.').next().and_then(|major| major.parse::<u32>().ok());
     if major.is_none_or(|major| major > 1) {
-        return Err(format!("cdiVersion {:?}: 0.3 to 1.1 are known", file.cdi_version));
+        return Err(format!("cdiVersion {:?}: only 0.3 to 1.1 are supported", file.cdi_version));
     }
     let is_kind = file.kind.split_once('/').is_some_and(|(vendor, class)| {
         !vendor.is_empty() && !class.is_empty() && !class.contains(['/', '='])
     });
     if !is_kind {
-        return Err(format!("kind {:?} is not like vendor.com/class", file.kind));
+        return Err(format!("kind {:?} must have the form vendor.com/class", file.kind));
     }
     Ok(file)
 }
@@ -141,7 +141,7 @@ mod tests {
         for (text, words) in [
             ("kind: [", "line 1"),
             ("kind: a/b\ndevices: []", "cdiVersion"),
-            (&format!("cdiVersion: 2.0.0\nkind: a/b\n{device}"), "0.3 to 1.1 are known"),
+            (&format!("cdiVersion: 2.0.0\nkind: a/b\n{device}"), "only 0.3 to 1.1 are supported"),
             (&format!("cdiVersion: 0.5.0\nkind: gpu\n{device}"), "vendor.com/class"),
             (
                 "cdiVersion: 1.1.0\nkind: a/b\n\

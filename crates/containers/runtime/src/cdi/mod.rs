@@ -83,7 +83,7 @@ impl CdiDevices {
         };
         let problems: String = self.problems.iter().map(|problem| format!("; {problem}")).collect();
         let problem = format!("unresolvable CDI devices {name}: {known}{problems}");
-        refused("give the container a device", problem)
+        refused("cannot add a device to the container", problem)
     }
 }
 
@@ -129,7 +129,7 @@ fn add_device_node(node: &DeviceNode, config: &mut OciConfig) -> Result<(), Runt
     .pop()
     .ok_or_else(|| {
         let problem = format!("{}: no such device on this node", host.display());
-        refused("give the container a device", problem)
+        refused("cannot add a device to the container", problem)
     })?;
     if !node.kind.is_empty() {
         device.kind.clone_from(&node.kind);
@@ -159,7 +159,7 @@ fn add_hook(hook: &file::CdiHook, config: &mut OciConfig) -> Result<(), RuntimeE
         "startContainer" => &mut hooks.start_container,
         "poststart" => &mut hooks.poststart,
         "poststop" => &mut hooks.poststop,
-        other => return Err(invalid("hookName", format!("{other:?} is no hook of a container"))),
+        other => return Err(invalid("hookName", format!("{other:?} is not a container hook"))),
     };
     if !Path::new(&hook.path).is_absolute() {
         let problem = format!("{} is not an absolute path", hook.path.display());

@@ -103,7 +103,7 @@ pub(crate) fn compile(text: &[u8], host: CompileTarget) -> Result<Vec<Instructio
             // A call that is missing from our table gets the default action, which must not allow
             // more.
             if numbers(name).is_none() && default == RETURN_ALLOW && does != RETURN_ALLOW {
-                return Err(format!("the system call `{name}` is not known"));
+                return Err(format!("unknown system call `{name}`"));
             }
             calls.entry(name).or_default().push((rule, does));
         }

@@ -343,7 +343,7 @@ fn a_profile_that_would_let_something_through_is_refused() {
                  "syscalls": [{{"names": ["{name}"], "action": "SCMP_ACT_ERRNO"}}]}}"#
         )
     };
-    assert!(rejection(&deny("no_such_call")).contains("`no_such_call` is not known"));
+    assert!(rejection(&deny("no_such_call")).contains("unknown system call `no_such_call`"));
     assert!(profile::compile(deny("keyctl").as_bytes(), host).is_ok());
     assert!(rejection(r#"{"defaultAction": "ALLOW"}"#).contains("unknown action `ALLOW`"));
     assert!(rejection("{}").contains("unknown action"));

@@ -33,15 +33,19 @@ impl Isolation {
         let own = spec.privileges.as_ref().unwrap_or(&none);
         let privileged = spec.host.privileged;
         if own.apparmor_mode == "custom" && !Path::new(APPARMOR).exists() {
-            let problem = format!("profile {}: this node has no AppArmor", own.apparmor_profile);
-            return Err(refused("confine the container", problem));
+            let problem =
+                format!("profile {}: AppArmor is not enabled on this node", own.apparmor_profile);
+            return Err(refused("cannot confine the container", problem));
         }
         let label = &own.selinux;
         let parts = [&label.user, &label.role, &label.kind, &label.level];
         let selinux = match parts.iter().all(|part| part.is_empty()) || label.disable {
             true => String::new(),
             false if !Path::new(SELINUX).exists() => {
-                return Err(refused("confine the container", "this node has no SELinux"));
+                return Err(refused(
+                    "cannot confine the container",
+                    "SELinux is not enabled on this node",
+                ));
             }
             false => parts.map(String::as_str).join(":"),
         };
@@ -127,7 +131,7 @@ impl Isolation {
                     "error gathering device information while adding custom device {path:?}: \
                      {reason}"
                 );
-                return Err(refused("give the container a device", problem));
+                return Err(refused("cannot add a device to the container", problem));
             }
             for (device, rule) in found {
                 devices.push(device);
@@ -136,7 +140,7 @@ impl Isolation {
         }
         for text in &spec.host.device_cgroup_rules {
             rules.push(parse_rule(text).ok_or_else(|| {
-                invalid("--device-cgroup-rule", format!("{text:?} is not a rule"))
+                invalid("--device-cgroup-rule", format!("{text:?} is not a device cgroup rule"))
             })?);
         }
         Ok((devices, rules))

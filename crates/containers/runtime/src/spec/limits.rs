@@ -42,7 +42,10 @@ impl ResourceLimits {
     pub(crate) fn resources(&self, host: &HostFeatures) -> Result<Resources, RuntimeError> {
         if self.cpu_shares == 1 {
             // The kernel would round it up to 2.
-            return Err(refused("limit the container", "the minimum allowed cpu-shares is 2"));
+            return Err(refused(
+                "cannot set the container's limits",
+                "the minimum allowed cpu-shares is 2",
+            ));
         }
         let set = |number: i64| (number != 0).then_some(number);
         let positive = |number: i64| u64::try_from(number).ok().filter(|number| *number > 0);
@@ -84,8 +87,9 @@ impl ResourceLimits {
 
 fn resolve_devices(devices: &[(String, u64)]) -> Result<Vec<DeviceRate>, RuntimeError> {
     let item = |(path, rate): &(String, u64)| {
-        let missing =
-            |error| refused("limit a device", format!("stat {path}: {}", os_text(&error)));
+        let missing = |error| {
+            refused("cannot set a device limit", format!("stat {path}: {}", os_text(&error)))
+        };
         let device = std::fs::metadata(path).map_err(missing)?.rdev();
         Ok(DeviceRate { major: libc::major(device), minor: libc::minor(device), rate: *rate })
     };

@@ -71,11 +71,11 @@ pub(crate) fn resolve_process(
     let defaults = image.config.clone().unwrap_or_default();
     let args = command_line(config, &defaults);
     if args.is_empty() {
-        return Err(invalid("command", "neither the image nor the service names a program"));
+        return Err(invalid("command", "no command specified by the image or the service"));
     }
     for (field, texts) in [("command", &args), ("env", &spec.env)] {
         if texts.iter().any(|text| text.contains('\0')) {
-            return Err(invalid(field, "contains a zero byte"));
+            return Err(invalid(field, "contains a NUL byte"));
         }
     }
     let first = |own: &str, image: Option<String>| match own.is_empty() {

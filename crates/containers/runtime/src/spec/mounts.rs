@@ -126,7 +126,7 @@ impl MountPlan {
         let source = shown.first().map_or(Path::new(&mount.source), |shown| &shown.source);
         if options.create_mountpoint && !source.exists() {
             std::fs::create_dir_all(source)
-                .map_err(io_failed("make the source of a bind mount", source))?;
+                .map_err(io_failed("cannot create the source of a bind mount", source))?;
         }
         if !source.exists() {
             let problem = format!(
@@ -199,8 +199,8 @@ fn read_only(bind: Option<&BindOptions>) -> Result<&'static str, RuntimeError> {
     let options = bind.unwrap_or(&none);
     let can = kernel::supports_recursive_readonly();
     if options.read_only_force_recursive && !can {
-        let problem = "what is mounted below a source can be protected since Linux 5.12";
-        return Err(refused("mount read-only", problem));
+        let problem = "recursive read-only mounts require Linux 5.12 or later";
+        return Err(refused("cannot mount read-only", problem));
     }
     Ok(if can && !options.read_only_non_recursive { "rro" } else { "ro" })
 }

@@ -37,7 +37,7 @@ pub(super) fn create(
     let id = &config.container.id;
     check_id(id)?;
     if inner.container(id).is_some() {
-        return Err(refused(STEP, format!("{id} exists already")));
+        return Err(refused(STEP, format!("{id} already exists")));
     }
     let image = inner.images.get(&config.container.spec.image)?;
     let draft = Draft::new(inner, config, &image)?;
@@ -148,7 +148,8 @@ impl Draft {
         };
         launch.layers.pop();
         launch.layers.push(init.display().to_string());
-        shim::view::fill_volumes(staging, &launch).map_err(|error| failed("fill a volume", &error))
+        shim::view::fill_volumes(staging, &launch)
+            .map_err(|error| failed("cannot populate a volume", &error))
     }
 
     fn write(&self, dir: &Path, settings: &[u8]) -> io::Result<()> {
@@ -188,4 +189,4 @@ fn standalone_record(
     })
 }
 
-const STEP: &str = "create the container";
+const STEP: &str = "cannot create the container";

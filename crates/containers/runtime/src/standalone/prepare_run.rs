@@ -25,7 +25,7 @@ use crate::record::{ContainerRecord, Owner, StandaloneRecord};
 use crate::spec::{MountPlan, MountSources};
 use crate::{Inner, etc_files};
 
-pub(super) const STEP: &str = "prepare the container";
+pub(super) const STEP: &str = "cannot prepare the container";
 
 /// Replaces the run `last` with run number `run`. Blocks.
 pub(super) fn prepare_run(

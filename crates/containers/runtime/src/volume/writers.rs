@@ -87,7 +87,9 @@ impl ContainerRuntime {
     /// Fails if a standalone container uses the volume.
     pub fn check_no_standalone_user(&self, name: &str) -> io::Result<()> {
         match self.with_volume(name).iter().find(|item| item.record.standalone().is_some()) {
-            Some(own) => Err(io::Error::other(format!("container {} has the volume", own.name()))),
+            Some(own) => {
+                Err(io::Error::other(format!("container {} is using the volume", own.name())))
+            }
             None => Ok(()),
         }
     }
@@ -96,7 +98,7 @@ impl ContainerRuntime {
     pub fn check_volume_idle(&self, name: &str) -> io::Result<()> {
         self.check_no_standalone_user(name)?;
         match self.with_volume(name).iter().find(|item| item.phase().is_alive()) {
-            Some(alive) => Err(busy(alive, "runs with the volume")),
+            Some(alive) => Err(busy(alive, "is using the volume")),
             None => Ok(()),
         }
     }
@@ -140,7 +142,7 @@ impl VolumeWriters {
                 && item.features.load(Ordering::Relaxed) < 2
         };
         let reason =
-            "was started by an earlier release; `shoal service update --force` replaces it";
+            "was started by an older release; run `shoal service update --force` to replace it";
         let all = self.runtime.with_volume(&self.name);
         all.iter().find(is_old).map_or(Ok(()), |old| Err(busy(old, reason)))
     }
@@ -193,7 +195,7 @@ impl VolumeWriters {
             .iter_mut()
             .for_each(|hold| hold.send(&ShimRequest::Freeze { until_ms: freeze_deadline() }));
         if let Some(at) = holds.iter_mut().position(|hold| !hold.is_frozen()) {
-            return Err(busy(&alive[at], "does not stand still within a second"));
+            return Err(busy(&alive[at], "could not be paused within a second"));
         }
         self.holds = holds;
         Ok(())
@@ -245,7 +247,7 @@ impl DirectoryWriters for VolumeWriters {
             return Ok(());
         }
         if self.frozen_at.elapsed() > PAUSE_MAX {
-            let problem = format!("its containers would stand still for more than {PAUSE_MAX:?}");
+            let problem = format!("its containers would be paused for more than {PAUSE_MAX:?}");
             return Err(io::Error::new(io::ErrorKind::TimedOut, problem));
         }
         self.extended_at = Instant::now();
@@ -282,7 +284,7 @@ impl FreezeHandle {
                 shim::files::SOCKET
             ))
         });
-        let stream = stream.map_err(|_| busy(container, "is ending"))?;
+        let stream = stream.map_err(|_| busy(container, "is stopping"))?;
         stream.set_read_timeout(Some(FREEZE_LEASE))?;
         Ok(Self { stream, decoder: FrameDecoder::default(), _turn: guard })
     }

@@ -93,7 +93,7 @@ async fn files_are_copied() {
     for (path, entry, problem) in [
         ("/tmp", (FILE, "d", "x"), "cannot overwrite directory"),
         ("/tmp/d", (DIR, "one", ""), "cannot overwrite non-directory"),
-        ("/tmp", (FILE, "../x", "x"), "leads out"),
+        ("/tmp", (FILE, "../x", "x"), "points outside"),
     ] {
         let mut files = archive(&[(entry.0, "placeholder", entry.2)]);
         // The tar builder rejects names with `..`.

@@ -136,7 +136,7 @@ async fn an_expired_lease_stops_the_container() {
         })
     };
     let late = host.start(&fenced("late")).await.unwrap_err().to_string();
-    assert!(late.contains("no manager has been heard"), "{late}");
+    assert!(late.contains("no contact with a manager"), "{late}");
 
     host.runtime.create(&fenced("a")).await.unwrap();
     host.runtime.extend_isolation_deadline("a", Millis(now() + 60_000)).await;

@@ -411,7 +411,7 @@ async fn a_private_registry_requires_a_password(registry: Registry) {
     // This registry has no token server.
     let identity = Some(Credentials::IdentityToken("hush".into()));
     let error = collect_images(host.runtime.pull_image(&name, identity)).await.unwrap_err();
-    assert!(error.to_string().contains("takes no identity tokens"), "{error}");
+    assert!(error.to_string().contains("does not accept identity tokens"), "{error}");
     let images = collect_images(host.runtime.pull_image(&name, password(PASSWORD))).await.unwrap();
     assert_eq!(images[0].references, [name]);
 }

@@ -83,8 +83,8 @@ async fn a_layer_that_differs_from_the_offer_is_refused() {
     other_layer.layers[1] = offer.layers[2].clone();
     let wanted = &offer.layers[1].digest;
     for (offer, message) in [
-        (offer.clone(), format!("the image says {wanted}")),
-        (other_config, format!("{id} has content")),
+        (offer.clone(), format!("the image expects {wanted}")),
+        (other_config, format!("digest mismatch: expected {id}")),
         (other_layer, format!("cannot reproduce layer {wanted}")),
     ] {
         let fetch = |_| async { Ok(from.runtime.images().send_layer(&id, 2).await.unwrap()) };
@@ -126,7 +126,7 @@ async fn a_digest_needs_its_manifest() {
         async { Ok(layer.await.unwrap()) }
     };
     for (offer, message) in
-        [(claimed.clone(), "no manifest shows"), (disguised, "is not an image configuration")]
+        [(claimed.clone(), "no manifest proves"), (disguised, "is not an image configuration")]
     {
         let error = to.runtime.images().receive_image(offer, fetch).await.unwrap_err();
         assert!(error.to_string().contains(message), "{error}");

@@ -61,7 +61,7 @@ impl Cgroups {
     pub(crate) fn v2_dir_of(&self, pid: i32, path: &Path) -> io::Result<OwnedFd> {
         let text = fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
         let own = parse_unified(&text).map(Path::new).filter(|own| own.starts_with(path));
-        let own = own.ok_or_else(|| io::Error::other("the container has left its group"))?;
+        let own = own.ok_or_else(|| io::Error::other("the container has left its cgroup"))?;
         Ok(File::open(self.unified_mount().join(own.strip_prefix("/").unwrap_or(own)))?.into())
     }
 
@@ -172,7 +172,7 @@ fn write_all(dir: &Path, limits: &[(&str, String)]) -> io::Result<()> {
         let path = dir.join(file);
         let named = |error: io::Error| match error.kind() {
             io::ErrorKind::NotFound => io::Error::other(format!(
-                "{file}: this machine's kernel or its settings have no such limit"
+                "{file}: this host's kernel does not support this limit, or has it disabled"
             )),
             _ => io::Error::other(format!("{}: {text}: {error}", path.display())),
         };

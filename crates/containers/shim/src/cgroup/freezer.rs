@@ -30,7 +30,7 @@ impl Cgroups {
             std::thread::sleep(POLL_PERIOD);
         }
         self.thaw(path)?;
-        Err(io::Error::new(io::ErrorKind::TimedOut, "some processes do not stop"))
+        Err(io::Error::new(io::ErrorKind::TimedOut, "some processes could not be frozen"))
     }
 
     /// Starts a freeze without waiting for processes that are blocked on a disk.

@@ -126,7 +126,7 @@ impl Cgroups {
             }
             if Instant::now() >= deadline {
                 return Err(io::Error::other(format!(
-                    "{}: {} processes do not die",
+                    "{}: {} processes could not be killed",
                     path.display(),
                     pids.len()
                 )));

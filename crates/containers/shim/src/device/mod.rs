@@ -66,7 +66,7 @@ impl DevicePolicy {
             Some("c" | "u") => self.except(rule.allow, exception(false)?),
             Some(kind) => {
                 return Err(io::Error::other(format!(
-                    "device rule of type {kind:?}: write a, b or c"
+                    "device rule of type {kind:?}: use a, b or c"
                 )));
             }
         }
@@ -125,7 +125,9 @@ fn parse_access(letters: &str) -> io::Result<u8> {
         'r' => Ok(access | READ),
         'w' => Ok(access | WRITE),
         'm' => Ok(access | MKNOD),
-        _ => Err(io::Error::other(format!("device access {letters:?}: write letters of rwm"))),
+        _ => {
+            Err(io::Error::other(format!("device access {letters:?}: use the letters r, w and m")))
+        }
     })
 }
 

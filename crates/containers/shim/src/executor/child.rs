@@ -24,7 +24,7 @@ pub(super) fn run(
     join_groups: impl FnOnce() -> io::Result<()>,
 ) -> ! {
     let confined = close_host_fds(job, &channel)
-        .and_then(|()| join_groups().map_err(SpawnError::at("join the group")));
+        .and_then(|()| join_groups().map_err(SpawnError::at("cannot join the cgroup")));
     let failure = match confined.and_then(|()| steps(job, &channel)) {
         Ok(program) if job.init => init::run(&program, &channel),
         Ok(program) => program.execute(),
@@ -44,18 +44,18 @@ fn close_host_fds(job: &SpawnRequest, channel: &SyncSocket) -> Result<(), SpawnE
         }
         None => (0..3).try_for_each(sys::null_onto),
     };
-    given.map_err(SpawnError::at("set the standard streams"))?;
+    given.map_err(SpawnError::at("cannot set the standard streams"))?;
     let keep: Vec<_> = job.join.iter().map(AsRawFd::as_raw_fd).chain([channel.raw_fd()]).collect();
-    sys::close_all_but(&keep).map_err(SpawnError::at("close what the program may not have"))
+    sys::close_all_but(&keep).map_err(SpawnError::at("cannot close inherited file descriptors"))
 }
 
 fn steps(job: &SpawnRequest, channel: &SyncSocket) -> Result<program::Program, SpawnError> {
     let process = &job.config.process;
-    setsid().map_err(SpawnError::at("make a session"))?;
+    setsid().map_err(SpawnError::at("cannot create a session"))?;
     let score = process.oom_score_adj.unwrap_or_default().to_string();
     std::fs::write("/proc/self/oom_score_adj", score)
-        .map_err(SpawnError::at("set the OOM score"))?;
-    privileges::set_label(process).map_err(SpawnError::at("set the security label"))?;
+        .map_err(SpawnError::at("cannot set the OOM score"))?;
+    privileges::set_label(process).map_err(SpawnError::at("cannot set the security label"))?;
     match &job.join {
         Some(container) => {
             let all = CloneFlags::CLONE_NEWNS
@@ -63,9 +63,11 @@ fn steps(job: &SpawnRequest, channel: &SyncSocket) -> Result<program::Program, S
                 | CloneFlags::CLONE_NEWUTS
                 | CloneFlags::CLONE_NEWNET
                 | CloneFlags::CLONE_NEWCGROUP;
-            setns(container, all).map_err(SpawnError::at("join the container's namespaces"))?;
+            setns(container, all)
+                .map_err(SpawnError::at("cannot join the container's namespaces"))?;
             if job.streams.is_none() {
-                let root = Root::open("/".as_ref()).map_err(SpawnError::at("open the root"))?;
+                let root = Root::open("/".as_ref())
+                    .map_err(SpawnError::at("cannot open the root directory"))?;
                 terminal::allocate(&root, process, channel, false)?;
             }
         }
@@ -74,7 +76,7 @@ fn steps(job: &SpawnRequest, channel: &SyncSocket) -> Result<program::Program, S
             let root = rootfs::build(&job.config)?;
             if HookStage::CreateRuntime.has_any(&job.config) {
                 let reported = channel.send_root_ready().and_then(|()| channel.wait_for_go());
-                reported.map_err(SpawnError::at("wait for the hooks"))?;
+                reported.map_err(SpawnError::at("cannot wait for the hooks"))?;
             }
             hooks::run(HookStage::CreateContainer, &job.config, own_pid())?;
             if job.streams.is_none() {
@@ -93,7 +95,7 @@ fn steps(job: &SpawnRequest, channel: &SyncSocket) -> Result<program::Program, S
     if job.dies_with_parent {
         sys::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as libc::c_ulong)
             .and_then(|()| channel.check_peer())
-            .map_err(SpawnError::at("follow the container's shim"))?;
+            .map_err(SpawnError::at("cannot tie the process to the container's shim"))?;
     }
     privileges::restrict_last(process, &job.filter)?;
     if job.join.is_none() {
@@ -118,28 +120,34 @@ fn join_namespaces(config: &OciConfig) -> Result<(), SpawnError> {
         if let Some(path) = config.linux.namespace(kind).and_then(|space| space.path.as_ref()) {
             let joined =
                 File::open(path).and_then(|file| setns(file, flag).map_err(io::Error::from));
-            joined.map_err(SpawnError::at(format_args!("join {}", path.display())))?;
+            joined.map_err(SpawnError::at(format_args!("cannot join {}", path.display())))?;
         }
     }
     if config.linux.creates(NamespaceKind::Network) {
-        super::loopback::bring_up().map_err(SpawnError::at("bring up the loopback interface"))?;
+        super::loopback::bring_up()
+            .map_err(SpawnError::at("cannot bring up the loopback interface"))?;
     }
     if config.linux.creates(NamespaceKind::Cgroup) {
-        unshare(CloneFlags::CLONE_NEWCGROUP).map_err(SpawnError::at("leave the host's groups"))?;
+        unshare(CloneFlags::CLONE_NEWCGROUP)
+            .map_err(SpawnError::at("cannot create the cgroup namespace"))?;
     }
     if !config.linux.creates(NamespaceKind::Mount) {
-        return Err(SpawnError::new(super::NOT_STARTED, "a container needs mounts of its own"));
+        return Err(SpawnError::new(
+            super::NOT_STARTED,
+            "a container needs its own mount namespace",
+        ));
     }
     let own_names = config.linux.creates(NamespaceKind::Uts);
     if !(own_names || config.hostname.is_empty() && config.domainname.is_empty()) {
-        let message = "a host name cannot be set without names of the container's own";
+        let message = "a hostname cannot be set without a private UTS namespace";
         return Err(SpawnError::new(super::NOT_STARTED, message));
     }
     if !config.hostname.is_empty() {
-        sethostname(&config.hostname).map_err(SpawnError::at("set the host name"))?;
+        sethostname(&config.hostname).map_err(SpawnError::at("cannot set the host name"))?;
     }
     if !config.domainname.is_empty() {
-        sys::set_domain_name(&config.domainname).map_err(SpawnError::at("set the domain name"))?;
+        sys::set_domain_name(&config.domainname)
+            .map_err(SpawnError::at("cannot set the domain name"))?;
     }
     Ok(())
 }

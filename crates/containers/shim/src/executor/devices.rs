@@ -25,7 +25,8 @@ pub(super) fn create_all(root: &Root, config: &OciConfig) -> Result<(), SpawnErr
     for device in standard.chain(config.linux.devices.iter().cloned()) {
         create_node(root, &device)?;
     }
-    let dev = root.open_or_create_dir("/dev".as_ref()).map_err(SpawnError::at("open /dev"))?;
+    let dev =
+        root.open_or_create_dir("/dev".as_ref()).map_err(SpawnError::at("cannot open /dev"))?;
     let _ = unlinkat(&dev, "ptmx", UnlinkatFlags::NoRemoveDir);
     for (name, target) in LINKS {
         // Some kernels have no `/proc/kcore`.
@@ -34,7 +35,9 @@ pub(super) fn create_all(root: &Root, config: &OciConfig) -> Result<(), SpawnErr
         }
         match symlinkat(*target, &dev, *name) {
             Ok(()) | Err(nix::Error::EEXIST) => {}
-            Err(error) => return Err(SpawnError::at(format_args!("make /dev/{name}"))(error)),
+            Err(error) => {
+                return Err(SpawnError::at(format_args!("cannot create /dev/{name}"))(error));
+            }
         }
     }
     Ok(())
@@ -64,7 +67,7 @@ fn create_node(root: &Root, device: &Device) -> Result<(), SpawnError> {
         // chown(2) leaves an id of -1 unchanged.
         safefs::set_owner(&node, device.uid.unwrap_or(u32::MAX), device.gid.unwrap_or(u32::MAX))
     };
-    created().map_err(SpawnError::at(format_args!("make {}", device.path.display())))?;
+    created().map_err(SpawnError::at(format_args!("cannot create {}", device.path.display())))?;
     Ok(())
 }
 

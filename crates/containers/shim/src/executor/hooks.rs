@@ -112,7 +112,7 @@ fn run_one(hook: &Hook, state: &[u8]) -> Result<(), SpawnError> {
     command.stdin(input).stdout(Stdio::null()).stderr(errors.try_clone().map_err(words)?);
     let mut child = command.spawn().map_err(words)?;
     match wait(&mut child, timeout(hook)).map_err(words)? {
-        None => Err(failed(&format!("not done after {} s", timeout(hook).as_secs()))),
+        None => Err(failed(&format!("timed out after {} s", timeout(hook).as_secs()))),
         Some(status) if status.success() => Ok(()),
         Some(status) => {
             let mut output = Vec::new();

@@ -17,11 +17,11 @@ use crate::sys;
 pub(super) fn run(program: &Program, channel: &SyncSocket) -> SpawnError {
     let all = SigSet::all();
     if let Err(error) = all.thread_block() {
-        return SpawnError::at("block signals")(error);
+        return SpawnError::at("cannot block signals")(error);
     }
     // SAFETY: this process has one thread.
     match unsafe { fork() } {
-        Err(error) => SpawnError::at("make the program's process")(error),
+        Err(error) => SpawnError::at("cannot fork the container's process")(error),
         Ok(ForkResult::Child) => {
             isolate();
             let _ = SigSet::empty().thread_set_mask();

@@ -101,10 +101,12 @@ pub const NOT_STARTED: i32 = 128;
 /// Returns once the command has been executed, or the child is gone. The cgroup must exist.
 pub fn spawn(job: &SpawnRequest, cgroups: &Cgroups) -> Result<SpawnedProcess, SpawnError> {
     let group = &job.config.linux.cgroups_path;
-    let (ours, theirs) = SyncSocket::pair().map_err(SpawnError::at("make a channel"))?;
+    let (ours, theirs) =
+        SyncSocket::pair().map_err(SpawnError::at("cannot create a socket pair"))?;
     // The child inherits this. Otherwise the container that it joins could inspect it before the
     // exec, and reach our open files (CVE-2016-9962). runc's `nsexec.c` does the same.
-    sys::prctl(libc::PR_SET_DUMPABLE, 0).map_err(SpawnError::at("hide this process"))?;
+    sys::prctl(libc::PR_SET_DUMPABLE, 0)
+        .map_err(SpawnError::at("cannot make the process non-dumpable"))?;
     if job.join.is_none() {
         sysctl::check_all(&job.config)?;
     }
@@ -125,12 +127,14 @@ pub fn spawn(job: &SpawnRequest, cgroups: &Cgroups) -> Result<SpawnedProcess, Sp
     loop {
         match ours
             .next_message(more)
-            .map_err(SpawnError::at("wait for the program"))
+            .map_err(SpawnError::at("cannot wait for the process"))
             .map_err(ended)?
         {
             ChildMessage::RootReady => {
                 run_hooks(HookStage::CreateRuntime, &job.config, pid).map_err(ended)?;
-                ours.send_go().map_err(SpawnError::at("let the program go")).map_err(ended)?;
+                ours.send_go()
+                    .map_err(SpawnError::at("cannot release the process"))
+                    .map_err(ended)?;
             }
             ChildMessage::Executed => {
                 if job.join.is_none() {
@@ -165,7 +169,7 @@ fn new_namespaces(job: &SpawnRequest) -> CloneFlags {
 
 /// Joining a PID namespace only affects children, so the parent has to do it.
 fn join_pid_namespace(job: &SpawnRequest) -> Result<(), SpawnError> {
-    let step = "join the container's processes";
+    let step = "cannot join the container's processes";
     if let Some(process) = &job.join {
         return setns(process, CloneFlags::CLONE_NEWPID).map_err(SpawnError::at(step));
     }
@@ -184,7 +188,7 @@ fn join_pid_namespace(job: &SpawnRequest) -> Result<(), SpawnError> {
 /// joins the cgroup of its init process, as in runc.
 fn clone_into_cgroup(job: &SpawnRequest, cgroups: &Cgroups) -> Result<(i32, bool), SpawnError> {
     let group = &job.config.linux.cgroups_path;
-    let find = || SpawnError::at("find the group");
+    let find = || SpawnError::at("cannot find the cgroup");
     let place = cgroups.clone_target(group).map_err(find())?;
     let created = match (clone_process(new_namespaces(job), place.as_ref()), &job.join) {
         (Err(error), Some(first)) if error.raw_os_error() == Some(libc::EBUSY) => {

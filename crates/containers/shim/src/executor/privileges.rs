@@ -34,33 +34,35 @@ pub(super) fn restrict(
     process: &OciProcess,
     filter: &[libc::sock_filter],
 ) -> Result<(), SpawnError> {
-    reset_signals().map_err(SpawnError::at("reset signals"))?;
+    reset_signals().map_err(SpawnError::at("cannot reset signals"))?;
     join_new_session_keyring();
     // Our allocator disables huge pages for this process, and the container would inherit that.
-    prctl(libc::PR_SET_THP_DISABLE, 0).map_err(SpawnError::at("allow huge pages"))?;
+    prctl(libc::PR_SET_THP_DISABLE, 0).map_err(SpawnError::at("cannot enable huge pages"))?;
     process.rlimits.iter().try_for_each(set_rlimit)?;
     if process.no_new_privileges {
-        prctl(libc::PR_SET_NO_NEW_PRIVS, 1).map_err(SpawnError::at("give up new privileges"))?;
+        prctl(libc::PR_SET_NO_NEW_PRIVS, 1)
+            .map_err(SpawnError::at("cannot set no-new-privileges"))?;
     } else {
-        load_filter(filter).map_err(SpawnError::at("load the system call filter"))?;
+        load_filter(filter).map_err(SpawnError::at("cannot load the system call filter"))?;
     }
     let capabilities = process.capabilities.clone().unwrap_or_default();
     drop_bounding_set(capability_bits(&capabilities.bounding)?)
-        .map_err(SpawnError::at("drop capabilities for good"))?;
+        .map_err(SpawnError::at("cannot drop capabilities from the bounding set"))?;
     let entered = enter_workdir(&process.cwd);
-    prctl(libc::PR_SET_KEEPCAPS, 1).map_err(SpawnError::at("keep capabilities"))?;
-    become_user(process).map_err(SpawnError::at("become the container's user"))?;
+    prctl(libc::PR_SET_KEEPCAPS, 1).map_err(SpawnError::at("cannot keep capabilities"))?;
+    become_user(process).map_err(SpawnError::at("cannot switch to the container's user"))?;
     // Some directories can only be entered by their owner.
     let entered = entered.or_else(|_| enter_workdir(&process.cwd));
     entered.map_err(SpawnError::at(format_args!("chdir to cwd ({:?})", process.cwd)))?;
-    prctl(libc::PR_SET_KEEPCAPS, 0).map_err(SpawnError::at("keep no capabilities"))?;
+    prctl(libc::PR_SET_KEEPCAPS, 0)
+        .map_err(SpawnError::at("cannot clear the keep-capabilities flag"))?;
     let sets = CapabilitySets {
         effective: capability_bits(&capabilities.effective)?,
         permitted: capability_bits(&capabilities.permitted)?,
         inheritable: capability_bits(&capabilities.inheritable)?,
     };
     sets.apply(capability_bits(&capabilities.ambient)?)
-        .map_err(SpawnError::at("set the capabilities"))
+        .map_err(SpawnError::at("cannot set the capabilities"))
 }
 
 pub(super) fn restrict_last(
@@ -68,7 +70,7 @@ pub(super) fn restrict_last(
     filter: &[libc::sock_filter],
 ) -> Result<(), SpawnError> {
     match process.no_new_privileges {
-        true => load_filter(filter).map_err(SpawnError::at("load the system call filter")),
+        true => load_filter(filter).map_err(SpawnError::at("cannot load the system call filter")),
         false => Ok(()),
     }
 }
@@ -144,7 +146,7 @@ fn set_rlimit(limit: &Rlimit) -> Result<(), SpawnError> {
     let value = libc::rlimit { rlim_cur: limit.soft, rlim_max: limit.hard };
     // SAFETY: the structure is live, and the kernel only reads it.
     check(unsafe { libc::setrlimit(*number, &raw const value) })
-        .map_err(SpawnError::at(format_args!("set the limit {}", name.to_lowercase())))
+        .map_err(SpawnError::at(format_args!("cannot set the limit {}", name.to_lowercase())))
 }
 
 const RLIMITS: [(&str, libc::__rlimit_resource_t); 16] = [

@@ -20,7 +20,7 @@ impl Program {
     pub(super) fn find(process: &OciProcess) -> Result<Self, SpawnError> {
         let strings = |texts: &[String], what: &str| -> Result<Vec<CString>, SpawnError> {
             let all: Result<_, _> = texts.iter().map(|text| CString::new(text.as_str())).collect();
-            all.map_err(|_| SpawnError::new(126, format!("{what} contains a zero byte")))
+            all.map_err(|_| SpawnError::new(126, format!("{what} contains a NUL byte")))
         };
         let Some(name) = process.args.first() else {
             return Err(SpawnError::new(127, "no command specified"));
@@ -29,7 +29,7 @@ impl Program {
         let env = strings(&dedup_env(&process.env), "the environment")?;
         let paths = process.env.iter().rev().find_map(|entry| entry.strip_prefix("PATH="));
         let path = find_program(name, paths.unwrap_or_default())?;
-        let path = CString::new(path).map_err(|_| SpawnError::new(126, "the program's path"))?;
+        let path = CString::new(path).map_err(|_| SpawnError::new(126, "the executable's path"))?;
         Ok(Self { path, args, env })
     }
 

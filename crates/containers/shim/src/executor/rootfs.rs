@@ -31,11 +31,11 @@ pub(super) fn build(config: &OciConfig) -> Result<Root, SpawnError> {
     set_propagation(config)?;
     let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
     mount(Some(rootfs), rootfs, NONE, flags, NONE)
-        .map_err(SpawnError::at("mount the root filesystem on itself"))?;
-    let root = Root::open(rootfs).map_err(SpawnError::at("open the root filesystem"))?;
+        .map_err(SpawnError::at("cannot bind-mount the root filesystem"))?;
+    let root = Root::open(rootfs).map_err(SpawnError::at("cannot open the root filesystem"))?;
     for item in &config.mounts {
         mounts::mount_one(&root, item, config)
-            .map_err(SpawnError::at(format_args!("mount {}", item.destination.display())))?;
+            .map_err(SpawnError::at(format_args!("cannot mount {}", item.destination.display())))?;
     }
     let foreign_dev = |item: &crate::oci::Mount| {
         item.destination == Path::new("/dev") && MountOptions::parse(&item.options).is_bind()
@@ -46,7 +46,7 @@ pub(super) fn build(config: &OciConfig) -> Result<Root, SpawnError> {
     let cwd = &config.process.cwd;
     if root.open_at(cwd, OFlag::O_PATH).is_err() {
         root.open_or_create_dir(cwd)
-            .map_err(SpawnError::at(format_args!("make {}", cwd.display())))?;
+            .map_err(SpawnError::at(format_args!("cannot create {}", cwd.display())))?;
     }
     Ok(root)
 }
@@ -62,13 +62,14 @@ fn set_propagation(config: &OciConfig) -> Result<(), SpawnError> {
             SpawnError::new(NOT_STARTED, message)
         })?,
     };
-    mount(NONE, "/", NONE, flags, NONE).map_err(SpawnError::at("leave the host's mounts"))?;
+    mount(NONE, "/", NONE, flags, NONE)
+        .map_err(SpawnError::at("cannot detach from the host's mounts"))?;
     for above in config.root.path.ancestors() {
         match mount(NONE, above, NONE, MsFlags::MS_PRIVATE, NONE) {
             Ok(()) => return Ok(()),
             // It is not a mount point, so try the parent.
             Err(nix::Error::EINVAL) => {}
-            Err(error) => return Err(SpawnError::at("keep the root's mount to itself")(error)),
+            Err(error) => return Err(SpawnError::at("cannot make the root mount private")(error)),
         }
     }
     Ok(())
@@ -79,18 +80,20 @@ pub(super) fn protect(root: &Root, config: &OciConfig) -> Result<(), SpawnError>
     // This was delayed because files still had to be created in it.
     let dev = config.mounts.iter().find(|item| item.destination == Path::new("/dev"));
     if dev.is_some_and(|dev| MountOptions::parse(&dev.options).flags.contains(MsFlags::MS_RDONLY)) {
-        remount_read_only(root, "/dev".as_ref()).map_err(SpawnError::at("protect /dev"))?;
+        remount_read_only(root, "/dev".as_ref())
+            .map_err(SpawnError::at("cannot make /dev read-only"))?;
     }
     if config.root.readonly {
-        remount_read_only(root, "/".as_ref()).map_err(SpawnError::at("protect the root"))?;
+        remount_read_only(root, "/".as_ref())
+            .map_err(SpawnError::at("cannot make the root filesystem read-only"))?;
     }
     for path in &config.linux.readonly_paths {
         ignore_missing(make_read_only(root, path))
-            .map_err(SpawnError::at(format_args!("protect {}", path.display())))?;
+            .map_err(SpawnError::at(format_args!("cannot make {} read-only", path.display())))?;
     }
     for path in &config.linux.masked_paths {
         ignore_missing(mask(root, path))
-            .map_err(SpawnError::at(format_args!("hide {}", path.display())))?;
+            .map_err(SpawnError::at(format_args!("cannot mask {}", path.display())))?;
     }
     Ok(())
 }
@@ -148,7 +151,7 @@ fn mask(root: &Root, path: &Path) -> io::Result<()> {
         // Use the container's own `/dev/null`, because a chmod of a masked path changes this file.
         let null = root.open_no_symlinks("/dev/null".as_ref(), OFlag::O_PATH)?;
         if fstat(&null)?.st_rdev != makedev(1, 3) {
-            return Err(io::Error::other("/dev/null of the container is another device"));
+            return Err(io::Error::other("the container's /dev/null is not the null device"));
         }
         mount(Some(path_of(&null).as_str()), at.as_str(), NONE, MsFlags::MS_BIND, NONE)?;
     }
@@ -165,5 +168,5 @@ pub(super) fn pivot(config: &OciConfig) -> Result<(), SpawnError> {
         umount2(".", MntFlags::MNT_DETACH)?;
         chdir("/")
     };
-    changed().map_err(SpawnError::at("change the root"))
+    changed().map_err(SpawnError::at("cannot change the root directory"))
 }

@@ -13,7 +13,7 @@ use crate::oci::{NamespaceKind, OciConfig};
 pub(super) fn check_all(config: &OciConfig) -> Result<(), SpawnError> {
     config.linux.sysctl.keys().try_for_each(|name| {
         check(&path(name), config)
-            .map_err(SpawnError::at(format_args!("set kernel parameter {name}")))
+            .map_err(SpawnError::at(format_args!("cannot set kernel parameter {name}")))
     })
 }
 
@@ -21,7 +21,7 @@ pub(super) fn check_all(config: &OciConfig) -> Result<(), SpawnError> {
 pub(super) fn set_all(config: &OciConfig) -> Result<(), SpawnError> {
     config.linux.sysctl.iter().try_for_each(|(name, value)| {
         std::fs::write(PathBuf::from("/proc/sys").join(path(name)), value)
-            .map_err(SpawnError::at(format_args!("set kernel parameter {name}")))
+            .map_err(SpawnError::at(format_args!("cannot set kernel parameter {name}")))
     })
 }
 
@@ -39,13 +39,13 @@ fn path(name: &str) -> String {
 fn check(path: &str, config: &OciConfig) -> io::Result<()> {
     let refuse = |problem: &str| Err(io::Error::other(problem.to_owned()));
     if path.split('/').any(|part| matches!(part, "" | "." | "..")) {
-        return refuse("it is not the name of one");
+        return refuse("the name is not valid");
     }
     let is_own = |kind| config.linux.namespace(kind).is_some();
     if path.starts_with("fs/mqueue/") || IPC.contains(&path) {
         return match is_own(NamespaceKind::Ipc) {
             true => Ok(()),
-            false => refuse("the container shares the host's IPC"),
+            false => refuse("the container shares the host's IPC namespace"),
         };
     }
     if path.starts_with("net/") {
@@ -57,7 +57,7 @@ fn check(path: &str, config: &OciConfig) -> io::Result<()> {
     if path == "kernel/domainname" && is_own(NamespaceKind::Uts) {
         return Ok(());
     }
-    refuse("it is not one of a container: it would hold for the whole host")
+    refuse("it is not namespaced, so it would affect the whole host")
 }
 
 /// The path of a namespace to join may lead to the host's own.

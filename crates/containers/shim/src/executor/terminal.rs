@@ -48,7 +48,7 @@ pub(super) fn allocate(
         // SAFETY: the call takes no pointers.
         check(unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) })
     };
-    taken().map_err(SpawnError::at("make a terminal"))
+    taken().map_err(SpawnError::at("cannot create a terminal"))
 }
 
 fn open(root: &Root) -> io::Result<(OwnedFd, OwnedFd)> {
@@ -56,7 +56,9 @@ fn open(root: &Root) -> io::Result<(OwnedFd, OwnedFd)> {
     let master = root.open_at("/dev/pts/ptmx".as_ref(), flags)?;
     let is_ptmx = fstat(&master)?.st_rdev == nix::sys::stat::makedev(5, 2);
     if !is_ptmx || fstatfs(&master)?.filesystem_type() != DEVPTS_SUPER_MAGIC {
-        return Err(io::Error::other("/dev/pts/ptmx of the container makes no terminals"));
+        return Err(io::Error::other(
+            "the container's /dev/pts/ptmx is not a pseudo-terminal multiplexer",
+        ));
     }
     let locked: libc::c_int = 0;
     // SAFETY: the kernel reads one number, which is live.

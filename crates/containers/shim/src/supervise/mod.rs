@@ -157,7 +157,7 @@ impl Shim {
         let deadline = Instant::now() + FILES_TIMEOUT;
         while self.secrets.as_ref().is_some_and(|given| given.whole() < wanted) {
             if Instant::now() >= deadline || self.clients.is_empty() {
-                return Err(io::Error::other("the daemon has not sent all of them"));
+                return Err(io::Error::other("the daemon did not send all of them"));
             }
             let timeout = PollTimeout::from(DRAIN_POLL_MS);
             let mut fds: Vec<PollFd<'_>> =
@@ -175,11 +175,11 @@ impl Shim {
         let is_late = self.lease.as_ref().is_some_and(Lease::has_expired)
             || self.kill_at.is_some_and(|at| at <= lease::now());
         let started = received
-            .map_err(|error| StartFailure::step("receive secrets and configs", &error))
+            .map_err(|error| StartFailure::step("cannot receive secrets and configs", &error))
             .and_then(|()| match is_late {
                 true => {
-                    let error = io::Error::other("no manager has been heard for too long");
-                    Err(StartFailure::step("start what must not run twice", &error))
+                    let error = io::Error::other("no contact with a manager for too long");
+                    Err(StartFailure::step("cannot start a task that must not run twice", &error))
                 }
                 false => Ok(()),
             })
@@ -199,7 +199,7 @@ impl Shim {
         let bytes = self.launch.log_file_bytes;
         LogWriter::open(&path, bytes, self.launch.log_files)
             .map(Some)
-            .map_err(|error| StartFailure::step("open the log file", &error))
+            .map_err(|error| StartFailure::step("cannot open the log file", &error))
     }
 
     /// Reports a failed start, writes the exit record and cleans up.
@@ -292,7 +292,7 @@ impl Shim {
         if let Some(group) = self.launch.more.shims_group.clone().or_else(beside)
             && let Err(error) = self.cgroups.join_unified(&group)
         {
-            eprintln!("shoal shim: leave the daemon's group: {error}");
+            eprintln!("shoal shim: cannot leave the daemon's cgroup: {error}");
         }
     }
 
@@ -499,7 +499,7 @@ impl Shim {
             self.cgroups.remove(group, CLEANUP_TIMEOUT)
         });
         if let Err(error) = cleaned {
-            eprintln!("shoal shim: remove the container's groups: {error}");
+            eprintln!("shoal shim: cannot remove the container's cgroups: {error}");
         }
         0
     }

@@ -92,11 +92,14 @@ impl Shim {
             .for_each(|client| drop(client.freeze.take_if(|hold| hold.has_expired())));
         if self.kill_at.take_if(|at| *at <= now()).is_some() {
             eprintln!(
-                "shoal shim: neither a manager nor its volume's holder has been heard: killed"
+                "shoal shim: killed the container: no contact with a manager or with its volume's \
+                 standby"
             );
             self.kill_all();
         } else if let Some(signal) = self.lease.as_mut().and_then(Lease::due_signal) {
-            eprintln!("shoal shim: no manager has been heard for too long: signal {signal}");
+            eprintln!(
+                "shoal shim: no contact with a manager for too long: sending signal {signal}"
+            );
             self.signal(signal);
         } else {
             return;

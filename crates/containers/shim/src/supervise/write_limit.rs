@@ -53,7 +53,9 @@ impl Shim {
         let mut holds: Vec<_> = self.clients.iter_mut().filter_map(|c| c.freeze.as_mut()).collect();
         if is_due {
             if !limit.is_reached {
-                eprintln!("shoal shim: paused, because its volume has not been synced in time");
+                eprintln!(
+                    "shoal shim: paused the container because its volume was not synced in time"
+                );
                 // A container that is frozen without a sync holding it was paused by the user.
                 let is_held = holds.iter().any(|hold| !hold.was_paused);
                 limit.was_paused = !is_held && self.cgroups.is_frozen(group);

@@ -186,7 +186,7 @@ pub(crate) fn apply_update(host: &mut HostConfig, mut change: HostConfig) -> Res
     let stored = json!(host);
     for (field, value) in rest.as_object().into_iter().flatten() {
         if ![&empty[field], &stored[field], &json!([])].contains(&value) {
-            return Err(Fault::invalid(field, "cannot be updated: make the container anew"));
+            return Err(Fault::invalid(field, "cannot be updated: create the container again"));
         }
     }
     check_memory(host)

@@ -27,7 +27,7 @@ pub(super) fn read(dir: &Path) -> Vec<(String, Row)> {
         return Vec::new();
     }
     read_rows(&path).unwrap_or_else(|error| {
-        tracing::warn!(%error, "the build cache cannot be read: it begins empty");
+        tracing::warn!(%error, "cannot read the build cache; starting with an empty one");
         let _ = std::fs::remove_file(path);
         Vec::new()
     })

@@ -199,7 +199,7 @@ fn parse_term(text: &str) -> Result<Filter> {
         "private" => |entry| (!entry.shared).to_string(),
         _ => {
             let known = "until, id, type, description, inuse, mutable, immutable, shared, private";
-            return Err(format!("invalid filter {field:?}: there are {known}").into());
+            return Err(format!("invalid filter {field:?}: valid filters are {known}").into());
         }
     };
     let value = Some(value.trim_matches('"'))

@@ -28,9 +28,9 @@ pub(super) enum GitError {
     Failed { command: String, message: String },
     #[error("no space left for the git repository")]
     DiskFull,
-    #[error("git {0} does not end")]
+    #[error("git {0} timed out")]
     TimedOut(String),
-    #[error("git sources need the program git on this node: {0}")]
+    #[error("Git sources require git to be installed on this node: {0}")]
     Io(#[from] io::Error),
 }
 

@@ -76,7 +76,7 @@ impl Namespace {
         let (attacher, id) = self.owner.take()?;
         Some(tokio::runtime::Handle::try_current().ok()?.spawn(async move {
             if let Err(fault) = attacher.detach_standalone(&id).await {
-                tracing::warn!(%fault, "the network of a build stays");
+                tracing::warn!(%fault, "cannot remove the network of a build");
             }
         }))
     }

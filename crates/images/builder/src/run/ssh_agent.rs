@@ -42,7 +42,7 @@ impl AgentSocket {
             });
             let forward = |(connection, _)| async {
                 if let Err(failure) = client.forward_agent(&id, connection).await {
-                    tracing::debug!(%failure, "a connection to an ssh agent has ended");
+                    tracing::debug!(%failure, "SSH agent connection closed");
                 }
             };
             connections.for_each_concurrent(CONNECTIONS_MAX, forward).await;

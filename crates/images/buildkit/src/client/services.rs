@@ -83,5 +83,5 @@ async fn receive_output(options: &BuildOptions, call: Call) -> Result<Reply, Sta
 }
 
 fn offered<T>(found: Option<T>) -> Result<T, Status> {
-    found.ok_or_else(|| Status::not_found("the client does not offer it"))
+    found.ok_or_else(|| Status::not_found("the client does not provide it"))
 }

@@ -34,7 +34,7 @@ impl BuildkitServer {
                 let returned = self.started(&id).await?.returned.set(request(call).await?);
                 returned
                     .map(|()| reply(Empty {}))
-                    .map_err(|_| Status::already_exists("the build has its result"))?
+                    .map_err(|_| Status::already_exists("the build already has a result"))?
             }
             // A result is complete when its reference is given out.
             method::EVALUATE => reply::<Empty>(request(call).await?),
@@ -162,7 +162,7 @@ fn read_file(path: &Path, range: Option<proto::FileRange>) -> io::Result<Vec<u8>
     let (offset, length) = range.map_or((0, meta.len()), |range| (range.offset, range.length));
     if !meta.is_file() || length.min(meta.len()) > FILE_BYTES_MAX {
         return Err(io::Error::other(format!(
-            "only plain files of up to {FILE_BYTES_MAX} bytes can be read"
+            "only regular files of up to {FILE_BYTES_MAX} bytes can be read"
         )));
     }
     let mut file = std::fs::File::open(path)?;

@@ -102,7 +102,7 @@ impl DiskStore {
         let bytes = serde_json::to_vec(&notes).map_err(io::Error::other);
         let written = bytes.and_then(|bytes| fs::write(&next, bytes));
         if let Err(error) = written.and_then(|()| fs::rename(&next, &path)) {
-            tracing::debug!(layer, %error, "a note on a layer is not kept");
+            tracing::debug!(layer, %error, "cannot save a layer's metadata");
         }
     }
 }

@@ -128,7 +128,8 @@ impl DiskStore {
 
     /// Call this before fetching layers that need at least `bytes`.
     pub(crate) fn check_disk_space(&self, bytes: u64) -> Result<(), RuntimeError> {
-        let free = free_bytes(&self.data_dir).map_err(io_failed("see the room", &self.data_dir))?;
+        let free = free_bytes(&self.data_dir)
+            .map_err(io_failed("cannot check the free disk space", &self.data_dir))?;
         if bytes > free {
             return Err(RuntimeError::NoSpace { path: self.data_dir.clone() });
         }
@@ -156,8 +157,9 @@ impl DiskStore {
         let (staged, diff_id) = self.unpack_any(archive)?;
         check()?;
         if diff_id != position.diff_id {
-            let words = format!("its content is {diff_id}, the image says {}", position.diff_id);
-            return Err(refused("unpack a layer", words));
+            let words =
+                format!("its digest is {diff_id}, but the image expects {}", position.diff_id);
+            return Err(refused("cannot unpack a layer", words));
         }
         Ok(staged)
     }
@@ -175,9 +177,9 @@ impl DiskStore {
             gc_guard: None,
         };
         let files = staged.ingest.join(FILES_DIR);
-        create_dir_with_mode(&files, 0o755).map_err(io_failed("unpack a layer", &files))?;
+        create_dir_with_mode(&files, 0o755).map_err(io_failed("cannot unpack a layer", &files))?;
         let unpacked = unpack_with_outline(archive, &files)
-            .map_err(io_failed("unpack a layer", &self.data_dir))?;
+            .map_err(io_failed("cannot unpack a layer", &self.data_dir))?;
         staged.needs = unpacked.needs;
         staged.bytes = unpacked.bytes;
         Ok((staged, unpacked.diff_id))
@@ -187,7 +189,7 @@ impl DiskStore {
     pub(crate) fn digest_of_layer(&self, name: &str) -> Result<String, RuntimeError> {
         let files = self.files_dir(name);
         let mut measure = HashingSink::default();
-        write_layer(&files, &mut measure).map_err(io_failed("read a layer", &files))?;
+        write_layer(&files, &mut measure).map_err(io_failed("cannot read a layer", &files))?;
         Ok(measure.finish().0)
     }
 
@@ -207,7 +209,7 @@ impl DiskStore {
         let mut measure = HashingSink::default();
         fs::rename(upper, &files)
             .and_then(|()| write_layer(&files, &mut measure))
-            .map_err(io_failed("keep a layer", &self.data_dir))?;
+            .map_err(io_failed("cannot store a layer", &self.data_dir))?;
         Ok((staged, measure.finish().0))
     }
 
@@ -224,7 +226,7 @@ impl DiskStore {
         let dir = self.layers_dir();
         fs::File::open(&dir)
             .and_then(|dir| nix::unistd::syncfs(&dir).map_err(io::Error::from))
-            .map_err(io_failed("sync the layers", &dir))
+            .map_err(io_failed("cannot sync the layers", &dir))
     }
 
     /// Returns the total size of these layers.
@@ -257,13 +259,13 @@ impl DiskStore {
         let below: Vec<PathBuf> = below.iter().map(|name| self.files_dir(name)).collect();
         let needs = std::mem::take(&mut staged.needs);
         apply_layer(&staged.ingest.join(FILES_DIR), needs, &below)
-            .map_err(io_failed("settle a layer", &self.data_dir))?;
+            .map_err(io_failed("cannot finalize a layer", &self.data_dir))?;
         self.store_as(&position.chained_name, &staged)
     }
 
     fn store_as(&self, name: &str, staged: &StagedLayer) -> Result<StoredLayer, RuntimeError> {
         let target = self.layer_dir(name);
-        let step = io_failed("keep a layer", &target);
+        let step = io_failed("cannot store a layer", &target);
         self.create_link(name).map_err(&step)?;
         // Another thread may have stored it first.
         if let Err(error) = fs::rename(&staged.ingest, &target)

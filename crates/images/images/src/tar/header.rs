@@ -21,7 +21,7 @@ impl Header {
         // Some old programs added signed bytes.
         let sums = [sums(i64::from), sums(|value| i64::from(value.cast_signed()))];
         if !output.is_some_and(|output| sums.contains(&output)) {
-            return Err(invalid_data("a header whose checksum is wrong; this is no tar archive"));
+            return Err(invalid_data("invalid header checksum; this is not a tar archive"));
         }
         Ok(header)
     }
@@ -74,7 +74,8 @@ impl Header {
     pub(super) fn device(&self) -> io::Result<(u32, u32)> {
         let number = |field| -> io::Result<u32> {
             let number = self.number(field)?;
-            u32::try_from(number).map_err(|_| invalid_data(format!("the device number {number}")))
+            u32::try_from(number)
+                .map_err(|_| invalid_data(format!("invalid device number {number}")))
         };
         Ok((number(329..337)?, number(337..345)?))
     }
@@ -82,7 +83,7 @@ impl Header {
     /// Returns the first part of a sparse map in the old GNU format.
     pub(super) fn sparse_map(&self) -> io::Result<sparse::SparseMap> {
         if !self.0[257..].starts_with(b"ustar ") {
-            return Err(invalid_data("a sparse file in a form that is not GNU's"));
+            return Err(invalid_data("a sparse file is not in GNU format"));
         }
         let mut map = sparse::SparseMap { length: self.number(483..495)?, segments: Vec::new() };
         map.add(&self.0[386..482])?;
@@ -116,7 +117,7 @@ impl sparse::SparseMap {
             self.segments.push(Segment { offset, length });
         }
         if self.segments.len() > sparse::SEGMENTS_MAX {
-            return Err(invalid_data("a sparse file of too many pieces"));
+            return Err(invalid_data("a sparse file has too many segments"));
         }
         Ok(())
     }
@@ -124,7 +125,7 @@ impl sparse::SparseMap {
 
 /// Parses octal digits, or a binary number if the first bit is set.
 fn parse_number(field: &[u8]) -> io::Result<u64> {
-    let wrong = || invalid_data(format!("the number {:?}", String::from_utf8_lossy(field)));
+    let wrong = || invalid_data(format!("invalid number {:?}", String::from_utf8_lossy(field)));
     if field[0] & 0x80 != 0 {
         if field[0] != 0x80 {
             return Err(wrong());

@@ -96,7 +96,7 @@ impl<R: TarSource> TarReader<R> {
             self.skip_rest()?;
             let Some(header) = self.header()? else {
                 return if started {
-                    Err(invalid_data("it ends within an entry"))
+                    Err(invalid_data("it ends in the middle of an entry"))
                 } else {
                     Ok(None)
                 };
@@ -167,7 +167,12 @@ impl<R: TarSource> TarReader<R> {
             b'4' => EntryKind::Block,
             b'5' => EntryKind::Directory,
             b'6' => EntryKind::Fifo,
-            other => return Err(invalid_data(format!("an entry of type {:?}", char::from(other)))),
+            other => {
+                return Err(invalid_data(format!(
+                    "unsupported entry type {:?}",
+                    char::from(other)
+                )));
+            }
         };
         let size = match kind {
             EntryKind::File => records.number(b"size")?.map_or_else(|| header.size(), Ok)?,
@@ -186,7 +191,7 @@ impl<R: TarSource> TarReader<R> {
         };
         let owner = |key, number: io::Result<u64>| -> io::Result<u32> {
             let number = records.number(key)?.map_or(number, Ok)?;
-            u32::try_from(number).map_err(|_| invalid_data(format!("the owner {number}")))
+            u32::try_from(number).map_err(|_| invalid_data(format!("invalid owner {number}")))
         };
         let device = match kind {
             EntryKind::Char | EntryKind::Block => header.device()?,
@@ -227,11 +232,11 @@ impl<R: TarSource> TarReader<R> {
             return records.sparse_map();
         }
         let length = records.number(b"GNU.sparse.realsize")?;
-        let length = length.ok_or_else(|| invalid_data("a sparse file without its size"))?;
+        let length = length.ok_or_else(|| invalid_data("a sparse file has no size"))?;
         let mut numbers = sparse::MapParser::default();
         while !numbers.is_complete()? {
             let Some(rest) = self.unread.checked_sub(BLOCK_BYTES as u64) else {
-                return Err(invalid_data("a sparse file without its map"));
+                return Err(invalid_data("a sparse file has no map"));
             };
             let block = self.block()?.ok_or(io::ErrorKind::UnexpectedEof)?;
             self.unread = rest;
@@ -243,7 +248,9 @@ impl<R: TarSource> TarReader<R> {
     /// Reads the content of an extended header, which describes the next entry.
     fn read_extension(&mut self) -> io::Result<Vec<u8>> {
         if self.unread > EXTENSION_BYTES_MAX {
-            return Err(invalid_data(format!("a header of more than {EXTENSION_BYTES_MAX} bytes")));
+            return Err(invalid_data(format!(
+                "a header is larger than {EXTENSION_BYTES_MAX} bytes"
+            )));
         }
         let mut text = Vec::new();
         let count = self.source.by_ref().take(self.unread).read_to_end(&mut text)? as u64;
@@ -266,7 +273,7 @@ impl<R: TarSource> TarReader<R> {
 
     fn skip_rest(&mut self) -> io::Result<()> {
         let rest = self.unread.checked_add(self.padding);
-        let rest = rest.ok_or_else(|| invalid_data("an entry that never ends"))?;
+        let rest = rest.ok_or_else(|| invalid_data("an entry is too large"))?;
         if rest > 0 {
             self.source.skip_bytes(rest)?;
             self.position = self.position.saturating_add(rest);
@@ -284,7 +291,7 @@ impl<R: TarSource> TarReader<R> {
         }
         match self.block()? {
             Some(block) if block.iter().any(|byte| *byte != 0) => {
-                Err(invalid_data("a block of zeros between entries"))
+                Err(invalid_data("unexpected block of zeros between entries"))
             }
             _ => Ok(None),
         }

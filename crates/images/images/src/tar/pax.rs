@@ -23,14 +23,14 @@ impl PaxRecords {
         self.bytes += text.len() as u64;
         if self.bytes > EXTENSION_BYTES_MAX {
             return Err(invalid_data(format!(
-                "headers of more than {EXTENSION_BYTES_MAX} bytes for one entry"
+                "the headers of one entry are larger than {EXTENSION_BYTES_MAX} bytes"
             )));
         }
         while !text.is_empty() && text[0] != 0 {
             let record =
-                split_record(&mut text).ok_or_else(|| invalid_data("a pax record cut short"))?;
+                split_record(&mut text).ok_or_else(|| invalid_data("a pax record is truncated"))?;
             let split = record.iter().position(|byte| *byte == b'=');
-            let split = split.ok_or_else(|| invalid_data("a pax record without a value"))?;
+            let split = split.ok_or_else(|| invalid_data("a pax record has no value"))?;
             let key = &record[..split];
             let value = &record[split + 1..];
             if matches!(key, b"GNU.sparse.offset" | b"GNU.sparse.numbytes") {
@@ -67,7 +67,7 @@ impl PaxRecords {
         };
         let point = digits.iter().position(|byte| *byte == b'.').unwrap_or(digits.len());
         let seconds = i64::try_from(parse_decimal(&digits[..point])?)
-            .map_err(|_| invalid_data("a time that is too far away"))?;
+            .map_err(|_| invalid_data("a timestamp is out of range"))?;
         let mut fraction = digits.get(point + 1..).unwrap_or_default().to_vec();
         fraction.resize(9, b'0');
         let nanoseconds = parse_decimal(&fraction)? as u32;
@@ -93,7 +93,7 @@ impl PaxRecords {
             (Some(1), Some(0)) => Ok(true),
             (None | Some(0), _) => Ok(false),
             (major, minor) => Err(invalid_data(format!(
-                "a sparse file of form {}.{}",
+                "unsupported sparse file format {}.{}",
                 major.unwrap_or(0),
                 minor.unwrap_or(0)
             ))),
@@ -110,7 +110,7 @@ impl PaxRecords {
         };
         let Some(length) = self.number(b"GNU.sparse.size")? else { return Ok(None) };
         if numbers.len() % 2 != 0 {
-            return Err(invalid_data("a sparse file's map with an odd count"));
+            return Err(invalid_data("a sparse file's map has an odd number of values"));
         }
         let segment = |pair: &[u64]| Segment { offset: pair[0], length: pair[1] };
         Ok(Some(sparse::SparseMap {
@@ -131,8 +131,9 @@ fn split_record<'a>(text: &mut &'a [u8]) -> Option<&'a [u8]> {
 
 pub(super) fn parse_decimal(digits: &[u8]) -> io::Result<u64> {
     let text = std::str::from_utf8(digits).ok().filter(|text| !text.starts_with('+'));
-    text.and_then(|text| text.parse().ok())
-        .ok_or_else(|| invalid_data(format!("the number {:?}", String::from_utf8_lossy(digits))))
+    text.and_then(|text| text.parse().ok()).ok_or_else(|| {
+        invalid_data(format!("invalid number {:?}", String::from_utf8_lossy(digits)))
+    })
 }
 
 const ATTRIBUTE: &[u8] = b"SCHILY.xattr.";

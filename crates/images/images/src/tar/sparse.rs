@@ -30,13 +30,13 @@ impl SparseMap {
             let next = segment.offset.checked_add(segment.length);
             match next {
                 Some(next) if segment.offset >= end && next <= self.length => end = next,
-                _ => return Err(invalid_data("a sparse file whose pieces overlap")),
+                _ => return Err(invalid_data("a sparse file has overlapping segments")),
             }
             // This can't overflow, as the segments don't overlap and are within the file.
             sum += segment.length;
         }
         if sum != stored {
-            return Err(invalid_data("a sparse file whose map does not fit its content"));
+            return Err(invalid_data("a sparse file's map does not match its content"));
         }
         Ok(self.segments.clone())
     }
@@ -58,7 +58,7 @@ impl MapParser {
             }
             match byte {
                 b'\n' => self.read.push(parse_decimal(&std::mem::take(&mut self.line))?),
-                _ if self.line.len() >= 20 => return Err(invalid_data("a sparse file's map")),
+                _ if self.line.len() >= 20 => return Err(invalid_data("invalid sparse file map")),
                 byte => self.line.push(*byte),
             }
         }
@@ -69,7 +69,7 @@ impl MapParser {
         match self.read.first() {
             None => Ok(false),
             Some(count) if *count > SEGMENTS_MAX as u64 => {
-                Err(invalid_data("a sparse file of too many pieces"))
+                Err(invalid_data("a sparse file has too many segments"))
             }
             Some(count) => Ok(self.read.len() as u64 > 2 * count),
         }

@@ -185,19 +185,19 @@ fn malformed_headers_are_rejected_with_a_message() {
     zeros.extend(block(b'0', "f", b"0"));
     for (archive, words) in [
         (broken.to_vec(), "checksum"),
-        (vec![b'x'; 1024], "no tar archive"),
-        (zeros, "a block of zeros"),
-        (block(b'0', "f", b"9").to_vec(), "the number"),
+        (vec![b'x'; 1024], "not a tar archive"),
+        (zeros, "unexpected block of zeros"),
+        (block(b'0', "f", b"9").to_vec(), "invalid number"),
         (block(b'M', "f", b"0").to_vec(), "type 'M'"),
         (block(b'x', "r", b"77777777777").to_vec(), "more than"),
-        (with_records(&[b"99 a=b\n".to_vec()], b""), "cut short"),
-        (with_records(&[b"5 ab\n".to_vec()], b""), "without a value"),
-        (with_records(&[record("path", b"p")], b""), "within an entry"),
-        (with_records(&[record("uid", b"-1")], &block(b'0', "f", b"0")), "the number"),
+        (with_records(&[b"99 a=b\n".to_vec()], b""), "is truncated"),
+        (with_records(&[b"5 ab\n".to_vec()], b""), "has no value"),
+        (with_records(&[record("path", b"p")], b""), "in the middle of an entry"),
+        (with_records(&[record("uid", b"-1")], &block(b'0', "f", b"0")), "invalid number"),
         (sparse("0,2,1,2", "9"), "overlap"),
         (sparse("0,2,8,2", "9"), "overlap"),
-        (sparse("0,2,3,1", "9"), "does not fit"),
-        (sparse("0,2,3", "9"), "odd count"),
+        (sparse("0,2,3,1", "9"), "does not match"),
+        (sparse("0,2,3", "9"), "odd number of values"),
     ] {
         let error = read(&archive).unwrap_err().to_string();
         assert!(error.contains(words), "{words}: {error}");

@@ -293,7 +293,7 @@ async fn content_that_differs_from_its_digest_is_refused() {
     contents.lock().insert(wanted.digest.clone(), "{}".into());
     let pinned = RegistrySession { reference: wanted.digest, ..session(&server, None) };
     let error = pinned.manifest().await.err().unwrap().to_string();
-    assert!(error.contains("has content"), "{error}");
+    assert!(error.contains("digest mismatch"), "{error}");
 }
 
 #[tokio::test]

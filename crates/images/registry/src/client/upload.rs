@@ -166,8 +166,8 @@ impl RegistrySession {
                 == Transport::VerifiedTls;
         let Some(mut url) = location(&started).filter(|url| !is_strict || url.scheme() == "https")
         else {
-            let words = "names no place for the upload, or one without TLS; a proxy before it \
-                         has to set X-Forwarded-Proto";
+            let words = "returned no upload location, or one without TLS; if it is behind a proxy, \
+                         the proxy must set X-Forwarded-Proto";
             return Err(RequestError::Login(refused(PUSH_STEP, format!("{} {words}", self.host))));
         };
         url.query_pairs_mut().append_pair("digest", digest);
@@ -208,7 +208,7 @@ impl RegistrySession {
 }
 
 /// The name of a push in error messages.
-pub const PUSH_STEP: &str = "push the image";
+pub const PUSH_STEP: &str = "cannot push the image";
 
 const CHUNK_BYTES: u64 = 512 * 1024;
 

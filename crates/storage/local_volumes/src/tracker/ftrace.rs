@@ -79,7 +79,7 @@ impl TraceInstance {
             _ => {}
         }
         let layout = TracepointLayout::parse(event, &fs::read_to_string(dir.join("format"))?);
-        self.layouts.push(layout.ok_or_else(|| io::Error::other("it has other fields"))?);
+        self.layouts.push(layout.ok_or_else(|| io::Error::other("it has unexpected fields"))?);
         // The kernel's internal encoding of a device number.
         let device = major(device) << 20 | minor(device);
         fs::write(dir.join("filter"), format!("dev == {device}{}", event.filter))?;

@@ -125,7 +125,7 @@ impl WriteTracker {
 
     pub(crate) fn watch(self: Arc<Self>, dir: &Path) -> io::Result<WriteWatch> {
         if dir.metadata()?.dev() != self.shared.device {
-            return Err(io::Error::other("it is a file system of its own"));
+            return Err(io::Error::other("it is a separate file system"));
         }
         let mut readers = self.shared.collect();
         let number = readers.last_key_value().map_or(0, |(last, _)| last + 1);

@@ -63,17 +63,19 @@ impl RunningJob {
     fn prepare<'a>(&self, member: &'a JobMember) -> io::Result<PreparedBackup<'a>> {
         let name = member.name();
         let target = policy(&member.order.volume)?.target;
-        let absent = || io::Error::other(format!("no task has made volume {name} yet"));
+        let absent = || io::Error::other(format!("no task has created volume {name} yet"));
         let local = member.worker.own_directory()?.ok_or_else(absent)?;
         let created = Timestamp(local.created_at_ms);
         member.check_directory()?;
         if self.job.is_scheduled && member.order.volume.backups.is_other_data(created) {
             // The managers pause the schedule when they see this.
             member.findings.lock().data_created = Some(created);
-            return Err(io::Error::other("the volume was created again since its last backup"));
+            return Err(io::Error::other("the volume was recreated since its last backup"));
         }
         if Path::new(&target).starts_with(member.worker.host.runtime.volumes().dir().join(name)) {
-            return Err(io::Error::other(format!("{BACKUP}: name a folder outside the volume")));
+            return Err(io::Error::other(format!(
+                "{BACKUP}: specify a directory outside the volume"
+            )));
         }
         let repository = open_for(&member.order, Access::Write, self.job.accepts_repository)?;
         // A service that is deployed again after its node was removed gets a new record, so only
@@ -141,7 +143,9 @@ impl PreparedBackup<'_> {
         let Self { member, repository, target, .. } = self;
         // If two volumes created the repository at the same time, the later ID is the one that
         // stays. If the share was unmounted meanwhile, there is none.
-        let gone = || io::Error::other(format!("{target} lost its repository during the backup"));
+        let gone = || {
+            io::Error::other(format!("the repository in {target} disappeared during the backup"))
+        };
         let id = repository.read_id()?.ok_or_else(gone)?;
         let warning = (!saved.damaged.is_empty()).then(|| {
             let names = backup::summarize_names(&saved.damaged);
@@ -155,7 +159,7 @@ impl PreparedBackup<'_> {
         };
         let mut message = format!("backup {} is in {target}", saved.snapshot);
         if let Some(Err(error)) = &prune {
-            message += &format!("; old backups are not pruned: {error}");
+            message += &format!("; old backups were not pruned: {error}");
         }
         message.extend(warning.iter().map(|warning| format!("; {warning}")));
         let mut findings = member.findings.lock();
@@ -189,7 +193,7 @@ impl JobMember {
         let opened = open_for(&self.order, Access::Read, false);
         let pruned = opened.and_then(|repository| self.prune(&repository));
         self.findings.lock().prune = Some(prune_result(&pruned));
-        pruned.map(|()| "old backups are pruned".to_owned())
+        pruned.map(|()| "pruned old backups".to_owned())
     }
 }
 

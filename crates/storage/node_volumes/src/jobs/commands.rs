@@ -22,7 +22,7 @@ impl VolumeWorker {
     pub(super) async fn run_before_command(&self, command: String) -> io::Result<()> {
         let runtime = &self.host.runtime;
         let task = runtime.task_with_volume(&self.shared.name);
-        let task = task.ok_or_else(|| io::Error::other("no task runs with the volume"))?;
+        let task = task.ok_or_else(|| io::Error::other("no running task uses the volume"))?;
         let args = vec!["/bin/sh".into(), "-c".into(), command];
         let exec = runtime.create_exec(&task, ExecConfig { args, ..ExecConfig::default() });
         let streams = AttachOptions { stderr: true, lossless: true, ..AttachOptions::default() };
@@ -45,8 +45,8 @@ impl VolumeWorker {
                 Ok(Ok(Some(code))) => {
                     format!("exit code {code}: {}", String::from_utf8_lossy(&tail).trim())
                 }
-                Ok(Err(_)) => "it has not ended within an hour".into(),
-                _ => "it was broken off".into(),
+                Ok(Err(_)) => "it did not finish within an hour".into(),
+                _ => "it was interrupted".into(),
             };
         let _ = writer.hang_up().await;
         Err(io::Error::other(message))
@@ -94,7 +94,7 @@ impl VolumeWorker {
             tokio::join!(runtime.run_throwaway(config, limits, sender), collect).0
         };
         let ended = self.unless_superseded(tokio::time::timeout(COMMAND_TIMEOUT, run)).await?;
-        let code = ended.map_err(|_| io::Error::other("it has not ended within an hour"))?;
+        let code = ended.map_err(|_| io::Error::other("it did not finish within an hour"))?;
         match code.map_err(io::Error::other)? {
             0 => Ok(()),
             code => Err(io::Error::other(format!(

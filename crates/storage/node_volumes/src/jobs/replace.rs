@@ -55,7 +55,7 @@ impl RunningJob {
                 let first = self.first().name();
                 member.note_created()?;
                 return Ok(format!(
-                    "{name} keeps its data: it was not backed up with {first} then"
+                    "{name} keeps its data: it was not part of that backup of {first}"
                 ));
             };
             let staged = self.pending_dir().join(member.order.volume.id.to_string());
@@ -63,8 +63,8 @@ impl RunningJob {
             let kept = self.swap(member, &staged, source)?;
             let mut message = describe(name, source, kept.as_deref()) + notes;
             if had_disk {
-                message += "; its own disk went with the previous data, so the restored data is \
-                            on the disk of the node's data directory";
+                message += "; its dedicated disk stayed with the previous data, so the restored \
+                            data is on the same disk as the node's data directory";
             }
             replaced.push((member, kept));
             Ok(message)
@@ -95,7 +95,9 @@ impl RunningJob {
                     .local_volume(kept)?
                     .is_none_or(|item| item.kept.is_none() || !item.options.is_empty())
                 {
-                    return Err(io::Error::other(format!("{kept} is no kept data on this node")));
+                    return Err(io::Error::other(format!(
+                        "{kept} is not a retained volume on this node"
+                    )));
                 }
                 node.runtime.check_volume_idle(kept)?;
             }
@@ -215,8 +217,8 @@ impl JobMember {
 }
 
 fn describe(name: &str, source: &str, kept: Option<&str>) -> String {
-    let rest = kept.map(|kept| format!("; the data before is kept as {kept}"));
-    format!("{name} has the data of {source}{}", rest.unwrap_or_default())
+    let rest = kept.map(|kept| format!("; the previous data is retained as {kept}"));
+    format!("{name} now has the data of {source}{}", rest.unwrap_or_default())
 }
 
 pub(super) fn new_volume(name: &str) -> Volume {

@@ -21,7 +21,7 @@ pub async fn list_backups(volume: Volume, keys: Option<BackupKeys>) -> Result<Ba
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BackupList::default()),
         opened => opened?.snapshots(&volume.name),
     });
-    let late = |_| Err(io::Error::other("the backup target does not respond"));
+    let late = |_| Err(io::Error::other("the backup target is not responding"));
     let listed = tokio::time::timeout(LIST_TIMEOUT, listed).await.unwrap_or_else(late);
     listed.map_err(|error| Fault::new(ErrorCode::FailedPrecondition, error.to_string()))
 }
@@ -31,7 +31,7 @@ pub fn open_target(target: &str, secret: Option<&str>) -> io::Result<BackupTarge
     let Some(place) = target.strip_prefix("s3://") else {
         return Ok(BackupTarget::Directory(target.into()));
     };
-    let absent = || io::Error::other(format!("{BACKUP_SECRET}: there is no such secret"));
+    let absent = || io::Error::other(format!("{BACKUP_SECRET}: no such secret"));
     let access = S3Credentials::parse(secret.ok_or_else(absent)?)?;
     let client = runtime::http_client(&access.endpoint).map_err(io::Error::other)?;
     Ok(BackupTarget::S3(Box::new(S3Bucket::new(
@@ -103,9 +103,9 @@ fn open(
     };
     match repository.id() {
         Some(id) if !expected.is_empty() && id != expected => {
-            refuse("has another repository than the one that earlier backups went to")
+            refuse("has a different repository from the one that earlier backups went to")
         }
-        None if access == Access::Write => refuse("has a damaged file `config`"),
+        None if access == Access::Write => refuse("has a damaged `config` file"),
         _ => Ok(repository),
     }
 }

@@ -69,12 +69,14 @@ impl RunningJob {
     pub(super) fn restore_as(&self, at: Option<Timestamp>, name: &str) -> io::Result<String> {
         let node = &self.first().worker.host;
         if node.local_volume(name)?.is_some() {
-            return Err(io::Error::other(format!("--as: volume {name} exists: name a new one")));
+            return Err(io::Error::other(format!(
+                "--as: volume {name} already exists: choose a new name"
+            )));
         }
         let fetched = self.fetch(at)?.pop().flatten();
         let FetchedBackup { source, notes } = fetched.ok_or(io::ErrorKind::NotFound)?;
         node.runtime.volumes().add(&self.staged(self.first()), new_volume(name))?;
-        Ok(format!("{name} has the data of {source}{notes}"))
+        Ok(format!("{name} now has the data of {source}{notes}"))
     }
 
     pub(super) async fn verify(self: &Arc<Self>) -> io::Result<JobResults> {
@@ -88,7 +90,7 @@ impl RunningJob {
             let command = policy(&member.order.volume)?.verify_command;
             let Some(command) = command.filter(|item| !passed.contains(item)) else { continue };
             let container = member.order.backup_keys.clone().and_then(|keys| keys.verify);
-            let unset = || io::Error::other("set this label on the mount of a service");
+            let unset = || io::Error::other("set this label on a service's mount");
             let checked = match container.ok_or_else(unset) {
                 Ok(container) => {
                     member.worker.run_verify_command(command.clone(), container, &restored).await
@@ -128,7 +130,10 @@ impl RunningJob {
                 Some(snapshot) => Some((snapshot, Vec::new())),
                 None if member.is_rescued() || self.job.action == VolumeAction::Verify => {
                     let mut own = backup::choose_snapshot(list, &[], at.map(|at| at.0), now)?;
-                    own.notes.push(format!("it is from another moment than {}", lists[0].volume));
+                    own.notes.push(format!(
+                        "it is from a different point in time than {}",
+                        lists[0].volume
+                    ));
                     Some((own.snapshot, own.notes))
                 }
                 None => None,
@@ -192,7 +197,9 @@ impl RunningJob {
         repository.restore(snapshot, &self.content(member), &|| self.check_current()).map_err(
             |error| {
                 let hint = match error.kind() {
-                    io::ErrorKind::InvalidData => "; `restore --at TIME` takes an older backup",
+                    io::ErrorKind::InvalidData => {
+                        "; use `restore --at TIME` to restore an older backup"
+                    }
                     _ => "",
                 };
                 io::Error::other(format!("backup {snapshot} of {}: {error}{hint}", member.name()))
