@@ -27,7 +27,7 @@ fn write(protos: &Path, dir: &Path, mode: Mode) -> Result<()> {
     }
     for stale in stale(dir, &files)? {
         if mode == Mode::Check {
-            bail!("{} belongs to no .proto file", stale.display());
+            bail!("{} has no matching .proto file", stale.display());
         }
         std::fs::remove_file(&stale)
             .with_context(|| format!("cannot remove {}", stale.display()))?;

@@ -19,7 +19,7 @@ use anyhow::{Context, Result, bail};
 use clap::{Parser, Subcommand};
 
 #[derive(Parser)]
-#[command(name = "cargo xtask", about = "Chores of the Shoal repository")]
+#[command(name = "cargo xtask", about = "Development tasks for the Shoal repository")]
 struct Args {
     #[command(subcommand)]
     chore: Chore,
@@ -27,36 +27,37 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Chore {
-    /// Checks the rules of ARCHITECTURE.md and CONTRIBUTING.md that clippy cannot.
+    /// Check the rules in ARCHITECTURE.md and CONTRIBUTING.md that clippy cannot
     Tidy,
-    /// Writes the Rust code of proto/*.proto, without needing protoc.
+    /// Generate the Rust code for proto/*.proto, without protoc
     Codegen {
-        /// Only says whether the checked-in files are up to date.
+        /// Only check that the generated files are up to date
         #[arg(long)]
         check: bool,
     },
-    /// Writes the command line reference from the definitions in clients/cli.
+    /// Generate the command line reference from the definitions in clients/cli
     Docs {
-        /// Only says whether the checked-in file is up to date.
+        /// Only check that the generated file is up to date
         #[arg(long)]
         check: bool,
     },
-    /// Builds all tests and runs their programs side by side.
+    /// Build all tests and run the test programs in parallel
     Test(test_runner::TestOptions),
-    /// Puts known faults into the deciders, one at a time, and counts which ones the tests find.
+    /// Inject known bugs into the decision logic, one at a time, and report which ones the tests
+    /// catch
     Mutants {
-        /// Takes out the fixes for lost volume data, and runs the simulation of volumes
+        /// Revert the fixes for volume data loss instead, and run the volume simulation
         #[arg(long)]
         volumes: bool,
-        /// Only those whose file or line has this in it.
+        /// Only use mutants whose file or line contains this text
         only: Option<String>,
     },
     /// Build a static release binary and package it as a tarball, a .deb and an .rpm
     Package(package::PackageOptions),
-    /// Builds and runs the benchmarks (release), all or the named ones.
+    /// Build and run all benchmarks, or the named ones, in release mode
     #[command(trailing_var_arg = true)]
     Bench {
-        /// Names and options, handed on to the bench program.
+        /// Benchmark names and options, passed to the bench program
         #[arg(allow_hyphen_values = true)]
         args: Vec<String>,
     },
@@ -167,6 +168,6 @@ fn target(root: &Path) -> PathBuf {
 /// The directory of the workspace.
 fn root() -> Result<PathBuf> {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let root = here.ancestors().nth(2).context("crates/xtask is not two folders deep")?;
+    let root = here.ancestors().nth(2).context("crates/xtask is not two directories deep")?;
     Ok(root.to_path_buf())
 }

@@ -40,7 +40,7 @@ pub(crate) fn run(root: &Path, only: &str, of_volumes: bool) -> Result<()> {
         let good = fs::read_to_string(&path)?;
         ensure!(
             good.matches(&mutant.old).count() == 1,
-            "{}: not there once: {}",
+            "{}: must occur exactly once: {}",
             mutant.file.display(),
             mutant.old
         );

@@ -21,19 +21,20 @@ use crate::pass_cache::PassMarker;
 /// Which programs run, and how.
 #[derive(Args)]
 pub(crate) struct TestOptions {
-    /// Only the tests of these packages; without it, of all
+    /// Only test these packages [default: all]
     #[arg(long, short)]
     package: Vec<String>,
-    /// Not the tests of these packages
+    /// Skip the tests of these packages
     #[arg(long)]
     exclude: Vec<String>,
-    /// How many programs run at once; without it twice the number of cores, as most wait
+    /// Number of test programs to run at once [default: twice the number of cores, because most
+    /// tests wait]
     #[arg(long)]
     at_once: Option<usize>,
-    /// Not the long ones of which nothing has changed since they passed
+    /// Skip slow test programs that have not changed since they last passed
     #[arg(long)]
     changed: bool,
-    /// Handed on to each program: names of tests, `--test-threads`, …
+    /// Arguments for each test program, such as test names or `--test-threads`
     #[arg(last = true)]
     args: Vec<String>,
 }
@@ -64,7 +65,7 @@ pub(crate) fn run(root: &Path, options: &TestOptions) -> Result<()> {
     });
     programs.sort_by_key(|program| !LONGEST.contains(&program.name.as_str()));
     if programs.is_empty() {
-        bail!("no test program is left of these packages");
+        bail!("no test program matches these packages");
     }
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
     let waiting = Mutex::new(VecDeque::from(programs));
@@ -159,7 +160,7 @@ fn run_program(root: &Path, program: &Program, options: &TestOptions) -> Outcome
     } else {
         println!("---- {name} FAILED\n{output}---- end of {name}: {counts}");
         if let Err(error) = note_failures(root, name, &output) {
-            println!("the reasons are not kept: {error:#}");
+            println!("cannot save the failure reasons: {error:#}");
         }
     }
     report_skipped(root, &skipped);
@@ -191,7 +192,7 @@ fn note_failures(root: &Path, name: &str, output: &str) -> Result<()> {
     let pressure = read("/proc/pressure/cpu");
     let load = load.trim();
     let pressure = pressure.lines().next().unwrap_or_default();
-    writeln!(file, "{name} (load {load}; waiting for a processor: {pressure}):")?;
+    writeln!(file, "{name} (load {load}; waiting for a CPU: {pressure}):")?;
     write!(file, "{}", reasons(output))?;
     Ok(())
 }
@@ -219,7 +220,7 @@ fn reasons(output: &str) -> String {
 
 /// Runs the program with its output in a file. Returns whether it passed, and the output.
 fn run_with_timeout(program: &Program, args: &[String], log: &Path) -> Result<(bool, String)> {
-    fs::create_dir_all(log.parent().context("the log has no folder")?)?;
+    fs::create_dir_all(log.parent().context("the log has no parent directory")?)?;
     let mut output =
         File::options().read(true).write(true).create(true).truncate(true).open(log)?;
     let mut child = Command::new(&program.path)

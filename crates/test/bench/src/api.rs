@@ -99,7 +99,8 @@ async fn compare(
 impl Daemon {
     async fn open(&self) -> Result<HttpConnection> {
         let stream = UnixStream::connect(&self.socket).await;
-        let stream = stream.with_context(|| format!("cannot ask {}", self.socket.display()))?;
+        let stream = stream
+            .with_context(|| format!("cannot send a request to {}", self.socket.display()))?;
         Ok(HttpConnection::open(stream).await?)
     }
 
@@ -127,7 +128,7 @@ impl Daemon {
                 let body =
                     answer.into_body().collect().await.map_err(Error::from_boxed)?.to_bytes();
                 ensure!(status.is_success(), "{status}: {}", String::from_utf8_lossy(&body));
-                ensure!(line.ready().await, "the daemon has hung up");
+                ensure!(line.ready().await, "the daemon closed the connection");
             }
             Ok::<_, anyhow::Error>(())
         };
@@ -135,7 +136,7 @@ impl Daemon {
         let started = Instant::now();
         while self.tasks().await? < before + services * replicas {
             if started.elapsed() > TIMEOUT {
-                bail!("not all tasks were made within {} s", TIMEOUT.as_secs());
+                bail!("not all tasks were created within {} s", TIMEOUT.as_secs());
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
@@ -171,7 +172,7 @@ impl Daemon {
     fn status(&self, key: &str) -> Result<f64> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid))?;
         let line = status.lines().find_map(|line| line.strip_prefix(key));
-        let kib = line.and_then(|text| text.split_whitespace().next()).context("it has ended")?;
+        let kib = line.and_then(|text| text.split_whitespace().next()).context("it exited")?;
         Ok(kib.parse::<f64>()? * 1024.0 / MEBI)
     }
 }

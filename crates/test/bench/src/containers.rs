@@ -179,7 +179,7 @@ impl Bundle {
         let started = Instant::now();
         let status = command.status()?;
         let taken = started.elapsed().as_secs_f64() * 1e3;
-        ensure!(status.success(), "runc {args:?} ended with {status}");
+        ensure!(status.success(), "runc {args:?} exited with {status}");
         Ok(taken)
     }
 }

@@ -105,7 +105,7 @@ impl Swarm for ShoalSwarm<'_> {
 
     fn remove(&self, name: &str) -> Result<()> {
         self.host.shoal(&["service", "rm", name])?.ok()?;
-        poll_until("the end of its containers", || {
+        poll_until("its containers to exit", || {
             let args = ["info", "--format", "{{.ContainersRunning}}"];
             Ok(self.host.shoal(&args)?.ok()?.trim() == "0")
         })
@@ -148,7 +148,7 @@ fn starts(host: &Host) -> Result<Figure> {
 
 /// The time of day at the head of a line of the log: `2026-01-01T12:00:00.000000Z`.
 pub fn seconds_of_day(line: &str) -> Result<f64> {
-    let time = line.split(['T', 'Z']).nth(1).context("a line without a time")?;
+    let time = line.split(['T', 'Z']).nth(1).context("a line has no timestamp")?;
     let parts: Vec<f64> = time.split(':').map(str::parse).collect::<Result<_, _>>()?;
     let [hours, minutes, seconds] = parts[..] else { bail!("`{time}` is not a time of day") };
     Ok(hours * 3_600.0 + minutes * 60.0 + seconds)

@@ -224,7 +224,7 @@ impl DockerResolver {
         let whoami = program("whoami", "WHOAMI_BIN", true)?;
         let status = Command::new(whoami).arg("image").arg(&archive).status()?;
         if !status.success() {
-            bail!("the image cannot be made: {status}");
+            bail!("cannot create the image: {status}");
         }
         let docker = Docker::start(archives.path())?;
         docker.docker(&["network", "create", "names"])?;
@@ -242,7 +242,7 @@ fn pin_to_core(pid: u32, core: usize) -> Result<()> {
     let core = core.to_string();
     let status = Command::new("taskset").args(["-a", "-c", "-p", &core, &text]).output()?.status;
     if !status.success() {
-        bail!("process {pid} cannot be kept on core {core}: {status}");
+        bail!("cannot pin process {pid} to core {core}: {status}");
     }
     for thread in fs::read_dir(format!("/proc/{pid}/task"))?.flatten() {
         raise_priority(&thread.file_name().to_string_lossy());

@@ -38,21 +38,21 @@ impl Docker {
         docker.init_swarm(&archives.join("whoami.tar")).map_err(|error| {
             let log = fs::read_to_string(docker.folder.join("log")).unwrap_or_default();
             let last = log.lines().last().unwrap_or_default().to_owned();
-            error.context(format!("dockerd's last words: {last}"))
+            error.context(format!("dockerd's last output: {last}"))
         })?;
         Ok(docker)
     }
 
     fn init_swarm(&mut self, archive: &Path) -> Result<()> {
-        poll_until("an answer of dockerd", || {
+        poll_until("a response from dockerd", || {
             if let Some(status) = self.daemon.try_wait()? {
-                bail!("dockerd ended with {status}");
+                bail!("dockerd exited with {status}");
             }
             Ok(self.docker(&["version"]).is_ok())
         })?;
         let address = self.lab.host(1).address();
         self.docker(&["swarm", "init", "--advertise-addr", address])?;
-        let archive = archive.to_str().context("the folder's name is no text")?;
+        let archive = archive.to_str().context("the directory's name is not UTF-8")?;
         self.docker(&["load", "-q", "-i", archive]).map(drop)
     }
 
@@ -63,7 +63,7 @@ impl Docker {
     /// The daemon's process, which also serves DNS.
     pub(crate) fn pid(&self) -> Result<u32> {
         let text = fs::read_to_string(self.folder.join("pid"))?;
-        text.trim().parse().with_context(|| format!("`{text}` is no process"))
+        text.trim().parse().with_context(|| format!("`{text}` is not a process ID"))
     }
 
     pub(crate) fn docker(&self, args: &[&str]) -> Result<String> {
@@ -131,7 +131,7 @@ impl Swarm for Docker {
 
     fn remove(&self, name: &str) -> Result<()> {
         self.docker(&["service", "rm", name])?;
-        poll_until("the end of docker's containers", || Ok(self.docker(&["ps", "-q"])?.is_empty()))
+        poll_until("Docker's containers to exit", || Ok(self.docker(&["ps", "-q"])?.is_empty()))
     }
 }
 
@@ -143,7 +143,7 @@ impl Drop for Docker {
         let read = File::open(self.folder.join("pid")).and_then(|mut f| f.read_to_string(&mut pid));
         if read.is_ok() {
             drop(Command::new("kill").arg(pid.trim()).status());
-            drop(poll_until("dockerd's end", || Ok(self.daemon.try_wait()?.is_some())));
+            drop(poll_until("dockerd to exit", || Ok(self.daemon.try_wait()?.is_some())));
         }
         drop(self.daemon.kill());
         drop(self.daemon.wait());

@@ -154,7 +154,7 @@ impl Client {
         let mut length = 0;
         self.stream.read_line(&mut line).await?;
         if !line.starts_with("HTTP/1.1 200") {
-            bail!("etcd answers {line}");
+            bail!("etcd returned {line}");
         }
         loop {
             line.clear();

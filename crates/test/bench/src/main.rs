@@ -23,29 +23,30 @@ use serde_json::json;
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
-/// Measures, and writes what was measured to target/bench.jsonl.
+/// Runs benchmarks and writes the results to target/bench.jsonl.
 #[derive(Parser)]
 struct Args {
-    /// Which ones: containers, pull, scheduler, raft, failover, create, takeover, plug, network,
-    /// dns, reach, tunnel, api, run, build; all without a name. The parts of plug are
+    /// Benchmarks to run: containers, pull, scheduler, raft, failover, create, takeover, plug,
+    /// network, dns, reach, tunnel, api, run, build [default: all]. The parts of plug are
     /// plug-database, plug-files, plug-resync, plug-restore and plug-pgbench
     names: Vec<String>,
-    /// Seconds of each measurement of the log
+    /// Duration of each Raft measurement, in seconds
     #[arg(long, default_value_t = 5)]
     seconds: u64,
-    /// Rounds of each measurement; the median is shown
+    /// Number of rounds per measurement; the median is shown
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Trials of a killed leader, of a task that is to be reached, and of `run --rm` in a round
+    /// Number of trials for leader failover, task reachability, and each round of `run --rm`
     #[arg(long, default_value_t = 20)]
     trials: usize,
-    /// Prints the bytes of a running task and ends: a process of its own, whose heap is untouched
+    /// Print the memory used per running task and exit; this runs in its own process to get a clean
+    /// heap
     #[arg(long, hide = true)]
     bytes_per_task: bool,
-    /// Pulls an image into a folder and prints the time and the most memory that it took
+    /// Pull an image into a directory, and print the time and peak memory
     #[arg(long, hide = true, num_args = 2, value_names = ["IMAGE", "FOLDER"])]
     pull: Option<Vec<String>>,
-    /// Is one node's daemon of the tunnel, until its input ends
+    /// Run one node's tunnel daemon until standard input is closed
     #[arg(long, hide = true)]
     tunnel_node: Option<String>,
 }
@@ -203,7 +204,7 @@ fn measure_scheduler(rounds: usize) -> Result<Vec<Row>> {
         let apply = median(|p| p.applying.as_secs_f64() * 1e6 / p.tasks as f64);
         rows.push(row(format!("apply of the same, {name}"), "us/placement", apply));
     }
-    let itself = std::env::current_exe().context("cannot find this program")?;
+    let itself = std::env::current_exe().context("cannot find this executable")?;
     let output = Command::new(itself).arg("--bytes-per-task").output();
     let output = output.context("cannot start a process to measure memory in")?;
     let text = String::from_utf8_lossy(&output.stdout);
@@ -241,7 +242,7 @@ async fn measure_raft(args: &Args) -> Result<Vec<Row>> {
             rows.push(Row {
                 name: format!("raft {what}, {clients} clients, 3 members, 1 KiB"),
                 unit,
-                ours: median(&ours).context("no round was made")?,
+                ours: median(&ours).context("no round was run")?,
                 peer: median(&peers).map(|value| (value, "etcd")),
                 rounds: args.rounds,
             });
@@ -254,7 +255,7 @@ async fn measure_failover(trials: usize) -> Result<Row> {
     let dir = tempfile::tempdir()?;
     let mut waits = raft::failover(dir.path(), trials).await?;
     waits.sort_unstable();
-    let p50 = waits.get(waits.len() / 2).context("no trial was made")?;
+    let p50 = waits.get(waits.len() / 2).context("no trial was run")?;
     let ours = p50.as_secs_f64() * 1e3;
     let name = "leader lost to next accepted write, p50".into();
     Ok(Row { name, unit: "ms", ours, peer: None, rounds: trials })

@@ -86,7 +86,7 @@ fn pauses(host: &Host) -> Vec<f64> {
 fn percentiles(pauses: &[f64]) -> Result<(f64, f64)> {
     let mut sorted = pauses.to_vec();
     sorted.sort_by(f64::total_cmp);
-    let p99 = *sorted.get(sorted.len() * 99 / 100).context("no round was made")?;
+    let p99 = *sorted.get(sorted.len() * 99 / 100).context("no sync was recorded")?;
     Ok((median(&sorted), p99))
 }
 

@@ -75,7 +75,7 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
 /// Pulls in a separate process, so that its memory is that of the pull alone. Returns seconds and
 /// bytes.
 fn pull_in_subprocess(reference: &str, data: &Path) -> Result<(f64, f64)> {
-    let itself = std::env::current_exe().context("cannot find this program")?;
+    let itself = std::env::current_exe().context("cannot find this executable")?;
     let output = Command::new(itself).arg("--pull").arg(reference).arg(data).output()?;
     #[expect(clippy::disallowed_methods, reason = "the test's own files")]
     std::fs::remove_dir_all(data).context("nothing was pulled")?;

@@ -183,7 +183,7 @@ impl Cluster {
             }
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        bail!("no member leads")
+        bail!("no member is the leader")
     }
 
     async fn stop(self) {

@@ -106,7 +106,7 @@ fn one_trial(
     manager.shoal(&["service", "scale", "-d", &format!("{name}=1")])?.ok()?;
     let mut seen = Vec::new();
     for thread in threads {
-        seen.push(thread.join().map_err(|_| anyhow!("a thread that asked panicked"))??);
+        seen.push(thread.join().map_err(|_| anyhow!("a client thread panicked"))??);
     }
     let running = runtime.block_on(running_since(manager, &name))?;
     manager.shoal(&["service", "rm", &name])?.ok()?;
@@ -139,7 +139,7 @@ fn look_up(name: &str) -> Result<Option<Ipv4Addr>> {
     socket.set_read_timeout(Some(TIMEOUT))?;
     socket.send(&address_query(name))?;
     let mut answer = [0; 512];
-    let length = socket.recv(&mut answer).context("no answer of the resolver")?;
+    let length = socket.recv(&mut answer).context("no response from the resolver")?;
     // The relevant answer is the last in the message, and ends with its address.
     let count = u16::from_be_bytes([answer[6], answer[7]]);
     match answer[..length].last_chunk::<4>() {

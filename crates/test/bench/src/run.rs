@@ -52,7 +52,7 @@ pub fn measure(rounds: usize, trials: usize) -> Result<Vec<Figure>> {
                 let values = costs.iter().map(|round| Some(round[at]?[part]));
                 Some((median(&values.collect::<Option<Vec<_>>>()?), engine.kind.name()))
             });
-            let (ours, _) = medians.next().context("nothing of ours was measured")?;
+            let (ours, _) = medians.next().context("nothing was measured for Shoal")?;
             let name = format!("{name}, {what}");
             let figure = |peer| Figure { name: name.clone(), unit: "ms", ours, peer, rounds };
             figures.push(figure(medians.next()));
@@ -92,7 +92,7 @@ fn cost(work: impl FnOnce() -> Result<()>) -> Result<Cost> {
 fn busy_ms() -> Result<f64> {
     let text = std::fs::read_to_string("/proc/stat")?;
     let ticks: Vec<f64> = text.split_whitespace().skip(1).map_while(|n| n.parse().ok()).collect();
-    ensure!(ticks.len() > 6, "/proc/stat is not understood");
+    ensure!(ticks.len() > 6, "cannot parse /proc/stat");
     Ok([0, 1, 2, 5, 6].iter().map(|at| ticks[*at] * 10.0).sum())
 }
 

@@ -95,7 +95,7 @@ fn place_into(mut view: Snapshot, placements_per_plan: usize) -> (Snapshot, Plac
         }
         placed.applying += cpu_time().saturating_sub(started);
         let done = before - view.pending_count();
-        assert!(done > 0, "the scheduler does not go on");
+        assert!(done > 0, "the scheduler makes no progress");
         placed.tasks += done;
     }
     (view, placed)

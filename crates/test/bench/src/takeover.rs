@@ -47,7 +47,8 @@ pub fn measure(trials: usize) -> Result<Vec<Figure>> {
 fn lose_leader(lab: &Lab, trial: usize, lose: Loss, restore: Loss) -> Result<f64> {
     let name = lab.host(1).leader()?;
     let is_leader = |host: &&Host| host.name() == name;
-    let leader = lab.hosts().iter().find(is_leader).context("the leader is no host")?;
+    let leader =
+        lab.hosts().iter().find(is_leader).context("the leader is not one of the hosts")?;
     let requested = lab.hosts().iter().find(|host| !is_leader(host)).context("no other host")?;
     let started = Instant::now();
     lose(leader)?;
@@ -62,7 +63,7 @@ fn lose_leader(lab: &Lab, trial: usize, lose: Loss, restore: Loss) -> Result<f64
     }
     let took = started.elapsed();
     restore(leader)?;
-    wait_until("all managers to be there again", LONG, || {
+    wait_until("all managers to be back", LONG, || {
         let format = "{{.Status}} {{.ManagerStatus}}";
         let lines = requested.shoal(&["node", "ls", "--format", format])?.lines()?;
         let well = |line: &&String| *line == "Ready Leader" || *line == "Ready Reachable";

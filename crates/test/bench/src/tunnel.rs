@@ -28,7 +28,9 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     if in_path("ethtool").is_some() {
         wires.push(Underlay::Packets);
     } else {
-        println!("tunnel: no underlay that takes packets, since ethtool is not there");
+        println!(
+            "tunnel: skipping the underlay without segmentation offload: ethtool is not installed"
+        );
     }
     let senders = StreamSender::all();
     for wire in wires {
@@ -63,8 +65,8 @@ fn find_peer() -> Option<PathBuf> {
     let found = if own.is_file() { Some(own) } else { in_path(PEER) };
     if found.is_none() {
         println!(
-            "tunnel: no {PEER} beside ours, since it is not there: \
-             cargo install {PEER} --root target/peers"
+            "tunnel: skipping {PEER}, which is not installed: cargo install {PEER} --root \
+             target/peers"
         );
     }
     found
@@ -192,7 +194,7 @@ fn wait_until(what: &str, mut so: impl FnMut() -> bool) -> Result<()> {
     let limit = std::time::Instant::now() + TIMEOUT;
     while !so() {
         if std::time::Instant::now() > limit {
-            return Err(anyhow::anyhow!("not so in {TIMEOUT:?}")).context(what.to_owned());
+            return Err(anyhow::anyhow!("timed out after {TIMEOUT:?}")).context(what.to_owned());
         }
         std::thread::sleep(Duration::from_millis(5));
     }

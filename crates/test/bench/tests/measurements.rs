@@ -7,7 +7,7 @@ use bench::raft::{commits, failover};
 
 #[test]
 fn times_of_the_log_are_read() {
-    let line = "2026-11-22T01:02:03.500000Z DEBUG agent::task: task moved";
+    let line = "2026-11-22T01:02:03.500000Z DEBUG agent::task: task updated";
     assert_eq!(seconds_of_day(line).expect("a time"), 3_723.5);
     assert!(seconds_of_day("no time").is_err());
 }

@@ -13,22 +13,22 @@ use tokio::time::Instant;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 
-/// Runs the cluster's own loops under faults, in virtual time.
+/// Runs the cluster's real control loops with injected faults, in virtual time.
 #[derive(Parser)]
 struct Args {
-    /// The first seed
+    /// First seed
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// How many seeds, counting up
+    /// Number of consecutive seeds to run
     #[arg(long, default_value_t = 1)]
     count: u64,
-    /// Simulated seconds with faults
+    /// Number of simulated seconds to inject faults for
     #[arg(long, default_value_t = 60)]
     chaos: u64,
-    /// Plays a database with copied volumes
+    /// Simulate a database with replicated volumes
     #[arg(long)]
     volumes: bool,
-    /// Shows the log of the loops (as RUST_LOG does)
+    /// Log filter, in the syntax of RUST_LOG
     #[arg(long)]
     log: Option<String>,
 }

@@ -333,7 +333,7 @@ impl World {
         let Ok(applied) = store.propose(proposal).await else { return false };
         let rejection = applied.results.iter().find_map(|result| result.as_ref().err());
         let is_invalid = matches!(rejection, Some(state::ApplyError::Invalid(_)));
-        assert!(!is_invalid, "the users of this world know what they may write: {rejection:?}");
+        assert!(!is_invalid, "a simulated user's valid write was rejected: {rejection:?}");
         rejection.is_none()
     }
 

@@ -49,7 +49,9 @@ pub(crate) fn check(root: &Path, package: &Package, sources: &[PathBuf]) -> Resu
     Ok(sources
         .iter()
         .filter(|path| !reached.contains(*path))
-        .map(|path| Finding::whole(relative(root, path), "no `mod` line leads to this file"))
+        .map(|path| {
+            Finding::whole(relative(root, path), "no `mod` declaration refers to this file")
+        })
         .collect())
 }
 

@@ -58,8 +58,9 @@ impl<'a> Source<'a> {
             !line.is_empty() && !line.starts_with("#![") && !line.starts_with("// SPDX")
         });
         if !first.is_some_and(|line| line.starts_with("//! ")) {
-            findings
-                .push(self.finding(1, "a module starts with a //! comment that says what it does"));
+            findings.push(
+                self.finding(1, "a module must start with a //! comment that says what it does"),
+            );
         }
     }
 
@@ -98,7 +99,12 @@ impl<'a> Source<'a> {
         for (index, line) in self.code.lines().enumerate() {
             for word in ["todo!", "unimplemented!", "dbg!", "#[ignore"] {
                 if line.contains(word) {
-                    findings.push(self.finding(index + 1, format!("{word} may not stay")));
+                    findings.push(
+                        self.finding(
+                            index + 1,
+                            format!("{word} must be resolved before committing"),
+                        ),
+                    );
                 }
             }
         }
@@ -106,7 +112,12 @@ impl<'a> Source<'a> {
             let Some((_, comment)) = line.split_once("//") else { continue };
             for word in [concat!("FIX", "ME"), concat!("TO", "DO"), concat!("X", "XX")] {
                 if comment.split(|c: char| !c.is_alphanumeric()).any(|found| found == word) {
-                    findings.push(self.finding(index + 1, format!("{word} may not stay")));
+                    findings.push(
+                        self.finding(
+                            index + 1,
+                            format!("{word} must be resolved before committing"),
+                        ),
+                    );
                 }
             }
         }
@@ -119,7 +130,7 @@ impl<'a> Source<'a> {
             let body = rest.strip_prefix('{').map(str::trim_start);
             if body.is_some_and(|body| !body.starts_with("biased;")) {
                 let line = line_of(&self.code, at);
-                findings.push(self.finding(line, "select! starts with `biased;`"));
+                findings.push(self.finding(line, "select! must start with `biased;`"));
             }
         }
     }
@@ -144,7 +155,7 @@ impl<'a> Source<'a> {
         }
         for (at, _) in self.code.match_indices("unsafe_code") {
             let line = line_of(&self.code, at);
-            let text = format!("unsafe code only in {}", UNSAFE_ALLOWED.join(", "));
+            let text = format!("unsafe code is only allowed in {}", UNSAFE_ALLOWED.join(", "));
             findings.push(self.finding(line, text));
         }
     }
@@ -245,19 +256,25 @@ mod tests {
         let long_file = format!("//! D.\n{}", "// line\n".repeat(600));
         let wide = format!("//! D.\n// {}\n", "x".repeat(98));
         for (text, expected) in [
-            ("fn f() {}\n", "a.rs:1: a module starts with a //! comment that says what it does"),
+            (
+                "fn f() {}\n",
+                "a.rs:1: a module must start with a //! comment that says what it does",
+            ),
             (long_function.as_str(), "a.rs:2: fn f has 72 lines, at most 70"),
             (long_file.as_str(), "a.rs:1: 601 lines without tests, at most 600"),
             (wide.as_str(), "a.rs:2: 101 characters wide, at most 100"),
             ("//! D.\nfn f() { let (a, b) = (g(), 2); }\n", "a.rs:2: write one binding per `let`"),
-            ("//! D.\nfn f() { todo!() }\n", "a.rs:2: todo! may not stay"),
-            ("//! D.\nfn f() { select! { x } }\n", "a.rs:2: select! starts with `biased;`"),
-            (concat!("//! D.\n// FIX", "ME: x\n"), concat!("a.rs:2: FIX", "ME may not stay")),
+            ("//! D.\nfn f() { todo!() }\n", "a.rs:2: todo! must be resolved before committing"),
+            ("//! D.\nfn f() { select! { x } }\n", "a.rs:2: select! must start with `biased;`"),
+            (
+                concat!("//! D.\n// FIX", "ME: x\n"),
+                concat!("a.rs:2: FIX", "ME must be resolved before committing"),
+            ),
         ] {
             assert_eq!(texts("a.rs", text), [expected], "{text}");
         }
         let found = texts("a.rs", "//! D.\n#![allow(unsafe_code)]\n");
-        assert!(found[0].starts_with("a.rs:2: unsafe code only in"), "{found:?}");
+        assert!(found[0].starts_with("a.rs:2: unsafe code is only allowed in"), "{found:?}");
     }
 
     #[test]

@@ -81,7 +81,7 @@ pub(super) fn latencies(namespace: &File, requested: &Queries, core: usize) -> R
         for question in requested.0.iter().cycle() {
             let sent = Instant::now();
             socket.send(question)?;
-            let length = socket.recv(&mut buffer).context("no answer")?;
+            let length = socket.recv(&mut buffer).context("no response")?;
             let took = sent.elapsed();
             check(&buffer[..length])?;
             if started.elapsed() > WARM_UP {
@@ -140,7 +140,7 @@ fn receive(
             buffers.iter_mut().map(|buffer| [IoSliceMut::new(buffer)]).collect();
         let flags = MsgFlags::MSG_WAITFORONE;
         let received = recvmmsg(socket.as_raw_fd(), headers, slices.iter_mut(), flags, None);
-        for message in received.context("no answer")? {
+        for message in received.context("no response")? {
             lengths[count] = message.bytes;
             count += 1;
         }
@@ -154,7 +154,7 @@ fn receive(
 fn check(answer: &[u8]) -> Result<()> {
     let is_good = answer.len() > 12 && answer[2] & 0x80 != 0 && answer[3] & 0xf == 0;
     if !is_good || answer[6..8] == [0, 0] {
-        bail!("not an answer with an address: {answer:?}");
+        bail!("the response has no address: {answer:?}");
     }
     Ok(())
 }

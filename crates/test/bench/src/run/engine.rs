@@ -56,7 +56,7 @@ impl Engine {
             EngineKind::Shoal => program("shoal", "SHOAL_BIN", false)?.canonicalize()?,
             _ => find_program(kind.name()).context("it is not installed")?,
         };
-        let dir = host.data_dir().parent().context("the host has no folder")?.to_owned();
+        let dir = host.data_dir().parent().context("the host has no directory")?.to_owned();
         let mut engine = Self { kind, program, dir, daemon: None, sandbox: Sandbox::new(host)? };
         fs::write(engine.dir.join("containers.conf"), PODMAN_CONFIG)?;
         engine.start_daemon()?;
@@ -99,7 +99,7 @@ impl Engine {
         }
         let mut daemon = self.logged(&mut command)?.spawn()?;
         let listens = poll_until("the daemon's socket", || {
-            ensure!(daemon.try_wait()?.is_none(), "the daemon ended: {}", self.log_tail());
+            ensure!(daemon.try_wait()?.is_none(), "the daemon exited: {}", self.log_tail());
             Ok(UnixStream::connect(self.socket()).is_ok())
         });
         self.daemon = Some(daemon);
@@ -112,7 +112,7 @@ impl Engine {
         if daemon.try_wait()?.is_none() {
             kill(Pid::from_raw(daemon.id().try_into()?), Signal::SIGTERM)?;
         }
-        poll_until("the daemon's end", || Ok(daemon.try_wait()?.is_some())).map(|()| true)
+        poll_until("the daemon to exit", || Ok(daemon.try_wait()?.is_some())).map(|()| true)
     }
 
     fn client(&self) -> Command {

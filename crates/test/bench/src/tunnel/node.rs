@@ -81,7 +81,7 @@ impl TunnelNode {
                 command
             }
         };
-        let child = host.enter(move || command.spawn().context("a daemon does not start"))?;
+        let child = host.enter(move || command.spawn().context("a daemon did not start"))?;
         let key = key(number, generation);
         let mut node = Self { child, kind: kind.clone(), link, number, generation, key };
         match kind {

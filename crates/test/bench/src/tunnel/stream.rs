@@ -41,7 +41,7 @@ impl StreamSender {
         if in_path(IPERF).is_some() {
             all.push(Self::Iperf);
         } else {
-            println!("tunnel: no stream of {IPERF}, since it is not there");
+            println!("tunnel: skipping the {IPERF} stream: it is not installed");
         }
         all
     }
@@ -129,7 +129,7 @@ fn iperf_flow(spaces: &[Namespace; 2], to: IpAddr, nodes: &[TunnelNode; 2]) -> R
     server.args(["-s", "-1", "-B", &to, "--forceflush"]);
     server.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
     let server = spaces[1].enter(move || Ok(Server(server.spawn()?)));
-    let mut server = server.context("iperf3 does not start")?;
+    let mut server = server.context("cannot start iperf3")?;
     server.await_readiness()?;
     let before = times(nodes)?;
     let mut client = Command::new(IPERF);
@@ -137,7 +137,7 @@ fn iperf_flow(spaces: &[Namespace; 2], to: IpAddr, nodes: &[TunnelNode; 2]) -> R
     let output = spaces[0].enter(move || Ok(client.stdin(Stdio::null()).output()?))?;
     let after = times(nodes)?;
     let message: serde_json::Value =
-        serde_json::from_slice(&output.stdout).context("iperf3 says no JSON")?;
+        serde_json::from_slice(&output.stdout).context("iperf3 printed no JSON")?;
     if let Some(error) = message["error"].as_str() {
         bail!("iperf3: {error}");
     }
@@ -157,7 +157,7 @@ impl Server {
             let mut part = [0; 256];
             let count = output.read(&mut part)?;
             if count == 0 {
-                bail!("iperf3 ends at once");
+                bail!("iperf3 exited immediately");
             }
             message.extend_from_slice(&part[..count]);
         }

@@ -141,7 +141,7 @@ fn round_trips(spaces: &[Namespace; 2], to: IpAddr, count: u32) -> Result<f64> {
 
 fn trip(client: &UdpSocket) -> Result<()> {
     client.send(&[7; 64])?;
-    client.recv(&mut [0; 64]).context("no answer")?;
+    client.recv(&mut [0; 64]).context("no response")?;
     Ok(())
 }
 

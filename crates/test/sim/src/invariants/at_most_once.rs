@@ -27,7 +27,9 @@ impl AtMostOnceCheck {
         for (_, id) in running {
             let slot = id.parse().ok().and_then(|id: TaskId| self.0.get(&id));
             if let Some(other) = slot.and_then(|slot| slots.insert(*slot, id)) {
-                return Err(format!("{other} and {id} run, which exclude each other"));
+                return Err(format!(
+                    "{other} and {id} are both running, but must not run at the same time"
+                ));
             }
         }
         Ok(())

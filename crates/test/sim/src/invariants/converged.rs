@@ -11,7 +11,7 @@ pub(crate) fn check_updates(view: &Snapshot) -> Result<(), String> {
         service.update.as_ref().is_some_and(|update| update.state.is_in_progress())
     };
     match view.services().find(goes_on) {
-        Some(service) => Err(format!("the update of {} goes on", service.spec.name)),
+        Some(service) => Err(format!("the update of {} is still in progress", service.spec.name)),
         None => Ok(()),
     }
 }
@@ -37,17 +37,19 @@ pub(crate) fn check_converged(
             return Err(format!("service {name} runs {} of {replicas}", tasks.len()));
         }
         if service.rebalance.is_some_and(|balance| balance.moves > 0) {
-            return Err(format!("service {name} is still rebalanced"));
+            return Err(format!("service {name} is still being rebalanced"));
         }
         wanted.extend(tasks.iter().map(|task| task.id.to_string()));
     }
     let runs: BTreeSet<String> = running.iter().map(|(_, id)| id.clone()).collect();
     if let Some(id) = runs.symmetric_difference(&wanted).next() {
-        return Err(format!("container {id} runs without being wanted, or the other way round"));
+        return Err(format!(
+            "container {id} is running but not desired, or desired but not running"
+        ));
     }
     let gone = |id: &&String| id.parse().is_ok_and(|id| view.task(id).is_none());
     match left.iter().find(gone) {
-        Some(id) => Err(format!("something of task {id} is left though it is deleted")),
+        Some(id) => Err(format!("task {id} was deleted, but some of its resources remain")),
         None => Ok(()),
     }
 }

@@ -56,7 +56,8 @@ impl World {
                 return Ok(());
             }
         }
-        Err("the database does not come to run with whole copies and a quiet log".into())
+        Err("the database never reached a running state with complete copies and an idle log"
+            .into())
     }
 
     /// Such a database has no standby, so its operator recovers it by hand.

@@ -303,7 +303,7 @@ impl ContainerBackend for FakeHost {
             .into_iter()
             .chain(inner.kills.get(id).map(|item| item.kill_at));
         if ends.any(|until| until <= self.clock.monotonic()) {
-            let problem = "no manager has been heard for too long".into();
+            let problem = "no contact with a manager for too long".into();
             return Err(RuntimeError::Failed { step: "start", problem });
         }
         let state = inner.containers.get_mut(id);
