@@ -19,7 +19,9 @@ fn encode_output(tty: bool, reported: StreamEvent) -> Option<Bytes> {
             Some(frame(stream, &[&bytes]))
         }
         StreamEvent::Missed(count) if !tty => {
-            let text = format!("{count} bytes were left out: this reader did not keep up\n");
+            let text = format!(
+                "{count} bytes of output were dropped because this client read too slowly\n"
+            );
             Some(frame(StdStream::Stderr, &[text.as_bytes()]))
         }
         StreamEvent::Missed(_) | StreamEvent::Exited(_) => None,

@@ -69,7 +69,7 @@ impl ApiServer {
                         let stream = PermittedStream { stream, _place: place };
                         server.serve_connection(Arc::new(caller), stream).await;
                     }
-                    Err(error) => tracing::debug!(%error, "a caller's connection is refused"),
+                    Err(error) => tracing::debug!(%error, "rejected an API connection"),
                 }
             };
             speaking.instrument(span)
@@ -87,7 +87,7 @@ impl ApiServer {
             async move { server.handle(caller, request).await }
         };
         if let Err(error) = docker_api::serve(stream, response).await {
-            tracing::debug!(%error, "a caller's connection has ended");
+            tracing::debug!(%error, "API connection closed");
         }
     }
 
@@ -104,7 +104,9 @@ impl ApiServer {
                 let answering = async move {
                     let Some(server) = server else { return };
                     let Ok(place) = place else {
-                        return tracing::warn!("a manager's call is not answered: too many");
+                        return tracing::warn!(
+                            "rejected a request from a manager: too many concurrent requests"
+                        );
                     };
                     let response = move |request| {
                         let server = server.clone();
@@ -112,7 +114,7 @@ impl ApiServer {
                     };
                     let stream = PermittedStream { stream, _place: place };
                     if let Err(error) = docker_api::serve(stream, response).await {
-                        tracing::debug!(%error, "a manager's connection has ended");
+                        tracing::debug!(%error, "connection from a manager closed");
                     }
                 };
                 Box::pin(answering.instrument(span))
@@ -146,7 +148,7 @@ async fn accept_loop<T, R>(
         match accepted {
             Ok(caller) => drop(callers.spawn(speak(caller, place))),
             Err(error) => {
-                tracing::warn!(%error, "caller could not be accepted");
+                tracing::warn!(%error, "cannot accept an API connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }

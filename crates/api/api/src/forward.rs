@@ -100,9 +100,9 @@ async fn write(cluster: &ClusterApi, found: &RouteMatch<'_>, request: Request<Bo
         }
         // Only that leader can have the container's node open a connection, and it cannot yet.
         Some(ForwardOutcome::LegacyLeader(_)) => {
-            let message = format!("the leader at {address} is of an older release");
+            let message = format!("the leader at {address} runs an older release");
             Err(Fault::new(ErrorCode::Unavailable, message)
-                .hint("run the command there, or upgrade that manager first"))
+                .hint("run the command on that manager, or upgrade it first"))
         }
         Some(ForwardOutcome::Unreachable) => Err(leader_unreachable(&address)),
         Some(ForwardOutcome::Lost) | None => Err(replaced_meanwhile()),

@@ -232,9 +232,9 @@ impl ApiServer {
         let reads = request.method() == Method::GET && found.route.permission <= Permission::View;
         if !reads && !self.0.remote_exec {
             let name = &self.node().options.hostname;
-            let message = format!("node {name} does not let others into its containers");
+            let message = format!("node {name} does not allow remote access to its containers");
             return Err(Fault::new(ErrorCode::PermissionDenied, message)
-                .hint("remote_exec = true in its configuration allows it"));
+                .hint("to allow it, set remote_exec = true in that node's configuration"));
         }
         let Some(handler) = &found.route.local else { return Err(not_found()) };
         handler(self.clone(), found.request(request)).await

@@ -34,7 +34,7 @@ impl InheritedSocket {
     pub fn take() -> Self {
         let taken = ListenFd::from_env().take_unix_listener(0);
         if let Err(error) = &taken {
-            tracing::warn!(%error, "no use for the socket that was handed over");
+            tracing::warn!(%error, "cannot use the socket passed by systemd");
         }
         Self(taken.ok().flatten())
     }
@@ -70,7 +70,7 @@ pub fn bind(path: &Path, kept: InheritedSocket) -> Result<UnixListener> {
     nix::sys::stat::umask(before);
     let listener = bound.with_context(|| format!("cannot listen on {}", path.display()))?;
     if let Some(gid) = nss::group_id(GROUP) {
-        chown(path, None, Some(gid)).context("cannot give the socket its group")?;
+        chown(path, None, Some(gid)).context("cannot set the socket's group")?;
     }
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o660))
         .context("cannot set the socket's mode")?;
@@ -85,7 +85,11 @@ pub fn store_with_systemd(listener: &UnixListener) -> bool {
     let reported = notify(&manager, "FDSTOREREMOVE=1\nFDNAME=api", None)
         .and_then(|()| notify(&manager, "FDSTORE=1\nFDNAME=api", Some(listener.as_fd())));
     if let Err(error) = &reported {
-        tracing::warn!(%error, "systemd does not keep the socket; containers that use it lose it");
+        tracing::warn!(
+            %error,
+            "cannot store the socket with systemd; containers that mount it will lose access when \
+             the daemon restarts"
+        );
     }
     reported.is_ok()
 }

@@ -50,7 +50,7 @@ impl HttpConnection {
                 http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
             tokio::spawn(async move {
                 if let Err(error) = connection.with_upgrades().await {
-                    tracing::debug!(%error, "a connection for requests has ended");
+                    tracing::debug!(%error, "API client connection closed");
                 }
             });
             Ok(Self(sender))

@@ -52,7 +52,7 @@ impl Query {
             "" | "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
             "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
             other => {
-                let message = format!("invalid value for {name}: \"{other}\": write true or false");
+                let message = format!("invalid value for {name}: \"{other}\": use true or false");
                 Err(Fault::new(ErrorCode::Invalid, message))
             }
         }
@@ -66,7 +66,9 @@ impl Query {
         match self.get(name) {
             "" => Ok(None),
             text => text.parse().map(Some).map_err(|_| {
-                let message = format!("invalid value for {name}: \"{text}\" is not such a number");
+                let message = format!(
+                    "invalid value for {name}: \"{text}\" is not a number in the allowed range"
+                );
                 Fault::new(ErrorCode::Invalid, message)
             }),
         }
@@ -93,7 +95,7 @@ impl Query {
         match filters.0.keys().find(|key| !known.contains(&key.as_str())) {
             Some(key) => {
                 let fault = Fault::new(ErrorCode::Invalid, format!("invalid filter '{key}'"));
-                Err(fault.hint(format!("there are: {}", known.join(", "))))
+                Err(fault.hint(format!("valid filters: {}", known.join(", "))))
             }
             None => Ok(filters),
         }
@@ -109,7 +111,7 @@ impl Filters {
     fn parse(text: &str) -> Result<Self, Fault> {
         let invalid = || {
             Fault::new(ErrorCode::Invalid, "invalid filter")
-                .hint("write JSON such as {\"name\":[\"web\"]}")
+                .hint("use JSON such as {\"name\":[\"web\"]}")
         };
         if text.is_empty() {
             return Ok(Self::default());
@@ -208,8 +210,8 @@ impl Filters {
 pub fn time_param(query: &Query, name: &str, now: Timestamp) -> Result<u64, Fault> {
     let text = query.get(name);
     let invalid = || {
-        let message = format!("invalid value for {name}: \"{text}\" is not a time");
-        Fault::new(ErrorCode::Invalid, message).hint("write seconds since 1970, or RFC 3339")
+        let message = format!("invalid value for {name}: \"{text}\" is not a valid time");
+        Fault::new(ErrorCode::Invalid, message).hint("use a Unix timestamp or an RFC 3339 time")
     };
     parse_time(text, now).ok_or_else(invalid)
 }

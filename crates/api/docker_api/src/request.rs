@@ -117,18 +117,20 @@ impl ApiRequest {
         let collected = async {
             let mut bytes = BytesMut::new();
             while let Some(frame) = body.frame().await {
-                let frame =
-                    frame.map_err(|error| wrong(format!("the body breaks off: {error}")))?;
+                let frame = frame
+                    .map_err(|error| wrong(format!("cannot read the request body: {error}")))?;
                 bytes.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
                 if bytes.len() > DOCUMENT_BYTES_MAX {
                     let max = DOCUMENT_BYTES_MAX;
-                    return Err(wrong(format!("the body is too large: at most {max} bytes")));
+                    return Err(wrong(format!(
+                        "the request body is too large: the limit is {max} bytes"
+                    )));
                 }
             }
             Ok(bytes.freeze())
         };
         let collected = timeout(DOCUMENT_TIMEOUT, collected).await;
-        collected.unwrap_or_else(|_| Err(wrong("the body does not come".to_owned())))
+        collected.unwrap_or_else(|_| Err(wrong("timed out reading the request body".to_owned())))
     }
 }
 

@@ -60,7 +60,7 @@ fn encoded(status: StatusCode, json: serde_json::Result<Vec<u8>>) -> Response<Bo
             response
         }
         Err(error) => {
-            tracing::error!(%error, "an answer cannot be written");
+            tracing::error!(%error, "cannot encode the response");
             with_status(StatusCode::INTERNAL_SERVER_ERROR, full(""))
         }
     }
@@ -191,10 +191,10 @@ pub async fn read_body_limited(mut body: Body, bytes_max: usize) -> Result<Bytes
     let failed = |message: String| Fault::new(ErrorCode::Unavailable, message);
     let mut bytes = Vec::new();
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| failed(format!("the answer breaks off: {error}")))?;
+        let frame = frame.map_err(|error| failed(format!("cannot read the response: {error}")))?;
         let Some(piece) = frame.data_ref() else { continue };
         if piece.len() > bytes_max - bytes.len() {
-            return Err(failed(format!("the answer is longer than {bytes_max} bytes")));
+            return Err(failed(format!("the response is larger than {bytes_max} bytes")));
         }
         bytes.extend_from_slice(piece);
     }
@@ -260,7 +260,7 @@ mod tests {
         let endless = futures::stream::repeat_with(|| io::Result::Ok(Bytes::from_static(b"1234")));
         let fault =
             read_body_limited(stream("text/plain", endless).into_body(), 8).await.unwrap_err();
-        assert_eq!(fault.message, "the answer is longer than 8 bytes");
+        assert_eq!(fault.message, "the response is larger than 8 bytes");
         assert_eq!(read_body_limited(full("12345678"), 8).await.unwrap(), "12345678");
     }
 

@@ -52,7 +52,7 @@ fn serve_boxed(
 }
 
 async fn serve_connection(mut stream: Box<dyn Transport>, answer: Handler) -> io::Result<()> {
-    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the caller says nothing");
+    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a request");
     let (head, is_http2) =
         timeout(FIRST_BYTES_TIMEOUT, sniff_protocol(&mut stream)).await.map_err(late)??;
     let stream = TokioIo::new(PeekedStream { head, stream });

@@ -82,7 +82,7 @@ impl MetricsServer {
                 }
                 Err(error) => {
                     // Out of descriptors, or gone already.
-                    tracing::debug!(%error, "a connection to the metrics was not taken");
+                    tracing::debug!(%error, "cannot accept a metrics connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }
@@ -109,8 +109,8 @@ where
         .serve_connection(TokioIo::new(stream), service);
     match timeout(CONNECTION_TIMEOUT, connection).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::debug!(%error, "a connection to the metrics has failed"),
-        Err(_) => tracing::debug!("a connection to the metrics took too long"),
+        Ok(Err(error)) => tracing::debug!(%error, "metrics connection failed"),
+        Err(_) => tracing::debug!("metrics connection timed out"),
     }
 }
 
@@ -119,10 +119,10 @@ where
     R: Future<Output = Result<MetricsSnapshot, Unavailable>>,
 {
     if request.uri().path() != "/metrics" {
-        return plain(StatusCode::NOT_FOUND, "there is only /metrics\n");
+        return plain(StatusCode::NOT_FOUND, "not found: metrics are served at /metrics\n");
     }
     if ![Method::GET, Method::HEAD].contains(request.method()) {
-        let mut rejected = plain(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD\n");
+        let mut rejected = plain(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are allowed\n");
         rejected.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
         return rejected;
     }
@@ -131,12 +131,12 @@ where
     let facts = match timeout(COLLECT_TIMEOUT, facts()).await {
         Ok(Ok(facts)) => facts,
         Ok(Err(Unavailable(reason))) => return unavailable(&reason),
-        Err(_) => return unavailable("the node does not answer in time"),
+        Err(_) => return unavailable("timed out collecting the node's metrics"),
     };
     let written = tokio::task::spawn_blocking(move || render(facts, format)).await;
     match written {
         Ok(Ok(text)) => with_type(StatusCode::OK, format.content_type(), text.into()),
-        _ => plain(StatusCode::INTERNAL_SERVER_ERROR, "the metrics cannot be written\n"),
+        _ => plain(StatusCode::INTERNAL_SERVER_ERROR, "cannot encode the metrics\n"),
     }
 }
 

@@ -95,10 +95,10 @@ impl Writer<'_> {
             vec![("swarm_id", member.cluster.to_string()), ("node_id", member.node.to_string())];
         self.gauges("swarm_node_info", "Information related to the swarm", [(labels, 1)])?;
         for (name, help, bytes) in [
-            ("shoal_image_sent", "Bytes of layers that went to other nodes", member.image_bytes.0),
+            ("shoal_image_sent", "Bytes of image layers sent to other nodes", member.image_bytes.0),
             (
                 "shoal_image_received",
-                "Bytes of layers that came from other nodes",
+                "Bytes of image layers received from other nodes",
                 member.image_bytes.1,
             ),
         ] {
@@ -154,17 +154,19 @@ impl Writer<'_> {
             })
         };
         let times: [(&str, &str, Figure); 5] = [
-            ("shoal_volume_copy_age", "Age of the copy", |item| item.copy_age),
+            ("shoal_volume_copy_age", "Age of the standby copy", |item| item.copy_age),
             ("shoal_volume_backup_age", "Age of the last backup", |item| item.backup_age),
             ("shoal_volume_verify_age", "Time since a backup was last verified", |item| {
                 item.verify_age
             }),
-            ("shoal_volume_pause", "Time that the last round froze the containers", |item| {
+            ("shoal_volume_pause", "How long the last sync paused the containers", |item| {
                 item.pause
             }),
-            ("shoal_volume_loss", "Bound of the writes that the last failover lost", |item| {
-                item.loss
-            }),
+            (
+                "shoal_volume_loss",
+                "Upper bound on the time span of writes lost in the last failover",
+                |item| item.loss,
+            ),
         ];
         for (name, help, figure) in times {
             let seconds = |millis: u64| ConstGauge::new(millis as f64 / 1_000.0);
@@ -179,12 +181,12 @@ impl Writer<'_> {
         }
         self.gauges(
             "shoal_volume_round_bytes",
-            "Bytes of the last round",
+            "Bytes sent in the last sync",
             samples(|item| item.sync_bytes),
         )?;
         self.gauges(
             "shoal_volume_attention",
-            "1 while something about it is under way or wrong",
+            "1 while the volume has an operation in progress or a problem",
             samples(|item| Some(item.has_status.into())),
         )
     }
@@ -193,18 +195,18 @@ impl Writer<'_> {
         for (name, help, latency) in [
             (
                 "shoal_log_sync",
-                "Time to write entries to the managers' log and sync them to the disk",
+                "Time to write Raft log entries and sync them to disk",
                 &facts.log_sync,
             ),
             ("swarm_raft_transaction_latency", "Raft transaction latency.", &facts.commit),
             (
                 "shoal_task_placement",
-                "Time from a task's creation until a node was chosen for it",
+                "Time from creating a task to assigning it to a node",
                 &facts.placement,
             ),
             (
                 "shoal_task_assignment",
-                "Time from the choice of a node until it has accepted the task",
+                "Time from assigning a task until its node accepts it",
                 &facts.assignment,
             ),
         ] {
@@ -219,7 +221,7 @@ impl Writer<'_> {
 
 impl Writer<'_> {
     fn build(&mut self, build: &BuildMetrics) -> fmt::Result {
-        let help = "Which Shoal this is";
+        let help = "Version of this Shoal build";
         let labels: Labels =
             vec![("version", build.version.to_owned()), ("commit", build.commit.to_owned())];
         self.0.encode_descriptor("shoal_build", help, None, MetricType::Info)?.encode_info(&labels)
@@ -227,26 +229,26 @@ impl Writer<'_> {
 
     fn encryption(&mut self, facts: &EncryptionMetrics) -> fmt::Result {
         if let Some(backend) = facts.backend {
-            let help = "Who encrypts on this node: the kernel, or a process of Shoal's";
+            let help = "WireGuard implementation on this node: kernel or user space";
             let labels: Labels = vec![("backend", backend.name().to_owned())];
             let name = "shoal_encryption";
             self.0.encode_descriptor(name, help, None, MetricType::Info)?.encode_info(&labels)?;
         }
         if let Some(generation) = facts.generation {
-            let help = "The newest generation of keys that is used towards every peer";
+            let help = "Newest key generation in use with every peer";
             self.gauge("shoal_encryption_key_generation", help, generation.into())?;
         }
         let clear = [("in", facts.clear_received), ("out", facts.clear_sent)]
             .map(|(direction, count)| (vec![("direction", direction.to_owned())], count));
         self.counters(
             "shoal_encryption_clear_text",
-            "Packets of encrypted networks that were not encrypted, and were dropped by the host",
+            "Unencrypted packets on encrypted networks that the host dropped",
             &packets(),
             clear,
         )?;
         self.counters(
             "shoal_encryption_foreign",
-            "Packets through the tunnel for a network that their sender is not on, dropped",
+            "Tunnel packets dropped because their sender is not on the target network",
             &packets(),
             [(Labels::new(), facts.wrong_vni)],
         )
@@ -254,11 +256,15 @@ impl Writer<'_> {
 
     fn tunnels(&mut self, tunnels: &[TunnelMetrics]) -> fmt::Result {
         let works = tunnels.iter().map(|item| (generation(item), u64::from(item.works)));
-        self.gauges("shoal_tunnel_up", "Whether the device of a generation works", works)?;
+        self.gauges(
+            "shoal_tunnel_up",
+            "Whether the WireGuard device of a key generation is working",
+            works,
+        )?;
         let drops = tunnels.iter().flat_map(|item| {
             item.drops.iter().map(|(cause, count)| (with_cause(generation(item), cause), *count))
         });
-        let help = "All packets that were dropped, of any peer or none, by cause";
+        let help = "Dropped packets by cause, including packets from unknown peers";
         self.counters("shoal_tunnel_dropped", help, &packets(), drops)
     }
 
@@ -269,22 +275,22 @@ impl Writer<'_> {
         };
         self.gauges(
             "shoal_tunnel_peer_in_use",
-            "Whether packets to the peer go through the device of this generation",
+            "Whether traffic to the peer uses this key generation",
             all().map(|(labels, peer)| (labels, u64::from(peer.in_use))),
         )?;
         let shaken = all().map(|(labels, peer)| (labels, unix_seconds(peer.last_handshake)));
         let name = "shoal_tunnel_peer_last_handshake_timestamp";
-        let help = "When the last handshake with the peer was, in Unix time; 0: never";
+        let help = "Unix time of the last handshake with the peer, or 0 if there was none";
         self.family(name, help, Some(&Unit::Seconds), MetricType::Gauge, shaken, ConstGauge::new)?;
         self.counters(
             "shoal_tunnel_peer_sent",
-            "Bytes that were sent to the peer through the tunnel",
+            "Bytes sent to the peer through the tunnel",
             &Unit::Bytes,
             all().map(|(labels, peer)| (labels, peer.sent_bytes)),
         )?;
         self.counters(
             "shoal_tunnel_peer_received",
-            "Bytes that came from the peer through the tunnel",
+            "Bytes received from the peer through the tunnel",
             &Unit::Bytes,
             all().map(|(labels, peer)| (labels, peer.received_bytes)),
         )?;
@@ -293,7 +299,7 @@ impl Writer<'_> {
                 move |(cause, count): (&String, &u64)| (with_cause(labels.clone(), cause), *count);
             peer.drops.iter().map(drop).collect::<Vec<_>>()
         });
-        let help = "Packets of and to the peer that were dropped, by cause";
+        let help = "Dropped packets to and from the peer, by cause";
         self.counters("shoal_tunnel_peer_dropped", help, &packets(), drops)
     }
 }

@@ -88,19 +88,21 @@ impl DaemonConfig {
             (Some(format), _) => format,
             (None, None | Some("text")) => LogFormat::Text,
             (None, Some("json")) => LogFormat::Json,
-            (None, Some(other)) => bail!("log_format: `{other}` is neither text nor json"),
+            (None, Some(other)) => bail!("log_format: `{other}` is not valid: use text or json"),
         };
         let raft_timing = match file.raft_timing.as_deref() {
             None | Some("lan") => store::RaftTiming::LAN,
             Some("wan") => store::RaftTiming::WAN,
-            Some(other) => bail!("raft_timing: `{other}` is neither lan nor wan"),
+            Some(other) => bail!("raft_timing: `{other}` is not valid: use lan or wan"),
         };
         let encryption = match (args.encryption, file.encryption.as_deref()) {
             (Some(Encryption::Auto), _) | (None, None | Some("auto")) => EncryptionMode::Auto,
             (Some(Encryption::UserSpace), _) | (None, Some("user-space")) => {
                 EncryptionMode::UserSpace
             }
-            (None, Some(other)) => bail!("encryption: `{other}` is neither auto nor user-space"),
+            (None, Some(other)) => {
+                bail!("encryption: `{other}` is not valid: use auto or user-space")
+            }
         };
         let hostname = match args.hostname.clone().or(file.hostname) {
             Some(hostname) => hostname,
@@ -169,7 +171,7 @@ fn client_files(
     key: Option<PathBuf>,
 ) -> Result<pki::ClientTlsFiles> {
     let named = |path: Option<PathBuf>, field: &str| {
-        path.with_context(|| format!("{field}: is needed where clients are served over TLS"))
+        path.with_context(|| format!("{field}: required to serve the API over TLS"))
     };
     Ok(pki::ClientTlsFiles {
         ca: named(ca, "tlscacert")?,
@@ -186,7 +188,9 @@ fn parse_mirrors(written: Vec<String>) -> Result<Vec<String>> {
         host.is_some_and(|host| !host.is_empty() && !host.contains(['/', '@', '?', '#', ' ']))
     };
     match written.iter().find(|text| !is_root(text)) {
-        Some(wrong) => bail!("registry_mirrors: `{wrong}` is not like https://mirror.example.org"),
+        Some(wrong) => {
+            bail!("registry_mirrors: `{wrong}` is not a URL such as https://mirror.example.org")
+        }
         None => Ok(written),
     }
 }
@@ -229,7 +233,7 @@ fn read_file(named: Option<&Path>) -> Result<ConfigFile> {
 }
 
 fn host_name() -> Result<String> {
-    let name = nix::unistd::gethostname().context("cannot read the host's name")?;
+    let name = nix::unistd::gethostname().context("cannot read the hostname")?;
     Ok(name.to_string_lossy().into_owned())
 }
 

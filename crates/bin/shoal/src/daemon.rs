@@ -30,9 +30,9 @@ pub(crate) fn main(args: &DaemonArgs) -> Result<()> {
     log_to_stderr(&config)?;
     rustls::crypto::ring::default_provider()
         .install_default()
-        .map_err(|_| anyhow::anyhow!("a provider of cryptography is installed already"))?;
+        .map_err(|_| anyhow::anyhow!("a TLS crypto provider is already installed"))?;
     if let Err(error) = shim::open_files::raise() {
-        tracing::warn!(%error, "the limit of open files could not be raised");
+        tracing::warn!(%error, "cannot raise the open file limit");
     }
     let kept = api::InheritedSocket::take();
     let workers = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
@@ -55,7 +55,7 @@ async fn run(mut config: DaemonConfig, kept: api::InheritedSocket) -> Result<()>
         instance = instance.id,
         data_dir = %config.data_dir.display(),
         version = BUILD.version,
-        "daemon starts"
+        "daemon starting"
     );
     let containers =
         ContainerRuntime::open(runtime_options(&config, &instance)?).await.context("containers")?;
@@ -86,7 +86,7 @@ async fn run(mut config: DaemonConfig, kept: api::InheritedSocket) -> Result<()>
         async move { node.membership.resume().await }
     });
     report_ready_and_wait_for_stop().await?;
-    tracing::info!("daemon stops; containers go on");
+    tracing::info!("daemon stopping; containers keep running");
     resuming.abort();
     measuring.inspect(|task| task.abort());
     tasks.stop(&node).await;
@@ -109,7 +109,7 @@ fn runtime_options(config: &DaemonConfig, instance: &Instance) -> Result<runtime
         data_dir: config.data_dir.clone(),
         run_dir: config.run_dir.clone(),
         instance_id: instance.id.clone(),
-        binary: std::env::current_exe().context("cannot find this program")?,
+        binary: std::env::current_exe().context("cannot find the shoal executable")?,
         cgroup_parent: config.cgroup_parent.clone(),
         insecure_registries: config.insecure_registries.clone(),
         registry_mirrors: config.registry_mirrors.clone(),

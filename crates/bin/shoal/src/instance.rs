@@ -27,7 +27,7 @@ impl Instance {
         let file = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
         let file = file.with_context(|| format!("cannot open {}", path.display()))?;
         let Ok(lock) = Flock::lock(file, FlockArg::LockExclusiveNonblock) else {
-            bail!("--data-dir {}: another daemon uses it", data_dir.display());
+            bail!("--data-dir {}: in use by another daemon", data_dir.display());
         };
         Ok(Self { id: instance_id(&data_dir.join("instance"))?, _lock: lock })
     }
@@ -39,11 +39,14 @@ fn instance_id(path: &Path) -> Result<String> {
         if id.len() == INSTANCE_CHARS && id.bytes().all(|b| b.is_ascii_alphanumeric()) {
             return Ok(id.to_owned());
         }
-        bail!("{}: damaged, must be {INSTANCE_CHARS} letters and digits", path.display());
+        bail!(
+            "{}: the file is damaged: expected {INSTANCE_CHARS} letters and digits",
+            path.display()
+        );
     }
     let id = id_source()?.generate().to_string();
     let id = id[Id::TEXT_LEN - INSTANCE_CHARS..].to_owned();
-    pki::write_atomic(path, id.as_bytes(), 0o600).context("cannot write the instance's id")?;
+    pki::write_atomic(path, id.as_bytes(), 0o600).context("cannot write the instance ID")?;
     Ok(id)
 }
 
@@ -51,7 +54,7 @@ fn instance_id(path: &Path) -> Result<String> {
 pub(crate) fn id_source() -> Result<IdGenerator> {
     let mut seed = [0; 16];
     if SystemRandom::new().fill(&mut seed).is_err() {
-        bail!("the operating system gives no entropy");
+        bail!("cannot get random bytes from the operating system");
     }
     Ok(IdGenerator::new(u128::from_be_bytes(seed)))
 }

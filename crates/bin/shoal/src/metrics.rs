@@ -28,7 +28,7 @@ pub(crate) async fn bind(config: &mut DaemonConfig) -> Result<Option<MetricsServ
     let listener = listener.with_context(|| format!("--metrics-addr {wanted}: cannot listen"))?;
     let server = MetricsServer::new(listener)?;
     let address = SocketAddr::new(wanted.ip(), server.address().port());
-    tracing::info!(%address, "metrics are served");
+    tracing::info!(%address, "serving metrics");
     config.metrics_addr = Some(address);
     Ok(Some(server))
 }
@@ -69,7 +69,10 @@ async fn encryption(node: &Node) -> Option<EncryptionMetrics> {
     match tokio::time::timeout(ENCRYPTION_TIMEOUT, status).await {
         Ok(Ok(status)) => Some(encryption_metrics(status)),
         Ok(Err(error)) => {
-            tracing::warn!(error = %base::chain(&error), "metrics of encrypted networks");
+            tracing::warn!(
+                error = %base::chain(&error),
+                "cannot collect metrics for encrypted networks"
+            );
             None
         }
         Err(_) => None,

@@ -228,7 +228,7 @@ pub enum RuntimeError {
     #[error("{message}")]
     NotExecutable { message: String, code: i32 },
     /// The disk is full; free space below `path`.
-    #[error("no space left below {path}")]
+    #[error("no space left in {path}")]
     NoSpace { path: PathBuf },
     /// Anything else: the text says which step failed on what. Trying again may help.
     #[error("{step}: {problem}")]

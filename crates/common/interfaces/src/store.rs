@@ -48,12 +48,14 @@ pub enum ProposeError {
     /// Too few managers answer.
     #[error("the managers have no quorum")]
     NoQuorum,
-    #[error("proposal of {bytes} bytes is too large, at most {max} are allowed")]
+    #[error("proposal of {bytes} bytes is too large: the limit is {max}")]
     TooLarge { bytes: usize, max: usize },
-    #[error("no space left below {path}: {missing_bytes} bytes are missing")]
+    #[error("no space left in {path}: {missing_bytes} more bytes are needed")]
     NoSpace { path: PathBuf, missing_bytes: u64 },
     /// Timeout: it is unknown if the proposal will be applied.
-    #[error("no quorum of the managers answered in time: whether it was stored is not known")]
+    #[error(
+        "timed out waiting for a quorum of managers: the change may or may not have been stored"
+    )]
     TimedOut,
     /// The store has stopped; the daemon's log says why.
     #[error("the store has stopped: {reason}")]

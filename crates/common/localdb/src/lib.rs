@@ -30,7 +30,7 @@ pub fn open(path: &Path) -> Result<Database, Error> {
         Ok(Err(error)) if is_damage(&error) => error.to_string(),
         // The check may need disk space, and a node has to start on a full disk.
         Ok(Err(_)) => return Ok(Database::create(path)?),
-        Err(_) => "its pages make no sense".to_owned(),
+        Err(_) => "its pages are corrupt".to_owned(),
     };
     let aside = set_aside(path).map_err(Error::Io)?;
     tracing::error!(

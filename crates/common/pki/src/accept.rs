@@ -94,7 +94,7 @@ impl TlsIncoming {
                     self.slots.push_back((Instant::now(), handle));
                 }
                 Poll::Ready(Err(error)) => {
-                    tracing::warn!(%error, "connection could not be accepted");
+                    tracing::warn!(%error, "cannot accept a connection");
                     self.timer = Some(Box::pin(sleep(ACCEPT_PAUSE)));
                 }
             }
@@ -128,7 +128,7 @@ impl TlsIncoming {
         if started.elapsed() >= HANDSHAKE_EVICT_AGE {
             handle.abort();
             self.slots.pop_front();
-            tracing::debug!("oldest unfinished handshake evicted");
+            tracing::debug!("too many pending TLS handshakes; dropped the oldest");
             return true;
         }
         let mut timer = Box::pin(tokio::time::sleep_until(*started + HANDSHAKE_EVICT_AGE));
@@ -177,7 +177,7 @@ async fn handshake(
     addr: SocketAddr,
 ) -> Option<TlsConn> {
     if let Err(error) = tcp.set_nodelay(true) {
-        tracing::debug!(%addr, %error, "socket option refused");
+        tracing::debug!(%addr, %error, "cannot set a socket option");
     }
     let shake = async {
         let start = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
@@ -197,11 +197,11 @@ pub(crate) fn finish(
     let stream = match outcome {
         Ok(Ok(stream)) => stream?,
         Ok(Err(error)) => {
-            tracing::debug!(%addr, %error, "tls handshake failed");
+            tracing::debug!(%addr, %error, "TLS handshake failed");
             return None;
         }
         Err(_) => {
-            tracing::debug!(%addr, "tls handshake took too long");
+            tracing::debug!(%addr, "TLS handshake timed out");
             return None;
         }
     };
@@ -213,7 +213,7 @@ pub(crate) fn finish(
             Some(TlsConn { stream, peer, deadline })
         }
         Err(error) => {
-            tracing::debug!(%addr, %error, "peer certificate refused");
+            tracing::debug!(%addr, %error, "rejected the peer's certificate");
             None
         }
     }
@@ -234,7 +234,7 @@ impl AsyncRead for TlsConn {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if let Poll::Ready(error) = self.deadline.poll_end(cx) {
-            tracing::debug!(addr = %self.peer.addr, %error, "connection ended");
+            tracing::debug!(addr = %self.peer.addr, %error, "connection closed");
             return Poll::Ready(Err(error));
         }
         let before = buf.filled().len();

@@ -62,19 +62,19 @@ pub fn require_role<T>(
 ) -> Result<&NodeIdentity, Status> {
     let Some(identity) = peer_identity(request) else {
         return Err(Status::unauthenticated(format!(
-            "this call needs the certificate of {}",
+            "this call requires the certificate of {}",
             roles.text()
         )));
     };
     if identity.is_expired(now) {
         return Err(Status::unauthenticated(format!(
-            "certificate of node {} is not valid now: it ends at {}",
+            "the certificate of node {} is expired or not yet valid (expiry: {})",
             identity.node, identity.not_after
         )));
     }
     if !roles.include(identity.role) {
         return Err(Status::permission_denied(format!(
-            "this call needs the certificate of {}, node {} is a {}",
+            "this call requires the certificate of {}, but node {} is a {}",
             roles.text(),
             identity.node,
             identity.role

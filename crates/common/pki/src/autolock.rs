@@ -90,7 +90,7 @@ impl Debug for UnlockKey {
 
 /// The text is not an unlock key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("an unlock key begins with SWMKEY-1- and has 43 letters and digits more")]
+#[error("an unlock key is SWMKEY-1- followed by 43 characters")]
 pub struct InvalidUnlockKey;
 
 /// The keys that encrypt a node's secret files, shared by all their readers and writers.
@@ -191,7 +191,7 @@ impl Keys {
             let line = line.ok_or_else(|| {
                 IdentityFilesError::write(
                     path,
-                    std::io::Error::other("the system gives no entropy"),
+                    std::io::Error::other("cannot get random bytes from the operating system"),
                 )
             })?;
             locked = locked + &line + "\n";

@@ -157,7 +157,7 @@ pub enum CaError {
     #[error("CA certificate is not a certificate authority")]
     NotACa,
     /// Key and certificate are of different pairs.
-    #[error("CA key does not belong to the CA certificate")]
+    #[error("CA key does not match the CA certificate")]
     KeyMismatch,
     /// The cluster's certificate expiry is too short to renew in time.
     #[error("certificate expiry must be at least 1h")]
@@ -169,10 +169,10 @@ pub enum CaError {
     #[error("certificate signing request is not valid")]
     Request(#[source] rcgen::Error),
     /// Only P-256 keys are certified.
-    #[error("certificate signing request must hold a P-256 key")]
+    #[error("certificate signing request must contain a P-256 key")]
     RequestKey,
     /// The system has no entropy.
-    #[error("no certificate serial could be drawn")]
+    #[error("cannot generate a certificate serial number")]
     Entropy,
     /// The provider refused to sign.
     #[error("certificate could not be signed")]
@@ -346,7 +346,7 @@ mod tests {
             (good.clone(), Millis::from_secs(3_599), "at least 1h"),
             (String::new(), long, "signing request is not valid"),
             (tampered, long, "signing request is not valid"),
-            (other.pem().unwrap(), long, "must hold a P-256 key"),
+            (other.pem().unwrap(), long, "must contain a P-256 key"),
             ("x".repeat(20_000), long, "at most 16384 bytes"),
         ] {
             let error = issue(&request, expiry).unwrap_err().to_string();

@@ -39,13 +39,13 @@ pub enum ClientTlsError {
         #[source]
         source: io::Error,
     },
-    #[error("{path} must hold certificates in PEM")]
+    #[error("{path} must contain PEM certificates")]
     Certificates { path: String },
-    #[error("{path} must hold a private key in PEM, without a passphrase")]
+    #[error("{path} must contain a PEM private key without a passphrase")]
     Key { path: String },
-    #[error("the certificate, its key and the authority cannot be used together")]
+    #[error("the certificate, its key and the CA certificate cannot be used together")]
     Mismatch(#[source] rustls::Error),
-    #[error("the authority cannot be used")]
+    #[error("the CA certificate cannot be used")]
     Ca(#[source] rustls::client::VerifierBuilderError),
 }
 

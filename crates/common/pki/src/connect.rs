@@ -136,7 +136,7 @@ async fn dial(config: Arc<ClientConfig>, ca: &str) -> io::Result<TlsStream<TcpSt
         .map_err(io::Error::other)?;
     timeout(HANDSHAKE_TIMEOUT, TlsConnector::from(config).connect(name, tcp))
         .await
-        .map_err(|_| late("no tls handshake with"))?
+        .map_err(|_| late("no TLS handshake with"))?
 }
 
 /// Large enough for one big log entry in flight, so that round trips don't stall a stream.

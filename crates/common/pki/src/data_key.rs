@@ -85,13 +85,13 @@ impl Debug for DataKey {
 #[derive(Debug, thiserror::Error)]
 pub enum DataKeyError {
     /// The system has no entropy.
-    #[error("no data key could be drawn")]
+    #[error("cannot generate a data key")]
     Entropy,
     /// The file is not a data key: restore it, without it the log cannot be read.
     #[error("{0} is not a data key")]
     Damaged(PathBuf),
     /// A newer version wrote it: run that version.
-    #[error("{path} has format {format:?}, this version knows format {FORMAT}")]
+    #[error("{path} has format {format:?}, but this version supports format {FORMAT}")]
     Format { path: PathBuf, format: String },
     /// Reading or writing failed.
     #[error(transparent)]

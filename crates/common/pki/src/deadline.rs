@@ -83,7 +83,7 @@ impl AnonymousSlots {
         }
         if self.slots.len() >= ANONYMOUS_CONNECTIONS_MAX {
             self.slots.pop_front();
-            tracing::debug!("oldest connection without certificate ended");
+            tracing::debug!("too many connections without a certificate; closed the oldest");
         }
         let (held, place) = oneshot::channel();
         self.slots.push_back(held);

@@ -53,7 +53,9 @@ impl ProtocolDivert {
     ) -> io::Result<()> {
         let StartHandshake { accepted, io, .. } = start;
         let diverted = DivertedConnection { accepted, tcp: io.into_std()?, addr };
-        self.receiver.try_send(diverted).map_err(|_| io::Error::other("nobody takes it over"))
+        self.receiver
+            .try_send(diverted)
+            .map_err(|_| io::Error::other("no handler is available for the connection"))
     }
 }
 

@@ -143,7 +143,7 @@ pub enum IdentityFilesError {
     #[error("{0} is locked")]
     Locked(PathBuf),
     /// The key file is damaged or of another node: the node must leave and join again.
-    #[error("{0} holds no key that fits the certificate")]
+    #[error("{0} contains no key that matches the certificate")]
     NoKey(PathBuf),
 }
 

@@ -103,7 +103,7 @@ pub enum IdentityError {
     #[error("certificate subject must have exactly one {0}")]
     Subject(&'static str),
     /// CN or O is not an identity.
-    #[error("certificate subject {field} must be an id of 25 characters, not {text:?}")]
+    #[error("certificate subject {field} must be an ID of 25 characters, not {text:?}")]
     Id { field: &'static str, text: String },
     /// OU is neither `swarm-manager` nor `swarm-worker`.
     #[error("certificate subject OU must be swarm-manager or swarm-worker, not {0:?}")]

@@ -77,12 +77,12 @@ impl Debug for NodeKey {
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     /// The system has no entropy.
-    #[error("no private key could be generated")]
+    #[error("cannot generate a private key")]
     Generate(#[source] rcgen::Error),
     /// The text is damaged or of another kind. The source is left out: it could quote the key.
     #[error("private key must be a P-256 key in PKCS#8 PEM")]
     Parse,
     /// The request could not be written.
-    #[error("no certificate signing request could be made")]
+    #[error("cannot create a certificate signing request")]
     Request(#[source] rcgen::Error),
 }

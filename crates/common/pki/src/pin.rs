@@ -64,7 +64,7 @@ impl PinnedConnector {
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum PinError {
     /// No manager was reached: address, port or network are wrong.
-    #[error("no manager has answered with a certificate yet")]
+    #[error("no manager has presented a certificate yet")]
     NoHandshake,
     /// A manager was reached and is not one of the token's cluster.
     #[error(transparent)]

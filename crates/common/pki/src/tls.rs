@@ -138,19 +138,19 @@ pub enum TlsError {
     #[error("certificate chain is empty")]
     EmptyChain,
     /// No root, or one that cannot be a trust anchor.
-    #[error("CA certificate must hold at least one root and only roots")]
+    #[error("CA certificate must contain one or more root certificates and nothing else")]
     Roots,
     /// The private key is of another certificate.
-    #[error("private key does not belong to the certificate")]
+    #[error("private key does not match the certificate")]
     KeyMismatch(#[source] rustls::Error),
     /// The key is damaged.
     #[error("private key must be a P-256 key in PKCS#8 PEM")]
     Key,
     /// A replacement for another node or cluster would change who this node is.
-    #[error("a renewed certificate must keep node and cluster")]
+    #[error("a renewed certificate must have the same node ID and cluster ID")]
     OtherNode,
     /// The build lacks TLS 1.3.
-    #[error("tls provider has no TLS 1.3")]
+    #[error("the TLS provider does not support TLS 1.3")]
     Provider(#[source] rustls::Error),
     /// A PEM text is damaged.
     #[error(transparent)]

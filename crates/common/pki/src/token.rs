@@ -137,10 +137,10 @@ pub enum TokenError {
     #[error("--token: invalid join token: it must begin with SWMTKN-1-")]
     Prefix,
     /// The token was made by a newer or a FIPS cluster.
-    #[error("--token: invalid join token: version {0:?} is not known, only version 1 is")]
+    #[error("--token: invalid join token: version {0:?} is not supported, only version 1 is")]
     Version(String),
     /// The text was cut or run together.
-    #[error("--token: invalid join token: it must be SWMTKN-1-DIGEST-SECRET, and has other parts")]
+    #[error("--token: invalid join token: it must have the form SWMTKN-1-DIGEST-SECRET")]
     Parts,
     /// The digest was damaged in copying.
     #[error(
@@ -153,7 +153,7 @@ pub enum TokenError {
     )]
     Secret,
     /// The system has no entropy.
-    #[error("no secret for a join token could be drawn")]
+    #[error("cannot generate a join token secret")]
     Entropy,
 }
 

@@ -247,25 +247,27 @@ impl ServerCertVerifier for PinVerifier {
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum PeerMismatch {
     /// A worker answered where a manager was expected.
-    #[error("peer must be a manager, its certificate says {0}")]
+    #[error("peer must be a manager, but its certificate says {0}")]
     Role(CertificateRole),
     /// The address belongs to another cluster.
     #[error("peer belongs to another cluster, {0}")]
     Cluster(Id),
     /// The address belongs to another node by now.
-    #[error("peer must be node {expected}, its certificate says {found}")]
+    #[error("peer must be node {expected}, but its certificate says {found}")]
     Node { expected: Id, found: Id },
     /// The token is for another cluster, or the connection is being intercepted.
-    #[error("remote CA does not match fingerprint: the token is of another cluster")]
+    #[error("remote CA does not match fingerprint: the token belongs to another cluster")]
     Digest,
     /// The pinned certificate is no root.
     #[error("the CA certificate of the cluster cannot be used as a root")]
     Root,
     /// A certificate of the cluster is not valid yet or any more, by this host's clock.
-    #[error("this host's clock says {0}: by it, the certificates of the manager are not valid")]
+    #[error(
+        "the manager's certificates are not valid according to this host's clock, which says {0}"
+    )]
     Clock(Timestamp),
     /// The manager's own certificate does not follow from the pinned root.
-    #[error("the manager's certificate is refused")]
+    #[error("the manager's certificate was rejected")]
     Chain(#[source] Error),
 }
 

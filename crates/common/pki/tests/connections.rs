@@ -241,11 +241,11 @@ async fn a_pinned_client_refuses_another_cluster_and_a_worker() {
     let other = RootCa::generate(wall_now()).unwrap();
     for (server, text) in [
         (tls(&other, 1, CertificateRole::Manager, 9), "remote CA does not match fingerprint"),
-        (tls(&root, 1, CertificateRole::Worker, 9), "certificate is refused"),
+        (tls(&root, 1, CertificateRole::Worker, 9), "certificate was rejected"),
         // One of the two clocks is wrong, not the token.
         (
             tls_at(&root, 1, CertificateRole::Manager, 9, wall_now() + Millis(9 << 30)),
-            "this host's clock says",
+            "according to this host's clock",
         ),
     ] {
         let (addr, _seen) = serve(&server).await;

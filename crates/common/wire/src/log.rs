@@ -35,7 +35,7 @@ pub enum StorageFormatError {
     #[error("stored message cannot be decoded")]
     Decode(#[from] prost::DecodeError),
     /// Written by a newer version: run that one.
-    #[error("stored format is {found}, this version reads up to {FORMAT_LEVEL}")]
+    #[error("stored format is {found}, but this version reads only up to {FORMAT_LEVEL}")]
     Format { found: u32 },
     /// Written by a newer version: run that one.
     #[error("stored message has fields that this version does not know")]
@@ -44,9 +44,9 @@ pub enum StorageFormatError {
     Invalid(#[from] Fault),
     #[error("snapshot is damaged: {0}")]
     Snapshot(#[from] state::RestoreError),
-    #[error("snapshot ends early or is cut off")]
+    #[error("snapshot is truncated")]
     Truncated,
-    #[error("reading the snapshot")]
+    #[error("cannot read the snapshot")]
     Read(#[source] std::io::Error),
 }
 
@@ -134,9 +134,9 @@ fn pack_tasks(ids: impl Iterator<Item = TaskId>) -> Bytes {
 fn unpack<T>(packed: &[u8], item: fn(&[u8]) -> Option<T>) -> Result<Vec<T>, Fault> {
     let chunks = packed.chunks_exact(16);
     if !chunks.remainder().is_empty() {
-        return Err(stored_fault("is not a list of ids"));
+        return Err(stored_fault("is not a list of IDs"));
     }
-    chunks.map(|id| item(id).ok_or(stored_fault("holds a bad id"))).collect()
+    chunks.map(|id| item(id).ok_or(stored_fault("contains an invalid ID"))).collect()
 }
 
 /// Returns `None` for a change that the proposal itself encodes.
@@ -499,7 +499,7 @@ fn quarantine_to_wire(what: Quarantined, until: Timestamp) -> form::Resting {
 }
 
 fn quarantine_from_wire(form: &form::Resting) -> Result<(Quarantined, Timestamp), Fault> {
-    let bad = || stored_fault("rests without being anything");
+    let bad = || stored_fault("has a quarantine entry without a value");
     let what = match form.what.as_ref().ok_or_else(bad)? {
         What::Address(f) => {
             let v4 = <[u8; 4]>::try_from(&*f.address).map(IpAddr::from);

@@ -54,7 +54,7 @@ fn check_manages(view: &Snapshot, node: NodeId) -> Result<(), Status> {
     match view.node(node).map(|node| node.role) {
         Some(NodeRole::Manager) => Ok(()),
         Some(NodeRole::Worker) | None => {
-            let message = format!("Permission denied: node {node} is not a manager any more");
+            let message = format!("Permission denied: node {node} is no longer a manager");
             Err(fault_to_status(&Fault::new(ErrorCode::PermissionDenied, message)))
         }
     }

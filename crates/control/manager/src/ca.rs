@@ -49,7 +49,10 @@ pub(crate) fn begin_rotation(
         node.status.state == NodeState::Ready && node.description.trust.is_empty()
     };
     if let Some(node) = view.nodes().find(is_older) {
-        let message = format!("{} runs a Shoal that cannot follow to another one", node.hostname());
+        let message = format!(
+            "{} runs a version of Shoal that does not support CA rotation",
+            node.hostname()
+        );
         let fault = Fault::new(ErrorCode::FailedPrecondition, message);
         return Err(fault.hint("upgrade Shoal on that node first"));
     }

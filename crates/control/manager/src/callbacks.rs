@@ -48,10 +48,10 @@ impl PendingCalls {
     pub(crate) fn register(&self, id: Id, node: NodeId) -> Result<PendingCall, &'static str> {
         let mut waiting = self.lock();
         if waiting.len() >= CALLS_MAX {
-            return Err("too many requests wait for nodes");
+            return Err("too many requests are waiting for nodes");
         }
         if waiting.values().filter(|(of, _)| *of == node).count() >= CALLS_PER_NODE_MAX {
-            return Err("too many requests wait for it");
+            return Err("too many requests are waiting for it");
         }
         let (sender, arrived) = oneshot::channel();
         waiting.insert(id, (node, sender));
@@ -70,7 +70,8 @@ impl PendingCalls {
         timeout(CALL_TIMEOUT.as_duration(), connection.read_exact(&mut id)).await??;
         let peer = connection.connect_info().identity.map(|identity| NodeId(identity.node));
         let waits = Id::from_bytes(&id).zip(peer).and_then(|(id, node)| self.take(id, node));
-        let waits = waits.ok_or_else(|| io::Error::other("nobody waits for it"))?;
+        let waits =
+            waits.ok_or_else(|| io::Error::other("no request is waiting for this connection"))?;
         // The caller may have just given up.
         let _ = waits.send(connection);
         Ok(())
@@ -106,7 +107,7 @@ pub async fn accept_callbacks(
         let calls = calls.clone();
         arriving.spawn(async move {
             if let Err(error) = calls.accept(connection).await {
-                tracing::debug!(%error, "a node's connection for a call is closed");
+                tracing::debug!(%error, "a node's callback connection closed");
             }
         });
     }

@@ -141,7 +141,7 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
             (false, false) => Err(Fault {
                 code: ErrorCode::PermissionDenied,
                 ..Fault::invalid("--token", "A valid join token is necessary to join this cluster")
-                    .hint("ask a manager: shoal swarm join-token worker")
+                    .hint("to get one, run this on a manager: shoal swarm join-token worker")
             }),
         }
     }
@@ -172,14 +172,14 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
         let written = view.format_level();
         if reads < written {
             let message = format!(
-                "its Shoal is too old to manage this cluster: it reads format {reads}, the \
-                 managers write {written}"
+                "its version of Shoal is too old to manage this cluster: it reads format {reads}, \
+                 but the managers write {written}"
             );
             let fault = Fault::new(ErrorCode::FailedPrecondition, message);
             return Err(fault.hint("upgrade Shoal on that node"));
         }
         if known.spec.role != NodeRole::Manager {
-            let message = "this node is not to be a manager: promote it first";
+            let message = "this node does not have the manager role: promote it first";
             return Err(Fault::new(ErrorCode::FailedPrecondition, message));
         }
         // 63 random bits, so that it is never reused and differs from the node ID.
@@ -202,7 +202,10 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
         if wait_until_demoted(&self.store, &self.clock, node).await {
             return Ok(());
         }
-        Err(Fault::new(ErrorCode::TimedOut, "the managers have not let this node go yet"))
+        Err(Fault::new(
+            ErrorCode::TimedOut,
+            "this node has not been removed from the Raft members yet",
+        ))
     }
 }
 

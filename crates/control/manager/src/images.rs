@@ -53,7 +53,7 @@ impl PeerRelay {
         store.read_barrier().await.map_err(|error| proposal_fault(&error))?;
         let view = store.snapshot();
         if view.format_level() < limits::PEERS_LEVEL {
-            let message = "images reach other nodes once all managers are upgraded";
+            let message = "images will be shared with other nodes once all managers are upgraded";
             return Err(Fault::new(ErrorCode::FailedPrecondition, message));
         }
         let sender = view.node(node).ok_or_else(|| removed_error(node))?;
@@ -100,7 +100,7 @@ impl PeerRelay {
         loop {
             let view = self.api.snapshot();
             if !may_fetch(&view, to, image) {
-                return Err(refusal("this node has no task of the image"));
+                return Err(refusal("this node has no task that uses the image"));
             }
             let is_usable = |node| {
                 node != to
@@ -117,7 +117,7 @@ impl PeerRelay {
                 false
             });
             match source {
-                ImageSource::None => return Err(refusal("no node that answers has it")),
+                ImageSource::None => return Err(refusal("no reachable node has it")),
                 _ if request.probe => return Err(PeerReply::default()),
                 ImageSource::Node(from) => {
                     return Ok(Transfer {

@@ -46,7 +46,7 @@ pub fn not_leader(leader: Option<&str>) -> Fault {
 /// The fault of a change whose leader cannot be reached.
 #[must_use]
 pub fn leader_unreachable(address: &str) -> Fault {
-    not_leader(None).hint(format!("the last known leader, {address}, is away"))
+    not_leader(None).hint(format!("the last known leader, {address}, is unreachable"))
 }
 
 /// Converts any proposal error into a fault.
@@ -67,8 +67,9 @@ pub fn proposal_fault(error: &ProposeError) -> Fault {
 /// it answered.
 #[must_use]
 pub fn replaced_meanwhile() -> Fault {
-    let message = "the leader was replaced before it answered: the write may have been stored";
-    Fault::new(ErrorCode::Unavailable, message).hint("look, and repeat it when it was not")
+    let message = "the leader changed before it responded: the write may have been stored";
+    Fault::new(ErrorCode::Unavailable, message)
+        .hint("check whether the change was applied, and repeat it if not")
 }
 
 /// The answer to a call, unless the leader that was asked is replaced first.

@@ -23,7 +23,7 @@ pub async fn run<S: Store, C: Clock>(
     loop {
         let stands = may_campaign(&store.snapshot(), store.raft_id());
         if stands != reported {
-            tracing::warn!(stands, "whether this manager may lead has changed");
+            tracing::warn!(stands, "this manager's eligibility for leadership changed");
             tell(stands);
             reported = stands;
         }

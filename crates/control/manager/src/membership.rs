@@ -70,9 +70,9 @@ async fn step<S: Store, C: Clock>(store: &S, clock: &C, dispatcher: &DispatcherH
         .or_else(|| decide_format_level(&view, &members, &dispatcher.format_levels()))
         .or_else(|| decide_ca_rotation(&view, clock.now()));
     let Some(step) = step else { return };
-    tracing::info!(?step, "changing the managers");
+    tracing::info!(?step, "changing the Raft members");
     if let Err(error) = perform(store, clock, step).await {
-        tracing::warn!(%error, "could not change the managers, trying again");
+        tracing::warn!(%error, "cannot change the Raft members; retrying");
     }
 }
 

@@ -143,12 +143,13 @@ impl<S: Store, C: Clock> NetworkConnector<'_, S, C> {
 }
 
 fn too_many_conflicts() -> Fault {
-    let message = "others take the addresses of the network as fast as they are chosen";
+    let message =
+        "cannot allocate an address because of concurrent allocations on the network: try again";
     Fault::new(ErrorCode::Unavailable, message)
 }
 
 fn identity(bytes: &[u8], field: &str) -> Result<base::Id, Fault> {
-    base::Id::from_bytes(bytes).ok_or_else(|| Fault::invalid(field, "is not an identity"))
+    base::Id::from_bytes(bytes).ok_or_else(|| Fault::invalid(field, "is not a valid ID"))
 }
 
 /// Request of a node to connect one of its tasks to a network.
@@ -182,7 +183,7 @@ fn own_task(view: &Snapshot, node: NodeId, task: TaskId) -> Result<&Task, Fault>
         Some(found) if found.node == Some(node) => Ok(found),
         // A node may not even learn whether another node's task exists.
         Some(_) | None => {
-            let message = format!("Permission denied: task {task} is not one of node {node}");
+            let message = format!("Permission denied: task {task} does not belong to node {node}");
             Err(Fault::new(ErrorCode::PermissionDenied, message))
         }
     }
@@ -201,9 +202,8 @@ fn plan(
     let name = &network.spec.name;
     if !network.spec.attachable || network.spec.driver != NetworkDriver::Overlay {
         let message = format!("network {name} not manually attachable");
-        return Err(
-            Fault::new(ErrorCode::PermissionDenied, message).hint("make it with --attachable")
-        );
+        return Err(Fault::new(ErrorCode::PermissionDenied, message)
+            .hint("create the network with --attachable"));
     }
     match connect(view, now, network, &request.addresses)? {
         ConnectOutcome::GrowFirst(atom) => Ok((atom, None)),
@@ -267,11 +267,19 @@ mod tests {
             aliases: vec!["db".into()],
         };
         for (request, code, part) in [
-            (request(other, "net1", &[]), ErrorCode::PermissionDenied, "is not one of node"),
-            (request(TaskId::MAX, "net1", &[]), ErrorCode::PermissionDenied, "is not one of node"),
+            (request(other, "net1", &[]), ErrorCode::PermissionDenied, "does not belong to node"),
+            (
+                request(TaskId::MAX, "net1", &[]),
+                ErrorCode::PermissionDenied,
+                "does not belong to node",
+            ),
             (request(own, "net2", &[]), ErrorCode::PermissionDenied, "not manually attachable"),
             (request(own, "net3", &[]), ErrorCode::NotFound, "network net3 not found"),
-            (request(own, "net1", &["10.9.0.2"]), ErrorCode::Invalid, "is no address"),
+            (
+                request(own, "net1", &["10.9.0.2"]),
+                ErrorCode::Invalid,
+                "is not a valid container address",
+            ),
         ] {
             let fault = plan(&view, now, node_id("a"), &request).unwrap_err();
             assert_eq!(fault.code, code, "{fault}");

@@ -355,7 +355,11 @@ impl<S: Store, C: Clock> Reconciler<S, C> {
                 change_sets.push(change_set);
             }
             Err(refusal) => {
-                tracing::error!(decider = D::NAME, %refusal, "plan refused on its own snapshot");
+                tracing::error!(
+                    decider = D::NAME,
+                    %refusal,
+                    "a plan was rejected by the snapshot that it was made from"
+                );
             }
         }
     }
@@ -367,13 +371,13 @@ impl<S: Store, C: Clock> Reconciler<S, C> {
                 let refused = applied.results.iter().filter(|result| result.is_err()).count();
                 if refused > 0 {
                     // Another entry was committed in between, so rescan everything.
-                    tracing::debug!(refused, "atoms were refused, looking again");
+                    tracing::debug!(refused, "some changes were rejected; planning again");
                     self.next_scan = Millis::ZERO;
                 }
             }
             Err(ProposeError::NotLeader { .. }) => self.forget(),
             Err(error) => {
-                tracing::warn!(%error, "decisions could not be stored, trying again");
+                tracing::warn!(%error, "cannot store decisions; retrying");
                 self.next_scan = Millis::ZERO;
                 let wait = self.timing.retry_period;
                 self.retry_at = Some(Millis(self.clock.monotonic().0 + wait.0));

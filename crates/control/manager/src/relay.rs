@@ -79,7 +79,7 @@ impl PeerRelay {
             streams.spawn(async move {
                 let _share = share;
                 if let Err(error) = exchange.handle_stream(from, connection).await {
-                    tracing::debug!(%error, "a stream between nodes has ended");
+                    tracing::debug!(%error, "a relayed stream between nodes closed");
                 }
             });
         }
@@ -97,7 +97,7 @@ impl PeerRelay {
                     .images()
                     .any(|item| item.id == request.image && item.replicas.contains(&to));
                 if !is_manager && !is_replica {
-                    let reply = refusal("that node is no keeper of the image");
+                    let reply = refusal("that node is not a replica of the image");
                     return write_frame(&mut stream, &reply.encode_to_vec()).await;
                 }
                 return self.connect(stream, from, to, request.image).await;
@@ -114,7 +114,8 @@ impl PeerRelay {
                 false => {
                     write_frame(
                         &mut stream,
-                        &refusal("it holds no volume of this node").encode_to_vec(),
+                        &refusal("it is not the standby for any volume of this node")
+                            .encode_to_vec(),
                     )
                     .await
                 }

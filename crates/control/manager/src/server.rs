@@ -79,7 +79,7 @@ pub async fn serve_managers<S: Store, C: Clock>(
         while connections.try_join_next().is_some() {}
         let Ok(connection) = accepted else { continue };
         if connections.len() >= CONNECTIONS_MAX {
-            tracing::warn!("too many managers' connections: one is closed");
+            tracing::warn!("too many connections from managers; closing one");
             continue;
         }
         let managers = managers.clone();
@@ -99,7 +99,7 @@ pub async fn serve_managers<S: Store, C: Clock>(
                 }
             });
             if let Err(error) = served.await {
-                tracing::debug!(%error, "a manager's connection has ended");
+                tracing::debug!(%error, "connection from a manager closed");
             }
         };
         connections.spawn(speaking.instrument(span));

@@ -83,14 +83,14 @@ impl AppliedIndex {
         if let Some(file) = self.0.file.as_ref().filter(|_| unsynced)
             && let Err(error) = file.sync()
         {
-            tracing::warn!(%error, "the applied position is not durable");
+            tracing::warn!(%error, "cannot sync the applied Raft index to disk");
         }
     }
 
     fn write(&self, state: &mut State, id: &LogId) {
         let Some(file) = self.0.file.as_ref().filter(|_| id.index > state.index) else { return };
         if let Err(error) = file.write_all_at(&encode(id), 0) {
-            tracing::warn!(%error, "the applied position cannot be written");
+            tracing::warn!(%error, "cannot write the applied Raft index");
         }
         state.index = id.index;
         state.unsynced = true;
@@ -110,7 +110,7 @@ fn create(disk: &dyn Disk) -> Option<Arc<dyn DiskFile>> {
     match created {
         Ok(file) => Some(file),
         Err(error) => {
-            tracing::warn!(%error, "the applied position is not kept");
+            tracing::warn!(%error, "cannot store the applied Raft index");
             None
         }
     }

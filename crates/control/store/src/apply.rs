@@ -116,7 +116,7 @@ impl<M: Machine> Applier<M> {
         command: Command,
         response: oneshot::Receiver<Result<T, String>>,
     ) -> Result<T, String> {
-        let gone = || "the state machine's thread is gone".to_owned();
+        let gone = || "the state machine thread has stopped".to_owned();
         self.queue.send(command).await.map_err(|_| gone())?;
         response.await.map_err(|_| gone())?
     }

@@ -71,7 +71,7 @@ impl RaftNetworkFactory<Types> for ClientFactory {
 impl ClientFactory {
     fn client(&self, target: u64, node: &Peer) -> Client {
         let client = self.connect(node).map_err(|reason| {
-            tracing::error!(raft.peer = target, %reason, "member cannot be dialled");
+            tracing::error!(raft.peer = target, %reason, "cannot connect to a Raft member");
             reason
         });
         Client {
@@ -252,7 +252,7 @@ impl RaftNetworkV2<Types> for Client {
             biased;
             closed = cancel => return Err(closed.into()),
             response = tokio::time::timeout(SNAPSHOT_LIMIT, call) => {
-                let too_long = |_| Err(Status::deadline_exceeded("snapshot took too long"));
+                let too_long = |_| Err(Status::deadline_exceeded("snapshot transfer timed out"));
                 response.unwrap_or_else(too_long)
             }
         };

@@ -16,9 +16,9 @@ use crate::raft_types::{
 /// The bytes are not what this version writes: damage, or a newer version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CodecError {
-    #[error("{0} ends too early")]
+    #[error("{0} is truncated")]
     Short(&'static str),
-    #[error("{0} has bytes behind its end")]
+    #[error("{0} has trailing bytes")]
     Long(&'static str),
     #[error("{what} of kind {kind} is not known to this version")]
     Unknown { what: &'static str, kind: u8 },

@@ -82,7 +82,7 @@ impl<M: Machine> DiskMonitor<M> {
             let stands = now == DiskSpace::Enough && *self.may_lead.borrow();
             let may_lead = stands || needed || self.is_alone();
             if may_lead != elected {
-                tracing::info!(may_lead, "standing for election has changed");
+                tracing::info!(may_lead, "this manager's eligibility for election changed");
                 self.raft.runtime_config().elect(may_lead);
                 elected = may_lead;
             }
@@ -121,7 +121,7 @@ impl<M: Machine> DiskMonitor<M> {
         let free = match self.disk.free_bytes() {
             Ok(free) => free,
             Err(error) => {
-                tracing::warn!(%error, "free disk space is not known");
+                tracing::warn!(%error, "cannot determine the free disk space");
                 return before.clone();
             }
         };
@@ -151,7 +151,7 @@ impl<M: Machine> DiskMonitor<M> {
             Ok(())
         };
         if let Err(error) = requested {
-            tracing::debug!(%error, "log could not be compacted");
+            tracing::debug!(%error, "cannot compact the Raft log");
         }
     }
 }
@@ -186,12 +186,12 @@ pub(crate) async fn give_up_leadership<M: Machine>(
     };
     match target {
         Some(target) => {
-            tracing::info!(raft.peer = target, "leadership is handed over");
+            tracing::info!(raft.peer = target, "handing over leadership");
             if let Err(error) = raft.trigger().transfer_leader(target).await {
-                tracing::warn!(%error, "leadership could not be handed over");
+                tracing::warn!(%error, "cannot hand over leadership");
             }
         }
-        None => tracing::debug!("there is nobody to lead instead"),
+        None => tracing::debug!("no other manager can take over leadership"),
     }
     true
 }

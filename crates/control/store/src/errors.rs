@@ -33,7 +33,7 @@ pub enum OpenError {
     #[error("address must be at most {} bytes", crate::limits::ADDRESS_BYTES_MAX)]
     Address,
     /// The timings contradict each other.
-    #[error("raft timing is not possible: {reason}")]
+    #[error("invalid Raft timing: {reason}")]
     Timing { reason: String },
     /// Log and snapshot contradict each other, or Raft refuses them.
     #[error("raft could not be started: {reason}")]
@@ -45,7 +45,7 @@ pub enum OpenError {
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// A defect.
-    #[error("the store panicked while it was started")]
+    #[error("the store panicked during startup")]
     Panicked,
 }
 
@@ -71,7 +71,7 @@ pub enum ProposeError {
     #[error("the store has stopped: {0}")]
     Halted(Arc<str>),
     /// The proposal may or may not have been stored. Read the state before retrying.
-    #[error("no answer to the proposal in time: it may have been stored or not")]
+    #[error("the proposal timed out: it may or may not have been stored")]
     Unknown,
 }
 
@@ -115,10 +115,10 @@ pub enum MembershipError {
     #[error("can't find manager in raft memberlist")]
     NotFound,
     /// The raft number belongs to another node: numbers are never used twice.
-    #[error("raft number {0:x} belongs to another node")]
+    #[error("Raft ID {0:x} belongs to another node")]
     Taken(u64),
     /// There are as many members as there may be.
-    #[error("the cluster has {0} raft members, which is the most there may be")]
+    #[error("the cluster already has the maximum of {0} Raft members")]
     TooMany(usize),
     /// So few managers would answer that nothing could be decided any more.
     #[error(
@@ -130,10 +130,10 @@ pub enum MembershipError {
     #[error("manager is {behind} log entries behind and cannot vote yet")]
     Behind { behind: u64 },
     /// Another change is under way.
-    #[error("another change of the members is under way")]
+    #[error("another membership change is in progress")]
     InProgress,
     /// The cluster exists already.
-    #[error("this manager is part of a cluster already")]
+    #[error("this manager is already part of a cluster")]
     Initialized,
     /// As for a proposal.
     #[error(transparent)]

@@ -17,9 +17,9 @@ const CHUNK_BYTES: usize = 1024 * 1024;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
-    #[error("it is not a file of `shoal swarm backup`, or one of a newer version")]
+    #[error("the file was not created by `shoal swarm backup`, or was created by a newer version")]
     Format,
-    #[error("the key is not that of this file, or the file is damaged")]
+    #[error("the key does not match this file, or the file is damaged")]
     Seal,
     #[error(transparent)]
     State(#[from] wire::StorageFormatError),

@@ -24,7 +24,7 @@ pub enum RaftIdError {
     #[error(transparent)]
     Write(#[from] IdentityFilesError),
     /// The file is damaged, or a newer version wrote it.
-    #[error("{0} is not of a format this version knows")]
+    #[error("{0} has a format that this version does not support")]
     Format(PathBuf),
     /// The directory is another manager's: name the right one.
     #[error("{path} belongs to {found}, not to {expected}")]
@@ -78,7 +78,7 @@ struct StoredIdentity {
 
 impl StoredIdentity {
     fn describe(&self) -> String {
-        format!("raft number {:x} of node {} in cluster {}", self.raft_id, self.node, self.cluster)
+        format!("Raft ID {:x} of node {} in cluster {}", self.raft_id, self.node, self.cluster)
     }
 }
 

@@ -49,7 +49,7 @@ impl<M: Machine> RaftService<M> {
         let route = route.ok_or_else(|| Status::invalid_argument("raft message lacks route"))?;
         if route.to != self.own {
             return Err(Status::failed_precondition(format!(
-                "this manager has raft number {:x}, the message is for {:x}",
+                "this manager has Raft ID {:x}, but the message is for {:x}",
                 self.own, route.to
             )));
         }
@@ -62,7 +62,7 @@ impl<M: Machine> RaftService<M> {
             }
             None if !self.has_leader(&metrics) => Ok(()),
             _ => Err(Status::permission_denied(format!(
-                "node {} is not the member with raft number {:x}",
+                "node {} is not the member with Raft ID {:x}",
                 caller.node, route.from
             ))),
         }
@@ -100,7 +100,7 @@ impl<M: Machine> RaftService<M> {
                     return blocking(move || SnapshotWriter::finish(writer)).await;
                 }
                 Part::End(_) | Part::Head(_) => {
-                    return Err(Status::invalid_argument("snapshot has a piece too few or many"));
+                    return Err(Status::invalid_argument("snapshot has a missing or extra chunk"));
                 }
             }
         }
@@ -176,7 +176,7 @@ impl<M: Machine> raft_server::Raft for RaftService<M> {
         let caller = manager(&request)?.clone();
         let mut parts = request.into_inner();
         let Part::Head(head) = next_part(&mut parts).await? else {
-            return Err(Status::invalid_argument("snapshot lacks its head"));
+            return Err(Status::invalid_argument("snapshot has no header"));
         };
         self.authorize(&caller, head.route)?;
         let ballot: Ballot = convert::required_ballot(head.ballot).map_err(malformed)?;
@@ -212,9 +212,9 @@ async fn next_part(
     parts: &mut Streaming<pb::SnapshotPart>,
 ) -> Result<pb::snapshot_part::Part, Status> {
     let next = tokio::time::timeout(SNAPSHOT_IDLE, parts.message()).await;
-    let next = next.map_err(|_| Status::deadline_exceeded("snapshot makes no progress"))??;
+    let next = next.map_err(|_| Status::deadline_exceeded("snapshot transfer has stalled"))??;
     let part = next.and_then(|message| message.part);
-    part.ok_or_else(|| Status::invalid_argument("snapshot ends before its end"))
+    part.ok_or_else(|| Status::invalid_argument("snapshot is truncated"))
 }
 
 /// File work, off the raft thread.
@@ -225,7 +225,7 @@ async fn blocking<T: Send + 'static>(
     match done.map_err(|_| Status::internal("snapshot could not be written"))? {
         Ok(value) => Ok(value),
         Err(error) if is_full(&error) => {
-            Err(Status::resource_exhausted(format!("no room for a snapshot: {error}")))
+            Err(Status::resource_exhausted(format!("no disk space for a snapshot: {error}")))
         }
         Err(error) => Err(Status::internal(format!("snapshot could not be written: {error}"))),
     }

@@ -60,7 +60,8 @@ impl SnapshotStore {
     /// Begins a file; `purpose` tells concurrent writers apart.
     pub(crate) fn create(&self, purpose: &str, meta: &SnapshotMeta) -> io::Result<SnapshotWriter> {
         let name = format!("{PREFIX}{purpose}.tmp");
-        let salt = encryption::salt().ok_or_else(|| io::Error::other("no entropy for a salt"))?;
+        let salt =
+            encryption::salt().ok_or_else(|| io::Error::other("cannot generate a random salt"))?;
         let file = self.disk.create(&name)?;
         let mut head = vec![0; HEAD_BYTES];
         head[..8].copy_from_slice(MAGIC);
@@ -138,10 +139,12 @@ impl SnapshotStore {
         }
         let format = u16::from_le_bytes([head[8], head[9]]);
         if format != FORMAT {
-            return Err(bad(format!("has format {format}, this version knows format {FORMAT}")));
+            return Err(bad(format!(
+                "has format {format}, but this version supports format {FORMAT}"
+            )));
         }
         if crc32c::crc32c(&head[..HEAD_BYTES - 4]).to_le_bytes() != head[HEAD_BYTES - 4..] {
-            return Err(bad("has a damaged head".to_owned()));
+            return Err(bad("has a damaged header".to_owned()));
         }
         let mut salt = [0; SALT_BYTES];
         salt.copy_from_slice(&head[12..12 + SALT_BYTES]);

@@ -196,7 +196,7 @@ impl<M: Machine> RaftSnapshotBuilder<Types> for SnapshotJob<M> {
                     return Ok(Snapshot { meta: self.meta.clone(), snapshot: file });
                 }
                 Err(error) if is_full(&error) => {
-                    tracing::warn!(%error, "no room for a snapshot");
+                    tracing::warn!(%error, "no disk space for a snapshot");
                     tokio::time::sleep(SNAPSHOT_RETRY).await;
                 }
                 Err(error) => return Err(error),

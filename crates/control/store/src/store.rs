@@ -529,7 +529,7 @@ async fn wait_for_membership<M: Machine>(raft: &RaftOf<M>, tuning: StoreTuning) 
             metrics.membership_config.membership().nodes().next().is_some()
         };
         let limit = Some(tuning.timing.election_max());
-        drop(raft.wait(limit).metrics(known, "members known").await);
+        drop(raft.wait(limit).metrics(known, "Raft members updated").await);
     }
 }
 
@@ -567,7 +567,9 @@ fn check_no_gap(wal: &Wal, snapshot: &Mutex<Option<SnapshotFile>>) -> Result<(),
         return Ok(());
     }
     let reason = match covered {
-        Some(covered) => format!("entries {} to {purged} are in no file", covered + 1),
+        Some(covered) => {
+            format!("entries {} to {purged} are missing from the log files", covered + 1)
+        }
         None => format!("the snapshot with the entries up to {purged} is missing"),
     };
     Err(OpenError::Raft { reason })

@@ -68,6 +68,6 @@ async fn until(mut stopped: watch::Receiver<bool>) {
 fn raise_priority() {
     let own = rustix::thread::gettid();
     if let Err(error) = rustix::process::setpriority_process(Some(own), RAFT_THREAD_NICE) {
-        tracing::info!(%error, "raft thread keeps the usual priority");
+        tracing::info!(%error, "cannot raise the priority of the Raft thread");
     }
 }

@@ -29,7 +29,7 @@ pub fn authorize(
     if role.permission < right {
         let has = role.permission.name();
         let needs = right.name();
-        return rejected(format!("has the right {has}, and this needs {needs}"));
+        return rejected(format!("has {has} permission, but this requires {needs}"));
     }
     let Some(stacks) = role.stacks.as_ref().filter(|_| right > Permission::Open) else {
         return Ok(());
@@ -37,12 +37,12 @@ pub fn authorize(
     match object {
         AccessTarget::None if right == Permission::View => Ok(()),
         AccessTarget::One { stack: Some(stack), .. } if stacks.contains(stack) => Ok(()),
-        AccessTarget::None => rejected("may change objects of its stacks only".to_owned()),
+        AccessTarget::None => rejected("may only change objects in its own stacks".to_owned()),
         AccessTarget::One { name, stack: Some(stack) } => {
-            rejected(format!("has no right to {name} of stack {stack}"))
+            rejected(format!("has no permission for {name} in stack {stack}"))
         }
         AccessTarget::One { name, stack: None } => {
-            rejected(format!("has no right to {name}, which is in none of its stacks"))
+            rejected(format!("has no permission for {name}, which is not in any of its stacks"))
         }
     }
 }

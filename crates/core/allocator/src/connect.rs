@@ -29,12 +29,12 @@ pub fn connect(
 ) -> Result<ConnectOutcome, Fault> {
     let name = &network.spec.name;
     if !network.is_allocated() {
-        let message = format!("network {name} has no subnet: the pools are used up");
+        let message = format!("network {name} has no subnet: the address pools are exhausted");
         return Err(Fault::new(ErrorCode::FailedPrecondition, message));
     }
     for address in requested {
         if !network.subnets.iter().any(|subnet| subnet.is_assignable(*address)) {
-            let message = format!("{address} is no address that a container of {name} may have");
+            let message = format!("{address} is not a valid container address on network {name}");
             return Err(Fault::invalid(flag(*address), message));
         }
     }

@@ -129,7 +129,7 @@ fn allocate_node_number(view: &Snapshot, id: NodeId) -> Plan {
     let next = cluster.next_node_number.clamp(1, NODE_NUMBER_MAX);
     let circle = (next..=NODE_NUMBER_MAX).chain(1..next);
     let Some(number) = circle.into_iter().find(|number| !taken.contains(number)) else {
-        plan.note("no-node-number", None, format!("node {id}: all numbers are taken"));
+        plan.note("no-node-number", None, format!("node {id}: all node numbers are in use"));
         return plan;
     };
     plan.change_sets

@@ -26,7 +26,7 @@ pub(crate) fn decide(view: &Snapshot, now: Timestamp, id: NetworkId) -> Plan {
     }
     let name = &network.spec.name;
     let Some(vni) = network.spec.vni().or_else(|| free_vni(view, now, cluster)) else {
-        plan.note("no-vni", None, format!("{name}: every network identifier is taken"));
+        plan.note("no-vni", None, format!("{name}: all VXLAN IDs are in use"));
         plan.wake_at = view.next_quarantine_expiry(now);
         return plan;
     };
@@ -42,7 +42,8 @@ pub(crate) fn decide(view: &Snapshot, now: Timestamp, id: NetworkId) -> Plan {
         match next_free_subnet(view, network, family, &subnets) {
             Some(subnet) => subnets.push(subnet),
             None => {
-                let text = format!("{name}: no {} subnet is left in the pools", family.name());
+                let text =
+                    format!("{name}: no {} subnet is left in the address pools", family.name());
                 plan.note("no-subnet", None, text);
                 return plan;
             }

@@ -119,7 +119,8 @@ fn endpoint(
         if let Some(other) = other_port_owner(view, service.id, &port) {
             let number = port.published;
             let protocol = port.protocol.name();
-            let text = format!("port {number}/{protocol} is not free yet: service {other} has it");
+            let text =
+                format!("port {number}/{protocol} is not free yet: service {other} is using it");
             return Err(Shortage::new("port-taken", text));
         }
         taken.insert((port.protocol, port.published));
@@ -149,7 +150,7 @@ fn usable(view: &Snapshot, id: NetworkId) -> Result<&Network, Shortage> {
             let name = &network.spec.name;
             Err(Shortage::new(
                 "no-subnet",
-                format!("network {name} has no subnet: the pools are used up"),
+                format!("network {name} has no subnet: the address pools are exhausted"),
             ))
         }
         false => Ok(network),

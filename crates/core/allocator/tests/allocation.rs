@@ -314,7 +314,7 @@ fn disconnecting_a_task_quarantines_its_address() {
     for (wanted, ip, part) in [
         (network, "", "already exists in network net1"),
         (network, "10.9.0.3", "Address already in use"),
-        (network, "10.9.0.1", "is no address that a container of net1 may have"),
+        (network, "10.9.0.1", "is not a valid container address on network net1"),
         (other, "", "network net2 not manually attachable"),
     ] {
         let rejected = world.connect(task, wanted, ip).unwrap_err();

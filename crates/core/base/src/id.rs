@@ -68,7 +68,7 @@ impl Debug for Id {
 
 /// The text is not a valid ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("id must be {} characters of 0-9 and a-z, not zero", Id::TEXT_LEN)]
+#[error("an ID must be {} characters of 0-9 and a-z, and not all zeros", Id::TEXT_LEN)]
 pub struct ParseIdError;
 
 impl FromStr for Id {

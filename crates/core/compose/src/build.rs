@@ -49,7 +49,7 @@ impl Project {
         let base = |(_, source): (_, &'a YamlNode)| {
             let name = source.text().strip_prefix("service:")?;
             let found = self.any_service(name)["build"].is_present().then_some(name);
-            Some(found.ok_or_else(|| source.error(format!("{name} is no service with `build`"))))
+            Some(found.ok_or_else(|| source.error(format!("{name} is not a service with `build`"))))
         };
         build["additional_contexts"].entries().filter_map(base).collect()
     }
@@ -66,11 +66,12 @@ impl Project {
         let secret = |item: &YamlNode| {
             let source = &self.root["secrets"][item["source"].text()];
             if !source["file"].is_set() && !source["environment"].is_set() {
-                return Err(item.error("the secret of a build needs `file` or `environment`"));
+                return Err(item.error("a build secret needs `file` or `environment`"));
             }
             if let Some(key) = ["uid", "gid", "mode"].into_iter().find(|key| item[key].is_present())
             {
-                return Err(item[key].error(format!("{key}: write it in the RUN --mount")));
+                return Err(item[key]
+                    .error(format!("{key}: set it in the Dockerfile's RUN --mount instead")));
             }
             let id = item.get("target").filter(|id| id.is_set()).unwrap_or(&item["source"]);
             Ok((id.text().to_owned(), translate::content(self, source, read)?))

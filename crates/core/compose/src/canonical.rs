@@ -150,7 +150,7 @@ fn expected(form: &FieldForm, node: &YamlNode) -> String {
             let hint = suggestion(node.text(), words.iter().copied());
             return format!("one of {}{hint}", words.join(", "));
         }
-        FieldForm::Text | FieldForm::Path | FieldForm::Context | FieldForm::Target => "a text",
+        FieldForm::Text | FieldForm::Path | FieldForm::Context | FieldForm::Target => "a string",
         FieldForm::Flag => "true or false",
         FieldForm::Int | FieldForm::IntOr(_) => "a whole number",
         FieldForm::Float => "a number",

@@ -217,13 +217,13 @@ pub fn inline_files(
 ) -> Result<Vec<InlineFile>, ComposeError> {
     let number = |id: &YamlNode| match id.text() {
         "" => Ok(0),
-        text => text.parse().map_err(|_| id.error("uid and gid are numbers")),
+        text => text.parse().map_err(|_| id.error("uid and gid must be numbers")),
     };
     let inline = files(project, service).filter(|(.., source)| !source["file"].is_set());
     let all = inline.map(|(path, item, source)| {
         if service["read_only"].is_set() {
             return Err(
-                item.error("a read-only container takes secrets and configs from `file` only")
+                item.error("a read-only container only supports secrets and configs from `file`")
             );
         }
         let content = translate::content(project, source, &|_| Ok(None))?;

@@ -57,14 +57,14 @@ fn statement<'a>(text: &'a str, lookup: Lookup<'_>) -> Result<Statement<'a>, Str
     let (name, rest) = text.split_at(text.find(['=', ':', '\n']).unwrap_or(text.len()));
     let name = name.trim();
     if let Some(wrong) = name.chars().find(|c| !c.is_alphanumeric() && !"_.-[]".contains(*c)) {
-        return Err(format!("a variable's name cannot contain {wrong:?}: write NAME=value"));
+        return Err(format!("a variable's name cannot contain {wrong:?}: use NAME=value"));
     }
     let Some(rest) = rest.strip_prefix(['=', ':']).map(|rest| rest.trim_start_matches(blank))
     else {
         return Ok((lookup(name).map(|value| (name.to_owned(), value)), line_of(rest).1));
     };
     if name.is_empty() {
-        return Err("a variable has no name: write NAME=value".to_owned());
+        return Err("a variable has no name: use NAME=value".to_owned());
     }
     let (value, after) = match rest.chars().next() {
         Some(quote @ ('"' | '\'')) => quoted(&rest[1..], quote)?,

@@ -89,7 +89,10 @@ fn closing_brace(text: &str) -> Option<usize> {
 
 fn malformed(inner: &str) -> String {
     let inner: String = inner.chars().take(40).collect();
-    format!("`${{{inner}` is no variable: write ${{NAME}} or ${{NAME:-default}}, and $$ for a $")
+    format!(
+        "`${{{inner}` is not a valid variable: use ${{NAME}} or ${{NAME:-default}}, or $$ for a \
+         literal $"
+    )
 }
 
 const DEPTH_MAX: usize = 32;

@@ -41,7 +41,7 @@ pub struct LoadOptions {
 /// The first fault in its files, with its place.
 pub fn load(options: &LoadOptions, read: ReadFile<'_>) -> Result<Project, ComposeError> {
     let nowhere = Location::default();
-    let first = options.files.first().ok_or_else(|| nowhere.error("name a Compose file"))?;
+    let first = options.files.first().ok_or_else(|| nowhere.error("specify a Compose file"))?;
     let dir = if options.dir.is_empty() { path::parent(first) } else { options.dir.clone() };
     let mut loader = Loader::new(read);
     let mut environment = loader.environment(&options.environment, &options.env_files, &dir)?;
@@ -50,7 +50,7 @@ pub fn load(options: &LoadOptions, read: ReadFile<'_>) -> Result<Project, Compos
     let scope = Scope { dir: &dir, environment: &environment };
     let mut root = loader.files(&options.files, scope, &nowhere)?;
     if !root.entries().any(|(_, part)| part.is_present()) {
-        return Err(Location::of_file(first).error("the file is empty: begin with `services:`"));
+        return Err(Location::of_file(first).error("the file is empty: start it with `services:`"));
     }
     validate::validate_shape(&root)?;
     defaults::fill_project(&mut root, &name, &mut loader.budget)?;
@@ -140,7 +140,9 @@ impl<'a> Loader<'a> {
             .map_err(|reason| at.error(format!("cannot read {path}: {reason}")))?;
         let (Some(bytes), file) = (bytes, Location::of_file(path)) else { return Ok(None) };
         self.budget.spend(bytes.len(), &file)?;
-        base::decode_text(&bytes).map(Some).map_err(|reason| file.error(format!("it {reason}")))
+        base::decode_text(&bytes)
+            .map(Some)
+            .map_err(|reason| file.error(format!("the file {reason}")))
     }
 
     fn required_text(&mut self, path: &str, at: &Location) -> Result<String, ComposeError> {
@@ -200,7 +202,7 @@ impl<'a> Loader<'a> {
         match names.into_iter().find(|name| !name.is_empty()).unwrap_or_default() {
             name if !name.is_empty() && name == normalize_name(&name) => Ok(name),
             name => Err(nowhere.error(format!(
-                "invalid project name \"{name}\": write lowercase letters, digits, - and _, and \
+                "invalid project name \"{name}\": use lowercase letters, digits, - and _, and \
                  begin with a letter or digit"
             ))),
         }
@@ -225,7 +227,9 @@ impl<'a> Loader<'a> {
             return Err(at.error(format!("cycle detected: {cycle} -> {step}")));
         }
         if self.chain.len() == CHAIN_MAX {
-            return Err(at.error(format!("`include` and `extends` go at most {CHAIN_MAX} deep")));
+            return Err(
+                at.error(format!("`include` and `extends` can be nested at most {CHAIN_MAX} deep"))
+            );
         }
         self.chain.push(step);
         Ok(())
@@ -260,7 +264,7 @@ impl<'a> Loader<'a> {
         scope: Scope<'_>,
     ) -> Result<YamlNode, ComposeError> {
         if !matches!(own.value, YamlValue::Map(_) | YamlValue::Null) {
-            return Err(own.error("a Compose file is a mapping: begin with `services:`"));
+            return Err(own.error("a Compose file must be a mapping: start it with `services:`"));
         }
         self.interpolate(&mut own, scope.environment)?;
         // A copy of the budget stops the conversion early. The result is paid for as a whole.

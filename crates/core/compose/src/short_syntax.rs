@@ -53,7 +53,7 @@ pub fn split_words(line: &str) -> Result<Vec<String>, &'static str> {
                 break;
             }
             '(' if is_bare && !word.as_ref().is_some_and(|word| word.ends_with('$')) => {
-                return Err("no shell reads this line: put the ( in quotes");
+                return Err("invalid shell syntax: put the ( in quotes");
             }
             '(' | '`' if is_bare => {
                 substitution = Some(if next == '(' { ')' } else { '`' });
@@ -89,7 +89,8 @@ pub(crate) fn one_or_more(node: &mut YamlNode) -> Outcome {
 fn keyed(node: &mut YamlNode, entry: impl Fn(&YamlNode, &str) -> (String, YamlNode)) -> Outcome {
     let YamlValue::List(items) = &node.value else { return Ok(()) };
     let entries = items.iter().filter(|item| item.tag.is_none()).map(|item| {
-        let text = item.scalar().ok_or_else(|| item.error("this item must be a text: quote it"))?;
+        let text =
+            item.scalar().ok_or_else(|| item.error("this item must be a string: quote it"))?;
         Ok(entry(item, &text))
     });
     node.value = YamlValue::Map(entries.collect::<Result<_, ComposeError>>()?);
@@ -139,7 +140,7 @@ pub(crate) fn assignments(node: &mut YamlNode, budget: &mut MemoryBudget) -> Out
 pub(crate) fn host(node: &mut YamlNode) -> Outcome {
     let pair = node.text().split_once('=').or_else(|| node.text().split_once(':'));
     let pair = pair.filter(|(name, _)| !name.is_empty() && !name.contains(':'));
-    let (name, address) = pair.ok_or_else(|| node.error("write NAME=ADDRESS"))?;
+    let (name, address) = pair.ok_or_else(|| node.error("use NAME=ADDRESS"))?;
     node.value = format!("{name}={}", address.trim_matches(['[', ']'])).into();
     Ok(())
 }
@@ -150,7 +151,7 @@ pub(crate) fn device(node: &mut YamlNode) -> Outcome {
         [source] => (source, source, "rwm"),
         [source, target] => (source, target, "rwm"),
         [source, target, permissions] => (source, target, permissions),
-        _ => return Err(node.error("write SOURCE[:TARGET[:PERMISSIONS]], or the long form")),
+        _ => return Err(node.error("use SOURCE[:TARGET[:PERMISSIONS]], or the long form")),
     };
     node.set("source", source);
     node.set("target", if target.is_empty() { source } else { target });
@@ -171,7 +172,7 @@ pub(crate) fn device_request(node: &mut YamlNode) -> Outcome {
         node.set("count", YamlValue::Int(-1));
     }
     if node["count"].is_present() && node["device_ids"].is_present() {
-        return Err(node.error("write either `count` or `device_ids`"));
+        return Err(node.error("set either `count` or `device_ids`, not both"));
     }
     Ok(())
 }
@@ -198,7 +199,7 @@ pub(crate) fn volume(node: &mut YamlNode) -> Outcome {
         {
             (format!("{drive}{source}"), target, options.first().copied().unwrap_or_default())
         }
-        _ => return Err(node.error(format!("`{text}`: write [SOURCE:]TARGET[:OPTIONS]"))),
+        _ => return Err(node.error(format!("`{text}`: use [SOURCE:]TARGET[:OPTIONS]"))),
     };
     let is_path = source.starts_with(['.', '/', '~', '\\']) || source.contains(':');
     let kind = if is_path { "bind" } else { "volume" };
@@ -228,7 +229,7 @@ pub(crate) fn ports(node: &mut YamlNode, budget: &mut MemoryBudget) -> Outcome {
             items.push(item);
             continue;
         };
-        let wrong = || format!("`{text}`: write [[ADDRESS:]PUBLISHED:]TARGET[/tcp|udp|sctp]");
+        let wrong = || format!("`{text}`: use [[ADDRESS:]PUBLISHED:]TARGET[/tcp|udp|sctp]");
         let first = items.len();
         for long in port(&item, &text).ok_or_else(|| item.error(wrong()))? {
             budget.spend(long.size_estimate(), &item.location)?;
@@ -237,7 +238,7 @@ pub(crate) fn ports(node: &mut YamlNode, budget: &mut MemoryBudget) -> Outcome {
         // Compose sorts a range as texts, and the order is part of the hash.
         items[first..].sort_by_cached_key(|long| long["target"].scalar());
         if items.len() > PORTS_MAX {
-            return Err(item.error(format!("a service has at most {PORTS_MAX} ports")));
+            return Err(item.error(format!("a service can have at most {PORTS_MAX} ports")));
         }
     }
     for item in items.iter_mut().filter(|item| matches!(item.value, YamlValue::Map(_))) {

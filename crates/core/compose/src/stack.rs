@@ -62,15 +62,17 @@ fn container(
     read: ReadFile<'_>,
 ) -> Result<Json, ComposeError> {
     if !service["image"].is_set() {
-        return Err(service["build"]
-            .error("a deploy builds nothing: name an `image` for `shoal compose build`"));
+        return Err(service["build"].error(
+            "a stack deploy does not build images: set `image`, and build it with `shoal compose \
+             build`",
+        ));
     }
     let entrypoint = &service["entrypoint"];
     let mut spec = translate::common(service, DeployTarget::Stack);
     // A service has no empty entrypoint: its command takes the entrypoint's place instead.
     if entrypoint.is_present() && entrypoint.texts().all(str::is_empty) {
         if !service["command"].is_set() {
-            return Err(entrypoint.error("with an empty entrypoint, write the `command`"));
+            return Err(entrypoint.error("`command` is required when the entrypoint is empty"));
         }
         spec["Command"] = spec["Args"].take();
     }
@@ -140,11 +142,11 @@ fn mode(project: &Project, name: &str) -> Result<Json, ComposeError> {
             json!({ "ReplicatedJob": { "MaxConcurrent": count, "TotalCompletions": count } })
         }
         "global" | "global-job" if project.replicas(name).is_some() => {
-            return Err(mode.error("a global service has no `replicas`"));
+            return Err(mode.error("a global service cannot have `replicas`"));
         }
         "global" => json!({ "Global": {} }),
         "global-job" => json!({ "GlobalJob": {} }),
-        _ => return Err(mode.error("write replicated, global, replicated-job or global-job")),
+        _ => return Err(mode.error("use replicated, global, replicated-job or global-job")),
     })
 }
 
@@ -214,7 +216,7 @@ fn networks(project: &Project, name: &str) -> Result<Json, ComposeError> {
     let shared = ["network_mode", "pid", "ipc"].map(|key| &service[key]);
     if let Some(mode) = shared.into_iter().find(|mode| mode.text().contains(':')) {
         return Err(
-            mode.error("tasks may run on different nodes: let them share `networks` instead")
+            mode.error("tasks may run on different nodes: connect them with `networks` instead")
         );
     }
     if service["network_mode"].is_set() {
@@ -255,7 +257,8 @@ fn ports(service: &YamlNode) -> Result<Json, ComposeError> {
     let item = |port: &YamlNode| {
         let mut spec = copied_of(port, &SERVICE, &["ports"], DeployTarget::Stack);
         if port["published"].is_set() {
-            let wrong = |_| port.error("all replicas share one published port: write a number");
+            let wrong =
+                |_| port.error("all replicas share one published port: use a single number");
             spec["PublishedPort"] = json!(port["published"].text().parse::<u16>().map_err(wrong)?);
         }
         if port["host_ip"].text() != "0.0.0.0" {

@@ -88,7 +88,8 @@ pub fn ulimits(service: &YamlNode) -> Json {
 pub(crate) fn restart(service: &YamlNode) -> Result<(&str, i64), ComposeError> {
     let policy = &service["deploy"]["restart_policy"];
     let at = if policy["condition"].is_set() { &policy["condition"] } else { &service["restart"] };
-    let wrong = || at.error("a restart policy is no, always, on-failure[:N] or unless-stopped");
+    let wrong =
+        || at.error("the restart policy must be no, always, on-failure[:N] or unless-stopped");
     let (name, count) = match at.text().split_once(':') {
         Some((name, count)) => (name, count.parse().map_err(|_| wrong())?),
         None => (at.text(), policy["max_attempts"].int()),
@@ -131,7 +132,7 @@ pub(crate) fn mounts(
             }
             "volume" => body["Source"] = project.root["volumes"][source]["name"].to_json(),
             "tmpfs" | "image" => {}
-            _ => return Err(mount["type"].error("write the type bind, volume, tmpfs or image")),
+            _ => return Err(mount["type"].error("the type must be bind, volume, tmpfs or image")),
         }
         Ok(body)
     };

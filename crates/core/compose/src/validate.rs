@@ -14,9 +14,9 @@ pub(crate) fn validate_shape(root: &YamlNode) -> Result<(), ComposeError> {
         for (name, item) in root[kind].entries() {
             let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
             if name.is_empty() || !name.chars().all(is_allowed) {
-                return Err(
-                    item.error(format!("{kind}.{name}: a name has letters, digits, ., _ and -"))
-                );
+                return Err(item.error(format!(
+                    "{kind}.{name}: a name can only contain letters, digits, ., _ and -"
+                )));
             }
             if kind != "volumes" && !item.is_present() {
                 return Err(item.error(format!("{kind}.{name} must be a mapping")));
@@ -43,9 +43,8 @@ pub(crate) fn validate_project(project: &Project) -> Result<(), ComposeError> {
         if container.is_set()
             && let Some(other) = container_names.insert(container.text(), name)
         {
-            return Err(
-                container.error(format!("services {other} and {name} have one container_name"))
-            );
+            return Err(container
+                .error(format!("services {other} and {name} have the same container_name")));
         }
     }
     for kind in RESOURCES {
@@ -66,7 +65,7 @@ fn validate_service(service: &YamlNode) -> Result<(), ComposeError> {
     ];
     for (parent, item, other) in pairs {
         if parent[item].is_set() && parent[other].is_set() {
-            return Err(parent[item].error(format!("write either `{item}` or `{other}`")));
+            return Err(parent[item].error(format!("set either `{item}` or `{other}`, not both")));
         }
     }
     for (key, path) in [
@@ -79,7 +78,7 @@ fn validate_service(service: &YamlNode) -> Result<(), ComposeError> {
         let other = path.split('.').fold(service, |node, key| &node[key]);
         if service[key].is_present() && other.is_present() && service[key].float() != other.float()
         {
-            return Err(other.error(format!("`{key}` and `{path}` differ: write one of them")));
+            return Err(other.error(format!("`{key}` and `{path}` differ: set only one of them")));
         }
     }
     for count in [&service["scale"], &service["deploy"]["replicas"]] {
@@ -96,7 +95,7 @@ fn validate_service(service: &YamlNode) -> Result<(), ComposeError> {
     }
     let mut ports = service["ports"].items().iter().map(|port| &port["target"]);
     if let Some(port) = ports.find(|port| u16::try_from(port.int()).is_err()) {
-        return Err(port.error("a port is at most 65535"));
+        return Err(port.error("a port must be at most 65535"));
     }
     let mut rules = service["develop"]["watch"].items().iter();
     match rules.find(|rule| rule["action"].text().starts_with("sync") && !rule["target"].is_set()) {
@@ -116,7 +115,9 @@ fn validate_references(project: &Project, service: &YamlNode) -> Result<(), Comp
         }
         if project.root[kind].get(name).is_none() {
             let hint = suggestion(name, project.root[kind].keys());
-            return Err(at.error(format!("`{name}` is not among the top-level `{kind}`{hint}")));
+            return Err(
+                at.error(format!("`{name}` is not defined in the top-level `{kind}`{hint}"))
+            );
         }
     }
     Ok(())
@@ -128,12 +129,12 @@ fn validate_resource(kind: &str, name: &str, item: &YamlNode) -> Result<(), Comp
     let is_external = item["external"].is_set();
     let problem = match kind {
         "volumes" if is_external && given(&["driver", "driver_opts", "labels"]) > 0 => {
-            "an external volume has only a `name`"
+            "an external volume can only have a `name`"
         }
         "secrets" | "configs"
             if sources > 1 || (sources + given(&["driver"]) == 0 && !is_external) =>
         {
-            "write exactly one source, such as `file` or `environment`, or `external: true`"
+            "set exactly one source, such as `file` or `environment`, or `external: true`"
         }
         _ => return Ok(()),
     };

@@ -90,7 +90,7 @@ impl OpenCollection {
         let mut items = items.into_iter();
         let mut merged = Vec::new();
         while let (Some(key), Some(value)) = (items.next(), items.next()) {
-            let name = key.scalar().ok_or_else(|| key.error("a key must be a word"))?;
+            let name = key.scalar().ok_or_else(|| key.error("a key must be a string"))?;
             let value = YamlNode { location: key.location.clone(), ..value };
             if name == "<<" {
                 merged.extend(if let YamlValue::List(all) = value.value {
@@ -100,7 +100,9 @@ impl OpenCollection {
                 });
             } else if let Some(first) = map.insert(name.clone(), value) {
                 let line = first.location.line;
-                return Err(key.error(format!("`{name}` stands twice: first in line {line}")));
+                return Err(
+                    key.error(format!("duplicate key `{name}`: first defined on line {line}"))
+                );
             }
         }
         for source in merged {

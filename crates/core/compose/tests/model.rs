@@ -247,11 +247,11 @@ fn errors_give_the_position_and_a_suggestion() {
         ("prots: [80]", "4:5: unknown field services.web.prots; did you mean `ports`?"),
         ("ports: [80, 8o]", "4:17: services.web.ports: `8o`: write"),
         ("shm_size: big", "4:5: services.web.shm_size must be a size"),
-        ("image: b", "4:5: `image` stands twice: first in line 3"),
+        ("image: b", "4:5: duplicate key `image`: first defined on line 3"),
         ("user: ${WHO:?say who}", "4:5: required variable WHO is missing a value: say who"),
         (
             "depends_on: [wbe]",
-            "4:18: service web: `wbe` is not among the top-level `services`; did",
+            "4:18: service web: `wbe` is not defined in the top-level `services`; did",
         ),
         ("depends_on: [web]", "4:5: dependency cycle detected: web -> web"),
         ("extends: web", "4:5: cycle detected"),

@@ -108,7 +108,7 @@ pub fn decide_prune(
         image.replicas.retain(|replica| *replica != node.id);
         let mut others = image.replicas.iter().filter_map(|replica| view.node(*replica));
         if !others.any(|other| other.is_peer() && has_copy(other)) {
-            return Err(rejection("no other node keeps a copy"));
+            return Err(rejection("no other node has a copy"));
         }
         if was_replica {
             if view.format_level() < limits::IMAGE_TRUST_LEVEL {
@@ -120,7 +120,7 @@ pub fn decide_prune(
                 view.nodes().filter(|item| item.is_peer() && !image.pruned_by.contains(&item.id));
             if others.count() < limits::IMAGE_REPLICAS && is_named_by_service(view, &image) {
                 return Err(rejection(
-                    "a service uses it, and no other node can keep a second copy",
+                    "a service uses it, and no other node can store a second copy",
                 ));
             }
             changed.push(image);
@@ -159,15 +159,18 @@ fn check_worker_name(view: &Snapshot, worker: NodeId, new: &SharedImage) -> Resu
         // A record that has lost its name may still be pinned by a service.
         if !is_own && image.name == new.name && (image.is_current || image.id == new.id) {
             return Err(match image.node == worker {
-                true => {
-                    rejection("this node gave the name as a manager: remove it on a manager first")
-                }
+                true => rejection(
+                    "this node created the name while it was a manager: remove the name on a \
+                     manager first",
+                ),
                 false => held_by(view, image.node),
             });
         }
         // Pinned references are looked up by ID, so the records of one ID have to agree.
         if image.id == new.id && image.architecture != new.architecture {
-            return Err(rejection("the cluster knows this image with another architecture"));
+            return Err(rejection(
+                "the cluster already has this image with a different architecture",
+            ));
         }
         own += usize::from(is_own);
         of_workers += usize::from(view.image_named_by(image) == NodeRole::Worker);
@@ -179,7 +182,7 @@ fn check_worker_name(view: &Snapshot, worker: NodeId, new: &SharedImage) -> Resu
         return Err(held_by(view, manager.id));
     }
     if own >= limits::IMAGES_PER_WORKER_MAX || of_workers >= limits::WORKER_IMAGES_MAX {
-        return Err(rejection("workers share too many images already: remove some"));
+        return Err(rejection("workers already share too many images: remove some"));
     }
     Ok(())
 }

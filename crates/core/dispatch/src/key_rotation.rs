@@ -50,7 +50,7 @@ fn lag(node: &Node, generation: u32) -> Option<&'static str> {
     match output.keys.range(..generation).next() {
         None => None,
         Some(_) if output.sends_with < generation => Some("handshakes with the new key"),
-        Some(_) => Some("its peers to be done with the old key"),
+        Some(_) => Some("its peers to stop using the old key"),
     }
 }
 
@@ -96,7 +96,7 @@ mod tests {
         assert_eq!(lags(&view), ["a: handshakes with the new key", "b: its new key"]);
         report_keys(&mut view, "a", &[1, 2], 2);
         report_keys(&mut view, "b", &[2], 2);
-        assert_eq!(lags(&view), ["a: its peers to be done with the old key"]);
+        assert_eq!(lags(&view), ["a: its peers to stop using the old key"]);
         report_keys(&mut view, "a", &[2], 2);
         assert!(lags(&view).is_empty());
     }

@@ -88,8 +88,9 @@ impl Diagnoser<'_> {
         }
         let Some(found) = found else {
             return match data_path_address(self.view, peer) {
-                None => "the address of its data path is not known yet".to_owned(),
-                Some(_) => "it is missing among the peers; it is told within seconds".to_owned(),
+                None => "its data path address is not known yet".to_owned(),
+                Some(_) => "it is missing from the peer list; this should be fixed within seconds"
+                    .to_owned(),
             };
         };
         if let Some(tunnel) = &found.tunnel
@@ -104,9 +105,9 @@ impl Diagnoser<'_> {
             let passes = found.measured_mtu;
             let wanted = found.wanted_mtu;
             return format!(
-                "wrong MTU: packets over {passes} bytes do not pass, containers send up to \
-                 {wanted}; raise the MTU of the links between, or make the network with \
-                 --opt com.docker.network.driver.mtu={passes}"
+                "wrong MTU: packets over {passes} bytes are dropped, but containers send up to \
+                 {wanted}; raise the MTU of the links between the nodes, or create the network \
+                 with --opt com.docker.network.driver.mtu={passes}"
             );
         }
         match found.loss_percent() {
@@ -139,15 +140,16 @@ impl Diagnoser<'_> {
         let keys = |of: NodeId| self.view.node(of)?.description.data_path.encryption.as_ref();
         for (of, name) in [(node, &own), (peer, &other)] {
             if keys(of).is_none_or(|output| output.keys.is_empty()) {
-                return Some(format!("no handshake: {name} has not said a key yet"));
+                return Some(format!("no handshake: {name} has not published a key yet"));
             }
         }
         let Some(age) = tunnel.handshake_age else {
             for (at, name, from) in [(peer, &other, &own), (node, &own, &other)] {
                 if self.drops_between(at, node, peer, &WRONG_KEY_DROPS) {
                     return Some(format!(
-                        "wrong key: {name} drops what {from} sends, because it is not encrypted \
-                         with the key that the managers know of it; restart the daemon of {from}"
+                        "wrong key: {name} drops traffic from {from} because it is not encrypted \
+                         with the key that the managers have on record; restart the daemon on \
+                         {from}"
                     ));
                 }
             }
@@ -157,13 +159,13 @@ impl Diagnoser<'_> {
             let own = self.address(node);
             let other = self.address(peer);
             return Some(format!(
-                "no handshake: UDP port {port} is blocked between {own} and {other}, one way or \
-                 both"
+                "no handshake: UDP port {port} is blocked between {own} and {other}, in one or \
+                 both directions"
             ));
         };
         Some(format!(
-            "no answer through the tunnel, though its last handshake is {} s old: see what {other} \
-             says of its own part",
+            "no response through the tunnel, although the last handshake was {} s ago: check the \
+             problems reported for {other}",
             age.0 / 1_000
         ))
     }
@@ -189,9 +191,9 @@ impl Diagnoser<'_> {
                 let at = self.view.node_name(receiver);
                 let own = self.address(sender);
                 return format!(
-                    "NAT between the nodes: {at} sees packets from {seen}, which is no node's \
-                     address, and none from {own} of {from}; give {from} a --data-path-addr that \
-                     nobody translates"
+                    "NAT between the nodes: {at} receives packets from {seen}, which is not a \
+                     node's address, and none from {own} ({from}); give {from} a --data-path-addr \
+                     that is not behind NAT"
                 );
             }
         }
@@ -199,7 +201,10 @@ impl Diagnoser<'_> {
         let port = if port == 0 { u32::from(limits::DATA_PATH_PORT_DEFAULT) } else { port };
         let own = self.address(node);
         let other = self.address(peer);
-        format!("no answer: UDP port {port} is blocked between {own} and {other}, one way or both")
+        format!(
+            "no response: UDP port {port} is blocked between {own} and {other}, in one or both \
+             directions"
+        )
     }
 
     fn unknown_senders_at(&self, node: NodeId) -> String {
@@ -214,7 +219,7 @@ impl Diagnoser<'_> {
         let seen = joined(&check.unknown_senders);
         let explained = check.paths.iter().any(|path| path.answered == 0);
         (!seen.is_empty() && !explained).then(|| {
-            format!("packets of this network come from {seen}, which is no node's address: dropped")
+            format!("dropping packets for this network from {seen}, which is not a node's address")
         })
     }
 
@@ -271,8 +276,8 @@ pub(crate) fn affects(bad: &BadPath, network: NetworkId, members: &BTreeSet<Node
 
 pub(crate) fn describe_problem(problem: PathProblem) -> String {
     match problem {
-        PathProblem::Silent => "no answer over the data path".to_owned(),
-        PathProblem::TooLarge(bytes) => format!("packets of {bytes} bytes do not pass"),
+        PathProblem::Silent => "no response over the data path".to_owned(),
+        PathProblem::TooLarge(bytes) => format!("packets of {bytes} bytes are dropped"),
     }
 }
 

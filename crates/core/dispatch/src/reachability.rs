@@ -68,7 +68,7 @@ impl<'a> ReachabilityProblems<'a> {
             all.extend(nodes.iter().map(|node| node.id));
         }
         let message = format!(
-            "not published where a program of the host holds the port: {}",
+            "not published on nodes where a host process is using the port: {}",
             shortened(texts.iter().cloned(), "; ")
         );
         (!texts.is_empty()).then(|| reason("port-taken", message, all.len()))
@@ -126,7 +126,7 @@ impl<'a> ReachabilityProblems<'a> {
         }
         let count = ends.iter().filter_map(|place| places.get(place)).sum();
         let message =
-            format!("not reached from everywhere: {}", shortened(texts.iter().cloned(), "; "));
+            format!("not reachable from every node: {}", shortened(texts.iter().cloned(), "; "));
         (!texts.is_empty()).then(|| reason("bad-path", message, count))
     }
 

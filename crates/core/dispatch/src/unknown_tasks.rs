@@ -35,14 +35,14 @@ impl UnknownTask {
     /// Adopts the task in `view`, a working copy, or explains why it stays unknown.
     pub fn try_adopt(&self, view: &mut Snapshot, now: Timestamp) -> Result<(), String> {
         let restored = view.restore_info().ok_or("the swarm was not restored")?;
-        let service = view.service(self.task.service).ok_or("its service is not in the file")?;
+        let service = view.service(self.task.service).ok_or("its service is not in the backup")?;
         if service.spec.mode.is_job() {
-            return Err("it is of a later run of its job".into());
+            return Err("it belongs to a later run of its job".into());
         }
         if service.spec.mode.is_global() != (self.task.slot == Slot::Node)
             || self.task.revision >= restored.index
         {
-            return Err("it does not fit its service".into());
+            return Err("it does not match its service".into());
         }
         if service.meta.spec_version >= restored.index {
             return Err("its service has been changed since the restore".into());
@@ -50,9 +50,9 @@ impl UnknownTask {
         let revision = view.revision(service.id, self.task.revision);
         let revision = revision.filter(|revision| self.has_template(&revision.spec));
         let revision =
-            revision.ok_or("it runs a version of its service that is not in the file")?;
+            revision.ok_or("it runs a version of its service that is not in the backup")?;
         if !view.node_of(&self.task).is_some_and(|node| revision.allows(node)) {
-            return Err("its service may not run on this node".into());
+            return Err("its service is not allowed to run on this node".into());
         }
         if !restored.is_recent(now) {
             let hours = limits::RESTORE_WINDOW.0 / 3_600_000;
@@ -68,7 +68,7 @@ impl UnknownTask {
                 && is_heard
         };
         if view.tasks_of_service(service.id).any(is_rival) {
-            return Err("another task runs in its place".into());
+            return Err("another task has replaced it".into());
         }
         let stamp = EntryStamp { index: view.index() + 1, time: view.time() };
         let atom = ChangeSet::one(ChangeAuthor::Dispatch, self.adoption());
@@ -109,9 +109,9 @@ mod tests {
         let mut misplaced = honest.clone();
         misplaced.task.node = Some(node_id("b"));
         for (survivor, now, reason) in [
-            (other_image, file.now, "a version of its service that is not in the file"),
-            (newer, file.now, "a version of its service that is not in the file"),
-            (misplaced, file.now, "may not run on this node"),
+            (other_image, file.now, "a version of its service that is not in the backup"),
+            (newer, file.now, "a version of its service that is not in the backup"),
+            (misplaced, file.now, "is not allowed to run on this node"),
             (honest, file.now + limits::RESTORE_WINDOW, "more than 6 hours ago"),
         ] {
             let rejection = survivor.try_adopt(&mut view.clone(), now).unwrap_err();

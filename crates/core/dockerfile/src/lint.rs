@@ -140,9 +140,8 @@ impl LintConfig {
     fn parse(text: &str) -> Result<Self, String> {
         let mut config = Self::default();
         for part in text.split(';').map(str::trim).filter(|part| !part.is_empty()) {
-            let wrong = || {
-                format!("invalid check option {part:?}: write skip=, experimental= or error=true")
-            };
+            let wrong =
+                || format!("invalid check option {part:?}: use skip=, experimental= or error=true");
             let (key, value) = part.split_once('=').ok_or_else(wrong)?;
             let list = value.split(',').map(|name| name.trim().to_owned());
             match key.trim() {

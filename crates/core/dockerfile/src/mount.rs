@@ -149,7 +149,7 @@ impl MountOptions {
             "locked" => Ok(CacheSharing::Locked),
             "private" => Ok(CacheSharing::Private),
             other => {
-                Err(format!("unsupported sharing value {other:?}: write shared, locked or private"))
+                Err(format!("unsupported sharing value {other:?}: use shared, locked or private"))
             }
         }
     }

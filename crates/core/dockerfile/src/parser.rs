@@ -134,7 +134,7 @@ fn check_frontend(name: &str) -> Result<(), String> {
     if name == "dockerfile.v0" || path.is_ok_and(is_dockers) {
         return Ok(());
     }
-    Err(format!("Shoal reads Dockerfiles itself; # syntax={name} is not supported"))
+    Err(format!("Shoal uses its built-in Dockerfile frontend; # syntax={name} is not supported"))
 }
 
 /// The comment above an instruction that begins with `name`, without it.

@@ -172,7 +172,7 @@ fn run(status: &TaskStatus, observed: &TaskObservation, now: Timestamp) -> TaskS
         TaskObservation::Running { .. } => TaskStep::Wait,
         TaskObservation::Exited { code, oom } => TaskStep::Report(exit_status(*code, *oom, now)),
         TaskObservation::Absent | TaskObservation::Lost => {
-            let error = "the container is lost: its end was not seen";
+            let error = "the container was lost: its exit status is unknown";
             TaskStep::Report(failed(TaskState::Failed, error, None, now))
         }
     }
@@ -184,7 +184,7 @@ fn exit_status(code: i32, oom: bool, now: Timestamp) -> TaskStatus {
         return TaskStatus { exit_code: Some(0), ..at(TaskState::Complete, now, "finished") };
     }
     let error = match oom {
-        true => format!("task: non-zero exit ({code}): killed for want of memory"),
+        true => format!("task: non-zero exit ({code}): killed: out of memory"),
         false => format!("task: non-zero exit ({code})"),
     };
     TaskStatus { oom, ..failed(TaskState::Failed, &error, Some(code), now) }
@@ -266,19 +266,19 @@ mod tests {
                 Running,
                 Running,
                 exited(137, true),
-                "failed: task: non-zero exit (137): killed for want of memory",
+                "failed: task: non-zero exit (137): killed: out of memory",
             ),
             (
                 Running,
                 Running,
                 TaskObservation::Lost,
-                "failed: the container is lost: its end was not seen",
+                "failed: the container was lost: its exit status is unknown",
             ),
             (
                 Running,
                 Running,
                 TaskObservation::Absent,
-                "failed: the container is lost: its end was not seen",
+                "failed: the container was lost: its exit status is unknown",
             ),
             (Running, Running, TaskObservation::Created, "failed: the node restarted"),
             (Shutdown, Running, running.clone(), "Stop"),

@@ -48,8 +48,9 @@ pub fn choose_subnets(spec: &NetworkSpec, used: &UsedSubnets<'_>) -> Result<Vec<
             None => {
                 let free = candidates(spec, family, used.v6).find(|net| is_free(*net, used));
                 let net = free.ok_or_else(|| {
-                    let message = format!("no {} subnet is free on this node", family.name());
-                    Fault::new(ErrorCode::FailedPrecondition, message).hint("name one: --subnet")
+                    let message = format!("no free {} subnet is left on this node", family.name());
+                    Fault::new(ErrorCode::FailedPrecondition, message)
+                        .hint("specify one with --subnet")
                 })?;
                 Subnet::new(net, None, None)
             }
@@ -213,7 +214,7 @@ mod tests {
         );
         let full =
             chosen(&bridge(""), &around(&[], &["172.0.0.0/8", "192.168.0.0/16", "10.0.0.0/8"]));
-        assert!(full.unwrap_err().contains("no IPv4 subnet is free"));
+        assert!(full.unwrap_err().contains("no free IPv4 subnet is left"));
     }
 
     #[test]

@@ -28,7 +28,7 @@ fn unmet(view: &Snapshot, spec: &types::ServiceSpec, wanted: &Dependency) -> Opt
     let Some(service) =
         spec.dependency_candidates(wanted).find_map(|name| view.service_by_name(&name))
     else {
-        return Some(format!("waits for {name}, which does not exist"));
+        return Some(format!("waiting for {name}, which does not exist"));
     };
     let is_ready = match wanted.on {
         StartCondition::Started => running(view, service) > 0,
@@ -41,7 +41,7 @@ fn unmet(view: &Snapshot, spec: &types::ServiceSpec, wanted: &Dependency) -> Opt
         }
         StartCondition::Completed => has_completed(view, service),
     };
-    (!is_ready).then(|| format!("waits for {name} to be {}", wanted.on.name()))
+    (!is_ready).then(|| format!("waiting for {name} to be {}", wanted.on.name()))
 }
 
 fn tasks<'a>(view: &'a Snapshot, service: &Service) -> impl Iterator<Item = &'a Task> {

@@ -30,11 +30,14 @@ fn failing(decision: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) -> Option<S
     };
     let last = slot.tasks.iter().copied().rev().find(ended);
     let reason = last.map_or_else(String::new, |task| {
-        let error = task.status.error.as_deref().unwrap_or("the task has ended");
+        let error = task.status.error.as_deref().unwrap_or("the task exited");
         format!(": {error}")
     });
-    let verb =
-        if exhausted(decision, slot) { "has ended and is not restarted" } else { "keeps ending" };
+    let verb = if exhausted(decision, slot) {
+        "exited and will not be restarted"
+    } else {
+        "keeps exiting"
+    };
     Some(ServiceReason {
         decider: ChangeAuthor::Orchestrator.name().to_owned(),
         code: "task-failing".into(),

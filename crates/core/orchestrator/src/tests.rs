@@ -119,7 +119,7 @@ fn a_task_that_fails_in_its_preparation_is_replaced_when_its_delay_is_over() {
          tally web.1 attempts=1 resume=12:00:04
          task web.1 @a failed desired=shutdown age=6s
          task web.1 @a rejected desired=ready age=5s";
-    let keeps_ending = "reason web task-failing x1 task web.1 keeps ending: the task has ended";
+    let keeps_ending = "reason web task-failing x1 task web.1 keeps exiting: the task exited";
     check(base, &format!("{keeps_ending}\nwake 12:00:04"));
     check(
         &base.replace("12:00:04", "12:00:00"),
@@ -157,11 +157,9 @@ fn failures_in_a_row_wait_longer_each_time() {
          service web replicas=1 delay=5s
          tally web.1 attempts=5 resume=11:59:50
          task web.1 @a failed age=10s",
-        "create web.1 ready
-         shutdown web.1
-         tally web.1 attempts=6 resume=12:00:40
-         reason web task-failing x1 task web.1 keeps ending: the task has ended
-         wake 12:00:40",
+        "create web.1 ready\n         shutdown web.1\n         tally web.1 attempts=6 \
+         resume=12:00:40\n         reason web task-failing x1 task web.1 keeps exiting: the task \
+         exited\n         wake 12:00:40",
     );
 }
 
@@ -172,7 +170,7 @@ fn a_task_that_may_not_restart_is_reported_on_the_service() {
          node a ready
          service web replicas=1 restart=none
          task web.1 @a failed",
-        "reason web task-failing x1 task web.1 has ended and is not restarted: the task has ended",
+        "reason web task-failing x1 task web.1 exited and will not be restarted: the task exited",
     );
     check(
         "now 12:00:00
@@ -191,20 +189,14 @@ fn a_replacement_waits_for_its_time_and_its_predecessor() {
          tally web.1 attempts=1 resume=12:00:03
          task web.1 @a running desired=shutdown
          task web.1 @a ready desired=ready age=2s";
-    check(
-        base,
-        "reason web task-failing x1 task web.1 keeps ending
-         wake 12:00:03",
-    );
+    check(base, "reason web task-failing x1 task web.1 keeps exiting\n         wake 12:00:03");
     check(
         &base.replace("resume=12:00:03", "resume=11:59:00"),
-        "reason web task-failing x1 task web.1 keeps ending
-         wake 12:01:08",
+        "reason web task-failing x1 task web.1 keeps exiting\n         wake 12:01:08",
     );
     check(
         &base.replace("resume=12:00:03", "resume=11:59:00").replace("@a running", "@a shutdown"),
-        "running web.1
-         reason web task-failing x1 task web.1 keeps ending",
+        "running web.1\n         reason web task-failing x1 task web.1 keeps exiting",
     );
 }
 
@@ -315,8 +307,9 @@ fn an_update_pauses_when_its_task_fails() {
          update web updating since=11:58:00
          task web.1 @a rejected
          task web.2 @a running rev=old",
-        "update web paused update paused due to failure or early termination of task web.1
-         reason web task-failing x1 task web.1 has ended and is not restarted: the task has ended",
+        "update web paused update paused due to failure or early termination of task \
+         web.1\n         reason web task-failing x1 task web.1 exited and will not be restarted: \
+         the task exited",
     );
 }
 
@@ -405,7 +398,7 @@ fn failing(reason: &str) -> String {
     )
 }
 
-const FAILS: &str = "task web.1 keeps ending: the task has ended";
+const FAILS: &str = "task web.1 keeps exiting: the task exited";
 
 #[test]
 fn a_reason_of_another_code_is_written_at_once() {
@@ -456,6 +449,6 @@ fn a_reason_counts_the_slots_that_fail_and_names_the_first() {
          task web.1 @a running
          task web.2 @a failed
          task web.3 @a rejected",
-        "reason web task-failing x2 task web.2 has ended and is not restarted: the task has ended",
+        "reason web task-failing x2 task web.2 exited and will not be restarted: the task exited",
     );
 }

@@ -133,8 +133,8 @@ fn only(
         _ if at.is_some() => "",
         None => ", which was removed",
         Some(node) if node.is_lost() => ", which is down",
-        Some(node) if !node.is_schedulable() => ", which takes no tasks",
-        Some(_) => ", which does not fit the service",
+        Some(node) if !node.is_schedulable() => ", which does not accept tasks",
+        Some(_) => ", which does not meet the service's requirements",
     };
     let volume = Some(format!("its volume {name} is on {}{reason}", view.node_name(primary)));
     AllowedNodes {

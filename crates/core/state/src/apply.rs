@@ -526,7 +526,10 @@ impl Snapshot {
                 names.iter().filter(|name| !held(name)).take(count).cloned().collect();
             if free.len() < count {
                 let what = format!("{count} {kind} of node {node}");
-                return Err(ApplyError::NotAllocatable { what, why: "some are somebody else's" });
+                return Err(ApplyError::NotAllocatable {
+                    what,
+                    why: "some are reserved by other tasks",
+                });
             }
             claims.insert(kind.clone(), free);
         }

@@ -13,22 +13,22 @@ pub enum ApplyError {
     #[error("{what} exists already")]
     Exists { what: String },
     /// Read the object again, then retry.
-    #[error("update out of sequence: {what} has changed meanwhile")]
+    #[error("update out of sequence: {what} was changed by another request")]
     OutOfDate { what: String },
     /// The decision was based on a stale state. Decide again.
     #[error("task {task} is {state}, not {wanted}")]
     WrongState { task: TaskId, state: &'static str, wanted: &'static str },
     /// A bug: this author does not write this field.
-    #[error("{author} may not make this change")]
+    #[error("{author} is not allowed to make this change")]
     NotTheWriter { author: &'static str },
     /// The cluster is as large as it may get.
-    #[error("the cluster has {max} {what} already, no more are allowed")]
+    #[error("the cluster has reached the limit of {max} {what}")]
     Full { what: &'static str, max: usize },
     /// A decider should decide again, and a user should choose another value.
-    #[error("{what} is held by {by} already")]
+    #[error("{what} is already in use by {by}")]
     Taken { what: String, by: String },
     /// A bug, or a decision based on a stale state. Decide again.
-    #[error("{what} cannot be given out: {why}")]
+    #[error("{what} cannot be allocated: {why}")]
     NotAllocatable { what: String, why: &'static str },
     /// Invalid value that the API's checks would have refused.
     #[error("{0}")]

@@ -47,8 +47,8 @@ impl Snapshot {
     pub fn check_external_endpoint(&self, endpoint: &ExternalEndpoint) -> Result<(), ApplyError> {
         let refuse = |code, message: String| Err(ApplyError::Invalid(Fault::new(code, message)));
         if self.format_level() < EXTERNAL_ENDPOINTS_LEVEL {
-            let message = "standalone containers can join networks of the cluster once all \
-                           managers are upgraded";
+            let message =
+                "standalone containers can join cluster networks once all managers are upgraded";
             return refuse(ErrorCode::FailedPrecondition, message.to_owned());
         }
         let id = endpoint.id;
@@ -56,7 +56,7 @@ impl Snapshot {
         let known = self.external_endpoint(endpoint.id);
         self.node(node).ok_or_else(|| missing("node", &node))?;
         if self.task(id).is_some() || known.is_some_and(|known| known.node != node) {
-            let message = format!("{id} is no standalone container of node {node}");
+            let message = format!("{id} is not a standalone container on node {node}");
             return refuse(ErrorCode::PermissionDenied, message);
         }
         let names =
@@ -64,10 +64,10 @@ impl Snapshot {
         let endpoints =
             self.external_endpoints_on_node(node).count() + usize::from(known.is_none());
         for (what, count, max) in [
-            ("guests of a node", endpoints, limits::EXTERNAL_ENDPOINTS_PER_NODE_MAX),
-            ("names of a container", names.clone().count(), limits::NAMES_PER_CONTAINER_MAX),
+            ("external endpoints per node", endpoints, limits::EXTERNAL_ENDPOINTS_PER_NODE_MAX),
+            ("names per container", names.clone().count(), limits::NAMES_PER_CONTAINER_MAX),
             (
-                "networks of a container",
+                "networks per container",
                 endpoint.attachments().count(),
                 limits::NETWORKS_PER_CONTAINER_MAX,
             ),
@@ -77,7 +77,7 @@ impl Snapshot {
             }
         }
         if let Some(name) = names.into_iter().find(|name| !is_valid_endpoint_name(name)) {
-            return refuse(ErrorCode::Invalid, format!("{name:?} is no name for a container"));
+            return refuse(ErrorCode::Invalid, format!("{name:?} is not a valid container name"));
         }
         let mut others: Vec<&Network> = Vec::new();
         for item in endpoint.attachments() {
@@ -89,7 +89,7 @@ impl Snapshot {
                 return refuse(ErrorCode::PermissionDenied, message);
             }
             if others.iter().any(|other| other.id == network.id) {
-                return refuse(ErrorCode::Invalid, format!("network {name} is named twice"));
+                return refuse(ErrorCode::Invalid, format!("network {name} is specified twice"));
             }
             check_no_overlap(network, others.iter().copied())?;
             others.push(network);

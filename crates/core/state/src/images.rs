@@ -68,7 +68,7 @@ impl Snapshot {
     #[must_use]
     pub fn why_worker_cannot_name(&self, name: &str) -> Option<&'static str> {
         if self.cluster().is_some_and(|cluster| !cluster.spec.allows_worker_images()) {
-            return Some("this cluster does not take images from workers");
+            return Some("this cluster does not accept images from workers");
         }
         let has_host = !ImageName::parse(name).is_ok_and(|name| name.has_default_registry());
         has_host.then_some("a worker cannot share a name that includes a registry host")
@@ -107,7 +107,7 @@ impl Snapshot {
         if whole.as_ref() != Some(name) || image.architecture.len() > ARCHITECTURE_BYTES_MAX {
             return Err(ApplyError::Invalid(Fault::invalid(
                 "image",
-                "needs a whole name and a known architecture",
+                "needs a fully qualified name and a known architecture",
             )));
         }
         // The setting may have changed since the leader checked the name.
@@ -120,10 +120,7 @@ impl Snapshot {
         }
         self.images.insert(image.clone());
         if self.images.0.len() > limits::SHARED_IMAGES_MAX {
-            return Err(ApplyError::Full {
-                what: "names of images",
-                max: limits::SHARED_IMAGES_MAX,
-            });
+            return Err(ApplyError::Full { what: "image names", max: limits::SHARED_IMAGES_MAX });
         }
         events.push(StateEvent::Images);
         Ok(())

@@ -30,19 +30,19 @@ pub enum RestoreError {
     NameTwice { name: String },
     #[error("task {task} occurs twice")]
     TaskTwice { task: TaskId },
-    #[error("task {task} refers to revision {revision} of service {service}, which is not there")]
+    #[error("task {task} refers to revision {revision} of service {service}, which does not exist")]
     RevisionMissing { task: TaskId, service: ServiceId, revision: u64 },
     #[error("service {service} has no current revision")]
     CurrentRevisionMissing { service: ServiceId },
     #[error("network name {name} occurs twice")]
     NetworkTwice { name: String },
-    #[error("VXLAN network identifier {vni} is given twice")]
+    #[error("VXLAN network identifier {vni} is allocated twice")]
     VniTwice { vni: u32 },
-    #[error("address {address} of network {network} is held twice")]
+    #[error("address {address} of network {network} is allocated twice")]
     AddressTwice { network: NetworkId, address: IpAddr },
-    #[error("node {node} has a key of encrypted networks that another one has, too")]
+    #[error("node {node} has the same network encryption key as another node")]
     NetworkKeyTwice { node: NodeId },
-    #[error("node {node} has keys of encrypted networks of another generation than the cluster")]
+    #[error("node {node} has network encryption keys from a different generation than the cluster")]
     NetworkKeyGeneration { node: NodeId },
     #[error("{kind} name {name} occurs twice")]
     DataTwice { kind: &'static str, name: String },

@@ -113,7 +113,7 @@ impl Snapshot {
         if goes_back || volume.standby.is_some() && volume.standby == volume.primary {
             return Err(ApplyError::NotAllocatable {
                 what: format!("volume {}", volume.name),
-                why: "its generation goes back, or its home holds its copy",
+                why: "its generation would decrease, or its primary would also be its standby",
             });
         }
         events.extend(

@@ -169,8 +169,8 @@ impl Cluster {
 }
 
 /// The owners of UDP ports.
-const DATA_PATH: &str = "the data path of the cluster";
-const ENCRYPTED_NETWORKS: &str = "encrypted networks of the cluster";
+const DATA_PATH: &str = "the cluster's data path";
+const ENCRYPTED_NETWORKS: &str = "the cluster's encrypted networks";
 
 impl Debug for Cluster {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {

@@ -32,10 +32,11 @@ impl ClusterBackup {
     /// Fails with an error that names the invalid option of `swarm backup`.
     pub fn validate(&self) -> Result<(), Fault> {
         match (is_bucket("TARGET", &self.target)?, self.secret.is_empty()) {
-            (true, true) => {
-                Err(Fault::invalid("--secret", "name the secret that holds the S3 credentials"))
-            }
-            (false, false) => Err(Fault::invalid("--secret", "needs a target in S3")),
+            (true, true) => Err(Fault::invalid(
+                "--secret",
+                "specify the secret that contains the S3 credentials",
+            )),
+            (false, false) => Err(Fault::invalid("--secret", "requires an S3 target")),
             _ => self.parse_schedule().and_then(|_| self.parse_keep()).map(drop),
         }
     }

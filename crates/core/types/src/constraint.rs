@@ -174,7 +174,7 @@ impl ConstraintComparison {
         if operator.is_ordering() {
             if !matches!(key, ConstraintKey::NodeLabel(_) | ConstraintKey::EngineLabel(_)) {
                 let operator = operator.text();
-                return Err(fault(format!("`{text}`: {operator} is for labels only")));
+                return Err(fault(format!("`{text}`: {operator} can only be used with labels")));
             }
             if parse_version(value).is_none() {
                 return Err(fault(format!("value '{value}' is neither a number nor a version")));
@@ -262,7 +262,7 @@ impl Display for ConstraintComparison {
 
 fn fault(message: String) -> Fault {
     Fault::invalid("--constraint", message)
-        .hint("write for example node.labels.zone==a, node.role!=manager or node.ip==10.0.0.0/8")
+        .hint("use a value such as node.labels.zone==a, node.role!=manager or node.ip==10.0.0.0/8")
 }
 
 /// At the first operator.
@@ -410,7 +410,7 @@ mod tests {
             ("node.labels.==x", "key 'node.labels.' does not exist"),
             ("node.ip==ten", "must be an address or a CIDR"),
             ("node.role==ma\u{e9}", "is invalid"),
-            ("node.role>a", "for labels only"),
+            ("node.role>a", "can only be used with labels"),
             ("node.labels.x>many", "neither a number nor a version"),
             ("node.role==manager ||", "has no operator"),
         ] {

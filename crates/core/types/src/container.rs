@@ -363,7 +363,7 @@ impl HostOptions {
         match parse_size(text) {
             Some(bytes) if bytes >= limits::LAYER_BYTES_MIN => Ok(Some(bytes)),
             _ => {
-                let message = format!("size `{text}`: write at least 1M, such as 10G");
+                let message = format!("size `{text}`: use at least 1M, such as 10G");
                 Err(Fault::invalid("--storage-opt", message))
             }
         }

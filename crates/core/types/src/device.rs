@@ -95,7 +95,7 @@ impl DeviceRequest {
             return wrong("cannot set both Count and DeviceIDs on device request".into());
         }
         if self.count < -1 || self.count == 0 && self.device_ids.is_empty() {
-            return wrong(format!("{} devices: write a number, or all", self.count));
+            return wrong(format!("{} devices: use a number, or all", self.count));
         }
         if self.is_by_name() {
             let is_name = |id: &&String| {
@@ -103,7 +103,7 @@ impl DeviceRequest {
                     .is_some_and(|(kind, name)| kind.contains('/') && !name.is_empty())
             };
             return match self.device_ids.iter().find(|id| !is_name(id)) {
-                Some(id) => wrong(format!("`{id}` is not like vendor.com/class=name")),
+                Some(id) => wrong(format!("`{id}` must have the form vendor.com/class=name")),
                 None if self.device_ids.is_empty() => wrong("driver cdi needs DeviceIDs".into()),
                 None => Ok(()),
             };
@@ -112,7 +112,7 @@ impl DeviceRequest {
         let mut requested = self.capabilities.iter().flatten();
         match self.capabilities.is_empty() || requested.any(|item| item == "gpu") {
             true => Ok(()),
-            false => wrong("only capabilities of a gpu are known".into()),
+            false => wrong("only GPU capabilities are supported".into()),
         }
     }
 }

@@ -5,7 +5,7 @@ use base::Millis;
 /// Parses `1h30m`, `1.5s` or `300ms` into whole milliseconds. Non-zero durations below a
 /// millisecond are rejected.
 pub fn parse_duration(text: &str) -> Result<Millis, String> {
-    let wrong = || format!("`{text}` is not a duration: write for example 30s, 5m or 1h30m");
+    let wrong = || format!("`{text}` is not a duration: use a value such as 30s, 5m or 1h30m");
     if text == "0" {
         return Ok(Millis::ZERO);
     }

@@ -23,7 +23,7 @@ impl GenericResources {
     pub fn parse(entries: &[String]) -> Result<Self, String> {
         let mut found = Self::default();
         for entry in entries {
-            let wrong = |reason: &str| format!("`{entry}`: {reason}: write gpu=UUID or ssd=4");
+            let wrong = |reason: &str| format!("`{entry}`: {reason}: use gpu=UUID or ssd=4");
             let (kind, value) = entry.split_once('=').ok_or_else(|| wrong("has no value"))?;
             if kind.is_empty() || value.is_empty() {
                 return Err(wrong("has no kind or no value"));
@@ -31,13 +31,15 @@ impl GenericResources {
             let known = found.counts.contains_key(kind);
             let named = found.named.contains_key(kind);
             match value.parse::<u64>() {
-                Ok(_) if known => return Err(wrong("this kind stands there already")),
+                Ok(_) if known => return Err(wrong("this kind is already listed")),
                 Ok(count) => drop(found.counts.insert(kind.to_owned(), count)),
-                Err(_) if known && !named => return Err(wrong("this kind is counted")),
+                Err(_) if known && !named => {
+                    return Err(wrong("this kind is already listed with a count"));
+                }
                 Err(_) => {
                     let names = found.named.entry(kind.to_owned()).or_default();
                     if names.iter().any(|name| name == value) {
-                        return Err(wrong("stands there twice"));
+                        return Err(wrong("is listed twice"));
                     }
                     names.push(value.to_owned());
                     found.counts.insert(kind.to_owned(), names.len() as u64);
@@ -64,7 +66,7 @@ mod tests {
         for wrong in
             [&["gpu"][..], &["=a"], &["gpu=a", "gpu=a"], &["gpu=a", "gpu=2"], &["gpu=2", "gpu=a"]]
         {
-            assert!(parse(wrong).unwrap_err().contains("write gpu=UUID"), "{wrong:?}");
+            assert!(parse(wrong).unwrap_err().contains("use gpu=UUID"), "{wrong:?}");
         }
     }
 }

@@ -27,7 +27,7 @@ impl ImageName {
     pub fn parse(text: &str) -> Result<Self, Fault> {
         Self::try_parse(text).ok_or_else(|| {
             Fault::invalid("image", format!("`{text}` is not a valid image reference"))
-                .hint("write [registry/]name[:tag][@sha256:digest], the name in lower case")
+                .hint("use [registry/]name[:tag][@sha256:digest], with the name in lowercase")
         })
     }
 

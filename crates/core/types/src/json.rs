@@ -111,7 +111,7 @@ pub(crate) mod short_nanos {
     ) -> Result<Nanos, D::Error> {
         let length = nanos::deserialize(deserializer)?;
         if length.0 > 0 && length.0 < 1_000_000 {
-            return Err(D::Error::custom("a time of a health check is at least 1ms"));
+            return Err(D::Error::custom("health check durations must be at least 1ms"));
         }
         Ok(length)
     }
@@ -154,12 +154,12 @@ macro_rules! references {
                 let list = Vec::<Reference>::deserialize(deserializer)?;
                 let one = |one: Reference| {
                     let wrong = || {
-                        let text = format!(concat!($id, " {:?} is not an identity"), one.id);
+                        let text = format!(concat!($id, " {:?} is not a valid ID"), one.id);
                         D::Error::custom(text)
                     };
                     let id: SecretOrConfigId = one.id.parse().map_err(|_| wrong())?;
                     let file = one.file.ok_or_else(|| {
-                        D::Error::custom(concat!($name, ": a file with a name is needed"))
+                        D::Error::custom(concat!($name, ": a file name is required"))
                     })?;
                     Ok(file.reference(id, one.name))
                 };
@@ -266,7 +266,9 @@ impl TryFrom<Privileges> for crate::Privileges {
     fn try_from(given: Privileges) -> Result<Self, String> {
         let credentials = given.credential_spec.unwrap_or_default();
         if !(credentials.config + &credentials.file + &credentials.registry).is_empty() {
-            return Err("credential specs are for Windows: nodes of Shoal run Linux".into());
+            return Err(
+                "credential specs are only supported on Windows, and Shoal nodes run Linux".into(),
+            );
         }
         let seccomp = given.seccomp.unwrap_or_default();
         let apparmor = given.apparmor.unwrap_or_default();
@@ -391,7 +393,7 @@ pub(crate) mod generic_resources {
         if let Some(named) = list.iter().find_map(|item| item.named_resource_spec.as_ref()) {
             let kind = &named.kind;
             return Err(serde::de::Error::custom(format!(
-                "GenericResources: reserve a number of {kind}, not one of them by its name"
+                "GenericResources: reserve {kind} by count, not by name"
             )));
         }
         let item =

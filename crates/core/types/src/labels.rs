@@ -141,7 +141,8 @@ impl ServiceSpec {
                     Schedule::parse(text, zone).map_err(|message| wrong(label, message))?;
                     let is_job = self.mode.is_job();
                     if !is_job {
-                        let message = "only jobs run at times: --mode replicated-job or global-job";
+                        let message = "only jobs can run on a schedule: use --mode replicated-job \
+                                       or global-job";
                         return Err(wrong(label, message.to_owned()));
                     }
                 }
@@ -149,10 +150,10 @@ impl ServiceSpec {
                     parse_duration(value).map_err(|message| wrong(label, message))?;
                 }
                 REBALANCE if !["auto", "off"].contains(&value.as_str()) => {
-                    return Err(wrong(label, format!("`{value}`: write auto or off")));
+                    return Err(wrong(label, format!("`{value}`: use auto or off")));
                 }
                 STOPPED if !["true", "false"].contains(&value.as_str()) => {
-                    return Err(wrong(label, format!("`{value}`: write true or false")));
+                    return Err(wrong(label, format!("`{value}`: use true or false")));
                 }
                 KEEP_FINISHED if value.parse::<usize>().is_err() => {
                     return Err(wrong(label, format!("`{value}` is not a number of tasks")));
@@ -170,15 +171,15 @@ impl ServiceSpec {
         let min = limits::ISOLATION_STOP_MIN;
         let max = limits::ISOLATION_STOP_MAX;
         if time < min || time > max {
-            let message = "write 15s to 12h: nodes hear of their managers every 5 seconds";
+            let message = "must be between 15s and 12h, because heartbeats are 5 seconds apart";
             return Err(Fault::invalid(ISOLATION_STOP, message));
         }
         let starts_first = |config: &Option<UpdateConfig>| {
             config.as_ref().is_some_and(|config| config.order == UpdateOrder::StartFirst)
         };
         if starts_first(&self.update) || starts_first(&self.rollback) {
-            let message = "start-first runs two tasks at a time, which this excludes: \
-                           write stop-first";
+            let message =
+                "cannot be combined with start-first, which runs two tasks at once: use stop-first";
             return Err(Fault::invalid(ISOLATION_STOP, message));
         }
         Ok(())
@@ -209,7 +210,7 @@ impl NodeSpec {
     pub(crate) fn validate_shoal_labels(&self) -> Result<(), Fault> {
         if let Some(value) = self.labels.get(BUILDER).filter(|value| value.parse::<bool>().is_err())
         {
-            return Err(Fault::invalid(BUILDER, format!("`{value}`: write true or false")));
+            return Err(Fault::invalid(BUILDER, format!("`{value}`: use true or false")));
         }
         validate_duration(&self.labels, DRAIN_DEADLINE)
     }
@@ -229,7 +230,7 @@ fn parse_dependencies(list: &str) -> Result<Vec<Dependency>, String> {
     let item = |part: &str| {
         let (service, on) = part.split_once(':').unwrap_or((part, ""));
         let on = StartCondition::from_name(on).ok_or_else(|| {
-            format!("`{part}`: write started, healthy or completed after the colon")
+            format!("`{part}`: use started, healthy or completed after the colon")
         })?;
         Ok(Dependency { service: service.to_owned(), on })
     };

@@ -41,8 +41,8 @@ impl LogDriver {
         };
         let text = self.options.get(option).map_or(default, String::as_str);
         let wrong = || {
-            let message = format!("{option}: `{text}` is no address");
-            Fault::invalid("--log-opt", message).hint("write udp://host:port, tcp://host:port")
+            let message = format!("{option}: `{text}` is not a valid address");
+            Fault::invalid("--log-opt", message).hint("use udp://host:port, tcp://host:port")
         };
         let (scheme, rest) = text.split_once("://").unwrap_or(("tcp", text));
         let with_port = || {

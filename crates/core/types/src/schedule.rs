@@ -29,14 +29,14 @@ impl Schedule {
     pub fn parse(text: &str, zone: &str) -> Result<Self, String> {
         let zone = if zone.is_empty() { "UTC" } else { zone };
         let zone = TimeZone::get(zone).map_err(|_| {
-            format!("`{zone}` is not a time zone: write for example Europe/Berlin or UTC")
+            format!("`{zone}` is not a time zone: use a value such as Europe/Berlin or UTC")
         })?;
         let words = SHORTCUTS.iter().find(|(word, _)| text.trim().eq_ignore_ascii_case(word));
         let fields: Vec<&str> =
             words.map_or(text, |(_, fields)| fields).split_whitespace().collect();
         let [minute, hour, day, month, weekday] = fields.as_slice() else {
             return Err(format!(
-                "`{text}` has {} fields: write minute hour day month weekday, such as 0 3 * * *",
+                "`{text}` has {} fields: use minute hour day month weekday, such as 0 3 * * *",
                 fields.len()
             ));
         };
@@ -56,7 +56,7 @@ impl Schedule {
         let days = Date::constant(1970, 1, 1).series(jiff::Span::new().days(1));
         match days.take(DAYS_AHEAD_MAX as usize).any(|date| schedule.has_day(date)) {
             true => Ok(schedule),
-            false => Err(format!("`{text}` never comes: there is no such day")),
+            false => Err(format!("`{text}` would never run: there is no such day")),
         }
     }
 
@@ -129,8 +129,12 @@ fn parse_field(
     names: &[&str],
     what: &str,
 ) -> Result<u64, String> {
-    let wrong =
-        || format!("`{text}` is not a {what} of cron: {first} to {last}, such as {first}-{last}/2");
+    let wrong = || {
+        format!(
+            "`{text}` is not a valid cron {what}: use {first} to {last}, or a range such as \
+             {first}-{last}/2"
+        )
+    };
     let number = |text: &str| -> Option<u8> {
         let named = names.iter().position(|name| text.eq_ignore_ascii_case(name));
         let number = match named {
@@ -217,11 +221,11 @@ mod tests {
     fn invalid_schedules_explain_the_syntax() {
         for (text, zone, words) in [
             ("* * * *", "", "4 fields"),
-            ("60 * * * *", "", "not a minute of cron: 0 to 59"),
+            ("60 * * * *", "", "not a valid cron minute: use 0 to 59"),
             ("* * 0 * *", "", "day"),
             ("5-3 * * * *", "", "minute"),
             ("*/0 * * * *", "", "minute"),
-            ("0 0 31 2 *", "", "never comes"),
+            ("0 0 31 2 *", "", "would never run"),
             ("@daily", "Berlin", "Europe/Berlin"),
         ] {
             let error = Schedule::parse(text, zone).unwrap_err();

@@ -88,7 +88,7 @@ fn validate_update_config(kind: &str, config: &UpdateConfig) -> Result<(), Fault
         return Err(Fault::invalid(format!("{kind}-max-failure-ratio"), message));
     }
     if kind == "--rollback" && config.failure_action == FailureAction::Rollback {
-        let message = "a rollback is not rolled back: write pause or continue";
+        let message = "a rollback cannot be rolled back: use pause or continue";
         return Err(Fault::invalid("--rollback-failure-action", message));
     }
     Ok(())
@@ -103,7 +103,7 @@ impl TaskSpec {
         if self.resources.reservations.pids > 0 {
             return Err(Fault::invalid(
                 "spec.reservations.pids",
-                "process counts are only limited",
+                "processes can be limited but not reserved",
             ));
         }
         for (field, length) in
@@ -198,8 +198,8 @@ pub fn validate_udp_ports(data_path: u32, encryption: &[u32]) -> Result<(u16, [u
             [port(first)?, port(second)?]
         }
         _ => {
-            let message = "two ports are needed, such as 4793,4794: one for the keys in use and \
-                           one for those that replace them";
+            let message = "specify two ports, such as 4793,4794: one for the current keys and one \
+                           for key rotation";
             return Err(Fault::invalid(field, message));
         }
     };
@@ -207,7 +207,7 @@ pub fn validate_udp_ports(data_path: u32, encryption: &[u32]) -> Result<(u16, [u
         return Err(Fault::invalid(field, "the two ports must be different"));
     }
     if two.contains(&path) {
-        let message = format!("port {path} is that of the data path: choose another one");
+        let message = format!("port {path} is the data path port: choose another one");
         return Err(Fault::invalid(field, message));
     }
     Ok((path, two))
@@ -228,7 +228,7 @@ pub fn validate_cluster_spec(spec: &ClusterSpec, level: u32) -> Result<(), Fault
         }
         None | Some("on" | "off") => {}
         Some(other) => {
-            let message = format!("`{other}`: write on or off");
+            let message = format!("`{other}`: use on or off");
             return Err(Fault::invalid(crate::labels::WORKER_IMAGES, message));
         }
     }
@@ -319,7 +319,7 @@ fn validate_generic_resources(resources: &TaskResources, level: u32) -> Result<(
     let wrong = |message: &str| Err(Fault::invalid("--generic-resource", message));
     let reserved = &resources.reservations.generic;
     if !resources.limits.generic.is_empty() {
-        return wrong("generic resources are reserved, not limited");
+        return wrong("generic resources can be reserved but not limited");
     }
     if level < 2 && !reserved.is_empty() {
         return Err(needs_upgrade("--generic-resource"));
@@ -332,7 +332,7 @@ fn validate_generic_resources(resources: &TaskResources, level: u32) -> Result<(
     };
     match reserved.keys().all(is_name) {
         true => Ok(()),
-        false => wrong("a kind consists of letters, digits and _.-/: write gpu=2"),
+        false => wrong("a kind can only contain letters, digits and _.-/, as in gpu=2"),
     }
 }
 
@@ -358,7 +358,7 @@ fn validate_text(field: &str, text: &str) -> Result<(), Fault> {
         return Err(Fault::invalid(field, format!("must be at most {TEXT_BYTES_MAX} bytes")));
     }
     if text.contains('\0') {
-        return Err(Fault::invalid(field, "must not contain a zero byte"));
+        return Err(Fault::invalid(field, "must not contain a NUL byte"));
     }
     Ok(())
 }
@@ -372,12 +372,12 @@ fn validate_spread(descriptor: &str) -> Result<(), Fault> {
         return Ok(());
     }
     Err(Fault::invalid("--placement-pref", format!("cannot spread over `{descriptor}`"))
-        .hint("write spread=node.labels.KEY or spread=engine.labels.KEY"))
+        .hint("use spread=node.labels.KEY or spread=engine.labels.KEY"))
 }
 
 /// The error for a field that can't be used until all managers are upgraded.
 fn needs_upgrade(field: &str) -> Fault {
-    let fault = unsupported(field, "not every manager of the cluster runs this version yet");
+    let fault = unsupported(field, "some managers run an older release");
     fault.hint("upgrade Shoal on all managers first")
 }
 
@@ -418,12 +418,12 @@ mod tests {
         );
         for (path, two, field, words) in [
             (1_023, &[][..], "--data-path-port", "valid range (1024-49151) : 1023"),
-            (0, &[4_793], "--encryption-ports", "two ports are needed"),
-            (0, &[4_793, 4_794, 4_795], "--encryption-ports", "two ports are needed"),
+            (0, &[4_793], "--encryption-ports", "specify two ports"),
+            (0, &[4_793, 4_794, 4_795], "--encryption-ports", "specify two ports"),
             (0, &[4_793, 4_793], "--encryption-ports", "must be different"),
             (0, &[4_793, 51_820], "--encryption-ports", "port 51820 is not in the valid range"),
-            (0, &[4_789, 4_793], "--encryption-ports", "4789 is that of the data path"),
-            (4_794, &[], "--encryption-ports", "4794 is that of the data path"),
+            (0, &[4_789, 4_793], "--encryption-ports", "4789 is the data path port"),
+            (4_794, &[], "--encryption-ports", "4794 is the data path port"),
         ] {
             let fault = validate_udp_ports(path, two).unwrap_err();
             assert_eq!(fault.field, field, "{path} {two:?}");

@@ -53,7 +53,7 @@ impl ServiceSpec {
             let policy = VolumePolicy::parse(mount.volume_labels())?;
             let Some(label) = policy.protection() else { continue };
             if level < limits::PEERS_LEVEL {
-                return Err(Fault::invalid(label, "needs all managers to be upgraded first"));
+                return Err(Fault::invalid(label, "requires all managers to be upgraded first"));
             }
             self.validate_followed_mount(mount).map_err(|reason| Fault::invalid(label, reason))?;
             let mut configs = self.update.iter().chain(&self.rollback);
@@ -61,7 +61,7 @@ impl ServiceSpec {
             {
                 return Err(Fault::invalid(
                     COPIES,
-                    "start-first gives the volume two writers: write stop-first",
+                    "start-first gives the volume two writers: use stop-first",
                 ));
             }
         }
@@ -79,15 +79,18 @@ impl ServiceSpec {
         replicas_max: u64,
     ) -> Result<(), &'static str> {
         if mount.kind != MountKind::Volume || mount.source.is_empty() {
-            return Err("needs a volume with a name");
+            return Err("requires a named volume");
         }
         let driver = mount.volume.as_ref().and_then(|options| options.driver.as_ref());
         if driver.is_some_and(|driver| !driver.options.is_empty()) {
-            return Err("needs a volume on the node's own disk, not tmpfs, nfs, cifs or a device");
+            return Err(
+                "requires a volume on the node's own disk, not tmpfs, nfs, cifs or a device",
+            );
         }
         let ServiceMode::Replicated(replicas) = self.mode else {
             return Err(
-                "needs a replicated service: global services and jobs keep a volume on each node",
+                "requires a replicated service: global services and jobs have a separate volume on \
+                 each node",
             );
         };
         let labels = mount.volume_labels();
@@ -97,13 +100,13 @@ impl ServiceSpec {
         }
         let first = self
             .volume_name(mount, 1)
-            .ok_or("needs a name with no other placeholders than .Service.Name and .Task.Slot")?;
+            .ok_or("requires a name whose only placeholders are .Service.Name and .Task.Slot")?;
         let is_asked =
             output.is_some() || labels.keys().any(|label| VolumePolicy::is_known_label(label));
         if replicas.min(replicas_max) > 1
             && (!is_asked || Some(first) == self.volume_name(mount, 2))
         {
-            return Err("tasks on several nodes share this name: write NAME-{{.Task.Slot}}");
+            return Err("tasks on several nodes share this name: use NAME-{{.Task.Slot}}");
         }
         Ok(())
     }

@@ -112,13 +112,13 @@ impl VolumePolicy {
         let is_replicated = match labels.get(COPIES).map(String::as_str) {
             None | Some("0") => false,
             Some("1") => true,
-            Some(other) => return Err(Fault::invalid(COPIES, format!("`{other}`: write 0 or 1"))),
+            Some(other) => return Err(Fault::invalid(COPIES, format!("`{other}`: use 0 or 1"))),
         };
         let max_loss = labels.get(MAX_LOSS).map(|text| parse_duration(text)).transpose();
         let max_loss = match max_loss.map_err(|message| Fault::invalid(MAX_LOSS, message))? {
             Some(_) if !is_replicated => return Err(needs(MAX_LOSS, "shoal.copies=1")),
             Some(loss) if loss < MAX_LOSS_MIN => {
-                return Err(Fault::invalid(MAX_LOSS, "write 3s or more"));
+                return Err(Fault::invalid(MAX_LOSS, "must be 3s or more"));
             }
             given => given.unwrap_or(MAX_LOSS_DEFAULT),
         };
@@ -151,7 +151,7 @@ pub(crate) fn parse_follow(labels: &Labels) -> Result<bool, Fault> {
     match labels.get(FOLLOW).map(String::as_str) {
         None | Some("on") => Ok(true),
         Some("off") => Ok(false),
-        Some(other) => Err(Fault::invalid(FOLLOW, format!("`{other}`: write on or off"))),
+        Some(other) => Err(Fault::invalid(FOLLOW, format!("`{other}`: use on or off"))),
     }
 }
 
@@ -168,7 +168,7 @@ fn parse_backup(labels: &Labels) -> Result<Option<BackupPolicy>, Fault> {
     let secret = labels.get(BACKUP_SECRET).cloned();
     match (is_bucket, &secret) {
         (true, None) => {
-            return Err(needs(BACKUP, "shoal.backup-secret, the secret with the key of S3"));
+            return Err(needs(BACKUP, "shoal.backup-secret, the secret with the S3 credentials"));
         }
         (false, Some(_)) => return Err(needs(BACKUP_SECRET, "a target of the form s3://BUCKET")),
         _ => {}
@@ -182,7 +182,7 @@ fn parse_backup(labels: &Labels) -> Result<Option<BackupPolicy>, Fault> {
     let verify_command = labels.get(VERIFY_COMMAND).cloned();
     // An unset variable in a Compose file must not turn into a check that always passes.
     if verify_command.as_ref().is_some_and(|command| command.trim().is_empty()) {
-        return Err(Fault::invalid(VERIFY_COMMAND, "write a command, or leave the label out"));
+        return Err(Fault::invalid(VERIFY_COMMAND, "specify a command, or remove the label"));
     }
     Ok(Some(BackupPolicy {
         target,
@@ -200,14 +200,14 @@ pub(crate) fn is_bucket(field: &str, target: &str) -> Result<bool, Fault> {
     let is_bucket =
         target.strip_prefix("s3://").is_some_and(|rest| rest.starts_with(char::is_alphanumeric));
     if !is_bucket && !target.starts_with('/') {
-        let message = format!("`{target}`: write /FOLDER or s3://BUCKET/PREFIX");
+        let message = format!("`{target}`: use /DIRECTORY or s3://BUCKET/PREFIX");
         return Err(Fault::invalid(field, message));
     }
     Ok(is_bucket)
 }
 
 pub(crate) fn parse_keep(field: &str, text: &str) -> Result<BackupRetention, Fault> {
-    let message = || format!("`{text}`: write numbers with h, d, w, m or y, as in 7d 4w 12m");
+    let message = || format!("`{text}`: use numbers followed by h, d, w, m or y, as in 7d 4w 12m");
     try_parse_keep(text).ok_or_else(|| Fault::invalid(field, message()))
 }
 

@@ -156,7 +156,7 @@ pub(crate) fn fallback_node(
             group.volumes.iter().find_map(|volume| volume.primary)?,
         )
     };
-    group.volumes.iter().find_map(present).or_else(any).ok_or("no other node can take its tasks")
+    group.volumes.iter().find_map(present).or_else(any).ok_or("no other node can run its tasks")
 }
 
 /// The newest complete copy, even if its node is no longer the standby.
@@ -224,24 +224,28 @@ pub(crate) fn failover_blocker(input: VolumeInput<'_>, group: &VolumeGroup) -> O
         };
         let standby_name = input.view.node_name(standby);
         if !input.is_responsive(standby) {
-            return Some(format!("{standby_name}, which has the copy of {name}, does not answer"));
+            return Some(format!(
+                "{standby_name}, which has the copy of {name}, is not responding"
+            ));
         }
         let is_whole = volume.standby_is_complete
             && input.state(volume, volume.standby) == Some(ReplicaState::Complete);
         let Some(copy) = input.replica(volume, volume.standby).filter(|_| is_whole) else {
-            return Some(format!("the copy of {name} on {standby_name} is not whole"));
+            return Some(format!("the copy of {name} on {standby_name} is incomplete"));
         };
         if copy.scrub.is_some_and(|scrub| scrub.damaged_blocks > 0) {
             return Some(format!("the copy of {name} on {standby_name} is damaged"));
         }
         let silence = input.age_now(standby, copy.primary_silence).unwrap_or(Millis::MAX);
         if silence < SUSPICION_PERIOD && volume.phase != VolumePhase::Missing {
-            return Some(format!("{standby_name} still hears it, so its tasks run on there"));
+            return Some(format!(
+                "{standby_name} can still reach it, so its tasks keep running there"
+            ));
         }
         match max_possible_loss(input, volume, standby, copy) {
             None => Some(format!("the age of the copy of {name} is not known")),
             Some(loss) if loss > policy.max_loss => Some(format!(
-                "the copy of {name} lacks up to {}, {} are allowed",
+                "the copy of {name} is up to {} behind, but only {} are allowed",
                 seconds(loss),
                 seconds(policy.max_loss)
             )),
@@ -262,5 +266,8 @@ fn inconsistency(input: VolumeInput<'_>, group: &VolumeGroup) -> Option<String> 
     let on_same_node = |other: &&Volume| other.primary == first.primary;
     let other =
         group.volumes.iter().filter(on_same_node).find(|item| moment(item) != moment(first))?;
-    Some(format!("{} and {} have no copies of the same moment", first.name, other.name))
+    Some(format!(
+        "the copies of {} and {} are not from the same point in time",
+        first.name, other.name
+    ))
 }

@@ -120,13 +120,13 @@ impl VolumeGroup {
             !own().any(|task| task.service == revision.service && task.node == Some(node.id))
         });
         scheduler::check_fit(view, node, &revisions, &arriving).map_err(|misfit| match misfit {
-            FailedFilter::NotReady => "it takes no tasks",
+            FailedFilter::NotReady => "it does not accept tasks",
             FailedFilter::Constraints | FailedFilter::Platform => {
-                "the constraints of a service exclude it"
+                "a service's constraints exclude it"
             }
             FailedFilter::Devices => "it lacks a device that a task needs",
-            FailedFilter::Resources => "it has no room for the reservations of the tasks",
-            FailedFilter::MaxReplicas => "it already runs as many replicas as a node may have",
+            FailedFilter::Resources => "it lacks the resources that the tasks reserve",
+            FailedFilter::MaxReplicas => "it already runs the maximum number of replicas per node",
             FailedFilter::HostPorts => "a host port that a task publishes is in use there",
         })
     }
@@ -134,13 +134,13 @@ impl VolumeGroup {
     /// Checks that the node can keep the group's data, even if its tasks don't fit there for now.
     fn check_storage(&self, input: VolumeInput<'_>, node: &Node) -> Result<(), &'static str> {
         if !node.is_schedulable() {
-            return Err("it takes no tasks");
+            return Err("it does not accept tasks");
         }
         let report = input
             .report(node.id)
-            .ok_or("it does not report volumes: it is away, or of an older release")?;
+            .ok_or("it does not report volumes: it is unreachable or runs an older release")?;
         if !self.allows(input.view, node) {
-            return Err("the constraints of a service exclude it");
+            return Err("a service's constraints exclude it");
         }
         if self.volumes.iter().all(|volume| volume.primary == Some(node.id)) {
             return Ok(());
@@ -156,13 +156,13 @@ impl VolumeGroup {
             })
         };
         if new().any(is_used) {
-            return Err("another service has a volume of that name there");
+            return Err("another service has a volume with that name there");
         }
         let sizes = new()
             .filter(|volume| volume.standby != Some(node.id))
             .filter_map(|volume| input.local(&volume.name, volume.primary)?.size_bytes);
         if sizes.fold(0, u64::saturating_add) > report.volumes.free_bytes {
-            return Err("its disk has no room");
+            return Err("it does not have enough disk space");
         }
         Ok(())
     }

@@ -113,7 +113,9 @@ fn step(
     }
     if !job.action.replaces_data() {
         if is_moving && memory.timers.elapsed(input, members[0].id, Wait::Job) >= MOVE_PATIENCE {
-            members.iter_mut().for_each(|volume| fail(input, volume, "a move has interrupted it"));
+            members
+                .iter_mut()
+                .for_each(|volume| fail(input, volume, "it was interrupted by a move"));
         }
         return;
     }
@@ -154,7 +156,7 @@ fn find_obstacle(
     };
     if let Some(volume) = members.iter().find(has_left) {
         let primary = volume.primary.map(|node| input.view.node_name(node)).unwrap_or_default();
-        return Some(format!("{} is available on {primary} now", volume.name));
+        return Some(format!("{} is now available on {primary}", volume.name));
     }
     // The other members are in this group, unless a service has stopped tying them together.
     let is_elsewhere = |id: &&types::VolumeId| members.iter().all(|volume| volume.id != **id);
@@ -162,7 +164,7 @@ fn find_obstacle(
         input.view.volumes().any(|item| item.id == *id && is_in_job(item, job))
     };
     let is_broken = !job.group.iter().filter(is_elsewhere).all(has_job);
-    is_broken.then(|| "the job of another volume of its task has ended".to_owned())
+    is_broken.then(|| "the job for another volume of the same task has ended".to_owned())
 }
 
 fn begin_replacing(input: VolumeInput<'_>, job: &VolumeJob, volume: &mut Volume) {

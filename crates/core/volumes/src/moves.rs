@@ -56,7 +56,7 @@ pub(crate) fn decide(
     let is_redirected = requested.len() > 1
         || group.volumes.iter().any(|item| is_moving(item) && item.standby != Some(target));
     match move_blocker(input, memory, group, target) {
-        _ if is_redirected => abort_move(input, memory, group, target, "the move was called off"),
+        _ if is_redirected => abort_move(input, memory, group, target, "the move was cancelled"),
         Some(reason) => abort_move(input, memory, group, target, &reason),
         None => step(input, group, target),
     }
@@ -95,7 +95,7 @@ fn opening_failure(input: VolumeInput<'_>, volume: &Volume) -> Option<String> {
         return Some(format!("{} is down", input.view.node_name(primary)));
     }
     if volume.target.is_some() && volume.target == volume.handover.map(|arrival| arrival.from) {
-        return Some("the move was called off".to_owned());
+        return Some("the move was cancelled".to_owned());
     }
     input.problem(volume, volume.primary).filter(|_| input.is_known_to_primary(volume))
 }
@@ -183,7 +183,7 @@ fn move_blocker(
         if volume.phase == VolumePhase::Sealing
             && memory.timers.elapsed(input, volume.id, Wait::LastSync) >= SEALING_MAX
         {
-            return Some("the last round has not arrived in time".to_owned());
+            return Some("the final sync timed out".to_owned());
         }
         if volume.phase == VolumePhase::Missing {
             return Some(format!("the data of {} is missing", volume.name));

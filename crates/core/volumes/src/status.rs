@@ -33,7 +33,7 @@ pub fn check_target(
     volume
         .primary
         .and_then(|primary| input.report(primary))
-        .ok_or("its present node is away, or of an older release")?;
+        .ok_or("its current node is unreachable or runs an older release")?;
     if input.lacks_data(volume) {
         return Err("its data is missing");
     }
@@ -50,13 +50,15 @@ pub fn check_start(
 ) -> Result<Option<String>, &'static str> {
     if failover::is_impaired(input, volume) {
         return Ok(Some(format!(
-            "{} is up, and has the newest data",
+            "{} is up and has the newest data",
             node_name(input, volume.primary)
         )));
     }
     if !failover::is_stranded(input, volume) {
-        return Err("its node is not down, and its data is not missing; \
-                    `shoal volume move` takes it to another node without any loss");
+        return Err(
+            "its node is not down and its data is not missing; use `shoal volume move` to move it \
+             without losing data",
+        );
     }
     let group = VolumeGroup::of(input.view, volume);
     failover::fallback_node(input, &group).map(|_| failover::failover_blocker(input, &group))
@@ -92,16 +94,18 @@ pub fn status(input: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
     }
     let mut lines = Vec::new();
     lines.extend(VolumePolicy::parse(&volume.labels).err().map(|fault| fault.to_string()));
-    lines.extend(volume.target.map(|_| format!("moves to {}", node_name(input, volume.target))));
-    lines.extend((volume.phase == VolumePhase::Opening).then(|| format!("opens on {primary}")));
+    lines.extend(volume.target.map(|_| format!("moving to {}", node_name(input, volume.target))));
+    lines.extend((volume.phase == VolumePhase::Opening).then(|| format!("starting on {primary}")));
     lines.extend(jobs::status(input, volume));
     if let Some(id) =
         volume.primary.filter(|id| volume.target.is_none() && moves::must_leave(input, &group, *id))
     {
         if input.report(id).is_none() {
-            lines.push(format!("cannot leave {primary}, which is away or of an older release"));
+            lines.push(format!(
+                "cannot leave {primary}, which is unreachable or runs an older release"
+            ));
         } else if group.candidates(input, &VolumeTimers::default(), id).is_empty() {
-            lines.push(format!("has to leave {primary}, and no other node can take it"));
+            lines.push(format!("must leave {primary}, but no other node can take it"));
         }
     }
     lines.extend(rollback(input, volume));
@@ -155,9 +159,12 @@ fn stranded_status(input: VolumeInput<'_>, volume: &Volume, group: &VolumeGroup)
         ),
         Some(reason) => format!("{cause} and {reason}: bring {lost} back, or run {start}"),
         None if volume.services.is_empty() => {
-            format!("{cause}: the copy opens when a service needs it, or by {start}")
+            format!(
+                "{cause}: the copy will be promoted when a service needs it, or when you run \
+                 {start}"
+            )
         }
-        None => format!("{cause}: the copy opens when its lease has run out"),
+        None => format!("{cause}: the copy will be promoted when the primary's lease expires"),
     }
 }
 
@@ -169,11 +176,11 @@ fn copy_status(input: VolumeInput<'_>, volume: &Volume, group: &VolumeGroup) -> 
     let late =
         input.copy_age(volume).filter(|age| age.0 > policy.sync_period().0 + policy.max_loss.0 / 3);
     Some(match (volume.standby, late) {
-        (None, _) => "no other node takes a copy yet".to_owned(),
+        (None, _) => "no other node is available as a standby yet".to_owned(),
         (Some(id), _) if input.is_lost(id) => format!("{standby}, which has the copy, is down"),
-        _ if !volume.standby_is_complete => format!("the first copy is on its way to {standby}"),
+        _ if !volume.standby_is_complete => format!("sending the first copy to {standby}"),
         (_, Some(age)) => {
-            format!("the copy is {} old, {} are allowed", seconds(age), seconds(policy.max_loss))
+            format!("the copy is {} old; the limit is {}", seconds(age), seconds(policy.max_loss))
         }
         _ => return weakness(input, volume, group),
     })
@@ -184,7 +191,7 @@ fn weakness(input: VolumeInput<'_>, volume: &Volume, group: &VolumeGroup) -> Opt
     if let Some(bare) = group.volumes.iter().find(|other| !other.policy().is_replicated) {
         let name = &bare.name;
         return Some(format!(
-            "does not fail over unasked: its task also needs {name}, which has no copy"
+            "will not fail over automatically: its task also needs {name}, which has no copy"
         ));
     }
     let policy = volume.policy();
@@ -235,26 +242,28 @@ pub fn explain(input: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
         let at = arrival.at;
         match (arrival.kind, arrival.copy_of.zip(arrival.loss)) {
             (HandoverKind::Move, _) if arrival.is_reverted => {
-                format!("came back at {at} because {from} could not open it, nothing was lost")
+                format!(
+                    "moved back at {at} because {from} could not promote its copy; nothing was lost"
+                )
             }
             (HandoverKind::Empty, _) if arrival.copy_of.is_some() => {
                 let of = arrival.copy_of.unwrap_or(at);
                 format!("restored at {at} from the backup of {of}; {from} keeps any newer data")
             }
-            (HandoverKind::Move, _) => format!("moved from {from} at {at}, nothing was lost"),
+            (HandoverKind::Move, _) => format!("moved from {from} at {at}; nothing was lost"),
             (HandoverKind::Empty, _) if volume.primary == Some(arrival.from) => {
-                format!("began empty at {at}, because its data was missing")
+                format!("started empty at {at} because its data was missing")
             }
             (HandoverKind::Empty, _) => {
-                format!("began at {at} without the data of {from}, which is kept there")
+                format!("started at {at} without its data, which is retained on {from}")
             }
             (_, None) => {
                 let of = arrival.copy_of.map_or("unknown age".into(), |moment| moment.to_string());
-                format!("opened at {at} from the copy of {of}; {from} keeps any newer data")
+                format!("failed over at {at} to the copy of {of}; {from} keeps any newer data")
             }
             (_, Some((moment, loss))) => format!(
-                "the copy of {moment}. At most {} of writes are lost; if {from} was only cut off, \
-                 they are kept there",
+                "failed over to the copy of {moment}. At most {} of writes are lost; if {from} was \
+                 only cut off, they are retained there",
                 seconds(loss)
             ),
         }

@@ -45,7 +45,7 @@ pub enum DbError {
         source: Box<redb::Error>,
     },
     /// Another version wrote the file. Run that version.
-    #[error("database {path} has format {found}, this version reads {FORMAT}")]
+    #[error("database {path} has format {found}, but this version reads {FORMAT}")]
     Format { path: PathBuf, found: u32 },
     /// The file is damaged. Leave the cluster and join again.
     #[error("database {path} is damaged")]
@@ -55,7 +55,7 @@ pub enum DbError {
         source: prost::DecodeError,
     },
     /// This version cannot interpret the content. Remove the file, which loses its networks.
-    #[error("database {path} makes no sense: {fault}")]
+    #[error("database {path} has invalid content: {fault}")]
     Invalid { path: PathBuf, fault: types::Fault },
 }
 
@@ -205,7 +205,10 @@ impl TaskDb {
         match opened(db, &self.path).and_then(|db| commit(db, late)) {
             Ok(()) => *late = Batch::default(),
             Err(error) if is_full(&error) => {
-                tracing::warn!(%error, "the record of tasks waits for room on the disk");
+                tracing::warn!(
+                    %error,
+                    "cannot write the task database; waiting for free disk space"
+                );
                 *db = None;
             }
             Err(error) => return Err(self.failed(error)),

@@ -50,7 +50,11 @@ impl PortReadiness {
             () = node.clock.sleep_until(until) => {
                 let ports: Vec<String> = self.ports.iter().map(u16::to_string).collect();
                 let ports = ports.join(", ");
-                tracing::warn!(task.id = id, ports, "it does not listen on its published ports");
+                tracing::warn!(
+                    task.id = id,
+                    ports,
+                    "the task is not listening on its published ports"
+                );
                 self.missed = Some(format!(
                     "started, but it did not listen on all of its published ports ({ports}) within \
                      {} s",

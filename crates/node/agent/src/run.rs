@@ -275,10 +275,12 @@ where
         self.contact.expire(now);
         match &mut self.connection {
             Connection::Waiting { until } if *until <= now => self.dial(now),
-            Connection::Dialling { until, .. } if *until <= now => self.close_session("no answer"),
+            Connection::Dialling { until, .. } if *until <= now => {
+                self.close_session("no response")
+            }
             Connection::Up(session) => {
                 if session.deadline() <= now {
-                    return self.close_session("the manager is silent");
+                    return self.close_session("the manager stopped responding");
                 }
                 if session.next_heartbeat <= now {
                     self.send_heartbeat();
@@ -365,7 +367,7 @@ where
         if let Connection::Up(session) = &self.connection
             && let Err(TrySendError::Full(_)) = session.link.tx.try_send(message)
         {
-            self.close_session("the manager does not take messages");
+            self.close_session("the manager is not reading messages");
         }
     }
 
@@ -399,7 +401,7 @@ where
             }
             Some(In::Redirect(redirect)) => {
                 self.managers.redirected(redirect.leader);
-                self.close_session("sent to another manager");
+                self.close_session("redirected to another manager");
             }
             Some(In::Directive(directive)) => self.apply_directive(directive)?,
             Some(In::Assignments(assignments)) => self.assign(assignments)?,
@@ -431,7 +433,7 @@ where
                 peer: call.peer,
             };
             if self.calls.try_send(call).is_err() {
-                tracing::warn!("a manager's call is not answered: too many at a time");
+                tracing::warn!("rejected a request from a manager: too many concurrent requests");
             }
         }
     }

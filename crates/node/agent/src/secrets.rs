@@ -93,7 +93,7 @@ fn render(
     data_files: &SecretsAndConfigs,
 ) -> Result<Vec<u8>, Fault> {
     let wrong = |problem: String| {
-        let message = format!("{}: template not filled in: {problem}", wanted.name);
+        let message = format!("{}: cannot expand the template: {problem}", wanted.name);
         Fault::invalid("--template-driver", message)
     };
     let text = std::str::from_utf8(&found.content.0).map_err(|_| wrong("not UTF-8".into()))?;

@@ -175,7 +175,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             attached = self.attach() => match attached {
                 Ok(attached) => self.network.learn_ports(&attached.host_ports),
                 Err(error) => {
-                    tracing::warn!(task.id = %self.identity.id, %error, "its ports are not known");
+                    tracing::warn!(task.id = %self.identity.id, %error, "task ports are unknown");
                 }
             },
         }
@@ -195,7 +195,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         let message = self.listening.missed().filter(|_| status.state == TaskState::Running);
         let message = message.map(Into::into).or(status.message);
         let status = TaskStatus { ports, message, ..status };
-        tracing::debug!(task.id = %self.identity.id, state = status.state.name(), "task moved");
+        tracing::debug!(task.id = %self.identity.id, state = status.state.name(), "task updated");
         let is_over = status.state.is_terminal();
         let publishes = !self.network.container.host_ports.is_empty();
         if is_over && publishes {
@@ -213,7 +213,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     async fn leave(&self) {
         if let Err(error) = self.node.network.detach(&self.id()).await {
             // This is retried when the container is removed.
-            tracing::warn!(task.id = %self.identity.id, %error, "its network is not left");
+            tracing::warn!(task.id = %self.identity.id, %error, "cannot detach networks");
         }
     }
 
@@ -234,7 +234,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
 
     /// Waits before a retry. Stopping and removing must eventually succeed.
     async fn retry_later(&mut self, error: &RuntimeError, failures: u32) {
-        tracing::warn!(task.id = %self.identity.id, %error, failures, "step failed, trying again");
+        tracing::warn!(task.id = %self.identity.id, %error, failures, "task step failed; retrying");
         let wait = RETRY_FLOOR.saturating_mul(1 << failures.min(10)).min(RETRY_CAP);
         let at = Millis(self.node.clock.monotonic().0 + wait.0);
         tokio::select! {
@@ -265,7 +265,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     async fn prepare_all(&mut self) -> Result<NetworkSandbox, RuntimeError> {
         if let Some(Fault { message, .. }) = &self.refused {
             return Err(RuntimeError::Failed {
-                step: "fill in templates",
+                step: "cannot expand templates",
                 problem: message.clone(),
             });
         }
@@ -293,8 +293,8 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
                 known = carried.wait_for(|carried| *carried >= number) => drop(known),
                 () = clock.sleep_until(until) => {
                     return Err(RuntimeError::Failed {
-                        step: "join the task's networks",
-                        problem: "this node has not been told of them in time".to_owned(),
+                        step: "cannot join the task's networks",
+                        problem: "timed out waiting for the managers".to_owned(),
                     });
                 }
             }
@@ -324,7 +324,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
                 Ok(Some(files)) => break files,
                 Ok(None) => self.report_waiting().await,
                 Err(fault) => {
-                    let step = "fill in templates";
+                    let step = "cannot expand templates";
                     let problem = fault.message;
                     return StepOutcome::Failed(RuntimeError::Failed { step, problem });
                 }
@@ -368,7 +368,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         if !files.is_empty()
             && let Err(error) = self.node.runtime.set_secrets_and_configs(&self.id(), files).await
         {
-            tracing::warn!(task.id = %self.identity.id, %error, "its secrets are not renewed");
+            tracing::warn!(task.id = %self.identity.id, %error, "cannot refresh secrets");
             return;
         }
         self.given = versions;
@@ -477,7 +477,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             self.unconnected = None;
             return true;
         };
-        tracing::warn!(task.id = %self.identity.id, %error, failures, "not connected yet");
+        tracing::warn!(task.id = %self.identity.id, %error, failures, "cannot connect task");
         self.unconnected = Some(failures.saturating_add(1));
         let wait = RETRY_FLOOR.saturating_mul(1 << failures.min(10)).min(RETRY_CAP);
         let at = Millis(self.node.clock.monotonic().0 + wait.0);
@@ -529,7 +529,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
                     Ok(state) => self.observed = observed(&state),
                     Err(error) => {
                         let task = self.identity.id;
-                        tracing::warn!(task.id = %task, %error, "lost sight of container");
+                        tracing::warn!(task.id = %task, %error, "lost track of the container");
                         self.observed = TaskObservation::Lost;
                     }
                 }

@@ -128,13 +128,14 @@ impl TaskVolumes {
             );
             if standings.of_survivors.contains(name) {
                 return Some(format!(
-                    "waiting for volume {name}, which a task has that is unknown to the swarm"
+                    "waiting for volume {name}, which is in use by a task that is unknown to the \
+                     swarm"
                 ));
             }
             if !is_usable {
-                return Some(format!("waiting for volume {name} to open"));
+                return Some(format!("waiting for volume {name} to become available"));
             }
         }
-        (!is_leased).then(|| "waiting for the lease of its volume".to_owned())
+        (!is_leased).then(|| "waiting for the lease on its volume".to_owned())
     }
 }

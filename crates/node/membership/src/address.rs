@@ -103,7 +103,7 @@ fn data_path(
         false => {
             let address = parse("--data-path-addr", text, 0, interfaces)?;
             if address.port() != 0 {
-                let message = "must be an address or an interface, no port";
+                let message = "must be an address or an interface, without a port";
                 return Err(Fault::invalid("--data-path-addr", message));
             }
             (text, address.ip())
@@ -171,7 +171,7 @@ fn literal(text: &str, port: u16) -> Option<SocketAddr> {
 
 fn invalid_address(field: &str, text: &str) -> Fault {
     Fault::invalid(field, format!("`{text}` is neither an address nor an interface of this host"))
-        .hint("write for example 192.168.1.10, 192.168.1.10:2377 or eth0")
+        .hint("use a value such as 192.168.1.10, 192.168.1.10:2377 or eth0")
 }
 
 fn only_address(interfaces: &[Interface]) -> Result<IpAddr, Fault> {
@@ -186,7 +186,7 @@ fn only_address(interfaces: &[Interface]) -> Result<IpAddr, Fault> {
     let candidates = if v4.is_empty() { all } else { v4 };
     match candidates.as_slice() {
         [] => Err(Fault::invalid("--advertise-addr", "this host has no address to advertise")
-            .hint("name one with --advertise-addr")),
+            .hint("specify one with --advertise-addr")),
         [item] => Ok(item.address),
         [first, second, ..] => Err(ambiguous("--advertise-addr", first, second)),
     }

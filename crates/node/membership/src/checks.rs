@@ -101,13 +101,13 @@ pub(super) fn add_default_ports(remotes: &[String]) -> Result<Vec<String>, Fault
             }
             None if !remote.is_empty() => Ok(format!("{remote}:{}", address::PORT)),
             _ => {
-                let message = format!("`{remote}` is not an address of a manager");
+                let message = format!("`{remote}` is not a valid manager address");
                 Err(Fault::invalid("HOST:PORT", message))
             }
         }
     };
     match remotes.is_empty() {
-        true => Err(Fault::invalid("HOST:PORT", "the address of a manager is missing")),
+        true => Err(Fault::invalid("HOST:PORT", "a manager's address is required")),
         false => remotes.iter().map(item).collect(),
     }
 }

@@ -68,7 +68,7 @@ pub async fn schedule_cluster_backup(
     }
     cluster.set_cluster_backup(Some(backup.clone())).await?;
     let hint =
-        "the schedule is set, and the backup is tried again: see `shoal swarm backup --status`";
+        "the schedule was saved, and the backup will be retried: see `shoal swarm backup --status`";
     attempt(&cluster.api, backup).await.map_err(|fault| fault.hint(hint))
 }
 
@@ -119,7 +119,7 @@ async fn write(
     with_files(&cluster.snapshot(), backup, move |files| {
         let written = files.write(file, &key, now)?;
         let failure = files.expire(keep, &written).err();
-        Ok((written.name, failure.map(|error| format!("old files are not removed: {error}"))))
+        Ok((written.name, failure.map(|error| format!("cannot remove old backups: {error}"))))
     })
     .await
 }
@@ -148,7 +148,7 @@ async fn bounded<T: Send + 'static>(
 ) -> Result<T, Fault> {
     let result = match tokio::time::timeout(TARGET_LIMIT, tokio::task::spawn_blocking(work)).await {
         Ok(joined) => joined.unwrap_or_else(|error| Err(error.into())),
-        Err(_) => Err(io::Error::other("the backup target does not respond")),
+        Err(_) => Err(io::Error::other("the backup target is not responding")),
     };
     result.map_err(|error| Fault::new(ErrorCode::FailedPrecondition, error.to_string()))
 }

@@ -56,9 +56,9 @@ impl Membership {
         if address == before {
             return;
         }
-        tracing::info!(%before, %address, "the data path has another address");
+        tracing::info!(%before, %address, "the data path address changed");
         if let Err(error) = self.network().set_address(Some(address)).await {
-            tracing::warn!(error = %chain(&error), "the data path does not have its address yet");
+            tracing::warn!(error = %chain(&error), "cannot set the data path address yet");
         }
     }
 
@@ -77,7 +77,7 @@ impl Membership {
             Ok(()) => true,
             Err(error) => {
                 let error = chain(&error);
-                tracing::warn!(%error, "containers may reach the managers' ports");
+                tracing::warn!(%error, "cannot block containers from reaching the managers' ports");
                 false
             }
         }
@@ -96,7 +96,7 @@ impl Membership {
         match self.network().survey().await {
             Ok(path) => path,
             Err(error) => {
-                tracing::warn!(error = %chain(&error), "the data path is not described");
+                tracing::warn!(error = %chain(&error), "cannot determine the data path's status");
                 self.description.borrow().data_path.clone()
             }
         }

@@ -15,7 +15,7 @@ impl Membership {
         let free = match statvfs(&self.options.data_dir) {
             Ok(stat) => stat.blocks_available().saturating_mul(stat.fragment_size()),
             Err(error) => {
-                tracing::warn!(%error, "free disk space is not known");
+                tracing::warn!(%error, "cannot determine the free disk space");
                 return;
             }
         };

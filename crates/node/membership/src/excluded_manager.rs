@@ -44,7 +44,7 @@ impl Membership {
     ) -> Result<()> {
         let address = member.settings.advertise.to_string();
         let joined = leader_calls::join_managers(&member.tls, managers, &address).await;
-        let raft_id = joined.context("the managers do not take this node")?;
+        let raft_id = joined.context("the managers did not accept this node")?;
         if let Some(part) = member.manager.take() {
             part.stop().await;
         }
@@ -53,7 +53,7 @@ impl Membership {
         self.dir.save(&member.settings)?;
         let part = self.open_manager(&member.settings, &member.tls, raft_id).await?;
         member.manager = Some(part);
-        tracing::info!("this node is a manager again, with a new log");
+        tracing::info!("this node is a manager again, with a new Raft log");
         Ok(())
     }
 }

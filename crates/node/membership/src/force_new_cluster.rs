@@ -29,7 +29,8 @@ impl Membership {
         let mut active = self.change().await;
         let known = self.dir.load().map_err(|error| internal(&error))?;
         let known = known.ok_or_else(|| {
-            rejection("this node is not part of a swarm").hint("leave it out to begin a new one")
+            rejection("this node is not part of a swarm")
+                .hint("omit the flag to create a new swarm")
         })?;
         if active.locked {
             return Err(unlock::fault());
@@ -61,7 +62,7 @@ impl Membership {
             return Err(Fault::new(ErrorCode::Internal, error.clone()));
         }
         active.wait_until_ready().await?;
-        tracing::info!("this node is the cluster's only manager now");
+        tracing::info!("this node is now the cluster's only manager");
         let manager = active.member.as_ref().and_then(|member| member.manager.as_ref());
         let view = manager.map(|manager| manager.store().snapshot()).unwrap_or_default();
         Ok(FirstManager {
@@ -81,8 +82,10 @@ impl Membership {
 async fn check_quorum_lost(cluster: &ClusterApi, members: usize) -> Result<(), Fault> {
     let is_led = tokio::time::timeout(LEADER_TIMEOUT, cluster.leader().is_confirmed()).await;
     match is_led.unwrap_or(false) && members != 1 {
-        true => Err(rejection("the swarm has a leader: no manager needs to go on alone")
-            .hint("take managers away with `shoal node demote`")),
+        true => {
+            Err(rejection("the swarm has a leader, so there is no need to force a new cluster")
+                .hint("to remove managers, use `shoal node demote`"))
+        }
         false => Ok(()),
     }
 }

@@ -42,7 +42,7 @@ impl Membership {
                 if let Some(membership) = membership
                     && let Err(error) = membership.serve_peer(call, stream).await
                 {
-                    tracing::debug!(%error, "the stream of another node has ended");
+                    tracing::debug!(%error, "a stream from another node closed");
                 }
             })
         })
@@ -108,7 +108,11 @@ impl Handlers {
                             None => response(Box::new(connection)).await,
                         },
                         Err(error) => {
-                            tracing::warn!(manager = call.manager, %error, "call not answered");
+                            tracing::warn!(
+                                manager = call.manager,
+                                %error,
+                                "cannot handle an incoming call"
+                            );
                         }
                     }
                 });

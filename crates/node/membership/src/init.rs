@@ -166,12 +166,12 @@ impl Membership {
         self.start_data_path(&settings).await;
         let manager = self.open_manager(&settings, &tls, plan.raft_id).await?;
         let started = async {
-            manager.store().raft().bootstrap().await.context("the store cannot begin")?;
+            manager.store().raft().bootstrap().await.context("cannot initialize the Raft store")?;
             let mut leadership = manager.store().leadership();
             let leads = leadership.wait_for(|now| now.is_leader);
             tokio::time::timeout(JOIN_TIMEOUT, leads)
                 .await
-                .context("this manager does not come to lead")??;
+                .context("this manager did not become the leader")??;
             self.write_initial_state(&manager, plan, &settings, &tls).await?;
             self.dir.keys().lock_with(&plan.cluster.unlock_key)
         };

@@ -21,7 +21,9 @@ impl Membership {
         if request.token.trim().is_empty() {
             let message = "a valid join token is necessary to join this cluster";
             let fault = Fault::invalid("--token", message);
-            return Err(fault.hint("ask a manager: shoal swarm join-token worker"));
+            return Err(
+                fault.hint("to get one, run this on a manager: shoal swarm join-token worker")
+            );
         }
         let token: JoinToken = request.token.parse().map_err(|error: pki::TokenError| {
             Fault::invalid("--token", error.to_string().trim_start_matches("--token: "))

@@ -52,7 +52,7 @@ where
                         last = unreachable(&address, &fault);
                     }
                     Err(_) => {
-                        let message = format!("manager {address} does not answer");
+                        let message = format!("manager {address} is not responding");
                         last = Fault::new(ErrorCode::TimedOut, message);
                     }
                 }
@@ -112,7 +112,9 @@ pub(crate) async fn udp_ports(token: &JoinToken, remotes: &[String]) -> Result<V
     })
     .await?;
     let ports = response.udp_ports.iter().map(|port| u16::try_from(*port));
-    ports.collect::<Result<_, _>>().map_err(|_| internal("the manager names no ports".to_owned()))
+    ports
+        .collect::<Result<_, _>>()
+        .map_err(|_| internal("the manager sent invalid ports".to_owned()))
 }
 
 /// Calls managers that present the root certificate pinned by the token, and returns that
@@ -135,11 +137,12 @@ where
         (Ok(response), Ok(root)) => Ok((response, root)),
         (Err(_), Err(pki::PinError::Refused(clock @ pki::PeerMismatch::Clock(_)))) => {
             let fault = Fault::new(ErrorCode::FailedPrecondition, clock.to_string());
-            Err(fault.hint("set the clocks of this host and of the manager"))
+            Err(fault.hint("check the clocks of this host and the manager"))
         }
         (Err(_), Err(pki::PinError::Refused(mismatch))) => {
-            Err(Fault::invalid("--token", mismatch.to_string())
-                .hint("ask a manager of the right cluster: shoal swarm join-token worker"))
+            Err(Fault::invalid("--token", mismatch.to_string()).hint(
+                "get a token from a manager of the right cluster: shoal swarm join-token worker",
+            ))
         }
         (Err(fault), _) => Err(fault),
         (Ok(_), Err(error)) => Err(internal(error.to_string())),
@@ -287,7 +290,7 @@ pub(crate) async fn leader_at(
         DispatcherClient::new(own_channel(address, tls)?).managers(v1::ManagersRequest {}).await
     };
     let response =
-        tokio::time::timeout(limit, requested).await.map_err(|_| "it does not answer")?;
+        tokio::time::timeout(limit, requested).await.map_err(|_| "it is not responding")?;
     let leader = response.map_err(|status| status_to_fault(&status).message)?.into_inner().leader;
-    if leader.is_empty() { Err("it knows no leader".to_owned()) } else { Ok(leader) }
+    if leader.is_empty() { Err("it has no leader".to_owned()) } else { Ok(leader) }
 }

@@ -63,7 +63,10 @@ impl Membership {
     pub(super) fn stop_graces(&self) -> BTreeMap<String, Millis> {
         let graces = TaskDb::open(&self.dir.tasks()).and_then(|db| db.stop_graces());
         graces.unwrap_or_else(|error| {
-            tracing::warn!(error = %base::chain(&error), "tasks get the usual time to stop");
+            tracing::warn!(
+                error = %base::chain(&error),
+                "cannot read the tasks' stop grace periods; using the default"
+            );
             BTreeMap::new()
         })
     }
@@ -76,7 +79,7 @@ impl Membership {
             let grace = graces.get(&id).copied().unwrap_or(types::limits::STOP_GRACE_DEFAULT);
             let _ = self.parts.runtime.stop(&id, grace).await;
             if let Err(error) = self.parts.runtime.remove(&id).await {
-                tracing::warn!(container.id = id, %error, "container not removed");
+                tracing::warn!(container.id = id, %error, "cannot remove a container");
             }
             if let Err(error) = self.network().detach(&id).await {
                 tracing::warn!(task.id = id, %error, "network could not be removed");
@@ -106,7 +109,11 @@ impl Membership {
         }
         for id in self.parts.networks.standalone_attachments() {
             if let Err(fault) = self.network().disconnect_from_cluster(&id, Vec::new()).await {
-                tracing::warn!(container.id = id, %fault, "links to the cluster's networks stay");
+                tracing::warn!(
+                    container.id = id,
+                    %fault,
+                    "cannot remove the interfaces of cluster networks"
+                );
             }
         }
     }
@@ -115,7 +122,7 @@ impl Membership {
     /// be started concurrently.
     async fn release(&self) {
         if let Err(error) = self.parts.runtime.release_cgroups().await {
-            tracing::warn!(%error, "unused control groups stay");
+            tracing::warn!(%error, "cannot remove unused cgroups");
         }
     }
 
@@ -126,7 +133,7 @@ impl Membership {
             && self.parts.networks.standalone_attachments().is_empty()
             && self.network().list_attached().await.is_ok_and(|all| all.is_empty());
         if idle && let Err(error) = self.network().remove_all().await {
-            tracing::warn!(%error, "the network's rules stay");
+            tracing::warn!(%error, "cannot remove the firewall rules");
         }
     }
 }

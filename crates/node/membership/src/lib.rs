@@ -174,7 +174,7 @@ impl Membership {
             Err(error) => {
                 tracing::error!(
                     error = format!("{error:#}"),
-                    "this node's membership cannot start"
+                    "cannot resume this node's swarm membership"
                 );
                 active.error = Some(checks::explain_failed_start(&self.dir, &error));
             }
@@ -204,7 +204,7 @@ impl Membership {
                 let address = settings.advertise.to_string();
                 leader_calls::join_managers(tls, &settings.remotes, &address)
                     .await
-                    .context("the managers do not take this node")?
+                    .context("the managers did not accept this node")?
             }
         };
         self.open_manager(settings, tls, raft_id).await
@@ -308,7 +308,7 @@ impl Membership {
                 self.dir.clear_raft(checks::replaced_log()?)?;
                 let part = self.start_manager(&member.settings, &member.tls).await?;
                 member.manager = Some(part);
-                tracing::info!("this node is a manager now");
+                tracing::info!("this node is now a manager");
             }
             (pki::CertificateRole::Worker, true) => {
                 if let Some(part) = member.manager.take() {
@@ -317,7 +317,7 @@ impl Membership {
                 self.dir.clear_raft(checks::replaced_log()?)?;
                 // A worker isn't notified when the unlock key changes.
                 self.dir.keys().lock_with("")?;
-                tracing::info!("this node is a worker now");
+                tracing::info!("this node is now a worker");
             }
             _ => {}
         }

@@ -33,7 +33,7 @@ impl Membership {
         let key = NodeKey::generate()?;
         let issued = manager.self_sign(NodeId(identity.node), &key.signing_request()?)?;
         self.install_certificate(tls, key, issued)?;
-        tracing::warn!("the certificate had ended: this manager has signed itself another one");
+        tracing::warn!("this manager's certificate had expired, so it issued itself a new one");
         Ok(())
     }
 
@@ -146,7 +146,7 @@ pub(super) async fn run_renewal(
         let left = strayed.left(node.is_excluded(&wanted.managers).await, Instant::now());
         let must_rejoin = left == Some(Duration::ZERO);
         if let Err(error) = node.follow_role(&wanted.managers, must_rejoin).await {
-            tracing::warn!(error = format!("{error:#}"), "role not taken yet");
+            tracing::warn!(error = format!("{error:#}"), "cannot change role; retrying");
             tokio::time::sleep(Duration::from_secs(1)).await;
             continue;
         }

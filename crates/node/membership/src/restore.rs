@@ -36,15 +36,13 @@ pub async fn export_cluster(cluster: &ClusterApi, key: &str) -> Result<Vec<u8>, 
         return Err(manager::not_leader(None));
     }
     let file = tokio::task::spawn_blocking(move || store::export::export(&view, &key, now)).await;
-    file.ok()
-        .flatten()
-        .ok_or_else(|| Fault::new(ErrorCode::Internal, "the file could not be sealed"))
+    file.ok().flatten().ok_or_else(|| Fault::new(ErrorCode::Internal, "cannot encrypt the backup"))
 }
 
 pub(crate) fn parse_key(text: &str) -> Result<DataKey, Fault> {
     let key: UnlockKey = text
         .parse()
-        .map_err(|_| Fault::invalid("key", "write all of the line that begins with SWMKEY-1-"))?;
+        .map_err(|_| Fault::invalid("key", "enter the whole line that starts with SWMKEY-1-"))?;
     Ok(key.to_data_key())
 }
 
@@ -105,7 +103,7 @@ impl Membership {
             }
         }
         active.wait_until_ready().await?;
-        tracing::info!("the swarm is restored, with this node as its only manager");
+        tracing::info!("restored the swarm with this node as its only manager");
         Ok(managers.contains(&own))
     }
 
@@ -165,8 +163,10 @@ impl Membership {
         let present = member.agent.directives.borrow().leader.clone();
         match leader_calls::leader_at(&member.tls, &present, PROBE_TIMEOUT).await {
             Ok(other) if other != leader => {
-                return Err(rejection(format!("this node follows the leader at {other}"))
-                    .hint("stop one of the two: both manage the same swarm"));
+                return Err(rejection(format!(
+                    "this node is already connected to the leader at {other}"
+                ))
+                .hint("both manage the same swarm: stop one of them"));
             }
             _ => {}
         }

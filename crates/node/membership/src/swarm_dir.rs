@@ -98,7 +98,11 @@ impl SwarmDir {
         let settings: MemberSettings = serde_json::from_str(&text)
             .with_context(|| format!("{} is damaged", path.display()))?;
         if settings.format != FORMAT {
-            bail!("{}: format {} is not known, only {FORMAT}", path.display(), settings.format);
+            bail!(
+                "{}: format {} is not supported, only {FORMAT} is",
+                path.display(),
+                settings.format
+            );
         }
         Ok(Some(settings))
     }

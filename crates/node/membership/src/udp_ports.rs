@@ -54,13 +54,16 @@ const RETRY_PERIOD: Duration = Duration::from_millis(100);
 fn port_in_use(port: UdpPort, holder: &PortOwner) -> Fault {
     let UdpPort { number, option, .. } = port;
     let by = match holder {
-        PortOwner::Process { name, pid } => format!("the program {name} (process {pid})"),
-        PortOwner::Kernel => "a device of this host's kernel".to_owned(),
+        PortOwner::Process { name, pid } => format!("the process {name} (PID {pid})"),
+        PortOwner::Kernel => "a kernel device on this host".to_owned(),
     };
     let message =
-        format!("UDP port {number}, which the cluster needs on every node, is held by {by}");
-    Fault { field: option.into(), ..Fault::new(ErrorCode::FailedPrecondition, message) }
-        .hint(format!("free it, or make a cluster with other ports: shoal swarm init {option}"))
+        format!("UDP port {number}, which the cluster needs on every node, is in use by {by}");
+    Fault { field: option.into(), ..Fault::new(ErrorCode::FailedPrecondition, message) }.hint(
+        format!(
+            "free the port, or create a cluster with different ports: shoal swarm init {option}"
+        ),
+    )
 }
 
 /// The owner of a UDP port that is in use.

@@ -82,7 +82,7 @@ impl UsageSampler {
         let write =
             move || anyhow::Ok(pki::write_atomic(&path, &serde_json::to_vec(&day)?, 0o600)?);
         if let Ok(Err(error)) = spawn_blocking(write).await {
-            tracing::warn!(%error, "the usage of services could not be saved");
+            tracing::warn!(%error, "cannot save the services' usage history");
         }
     }
 

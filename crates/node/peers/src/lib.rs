@@ -125,7 +125,7 @@ impl Peers {
     ) -> io::Result<(PeerReply, PeerStream)> {
         let member = self.local_peer().await?;
         let address = manager.or(member.leader);
-        let address = address.ok_or_else(|| io::Error::other("no manager answers"))?;
+        let address = address.ok_or_else(|| io::Error::other("no manager is reachable"))?;
         let connector = pki::connector_for(&member.tls, ExpectedPeer::default(), PROTOCOL);
         let mut stream: PeerStream =
             Box::new(connector.map_err(io::Error::other)?.open(&address).await?);
@@ -148,7 +148,11 @@ impl Peers {
             match self.connect_directly(node, &reply.host, port).await {
                 Ok(connection) => direct = Some(connection),
                 Err(error) => {
-                    tracing::info!(node.id = %node, %error, "no direct way: the leader relays");
+                    tracing::info!(
+                        node.id = %node,
+                        %error,
+                        "no direct connection; relaying through the leader"
+                    );
                     self.relayed.lock().await.insert(node, Instant::now());
                 }
             }

@@ -48,7 +48,7 @@ impl ManagerKeys {
         let key = (!text.is_empty()).then(|| text.parse::<UnlockKey>()).transpose()?;
         if !self.lock.uses_key(key.as_ref()) {
             self.lock.change_key(key, &self.files())?;
-            tracing::info!(is_locked = !text.is_empty(), "this manager's keys have another lock");
+            tracing::info!(is_locked = !text.is_empty(), "this manager's autolock key changed");
         }
         Ok(())
     }

@@ -210,7 +210,7 @@ async fn serve(services: Routes, incoming: pki::TlsIncoming, mut stopped: watch:
         .add_routes(services);
     let ended = async move { drop(stopped.wait_for(|stop| *stop).await) };
     if let Err(error) = serving.serve_with_incoming_shutdown(incoming, ended).await {
-        tracing::error!(error = %base::chain(&error), "the managers' port is closed");
+        tracing::error!(error = %base::chain(&error), "the manager's listener stopped");
     }
 }
 
@@ -254,7 +254,7 @@ pub fn seed(parts: ManagerOptions, view: Snapshot) -> BoxFuture<'static, Result<
         let alone = view.with_one_manager(view.index(), parts.node, &status);
         store::seed_store(options, alone, view.index())
             .await
-            .context("the managers' store cannot be made")
+            .context("cannot create the Raft store")
     })
 }
 
@@ -263,7 +263,7 @@ async fn reform_with(parts: ManagerOptions) -> Result<()> {
     let status = ManagerStatus { raft_id: parts.raft_id, address: parts.advertise.to_string() };
     let options = options(&parts, key, StateMachine::default(), Box::new(|_| {}));
     let begin = |view: &Snapshot, index| view.with_one_manager(index, parts.node, &status);
-    store::force_new_cluster(options, begin).await.context("the managers' store cannot be used")
+    store::force_new_cluster(options, begin).await.context("cannot use the Raft store")
 }
 
 fn options<M: Machine>(
@@ -303,7 +303,10 @@ fn follow_settings(
         raft.set_snapshot_entries(cluster.spec.snapshot_interval);
         raft.keep_snapshots(cluster.spec.snapshots_kept);
         if let Err(error) = keys.lock_with(&cluster.unlock_key) {
-            tracing::warn!(error = format!("{error:#}"), "this manager's keys keep their lock");
+            tracing::warn!(
+                error = format!("{error:#}"),
+                "cannot apply the autolock setting to this manager's keys"
+            );
         }
     };
     tasks.spawn(manager::raft_settings::run(store.clone(), clock, timing, tell, stopped.clone()));
@@ -316,5 +319,5 @@ async fn open_store(parts: &ManagerOptions) -> Result<ReplicatedStore> {
     };
     let store =
         ReplicatedStore::open(|machine, on_apply| options(parts, key, machine, on_apply)).await;
-    store.context("the managers' store cannot be opened")
+    store.context("cannot open the Raft store")
 }

@@ -88,7 +88,7 @@ fn a_build_that_fails_names_the_line_or_the_option() {
         (".", " - FromAsCasing"),
         ("--check .", "FromAsCasing"),
         ("--target two .", "two"),
-        ("absent", "context: there is no folder absent"),
+        ("absent", "context: no such directory: absent"),
         ("-f absent .", "absent"),
         ("-t UPPER .", "--tag"),
         ("--secret id=a,src=absent .", "--secret"),
@@ -104,7 +104,7 @@ fn a_build_that_fails_names_the_line_or_the_option() {
     for (field, words) in [
         ("sbom: true", "build.sbom"),
         ("additional_contexts: {a: 'service:a'}", "cycle"),
-        ("additional_contexts: {a: 'service:b'}", "b is no service"),
+        ("additional_contexts: {a: 'service:b'}", "b is not a service"),
     ] {
         site.write("bad.yml", &format!("services:\n  a: {{build: {{{field}}}}}"));
         let error = site.run(Tool::Shoal, "compose -f bad.yml build").failure().unwrap();

@@ -44,7 +44,7 @@ fn a_labelled_node_builds_for_every_manager() {
     let lab = joined(2, 1).unwrap();
     let has_built = |number| run(lab.host(number), "builder du").contains("RUN");
     let wrong = lab.host(1).shoal(&["node", "update", "--label-add", "shoal.builder=yes", "h3"]);
-    assert!(wrong.unwrap().failure().unwrap().contains("write true or false"));
+    assert!(wrong.unwrap().failure().unwrap().contains("use true or false"));
     run(lab.host(1), "node update --label-add shoal.builder=true h3");
     // The builder needs no CA of its own for this.
     run(lab.host(1), "swarm update --worker-images off");

@@ -106,7 +106,7 @@ fn removing_the_ingress_network_needs_confirmation() {
         names.lines().unwrap().contains(&"ingress".to_owned())
     };
     let (code, _, message) = remove("");
-    assert!(code == Some(1) && message.contains("nobody answered"), "{message}");
+    assert!(code == Some(1) && message.contains("no confirmation received"), "{message}");
     let (code, out, _) = remove("n\n");
     assert_eq!((code, out.as_str(), is_there()), (Some(0), "", true));
     let (code, out, message) = remove("y\n");

@@ -45,7 +45,7 @@ fn a_node_has_local_networks_even_outside_a_cluster() {
     refused(
         host,
         &["network", "create", "-d", "macvlan", "-o", "parent=eth9", "x"],
-        "no such link",
+        "no such interface",
     );
     refused(host, &["network", "create", "-o", "colour=red", "x"], "unknown option colour");
     refused(host, &["network", "create", "-d", "overlay", "x"], "not a swarm manager");
@@ -127,11 +127,7 @@ fn containers_on_a_nodes_bridge_find_each_other_and_are_connected_to_more() {
     done(worker, &["network", "disconnect", "lan", &container(item)]);
     refused(worker, &["network", "disconnect", "lan", &container(item)], "is not connected");
     done(worker, &["network", "disconnect", "--force", "lan", &container(item)]);
-    refused(
-        worker,
-        &["network", "disconnect", "bridge", &container(item)],
-        "because its service is",
-    );
+    refused(worker, &["network", "disconnect", "bridge", &container(item)], "by its service");
     wait_until("the way to be closed", SHORT, || Ok(ask_from(worker, item, connected).is_err()))
         .unwrap();
     assert!(worker.resolve(&two.id, "a", "db").is_err(), "its names are gone");
@@ -150,7 +146,7 @@ fn each_node_creates_a_network_from_its_own_configuration() {
     let create = ["network", "create"];
     let macvlan = [&create[..], &["-d", "macvlan", "--scope", "swarm"]].concat();
     let with = |words: &[&'static str]| [&macvlan[..], words].concat();
-    refused(manager, &with(&["wire"]), "is made of a configuration of each node");
+    refused(manager, &with(&["wire"]), "network needs a configuration network on each node");
     let twice = ["--config-from", "parts", "-o", "parent=eth0", "wire"];
     refused(manager, &with(&twice), "network driver options are not supported if");
     let closed = ["--config-only", "--internal", "parts"];
@@ -212,8 +208,8 @@ fn each_node_creates_a_network_from_its_own_configuration() {
     assert_eq!(second.address_of(two, &two.name).unwrap(), at_two);
     assert_eq!(listed(second).iter().filter(|line| line.starts_with("wire ")).count(), 1);
     refused(second, &["network", "rm", "parts"], "is in use by network wire");
-    refused(second, &["network", "rm", "wire"], "is the cluster's");
-    refused(second, &["network", "connect", "parts", &container(two)], "is a configuration");
+    refused(second, &["network", "rm", "wire"], "is a cluster network");
+    refused(second, &["network", "connect", "parts", &container(two)], "is configuration-only");
     refused(manager, &["network", "rm", "wire"], "is in use by service web");
 
     second.kill().unwrap();
@@ -270,7 +266,7 @@ fn running_containers_are_connected_to_an_attachable_overlay() {
     );
     refused(second, &["network", "connect", "side", &container(&two)], "No such container");
     let outside = ["network", "connect", "--ip", "10.98.0.9", "side", &item.id];
-    refused(second, &outside, "is no address that a container of side may have");
+    refused(second, &outside, "is not a valid container address on network side");
     let first = ["network", "connect", "--ip", "10.99.0.77", "--alias", "db", "side"];
     done(second, &[&first[..], &[&container(&item)]].concat());
     let taken = ["network", "connect", "--ip", "10.99.0.77", "side", &two.id];
@@ -290,7 +286,7 @@ fn running_containers_are_connected_to_an_attachable_overlay() {
     let shown = second.shoal(&["network", "inspect", "side"]).unwrap().json().unwrap();
     assert_eq!(shown[0]["Containers"][&item.id]["IPv4Address"], "10.99.0.77/24");
     refused(manager, &["network", "rm", "side"], "is in use by container");
-    refused(second, &["network", "rm", "side"], "is the cluster's");
+    refused(second, &["network", "rm", "side"], "is a cluster network");
 
     // The connection survives restarts of the daemons, including the manager.
     for host in [second, manager] {

@@ -166,7 +166,7 @@ fn a_host_whose_udp_ports_are_in_use_cannot_join() {
         let publish = format!("{port}:80/udp");
         let args = ["service", "create", "-d", "--publish", &publish, "--name", "web", IMAGE];
         let rejected = first.shoal(&args).unwrap().failure().unwrap();
-        let words = format!("port {port}/udp is that of encrypted networks of the cluster");
+        let words = format!("port {port}/udp is reserved for the cluster's encrypted networks");
         assert!(rejected.contains(&words), "{rejected}");
     }
     // A member that starts again has its own devices on these ports.

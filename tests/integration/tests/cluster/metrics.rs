@@ -287,5 +287,5 @@ fn an_unavailable_address_is_rejected_with_its_setting() {
     assert!(!get.contains("swarm_"), "it is in no cluster: {get}");
     let other = send_request(host, to, "GET /debug HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
     assert!(other.starts_with("HTTP/1.1 404"), "{other}");
-    assert!(host.log().contains("metrics are served"), "{}", host.log());
+    assert!(host.log().contains("serving metrics"), "{}", host.log());
 }

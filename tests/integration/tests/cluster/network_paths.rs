@@ -114,11 +114,11 @@ fn network_check_explains_problems_between_nodes() {
     narrow.limit_mtu(1_400).unwrap();
     let (code, json, error) = check(manager, &["--format", "json", "back"]);
     assert_eq!(code, 1, "{json}");
-    assert!(error.contains("4 things are not as they should be"), "{error}");
+    assert!(error.contains("found 4 network problems"), "{error}");
     let bad: Vec<&str> = json.lines().filter(|line| line.contains("wrong MTU")).collect();
     assert_eq!(bad.len(), 4, "{json}");
     // A bridge accepts four bytes more than its port's MTU, for a VLAN tag.
-    assert!(bad.iter().all(|line| line.contains("packets over 1354 bytes do not pass")), "{json}");
+    assert!(bad.iter().all(|line| line.contains("packets over 1354 bytes are dropped")), "{json}");
     narrow.limit_mtu(1_500).unwrap();
 
     let rule = ["pref", "1", "ipproto", "udp", "dport", "4789", "blackhole"];
@@ -126,14 +126,14 @@ fn network_check_explains_problems_between_nodes() {
     let (code, words, _) = check(manager, &["-q", "back"]);
     assert_eq!(code, 1);
     assert_eq!(words.lines().count(), 4, "{words}");
-    let expected = "back: h2 -> h1: no answer: UDP port 4789 is blocked between";
+    let expected = "back: h2 -> h1: no response: UDP port 4789 is blocked between";
     assert!(words.contains(expected), "{words}");
     wait_until("the node says so by itself", LONG, || {
-        Ok(conditions(manager, "h2").contains("no answer over the data path"))
+        Ok(conditions(manager, "h2").contains("no response over the data path"))
     })
     .unwrap();
     wait_until("and so does the network", LONG, || Ok(!problems(manager).is_empty())).unwrap();
-    let expected = "not reached from everywhere: h1 - h2 (back): no answer over the data path";
+    let expected = "not reachable from every node: h1 - h2 (back): no response over the data path";
     wait_until("and its services", SHORT, || {
         let output = reason(manager, "db");
         anyhow::ensure!(output.contains(expected), "{output} / {}", problems(manager));
@@ -144,7 +144,7 @@ fn network_check_explains_problems_between_nodes() {
     wait_until("nothing is said any more", LONG, || {
         Ok(!conditions(manager, "h2").contains("over the data path")
             && problems(manager).is_empty()
-            && !reason(manager, "db").contains("not reached"))
+            && !reason(manager, "db").contains("not reachable"))
     })
     .unwrap();
     assert_eq!(check(manager, &["-q"]).0, 0);
@@ -154,8 +154,8 @@ fn network_check_explains_problems_between_nodes() {
         let (code, words, _) = check(manager, &["-q", "back"]);
         Ok(code == 1
             && (words.contains("h3: it is down")
-                || words.contains("h3: its session")
-                || words.contains("h3: it has no session")))
+                || words.contains("h3: it disconnected from the managers")
+                || words.contains("h3: it is not connected to the managers")))
     })
     .unwrap();
 }
@@ -173,7 +173,7 @@ fn a_port_in_use_on_a_host_is_shown_on_the_node_and_the_service() {
     let expected = "8080/tcp on h2";
     wait_until("the port on its service", LONG, || Ok(reason(manager, "web").contains(expected)))
         .unwrap();
-    assert!(conditions(manager, "h2").contains("port 8080/tcp is held by a program"));
+    assert!(conditions(manager, "h2").contains("port 8080/tcp is in use by a host process"));
     assert!(!reason(manager, "quiet").contains("8080"));
     let inspected = manager.shoal(&["service", "inspect", "web"]).unwrap().json().unwrap();
     assert_eq!(inspected[0]["Reasons"][0]["Code"], "port-taken");

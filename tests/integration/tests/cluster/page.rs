@@ -60,7 +60,7 @@ fn usage_is_added_up_over_nodes_and_outlives_their_daemons() {
 
     worker.stop().unwrap();
     let without = shoal("service stats web");
-    assert!(without.code == 0 && without.err.contains("without node h2"), "{without:?}");
+    assert!(without.code == 0 && without.err.contains("no data from node h2"), "{without:?}");
     worker.start().unwrap();
     wait_until("the connections from before the restart", LONG, || Ok(peak("web", 2) > 0.))
         .unwrap();

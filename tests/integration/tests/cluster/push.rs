@@ -42,8 +42,8 @@ fn a_pushed_image_runs_on_another_node() {
     assert_eq!(all.lines().unwrap(), [&last.replace("latest", "2"), last]);
     has(docker(&["push", &format!("{APP}-too")]).ok().unwrap(), "Mounted from team/app");
     has(docker(&["search", APP]).failure().unwrap(), "https://127.0.0.1:5000/v2/_catalog");
-    has(shoal(&["search", APP]).failure().unwrap(), "cannot search");
-    has(shoal(&["search", "-f", "stars=many", APP]).failure().unwrap(), "write a number");
+    has(shoal(&["search", APP]).failure().unwrap(), "does not support search");
+    has(shoal(&["search", "-f", "stars=many", APP]).failure().unwrap(), "expected a number");
 
     let id = docker(&["image", "inspect", "-f", "{{.Id}}", APP]).lines().unwrap().remove(0);
     for host in [first, second] {

@@ -80,8 +80,8 @@ fn nodes_reconnect_and_tasks_newer_than_the_backup_keep_running() {
     std::fs::remove_dir_all(manager.data_dir().join("swarm")).unwrap();
     manager.start().unwrap();
     let output = restore(&lab, manager).ok().unwrap();
-    assert!(output.contains("later") && output.contains("not in the file"), "{output}");
-    assert!(output.contains("The join tokens are new"), "{output}");
+    assert!(output.contains("later") && output.contains("not in the backup"), "{output}");
+    assert!(output.contains("The join tokens have changed"), "{output}");
     assert!(tokens().iter().all(|token| !old_tokens.contains(token)));
     // The node remembers them through a restart.
     worker.kill().unwrap();
@@ -129,7 +129,7 @@ fn a_node_follows_only_one_of_two_restores() {
     for host in [old, follower] {
         host.kill().unwrap();
     }
-    assert!(restore(&lab, first).ok().unwrap().contains("Not here yet: h2"));
+    assert!(restore(&lab, first).ok().unwrap().contains("Not reconnected yet: h2"));
     run(worker, &format!("swarm rejoin {}", first.address()));
     wait_for_services(first, &services);
 
@@ -146,7 +146,7 @@ fn a_node_follows_only_one_of_two_restores() {
         ),
     );
     let rejected = worker.shoal(&["swarm", "rejoin", &second]).unwrap().failure().unwrap();
-    assert!(rejected.contains("follows the leader at"), "{rejected}");
+    assert!(rejected.contains("is already connected to the leader at"), "{rejected}");
 
     // Restore a third time, at the address that the worker is already calling.
     first.kill().unwrap();
@@ -154,8 +154,10 @@ fn a_node_follows_only_one_of_two_restores() {
     std::fs::remove_dir_all(first.data_dir().join("swarm")).unwrap();
     first.start().unwrap();
     restore(&lab, first).ok().unwrap();
-    wait_until("a refusal", SHORT, || Ok(first.log().contains("it follows other managers")))
-        .unwrap();
+    wait_until("a refusal", SHORT, || {
+        Ok(first.log().contains("belongs to another restore of the swarm"))
+    })
+    .unwrap();
     run(worker, &format!("swarm rejoin {}", first.address()));
     wait_until("the worker", SHORT, || Ok(run(first, "swarm unknown").is_empty())).unwrap();
     assert_eq!(containers(worker).unwrap(), before);

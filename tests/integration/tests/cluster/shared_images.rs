@@ -152,7 +152,7 @@ fn a_loaded_image_passes_firewalls_and_goes_with_its_copies() {
     load(loader);
     let id = run(loader, &format!("image inspect --format {{{{.Id}}}} {IMAGE}"));
     wait_for_copies(&lab, &id, 2);
-    assert!(lab.host(3).log().contains("the leader relays"));
+    assert!(lab.host(3).log().contains("relaying through the leader"));
     run(lab.host(3), "image prune -a -f");
     assert!(has(lab.host(3), &id));
 

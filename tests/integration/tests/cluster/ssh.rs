@@ -46,7 +46,7 @@ fn a_daemon_on_another_host_is_reached_through_ssh() {
     assert!(rejected.err.contains("nosuch"), "{rejected:?}");
     let nobody = ssh.shoal(near, PORT + 1, &["node", "ls"]);
     assert_eq!(nobody.code, 1, "{nobody:?}");
-    assert!(nobody.err.contains("ssh://root@10.254.0.1 does not answer"), "{nobody:?}");
+    assert!(nobody.err.contains("ssh://root@10.254.0.1 is not responding"), "{nobody:?}");
     far.stop().unwrap();
     let down = ssh.shoal(near, PORT, &["node", "ls"]);
     assert_eq!(down.code, 1, "{down:?}");

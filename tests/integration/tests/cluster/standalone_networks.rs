@@ -120,7 +120,7 @@ fn a_container_keeps_its_port_and_names_through_a_clusters_life() {
     }
     is_untouched();
     refused(host, &format!("run -p 9090:80 {IMAGE}"), "already allocated by service web");
-    let output = "port 8080/tcp is held by container first: not published for service web";
+    let output = "port 8080/tcp is in use by container first: not published for service web";
     wait_until(output, SHORT, || {
         let answer = manager.shoal(&["node", "ls"])?;
         Ok(format!("{answer:?}").contains(output))

@@ -34,5 +34,5 @@ fn a_host_without_ca_certificates_is_told_which_package_is_missing() {
     // The address isn't loopback, so TLS is required. Nothing listens there.
     let image = format!("{}:5000/a/b:1", host.address());
     let rejected = host.shoal(&["image", "pull", &image]).unwrap().failure().unwrap();
-    assert!(rejected.contains("package ca-certificates"), "{rejected}");
+    assert!(rejected.contains("ca-certificates package"), "{rejected}");
 }

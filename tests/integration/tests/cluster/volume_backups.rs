@@ -93,13 +93,13 @@ fn a_group_is_backed_up_and_restored_at_one_moment_and_only_in_its_own_repositor
     run(manager, "volume backup --new-repository data");
     fs::rename(&share, lab.folder().join("second")).unwrap();
     fs::rename(&down, &share).unwrap();
-    refused(manager, "volume backup data", "another repository");
+    refused(manager, "volume backup data", "a different repository");
     refused(manager, "volume restore data --new-repository --at 48h", "the oldest backup is");
     assert_eq!(starts(&lab, 1), ["empty"], "a restore that fails stops no task");
 
     let output = run(manager, "volume restore log --new-repository");
     assert!(
-        output.contains("B); the data before is kept") && output.lines().count() == 2,
+        output.contains("B); the previous data is retained") && output.lines().count() == 2,
         "{output}"
     );
     assert_eq!(starts(&lab, 2)[1], saved.to_string());
@@ -172,7 +172,7 @@ fn a_backup_on_a_share_that_hangs_can_be_cancelled_and_holds_up_no_move() {
     fs::remove_file(&config).unwrap();
     manager.inside("mkfifo", &[config.to_str().unwrap()]).unwrap().ok().unwrap();
     std::thread::scope(|scope| {
-        scope.spawn(|| refused(manager, "volume backup data", "a user has cancelled it"));
+        scope.spawn(|| refused(manager, "volume backup data", "cancelled by a user"));
         wait_for_status(manager, "is being backed up");
         assert_eq!(run(manager, "volume backup --cancel log").lines().count(), 2);
     });

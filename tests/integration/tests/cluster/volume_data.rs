@@ -266,13 +266,13 @@ fn backups_in_s3_are_restored_by_shoal_and_by_restic() {
     fs::rename(primary.data_dir().join("volumes/data"), lab.folder().join("gone")).unwrap();
     wait_for_column(manager, "Status", "its data is missing on h2");
     let output = ok(manager, "volume start data --accept-loss");
-    assert!(output.contains("began empty"), "{output}");
+    assert!(output.contains("started empty"), "{output}");
     wait_for_column(manager, "Status", "backups are paused");
     fs::write(file(primary, "data", "note"), "after the loss").unwrap();
     wait_until("the task", LONG, || {
         manager.shoal(&["volume", "backup", "data"])?.ok().map(|_| true)
     })
     .unwrap();
-    assert!(ok(manager, "volume restore data").contains("made after an empty start"));
+    assert!(ok(manager, "volume restore data").contains("made after the volume started empty"));
     assert_eq!(read(primary, "data", "note"), "two");
 }

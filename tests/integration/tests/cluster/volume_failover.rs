@@ -162,7 +162,7 @@ fn damage_that_only_the_promotion_finds_is_shown() {
     let [manager, primary, standby] = [1, 2, 3].map(|number| lab.host(number));
     fs::rename(directory(primary), lab.folder().join("lost")).unwrap();
     // The standby now waits for its lease promise to expire.
-    wait_for_column(manager, "Status", |status| status.contains("opens on h3"));
+    wait_for_column(manager, "Status", |status| status.contains("starting on h3"));
     let copy = fs::read_dir(standby.data_dir().join("volumes/.copies")).unwrap().next().unwrap();
     for object in fs::read_dir(copy.unwrap().path().join(".copy/objects")).unwrap() {
         let path = object.unwrap().path();

@@ -50,7 +50,7 @@ fn wait_for_copy(manager: &Host, volume: &str) {
 /// The bytes of each sync that the host has sent.
 fn sent_bytes(host: &Host) -> Vec<u64> {
     let bytes = |line: &str| line.split(" bytes=").nth(1)?.split(' ').next()?.parse().ok();
-    host.log().lines().filter(|line| line.contains("round confirmed")).filter_map(bytes).collect()
+    host.log().lines().filter(|line| line.contains("sync confirmed")).filter_map(bytes).collect()
 }
 
 #[test]

@@ -19,7 +19,7 @@ fn a_wait_returns_when_its_condition_is_met() {
     shoal(&[&once[..], &["image", "/archive"]].concat());
     let fails = ["service", "create", "--name", "fails", "--restart-condition", "none", IMAGE];
     let reported = first.shoal(&[&fails[..], &["--no-such-option"]].concat()).unwrap();
-    assert!(reported.failure().unwrap().contains("is not restarted"));
+    assert!(reported.failure().unwrap().contains("will not be restarted"));
 }
 
 #[test]

@@ -50,7 +50,7 @@ fn a_worker_adds_names_of_its_own_and_redefines_none() {
     let own = create_image(worker, IMAGE, "worker/app", 10);
     assert_eq!([manager, other].map(|host| resolved_image_id(host, "worker/app")), [&*own; 2]);
     let (is_built, printed) = build_on(manager, "worker/app", "team/derived");
-    assert!(!is_built && printed.contains("builds on other nodes never use it"), "{printed}");
+    assert!(!is_built && printed.contains("builds on other nodes cannot use it"), "{printed}");
     failure(other, "create --pull never docker.io/worker/app");
     assert!(failure(other, "image rm worker/app").contains("remove it on a manager"));
 
@@ -60,7 +60,9 @@ fn a_worker_adds_names_of_its_own_and_redefines_none() {
     wait_until("the name to end", SHORT, || Ok(!has(manager, "worker/app"))).unwrap();
     failure(manager, "create --pull never worker/app");
     assert!(has(manager, &own) && has(worker, "worker/app"));
-    assert!(build_on(worker, IMAGE, "worker/new").1.contains("does not take images from workers"));
+    assert!(
+        build_on(worker, IMAGE, "worker/new").1.contains("does not accept images from workers")
+    );
 }
 
 #[test]

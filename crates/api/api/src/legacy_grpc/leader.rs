@@ -93,9 +93,9 @@ impl LegacyLeaderClient {
                 done(client.rotate_network_key(request).await).map(|_| None)
             }
             _ => {
-                let message = "the leader is of an older release, which cannot do this";
+                let message = "the leader runs an older release that does not support this";
                 Err(Fault::new(ErrorCode::Unavailable, message)
-                    .hint("try again when all managers are upgraded"))
+                    .hint("try again after upgrading all managers"))
             }
         }
     }

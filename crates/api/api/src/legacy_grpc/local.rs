@@ -357,7 +357,7 @@ impl Local for LocalApi {
 
 fn network_ref(text: &str) -> Result<&str, Fault> {
     match text.is_empty() {
-        true => Err(Fault::invalid("network", "name a network")),
+        true => Err(Fault::invalid("network", "specify a network")),
         false => Ok(text),
     }
 }

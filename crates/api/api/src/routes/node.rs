@@ -52,6 +52,6 @@ pub(crate) async fn run_to_completion<T: Send + 'static>(
 ) -> Result<T, Fault> {
     // Boxed, so that tokio's task machinery is compiled per result type, not per caller.
     let work: BoxFuture<'static, Result<T, Fault>> = Box::pin(work);
-    let broken = |_| Fault::new(ErrorCode::Internal, "the change has stopped");
+    let broken = |_| Fault::new(ErrorCode::Internal, "the operation was interrupted");
     tokio::spawn(work.in_current_span()).await.map_err(broken)?
 }

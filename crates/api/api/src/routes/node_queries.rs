@@ -75,7 +75,7 @@ fn span(request: &ApiRequest) -> Result<Span, Fault> {
     match request.query.get("span") {
         "" | "day" => Ok(Span::Day),
         "hour" => Ok(Span::Hour),
-        other => Err(Fault::invalid("span", format!("`{other}` is neither day nor hour"))),
+        other => Err(Fault::invalid("span", format!("`{other}` is not valid: use day or hour"))),
     }
 }
 
@@ -100,7 +100,7 @@ pub(crate) fn ask_nodes<T: DeserializeOwned>(
             match timeout_at(end.min(Instant::now() + NODE_TIMEOUT), ask(&api, node, &path)).await {
                 Ok(Ok(response)) => Ok((node, response)),
                 Ok(Err(reason)) => Err(format!("{name}: {reason}")),
-                Err(_) => Err(format!("{name}: no answer in time")),
+                Err(_) => Err(format!("{name}: timed out")),
             }
         }
     });

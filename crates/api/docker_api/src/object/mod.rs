@@ -92,7 +92,7 @@ pub(crate) mod time {
     ) -> Result<Timestamp, D::Error> {
         let text = Cow::<'de, str>::deserialize(deserializer)?;
         let ns = base::time::parse_rfc3339_ns(&text);
-        let ns = ns.ok_or_else(|| D::Error::custom(format!("\"{text}\" is not a time")))?;
+        let ns = ns.ok_or_else(|| D::Error::custom(format!("\"{text}\" is not a valid time")))?;
         Ok(Timestamp(ns / 1_000_000))
     }
 }

@@ -293,11 +293,14 @@ impl NetworkRequest {
         };
         let ipam = self.ipam.unwrap_or_default();
         if !matches!(ipam.driver.as_str(), "" | "default") {
-            let message = format!("there is no driver {}: leave it out", ipam.driver);
+            let message = format!(
+                "IPAM driver {} is not supported: omit it to use the default driver",
+                ipam.driver
+            );
             return Err(Fault::invalid("--ipam-driver", message));
         }
         if let Some(name) = ipam.options.iter().flatten().map(|(name, _)| name).next() {
-            let message = format!("there is no option {name}: the default driver has none");
+            let message = format!("unknown option {name}: the default IPAM driver has no options");
             return Err(Fault::invalid("--ipam-opt", message));
         }
         if self.enable_ipv4 == Some(false) && !self.enable_ipv6.unwrap_or(false) && of_cluster {
@@ -328,7 +331,7 @@ fn pool(config: IpamConfig) -> Result<IpamPool, Fault> {
         match text {
             "" => Ok(None),
             text => text.parse().map(Some).map_err(|_| {
-                Fault::invalid(field, format!("`{text}` is not an address of that kind"))
+                Fault::invalid(field, format!("`{text}` is not a valid address for this field"))
             }),
         }
     }

@@ -84,8 +84,10 @@ impl SecretOrConfigRequest {
         known: Option<&SensitiveBytes>,
     ) -> Result<types::SecretOrConfigSpec, Fault> {
         if let Some(driver) = self.driver.filter(|driver| !driver.name.is_empty()) {
-            let message =
-                format!("`{}`: drivers of secrets are plugins, which Shoal has not", driver.name);
+            let message = format!(
+                "`{}`: secret drivers are plugins, which Shoal does not support",
+                driver.name
+            );
             return Err(Fault {
                 code: types::ErrorCode::Unimplemented,
                 ..Fault::invalid("--driver", message)
@@ -94,7 +96,7 @@ impl SecretOrConfigRequest {
         let content = match (self.data, known) {
             (Some(data), _) => {
                 let bytes = STANDARD.decode(data);
-                SensitiveBytes(bytes.map_err(|_| Fault::invalid("Data", "is not base64"))?)
+                SensitiveBytes(bytes.map_err(|_| Fault::invalid("Data", "is not valid base64"))?)
             }
             (None, Some(known)) => known.clone(),
             (None, None) => SensitiveBytes::default(),

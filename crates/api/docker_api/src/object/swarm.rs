@@ -184,12 +184,15 @@ impl SwarmSpec {
             return absent("--external-ca", "external certificate authorities are");
         }
         if !ca.signing_ca_cert.is_empty() || !ca.signing_ca_key.is_empty() {
-            return absent("--ca-cert", "certificate authorities of your own are");
+            return absent("--ca-cert", "custom CA certificates and keys are");
         }
         let shown = [0, ELECTION_TICK].contains(&raft.election_tick);
         if !shown || ![0, HEARTBEAT_TICK].contains(&raft.heartbeat_tick) {
             let field = if shown { "Raft.HeartbeatTick" } else { "Raft.ElectionTick" };
-            return absent(field, "the managers choose the times of Raft themselves: another is");
+            return absent(
+                field,
+                "the managers choose the Raft timing themselves: custom values are",
+            );
         }
         Ok(())
     }

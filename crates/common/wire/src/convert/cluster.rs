@@ -107,7 +107,10 @@ impl TryFrom<v1::Cluster> for Cluster {
             next_node_number: cluster.next_node_number,
             ula_prefix: match cluster.ula_prefix.as_str() {
                 "" => None,
-                text => Some(text.parse().map_err(|_| malformed("cluster.ula_prefix", "is none"))?),
+                text => Some(
+                    text.parse()
+                        .map_err(|_| malformed("cluster.ula_prefix", "is not a valid prefix"))?,
+                ),
             },
             next_vni: cluster.next_vni,
             next_ports: cluster.next_ports.into_iter().map(next_port).collect::<Result<_, _>>()?,

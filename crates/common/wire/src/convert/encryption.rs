@@ -78,11 +78,11 @@ fn keys_to_wire(keys: &NetworkKeys) -> BTreeMap<u32, Bytes> {
 
 fn keys_from_wire(keys: &BTreeMap<u32, Bytes>) -> Result<NetworkKeys, Fault> {
     if keys.len() > limits::NETWORK_KEYS_PER_NODE_MAX {
-        return Err(malformed("encryption.keys", "has more keys than a node may have"));
+        return Err(malformed("encryption.keys", "has more keys than a node is allowed"));
     }
     let item = |(generation, bytes): (&u32, &Bytes)| {
         let bytes: Result<[u8; NetworkKey::LENGTH], _> = bytes.as_ref().try_into();
-        let key = bytes.map_err(|_| malformed("encryption.keys", "a key has 32 bytes"))?;
+        let key = bytes.map_err(|_| malformed("encryption.keys", "a key must be 32 bytes"))?;
         Ok((*generation, NetworkKey(key)))
     };
     keys.iter().map(item).collect()
@@ -96,7 +96,7 @@ pub(super) fn backend(number: u32, field: &str) -> Result<EncryptionBackend, Fau
 
 /// Decodes two non-zero ports. The error names `field`.
 pub(super) fn ports(ports: &[u32], field: &str) -> Result<[u16; 2], Fault> {
-    let bad = || malformed(field, "two ports are expected, 1 to 65535");
+    let bad = || malformed(field, "expected two ports between 1 and 65535");
     let [a, b] = *ports else { return Err(bad()) };
     let port = |number: u32| u16::try_from(number).ok().filter(|port| *port != 0).ok_or_else(bad);
     Ok([port(a)?, port(b)?])

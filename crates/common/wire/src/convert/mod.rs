@@ -57,7 +57,7 @@ fn malformed(field: &str, message: impl Into<String>) -> Fault {
 
 /// Decodes a 16-byte ID. The error names `field`.
 pub fn id<T: From<Id>>(bytes: &[u8], field: &str) -> Result<T, Fault> {
-    Id::from_bytes(bytes).map(T::from).ok_or_else(|| malformed(field, "is not an identity"))
+    Id::from_bytes(bytes).map(T::from).ok_or_else(|| malformed(field, "is not a valid ID"))
 }
 
 /// Decodes an ID, where empty bytes mean none.
@@ -91,7 +91,7 @@ fn octets<const N: usize>(bytes: &[u8], field: &str) -> Result<Option<[u8; N]>, 
         return Ok(None);
     }
     let octets = bytes.try_into();
-    octets.map(Some).map_err(|_| malformed(field, format!("an address has {N} bytes")))
+    octets.map(Some).map_err(|_| malformed(field, format!("an address must be {N} bytes")))
 }
 
 fn unknown(field: &str, number: i32) -> Fault {

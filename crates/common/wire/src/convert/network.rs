@@ -159,7 +159,7 @@ impl TryFrom<v1::PortBinding> for PortBinding {
     fn try_from(binding: v1::PortBinding) -> Result<Self, Fault> {
         let address = match binding.address.as_str() {
             "" => None,
-            text => Some(text.parse().map_err(|_| malformed("address", "is no IP address"))?),
+            text => Some(text.parse().map_err(|_| malformed("address", "is not an IP address"))?),
         };
         let protocol = protocol(binding.protocol)?;
         let port = port_number(binding.port)?;

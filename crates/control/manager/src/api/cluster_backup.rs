@@ -11,7 +11,7 @@ impl ClusterRequest {
     /// Rejects a schedule that some manager could not store.
     pub fn check_cluster_backup(&self, backup: &ClusterBackup) -> Result<(), Fault> {
         if self.view.format_level() < limits::VOLUME_SAFETY_LEVEL {
-            let message = "scheduled cluster backups need all managers to be upgraded first";
+            let message = "upgrade all managers before scheduling cluster backups";
             return Err(Fault::new(ErrorCode::FailedPrecondition, message));
         }
         backup.validate()

@@ -15,11 +15,11 @@ impl ClusterApi {
     pub async fn connect_node(&self, view: &Snapshot, task: &Task) -> Result<TlsConn, Fault> {
         let node = task.node.ok_or_else(|| {
             let name = find::task_name(view, task);
-            Fault::new(ErrorCode::Conflict, format!("task {name} is not on any node yet"))
+            Fault::new(ErrorCode::Conflict, format!("task {name} is not assigned to a node yet"))
         })?;
         self.dispatcher.call(self.new_id(), node).await.map_err(|reason| {
             let name = view.node_name(node);
-            let message = format!("node {name} cannot be asked for its container: {reason}");
+            let message = format!("cannot reach the container on node {name}: {reason}");
             Fault::new(ErrorCode::Unavailable, message)
         })
     }
@@ -93,7 +93,8 @@ pub fn by_any_name<'a>(view: &'a Snapshot, text: &str) -> Result<&'a Arc<Task>, 
             (Some(task), Some(_)) => {
                 let message = format!("service {text} has several running tasks");
                 let name = find::task_name(view, task);
-                Err(Fault::invalid("container", message).hint(format!("name one, such as {name}")))
+                Err(Fault::invalid("container", message)
+                    .hint(format!("specify one, such as {name}")))
             }
         };
     }

@@ -91,7 +91,10 @@ impl ClusterEventLog {
                 match reported.recv().await {
                     Ok(event) => return Some((event, reported)),
                     Err(broadcast::error::RecvError::Lagged(missed)) => {
-                        tracing::debug!(missed, "a reader of events does not keep up");
+                        tracing::debug!(
+                            missed,
+                            "disconnecting an event stream that reads too slowly"
+                        );
                     }
                     Err(broadcast::error::RecvError::Closed) => return None,
                 }

@@ -30,11 +30,12 @@ impl ClusterRequest {
         let apart =
             self.view.volumes().filter(|volume| volume.unrelated_services.contains(&service.id));
         lines.extend(apart.map(|volume| {
-            format!("{}: not followed; each node has its own volume of that name", volume.name)
+            format!("{}: not followed; each node has its own volume with that name", volume.name)
         }));
         if self.view.is_settling(self.api.now()) {
             lines.push(
-                "no task changes until the workers have come to the restored swarm, 60 s at most"
+                "tasks will not change until the workers have reconnected to the restored swarm \
+                 (60 s at most)"
                     .into(),
             );
         }
@@ -55,13 +56,14 @@ impl ClusterRequest {
         lines.extend(self.explain_volumes(|volume| volume.primary == Some(node.id)));
         if self.view.awaited_workers().contains(&node.id) {
             lines.push(
-                "it has not come since the restore: run `shoal swarm rejoin ADDRESS` there".into(),
+                "it has not reconnected since the restore: run `shoal swarm rejoin ADDRESS` on it"
+                    .into(),
             );
         }
         let unknown =
             self.unknown_tasks().into_iter().filter(|(item, _)| item.task.node == Some(node.id));
         lines.extend(unknown.map(|(item, reason)| {
-            format!("a task of {} is unknown to the swarm: {reason}", item.service_name)
+            format!("a task of service {} is unknown to the swarm: {reason}", item.service_name)
         }));
         lines
     }
@@ -86,7 +88,7 @@ impl ClusterRequest {
         let mut lines: Vec<String> =
             items.filter_map(|item| ready(text(item))).take(LOG_LINES_MAX as usize).collect().await;
         if !lines.is_empty() {
-            lines.insert(0, format!("the last lines of {}:", find::task_name(&self.view, task)));
+            lines.insert(0, format!("last log lines of {}:", find::task_name(&self.view, task)));
         }
         lines
     }
@@ -107,7 +109,7 @@ fn unsatisfiable_constraints(view: &Snapshot, service: &Service) -> Option<Strin
         _ => false,
     };
     let none: Vec<&str> = constraints.iter().filter(is_impossible).map(String::as_str).collect();
-    (!none.is_empty()).then(|| format!("no node at all has {}", none.join(", nor ")))
+    (!none.is_empty()).then(|| format!("no node matches {}", none.join(", or ")))
 }
 
 fn service_lines(
@@ -122,17 +124,17 @@ fn service_lines(
     let mut lines = Vec::new();
     match &service.run {
         Some(run) if run.has_ended() => {
-            lines.push(format!("{name} is done: {} tasks were successful", run.completed));
+            lines.push(format!("{name} is done: {} tasks succeeded", run.completed));
         }
-        _ => lines.push(format!("{name}: {running} of {desired} tasks run")),
+        _ => lines.push(format!("{name}: {running} of {desired} tasks running")),
     }
     if spec.is_stopped() {
-        lines.push(format!("it is stopped: `shoal service start {name}` starts it"));
+        lines.push(format!("it is stopped: run `shoal service start {name}` to start it"));
     }
     if let Some(schedule) = spec.schedule() {
         let last = service.run.as_ref().map_or(service.meta.created, |run| run.started);
         if let Some(next) = schedule.next_after(last.max(now)) {
-            lines.push(format!("it runs next at {next}"));
+            lines.push(format!("its next run is at {next}"));
         }
     }
     for reason in service.reasons.iter().chain(&more) {
@@ -153,19 +155,19 @@ fn service_lines(
         }
         if update.state.is_paused() {
             lines.push(format!(
-                "`shoal service update {name}` lets it go on, `shoal service rollback {name}` goes \
-                 back"
+                "run `shoal service update {name}` to resume, or `shoal service rollback {name}` \
+                 to roll back"
             ));
         }
         if update.state == UpdateState::Updating {
             let old = view
                 .tasks_of_service(service.id)
                 .filter(|task| task.is_active() && task.revision != service.revision);
-            lines.push(format!("{} tasks are of the old template", old.count()));
+            lines.push(format!("{} tasks still run the previous version", old.count()));
         }
     }
     if let Some(balance) = service.rebalance.filter(|balance| balance.moves > 0) {
-        lines.push(format!("up to {} tasks move to less crowded nodes", balance.moves));
+        lines.push(format!("up to {} tasks will move to less loaded nodes", balance.moves));
     }
     let waits = view
         .tasks_of_service(service.id)
@@ -180,10 +182,11 @@ fn service_lines(
 fn remedy(code: &str) -> Option<&'static str> {
     Some(match code {
         "no-suitable-node" => {
-            "it goes on when a node fits: add one, free room, or change what the service asks for"
+            "to get it scheduled, add a node, free up resources, or relax the service's \
+             requirements"
         }
-        "task-failing" => "`shoal service logs` shows what the task wrote before it ended",
-        "waits-for-service" => "it starts by itself as soon as that is so",
+        "task-failing" => "run `shoal service logs` to see the task's output before it exited",
+        "waits-for-service" => "it will start automatically when that condition is met",
         _ => return None,
     })
 }
@@ -206,8 +209,8 @@ fn task_lines(view: &Snapshot, task: &Task) -> Vec<String> {
     }
     if task.desired == TaskState::Ready {
         lines.push(
-            "it is prepared, and starts when its delay is over and the task before it has stopped \
-             or is on a node that does not answer"
+            "it is ready, and will start once its delay has passed and the previous task has \
+             stopped or that task's node is unreachable"
                 .into(),
         );
     }
@@ -222,20 +225,20 @@ fn why_stopped(view: &Snapshot, task: &Task, node: Option<&Node>) -> String {
         return "its service was removed".to_owned();
     };
     if task.status.has_failed() || task.status.state == TaskState::Complete {
-        return "it had ended, and another task took its place".to_owned();
+        return "it exited and was replaced by another task".to_owned();
     }
     if task.revision != service.revision {
-        return "the service was updated, and a newer task took its place".to_owned();
+        return "it was replaced by a newer task when the service was updated".to_owned();
     }
     match node {
         None => "its node was removed".to_owned(),
         Some(node) if node.is_drained() => "its node is drained".to_owned(),
-        Some(node) if node.is_lost() => "its node does not answer".to_owned(),
+        Some(node) if node.is_lost() => "its node is unreachable".to_owned(),
         Some(_) if service.spec.is_stopped() => "the service is stopped".to_owned(),
         Some(_) if matches!(service.spec.mode, ServiceMode::Replicated(_)) => {
-            "the service needs fewer tasks, or another node suits it better".to_owned()
+            "the service was scaled down, or the task was moved to a more suitable node".to_owned()
         }
-        Some(_) => "its node is not one of the service's any more".to_owned(),
+        Some(_) => "the service no longer runs on its node".to_owned(),
     }
 }
 
@@ -248,7 +251,8 @@ fn node_lines(view: &Snapshot, node: &Node, now: Timestamp) -> Vec<String> {
     }
     if node.is_lost() {
         lines.push(
-            "its tasks are replaced elsewhere; those that are not by then go on when it returns"
+            "its tasks are being replaced on other nodes; any that are not replaced when it \
+             returns will keep running"
                 .to_owned(),
         );
     }
@@ -257,18 +261,19 @@ fn node_lines(view: &Snapshot, node: &Node, now: Timestamp) -> Vec<String> {
         view.tasks_on_node(node.id).filter(|task| task.is_active()).map(|task| &**task).collect();
     match node.spec.availability {
         Availability::Active => {
-            lines.push(format!("it has {} tasks, and gets new ones", left.len()))
+            lines.push(format!("it has {} tasks and accepts new ones", left.len()))
         }
         Availability::Pause => {
-            lines.push(format!("it has {} tasks, and gets no new ones: it is paused", left.len()));
+            lines
+                .push(format!("it is paused: it has {} tasks and accepts no new ones", left.len()));
         }
         Availability::Drain if left.is_empty() => {
-            lines.push("it is drained: no task is left".into())
+            lines.push("it is drained: no tasks are left".into())
         }
         Availability::Drain => {
             let due = node.available_since + node.spec.drain_deadline();
             let until =
-                if due > now { format!("; at {due} they are stopped") } else { String::new() };
+                if due > now { format!("; they will be stopped at {due}") } else { String::new() };
             lines.push(format!("it is drained: {} tasks are left{until}", left.len()));
             for task in left.iter().take(TASKS_SHOWN) {
                 lines.push(drain_status(view, task));
@@ -292,12 +297,14 @@ fn drain_status(view: &Snapshot, task: &Task) -> String {
             let reason = pending_reason(view, successor);
             let cause = if reason.is_empty() { String::new() } else { format!(": {reason}") };
             format!(
-                "{name} stays until its successor runs, which is {}{cause}",
+                "{name} stays until its replacement is running; the replacement is {}{cause}",
                 successor.status.state.name()
             )
         }
-        None if view.volumes_of(task).next().is_some() => format!("{name} leaves with its volume"),
-        None => format!("{name} leaves after others of its service"),
+        None if view.volumes_of(task).next().is_some() => {
+            format!("{name} will move with its volume")
+        }
+        None => format!("{name} will move after other tasks of its service"),
     }
 }
 
@@ -318,6 +325,6 @@ mod tests {
         };
         assert_eq!(with(&["node.hostname==a", "node.role==worker"]), None);
         let named = with(&["node.hostname==a", "node.labels.disk==ssd"]).unwrap();
-        assert_eq!(named, "no node at all has node.labels.disk==ssd");
+        assert_eq!(named, "no node matches node.labels.disk==ssd");
     }
 }

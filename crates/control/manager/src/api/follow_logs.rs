@@ -177,7 +177,7 @@ impl LogFollower {
             *since = None;
             let name = view.node_name(node);
             let warning =
-                format!("node {name} is away: its part of the logs comes when it is back");
+                format!("node {name} is unreachable: its logs will follow when it is back");
             // A reader with a full queue has other worries.
             let _ = self.tx.try_send(Ok(LogItem::Warning(warning)));
         }

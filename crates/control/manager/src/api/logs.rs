@@ -239,12 +239,12 @@ impl ClusterApi {
         };
         let reached = self.dispatcher.subscribe(subscription, tasks).await;
         if reached.nodes.is_empty() && reached.unreachable.is_empty() {
-            let warning = "too many logs are read at once: try again later".to_owned();
+            let warning = "too many concurrent log requests: try again later".to_owned();
             let _ = tx.try_send(Ok(LogItem::Warning(warning)));
         }
         for node in &reached.unreachable {
             let name = view.node_name(*node);
-            let warning = format!("node {name} is away: its part of the logs is missing");
+            let warning = format!("node {name} is unreachable: its logs are missing");
             let _ = tx.try_send(Ok(LogItem::Warning(warning)));
             self.broker.done(id, *node);
         }
@@ -263,7 +263,7 @@ async fn watch_reader(api: ClusterApi, id: Id, tx: Sender, view: Snapshot) {
         if now >= deadline && tx.capacity() == ITEMS_MAX {
             for node in api.broker.waiting(id) {
                 let name = view.node_name(node);
-                let warning = format!("node {name} does not answer: its logs may be incomplete");
+                let warning = format!("node {name} is not responding: its logs may be incomplete");
                 let _ = tx.try_send(Ok(LogItem::Warning(warning)));
             }
             break;

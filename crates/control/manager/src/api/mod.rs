@@ -163,7 +163,7 @@ impl ClusterApi {
         let leads = self.is_leader();
         let confirmed = leads && self.store.read_barrier().await.is_ok();
         if !leads && !self.store.is_caught_up() {
-            let hint = "this manager's own copy of the state is not complete";
+            let hint = "this manager has not caught up with the cluster state yet";
             return Err(not_leader(None).hint(hint));
         }
         let view = self.store.snapshot();

@@ -84,8 +84,8 @@ impl ClusterApi {
         if let Some(network) = networks.iter().find(|item| item.spec.driver.is_per_node()) {
             let name = &network.spec.name;
             let driver = network.spec.driver.name();
-            let message = format!("network {name} ({driver}) has no paths between nodes");
-            return Err(Fault::invalid("network", message).hint("name an overlay network"));
+            let message = format!("network {name} ({driver}) does not connect nodes");
+            return Err(Fault::invalid("network", message).hint("specify an overlay network"));
         }
         let (tx, rx) = mpsc::channel(ITEMS_MAX);
         let api = self.clone();
@@ -118,7 +118,7 @@ impl ClusterApi {
             let response = self.dispatcher.check(self.new_id(), node, networks[nth].id);
             let response = match tokio::time::timeout(CHECK_TIMEOUT.as_duration(), response).await {
                 Ok(response) => response,
-                Err(_) => Err(format!("it did not answer within {} s", CHECK_TIMEOUT.0 / 1_000)),
+                Err(_) => Err(format!("it did not respond within {} s", CHECK_TIMEOUT.0 / 1_000)),
             };
             (nth, node, response)
         });

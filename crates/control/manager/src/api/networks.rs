@@ -104,7 +104,7 @@ fn check_routes(view: &Snapshot, spec: &NetworkSpec) -> Result<(), Fault> {
     for net in spec.ipam.iter().filter_map(|pool| pool.subnet) {
         if let Some((route, node)) = colliding_route(view, net) {
             let host = node.hostname();
-            let message = format!("subnet {net} overlaps with route {route} of node {host}");
+            let message = format!("subnet {net} overlaps with route {route} on node {host}");
             return Err(Fault::invalid("--subnet", message)
                 .hint("choose a subnet that no node has a route to"));
         }

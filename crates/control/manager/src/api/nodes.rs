@@ -27,7 +27,8 @@ impl ClusterRequest {
         self.write(vec![Change::UpdateNode { id, expect, spec }]).await?;
         // Wait, because the caller may remove the node or turn it off next.
         if demoted.is_some() && !wait_until_demoted(store, &self.api.clock, id).await {
-            let message = "the node is to be a worker, but the managers have not let it go yet";
+            let message =
+                "the node is being demoted, but it has not been removed from the Raft members yet";
             return Err(Fault::new(ErrorCode::TimedOut, message));
         }
         Ok(())

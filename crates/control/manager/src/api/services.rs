@@ -55,8 +55,7 @@ impl ClusterRequest {
     /// Moves tasks from crowded nodes to others, and returns how many may move.
     pub async fn rebalance_service(&self, service: &Service) -> Result<u32, Fault> {
         if !matches!(service.spec.mode, ServiceMode::Replicated(_)) {
-            let message =
-                "only replicated services are rebalanced: others have a place for each task";
+            let message = "only replicated services can be rebalanced";
             return Err(Fault::new(ErrorCode::FailedPrecondition, message));
         }
         let moves = orchestrator::rebalance_moves(&self.view, service);
@@ -84,7 +83,7 @@ fn validated(view: &Snapshot, spec: ServiceSpec) -> Result<ServiceSpec, Fault> {
         let max = limits::SPEC_BYTES_MAX;
         return Err(Fault::invalid(
             "spec",
-            format!("has {bytes} bytes, at most {max} are allowed"),
+            format!("is {bytes} bytes, but at most {max} are allowed"),
         ));
     }
     let level = view.format_level();
@@ -135,14 +134,14 @@ fn check_own_ports(view: &Snapshot, spec: &ServiceSpec) -> Result<(), Fault> {
                     let port = manager.and_then(|manager| manager.address.rsplit(':').next());
                     port.is_some_and(|port| port == number.to_string())
                 };
-                view.nodes().any(listens).then_some("the managers of the cluster")
+                view.nodes().any(listens).then_some("the cluster's managers")
             }
             PortProtocol::Sctp => None,
         };
         if let Some(whose) = used.filter(|_| number != 0) {
             let protocol = port.protocol.name();
-            let message = format!("port {number}/{protocol} is that of {whose}");
-            return Err(Fault::invalid("--publish", message).hint("publish another one"));
+            let message = format!("port {number}/{protocol} is reserved for {whose}");
+            return Err(Fault::invalid("--publish", message).hint("publish a different port"));
         }
     }
     Ok(())

@@ -135,7 +135,8 @@ pub fn cluster_record(view: &Snapshot) -> Result<&Cluster, Fault> {
 /// When the system has no entropy.
 pub fn new_unlock_key() -> Result<String, Fault> {
     let key = UnlockKey::generate();
-    let key = key.ok_or_else(|| Fault::new(ErrorCode::Internal, "no unlock key could be drawn"))?;
+    let key =
+        key.ok_or_else(|| Fault::new(ErrorCode::Internal, "cannot generate an unlock key"))?;
     Ok(key.text().to_string())
 }
 
@@ -149,18 +150,19 @@ fn autolock_change(autolock: bool, known: &str) -> Result<Option<Change>, Fault>
 }
 
 fn rotation_in_progress(view: &Snapshot, progress: &KeyRotationProgress) -> Fault {
-    let name = |lag: &KeyLag| format!("{} waits for {}", view.node_name(lag.node), lag.waits_for);
+    let name =
+        |lag: &KeyLag| format!("{} is waiting for {}", view.node_name(lag.node), lag.waits_for);
     let mut texts: Vec<String> = progress.lags.iter().take(LAGS_NAMED_MAX).map(name).collect();
     if let more @ 1.. = progress.lags.len() - texts.len() {
         texts.push(format!("and {more} more"));
     }
     let message = format!(
-        "the keys of encrypted networks are being changed already (generation {}): {}",
+        "the network encryption keys are already being rotated (generation {}): {}",
         progress.generation,
         texts.join(", ")
     );
     Fault::new(ErrorCode::FailedPrecondition, message).hint(
-        "try again when these nodes are done; one that is broken is not waited for once it is down",
+        "try again when these nodes are done; the rotation does not wait for nodes that are down",
     )
 }
 

@@ -55,7 +55,7 @@ impl ClusterRequest {
         tasks.sort_by_key(|item| std::cmp::Reverse(item.task.revision));
         let none = || {
             Fault::new(ErrorCode::NotFound, format!("no node has an unknown task of {service}"))
-                .hint("`shoal swarm unknown` lists them")
+                .hint("run `shoal swarm unknown` to list unknown tasks")
         };
         (!tasks.is_empty()).then_some(tasks).ok_or_else(none)
     }
@@ -93,7 +93,7 @@ impl ClusterRequest {
         }
         changes
             .extend(tasks.iter().filter(|item| item.task.service == id).map(UnknownTask::adoption));
-        let hint = format!("deploy it anew, and run `shoal swarm unknown --remove {name}`");
+        let hint = format!("deploy it again, then run `shoal swarm unknown --remove {name}`");
         self.write(changes).await.map(|_| id).map_err(|fault| fault.hint(hint))
     }
 
@@ -112,7 +112,7 @@ impl ClusterRequest {
             true => Ok(()),
             false => Err(Fault::new(
                 ErrorCode::TimedOut,
-                format!("not all nodes have removed their tasks of {name} yet"),
+                format!("some nodes have not removed their tasks of {name} yet"),
             )),
         }
     }

@@ -34,8 +34,10 @@ fn refusal(message: String) -> Fault {
 
 fn find(view: &Snapshot, name: &str) -> Result<Arc<Volume>, Fault> {
     view.volume(name).cloned().ok_or_else(|| {
-        Fault::new(ErrorCode::NotFound, format!("the swarm has no volume {name}"))
-            .hint("it knows the volumes of services with one replica, and those with its labels")
+        Fault::new(ErrorCode::NotFound, format!("the swarm has no volume {name}")).hint(
+            "the swarm only tracks volumes of single-replica services and volumes with shoal.* \
+             labels",
+        )
     })
 }
 
@@ -142,7 +144,7 @@ impl ClusterRequest {
                 let busy = volume
                     .target
                     .filter(|target| *target != node.id)
-                    .map(|_| "it is moving elsewhere");
+                    .map(|_| "it is already moving to another node");
                 let checked = busy.map_or_else(|| volumes::check_target(input, volume, node), Err);
                 checked
                     .map_err(|reason| refusal(format!("{name} cannot move to {host}: {reason}")))?;
@@ -175,8 +177,10 @@ impl ClusterRequest {
                 let obstacle = volumes::check_start(input, volume)
                     .map_err(|reason| refusal(format!("{name}: {reason}")))?;
                 if let Some(reason) = obstacle.filter(|_| !accepts_loss) {
-                    return Err(refusal(reason)
-                        .hint("--accept-loss starts it from its copy, or empty without one"));
+                    return Err(refusal(reason).hint(
+                        "use --accept-loss to start it from its standby copy, or empty if it has \
+                         none",
+                    ));
                 }
                 volume.accepts_loss = true;
                 Ok(())
@@ -207,8 +211,8 @@ impl ClusterRequest {
                 .cloned()
         });
         let missing = || {
-            Fault::new(ErrorCode::NotFound, format!("no node has kept data of the name {kept}"))
-                .hint("`shoal volume ls --cluster` lists it as NAME.kept-TIME")
+            Fault::new(ErrorCode::NotFound, format!("no node has a retained volume named {kept}"))
+                .hint("`shoal volume ls --cluster` lists retained volumes as NAME.kept-TIME")
         };
         let (name, node) = types::retained::origin(kept).zip(node).ok_or_else(missing)?;
         if self.volume(name)?.primary != Some(node.id) {
@@ -300,7 +304,9 @@ impl ClusterRequest {
                 }
                 Err(JobRefusal::Busy | JobRefusal::NotReady) => {
                     let hint = self.explain_volumes(|item| item.id == volume.id).join("\n");
-                    return Err(refusal(format!("{name} is not ready for that")).hint(hint));
+                    return Err(
+                        refusal(format!("{name} is not ready for this operation")).hint(hint)
+                    );
                 }
             };
             let changes = members.iter().map(|item| Change::SetVolume(Box::new(item.clone())));
@@ -320,7 +326,7 @@ impl ClusterRequest {
                 |_: &Snapshot, volume: &Volume| volume.job.as_ref().map(|job| job.number) != number;
             let volume = self.wait_for_volume(&member.name, WORK_MAX, has_ended).await?;
             let outcome = volume.outcome.clone().filter(|outcome| Some(outcome.number) == number);
-            let unknown = || Err("the result is not known".to_owned());
+            let unknown = || Err("the result is unknown".to_owned());
             results.push(outcome.map_or_else(unknown, |outcome| outcome.result));
         }
         Ok(results)
@@ -385,7 +391,10 @@ impl ClusterRequest {
             if is_closed || started.elapsed() > limit || !self.api.is_leader() {
                 let fault = Fault::new(
                     ErrorCode::TimedOut,
-                    format!("{name} or its task is not ready yet; the work goes on"),
+                    format!(
+                        "{name} or its task is not ready yet; the operation continues in the \
+                         background"
+                    ),
                 );
                 return Err(
                     fault.hint("see `shoal volume ls --cluster` and `shoal explain service`")

@@ -273,7 +273,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             Some(In::Checked(checked)) => self.handle_check_result(node, checked),
             Some(In::Volumes(report)) => self.handle_volume_report(node, report),
             Some(In::Survivors(survivors)) => self.handle_unknown_tasks(node, survivors),
-            None => tracing::debug!(node.id = %node, "message of an unknown kind passed over"),
+            None => tracing::debug!(node.id = %node, "ignoring a message of an unknown kind"),
         }
     }
 
@@ -306,7 +306,11 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             description.data_path.encryption.iter().flat_map(|output| output.keys.values());
         let owner = |key| self.view.node_of_network_key(key).filter(|owner| *owner != node);
         if let Some(other) = output.filter_map(owner).next() {
-            tracing::warn!(node.id = %node, %other, "node says another node's key: not taken");
+            tracing::warn!(
+                node.id = %node,
+                %other,
+                "ignoring a network key that belongs to another node"
+            );
         }
         if self.view.node(node).is_some_and(|known| known.description != description) {
             self.batch.describe(node, description);
@@ -317,7 +321,10 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     pub(super) fn send(&mut self, node: NodeId, out: Out) {
         let kept = self.sessions.get(&node).is_none_or(|session| session.send(out));
         if !kept {
-            tracing::warn!(node.id = %node, "node does not take its messages, disconnected");
+            tracing::warn!(
+                node.id = %node,
+                "disconnecting a node that is not reading its messages"
+            );
             self.end_session(node);
         }
     }
@@ -411,7 +418,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     async fn on_timer(&mut self) {
         let now = self.clock.monotonic();
         for node in self.liveness.expire(now) {
-            tracing::warn!(node.id = %node, "node is down: no heartbeat within the grace");
+            tracing::warn!(node.id = %node, "node is down: no heartbeat within the grace period");
             self.end_session(node);
             self.set_status(node, NodeState::Down, "heartbeat failure");
         }
@@ -433,7 +440,10 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         for node in std::mem::take(&mut self.dirty) {
             let Some(session) = self.sessions.get_mut(&node) else { continue };
             if !self.networks.send_updates(node, session, now) {
-                tracing::warn!(node.id = %node, "node does not take its messages, disconnected");
+                tracing::warn!(
+                    node.id = %node,
+                    "disconnecting a node that is not reading its messages"
+                );
                 self.end_session(node);
             }
         }
@@ -455,7 +465,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             Err(ProposeError::NotLeader { leader }) => self.set_leading(None, leader),
             Err(error) => {
                 // The nodes repeat the lost reports when their sessions restart.
-                tracing::warn!(%error, "reports could not be stored, sessions start anew");
+                tracing::warn!(%error, "cannot store node reports; restarting the sessions");
                 self.sessions.clear();
                 self.images_are_due = true;
             }
@@ -562,11 +572,13 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
 
     fn call(&self, call: v1::Call, node: NodeId) -> Result<(), &'static str> {
         let session = self.sessions.get(&node).filter(|session| session.has_hello);
-        let session = session.ok_or("it has no session with the managers")?;
+        let session = session.ok_or("it is not connected to the managers")?;
         if !session.answers_calls {
-            return Err("its version of Shoal does not answer other nodes: upgrade it first");
+            return Err(
+                "its version of Shoal does not accept requests from other nodes: upgrade it first",
+            );
         }
-        session.send(Out::Call(call)).then_some(()).ok_or("it does not take its messages")
+        session.send(Out::Call(call)).then_some(()).ok_or("it is not reading its messages")
     }
 
     fn unsubscribe(&mut self, id: base::Id) {

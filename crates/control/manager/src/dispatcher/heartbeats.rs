@@ -101,7 +101,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                     self.batch.report(id, status);
                 }
                 (Err(fault), _) | (_, Err(fault)) => {
-                    tracing::warn!(node.id = %node, %fault, "report passed over");
+                    tracing::warn!(node.id = %node, %fault, "ignoring an invalid report");
                 }
             }
         }
@@ -146,7 +146,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
 fn data_path_behind() -> NodeCondition {
     let seconds = BEHIND_AFTER.0 / 1_000;
     let message = format!(
-        "networks are not as the managers said for over {seconds} s: see the log of its daemon"
+        "the node's networks have been out of date for over {seconds} s: check its daemon's log"
     );
     NodeCondition::new(ConditionCode::DataPathBehind, message)
 }

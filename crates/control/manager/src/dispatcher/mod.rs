@@ -178,11 +178,8 @@ impl DispatcherHandle {
         let called = self.calls.register(id, node)?;
         let (reported, response) = oneshot::channel();
         let _ = self.inbox.send(DispatcherCommand::Call { call, node, told: reported }).await;
-        response.await.unwrap_or(Err("this manager does not lead any more"))?;
-        called
-            .wait_for_connection()
-            .await
-            .ok_or("it did not open a connection to the managers in time")
+        response.await.unwrap_or(Err("this manager is no longer the leader"))?;
+        called.wait_for_connection().await.ok_or("it did not connect to the managers in time")
     }
 
     /// Tells a node to remove a task that a restored backup doesn't contain.

@@ -36,7 +36,7 @@ impl DispatcherHandle {
         let (reply, responded) = oneshot::channel();
         let question = PendingCheck { id, node, network, reply };
         let _ = self.inbox.send(DispatcherCommand::Check(question)).await;
-        responded.await.unwrap_or_else(|_| Err("its session with the managers is over".to_owned()))
+        responded.await.unwrap_or_else(|_| Err("it disconnected from the managers".to_owned()))
     }
 
     /// The bad paths that nodes last reported to live peers. Only the leader knows them.
@@ -54,11 +54,11 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let message =
             v1::CheckNetwork { id: wire::id_bytes(id), network: wire::id_bytes(network.0) };
         let rejected = match session {
-            None => "it has no session with the managers",
+            None => "it is not connected to the managers",
             Some(_) if self.pending_checks.len() >= PENDING_CHECKS_MAX => {
-                "too many checks at a time"
+                "too many concurrent checks"
             }
-            Some(session) if !session.send(Out::Check(message)) => "it does not take its messages",
+            Some(session) if !session.send(Out::Check(message)) => "it is not reading its messages",
             Some(_) => {
                 self.pending_checks.insert(id, (node, reply));
                 return;

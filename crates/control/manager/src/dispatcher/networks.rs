@@ -103,7 +103,7 @@ impl NetworkSync {
                     let name = self.view.node(node).map(|n| n.hostname());
                     tracing::warn!(
                         task.id = %task, node.id = %node, name,
-                        "node may still send to a task that is stopped now"
+                        "stopping a task that a node may still send traffic to"
                     );
                     laggards.insert(node);
                 }
@@ -124,7 +124,10 @@ impl NetworkSync {
             let reason = (!names.is_empty()).then(|| ServiceReason {
                 decider: decider.into(),
                 code: "still-sent-to".into(),
-                message: format!("a task was stopped before {} had let go of it", names.join(", ")),
+                message: format!(
+                    "a task was stopped before {} had stopped sending traffic to it",
+                    names.join(", ")
+                ),
                 count: names.len() as u64,
                 since: now,
             });
@@ -204,7 +207,10 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             let Some(session) = self.sessions.get_mut(&node) else { continue };
             let NetworkSync { view, network_map, .. } = &self.networks;
             if !session.update_network_map(view, node, network_map, now) {
-                tracing::warn!(node.id = %node, "node does not take its messages, disconnected");
+                tracing::warn!(
+                    node.id = %node,
+                    "disconnecting a node that is not reading its messages"
+                );
                 self.end_session(node);
             }
         }

@@ -35,7 +35,10 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let is_lost = hello.epoch > epoch
             || knows_restores && hello.epoch == epoch && hello.incarnation != incarnation;
         if is_lost {
-            tracing::warn!(node.id = %node, "node refused: it follows other managers");
+            tracing::warn!(
+                node.id = %node,
+                "rejected a node that belongs to another restore of the swarm"
+            );
         }
         is_lost
     }
@@ -52,7 +55,9 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let templates = Templates::new(message.revisions);
         let read = tasks.filter_map(|task| {
             unknown_task(node, task, &templates)
-                .inspect_err(|fault| tracing::warn!(node.id = %node, %fault, "report passed over"))
+                .inspect_err(
+                    |fault| tracing::warn!(node.id = %node, %fault, "ignoring an invalid report"),
+                )
                 .ok()
         });
         let read: Vec<UnknownTask> = read.collect();

@@ -96,7 +96,9 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let at = Millis(self.clock.monotonic().0.saturating_sub(form.delay_ms));
         let volumes = match NodeVolumes::try_from(form) {
             Ok(volumes) => volumes,
-            Err(fault) => return tracing::warn!(node.id = %node, %fault, "report passed over"),
+            Err(fault) => {
+                return tracing::warn!(node.id = %node, %fault, "ignoring an invalid report");
+            }
         };
         // Ages and sizes change with every report. Only decide early if a state has changed.
         let gist = |volumes: &NodeVolumes| {
@@ -194,7 +196,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                     volume = new.name,
                     home,
                     new.arrival = ?new.handover,
-                    "volume moves"
+                    "moving a volume"
                 );
                 self.volumes.undecided.insert(new.id);
             }

@@ -43,9 +43,9 @@ pub(crate) struct Header {
 /// Why bytes are not a header.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HeaderError {
-    #[error("it does not begin as a log segment")]
+    #[error("it does not start with a log segment header")]
     Magic,
-    #[error("it has format {0}, this version knows format {FORMAT}")]
+    #[error("it has format {0}, but this version supports format {FORMAT}")]
     Format(u16),
     #[error("the checksum of its header is wrong")]
     Checksum,

@@ -187,10 +187,10 @@ impl Index {
         let (plain, _) = segment
             .cipher
             .take_frame(&frame, place.offset)
-            .map_err(|_| corrupt("an entry that was written reads back damaged"))?;
+            .map_err(|_| corrupt("an entry was damaged after it was written"))?;
         match Record::decode(plain) {
             Ok(Record::Entry { index: found, bytes }) if found == index => Ok(bytes),
-            _ => Err(corrupt("another record stands where an entry was written")),
+            _ => Err(corrupt("found a different record where an entry was written")),
         }
     }
 

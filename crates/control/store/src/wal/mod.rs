@@ -74,13 +74,13 @@ pub enum WalError {
     #[error("{path} needs {missing_bytes} more bytes of disk space")]
     NoSpace { path: PathBuf, missing_bytes: u64 },
     /// A defect: entries must follow each other.
-    #[error("log entry {found} follows where {expected} was due")]
+    #[error("found log entry {found} where {expected} was expected")]
     Order { expected: u64, found: u64 },
     /// A defect: a live entry's segment was reclaimed.
-    #[error("the segment of log entry {0} is gone")]
+    #[error("the segment with log entry {0} is missing")]
     Gone(u64),
     /// The system has no entropy.
-    #[error("no salt for a log segment could be drawn")]
+    #[error("cannot generate a salt for a log segment")]
     Entropy,
     /// The thread of the log could not be started.
     #[error("the log's thread could not be started")]
@@ -315,7 +315,9 @@ impl Wal {
     }
 
     fn stopped(&self) -> WalError {
-        WalError::Poisoned(self.shared.poisoned().unwrap_or_else(|| "its thread is gone".into()))
+        WalError::Poisoned(
+            self.shared.poisoned().unwrap_or_else(|| "its thread has stopped".into()),
+        )
     }
 }
 

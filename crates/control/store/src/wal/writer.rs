@@ -270,7 +270,7 @@ impl Writer {
         self.shared.latencies.log_sync.record(took);
         if took > SLOW_COMMIT {
             let millis = took.as_millis() as u64;
-            tracing::warn!(millis, bytes = buffer.len(), "disk is slow to sync the log");
+            tracing::warn!(millis, bytes = buffer.len(), "the disk is slow to sync the Raft log");
         }
         // After a failed sync the kernel may have dropped the dirty pages, so a retry could report
         // success for data that is not on disk.
@@ -422,7 +422,9 @@ impl Writer {
         let prepare = move || prepare_spare(&*disk, bytes);
         match std::thread::Builder::new().name("log-spare".to_owned()).spawn(prepare) {
             Ok(handle) => self.preparing = Some(handle),
-            Err(error) => tracing::warn!(%error, "thread for a log segment refused"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot start the thread that prepares log segments")
+            }
         }
     }
 }

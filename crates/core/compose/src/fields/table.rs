@@ -31,8 +31,10 @@ pub const PROJECT: FieldForm = Object(&[
 
 pub const SERVICE: FieldForm = Object(&[
     row("profiles", TEXTS).merge(Unique(by_text)),
-    row("annotations", LABELS)
-        .to(Copied("HostConfig.Annotations"), Unsupported("services have none: write `labels`")),
+    row("annotations", LABELS).to(
+        Copied("HostConfig.Annotations"),
+        Unsupported("not supported for stack services: use `labels`"),
+    ),
     row("attach", Flag).output(IfGiven).to(Translated, Unused),
     row("build", Main("context", &BUILD)).to(Translated, Unused),
     row("develop", Object(&[row("watch", List(&WATCH))])).to(Translated, Unused),
@@ -45,7 +47,7 @@ pub const SERVICE: FieldForm = Object(&[
         .to(Copied("HostConfig.CapDrop"), Copied("CapabilityDrop")),
     row("cgroup_parent", Text).to(
         Copied("HostConfig.CgroupParent"),
-        Unsupported("set cgroup_parent in the configuration of the nodes"),
+        Unsupported("set cgroup_parent in each node's configuration instead"),
     ),
     row("cgroup", Word(&["host", "private"])).to(Copied("HostConfig.CgroupnsMode"), ONE_HOST),
     row("cpu_count", Int).both(WINDOWS),
@@ -59,8 +61,10 @@ pub const SERVICE: FieldForm = Object(&[
     row("cpu_shares", Int).both(Copied("HostConfig.CpuShares")),
     row("command", COMMAND).merge(Replace).output(Always).to(Copied("Cmd"), Copied("Args")),
     row("configs", FILES).merge(Unique(|one| by_target(one, ""))),
-    row("container_name", Text)
-        .to(Translated, Unsupported("tasks get their own names: write `aliases` under `networks`")),
+    row("container_name", Text).to(
+        Translated,
+        Unsupported("tasks are named automatically: use `aliases` under `networks`"),
+    ),
     row("credential_spec", CREDENTIALS).both(WINDOWS),
     row("depends_on", Short(short_syntax::depends_on, &Map(&DEPENDENCY))),
     row("deploy", DEPLOY),
@@ -79,7 +83,7 @@ pub const SERVICE: FieldForm = Object(&[
         .merge(Unique(by_text))
         .to(Copied("HostConfig.DnsSearch"), Copied("DNSConfig.Search")),
     row("domainname", Text)
-        .to(Copied("Domainname"), Unsupported("write the whole name in `hostname`")),
+        .to(Copied("Domainname"), Unsupported("put the fully qualified name in `hostname`")),
     row("entrypoint", COMMAND)
         .merge(Replace)
         .output(Always)
@@ -117,7 +121,7 @@ pub const SERVICE: FieldForm = Object(&[
     row("network_mode", Text),
     row("networks", Short(short_syntax::pairs, &Map(&ENDPOINT))),
     row("oom_kill_disable", Flag)
-        .to(Copied("HostConfig.OomKillDisable"), Unsupported("write `oom_score_adj`")),
+        .to(Copied("HostConfig.OomKillDisable"), Unsupported("use `oom_score_adj`")),
     row("oom_score_adj", Int).to(Copied("HostConfig.OomScoreAdj"), Copied("OomScoreAdj")),
     row("pid", Text).both(Copied("HostConfig.PidMode")),
     row("pids_limit", Int).to(Copied("HostConfig.PidsLimit"), Translated),
@@ -130,7 +134,7 @@ pub const SERVICE: FieldForm = Object(&[
     row("restart", Text),
     row("runtime", Text).to(
         Copied("HostConfig.Runtime"),
-        Unsupported("nodes have one runtime: for graphics cards write `gpus`"),
+        Unsupported("nodes have only one runtime: for GPUs, use `gpus`"),
     ),
     row("scale", Int).output(IfGiven),
     row("secrets", FILES).merge(Unique(|one| by_target(one, "/run/secrets"))),
@@ -146,17 +150,24 @@ pub const SERVICE: FieldForm = Object(&[
     row("ulimits", ULIMITS),
     row("use_api_socket", Flag).both(SOCKET),
     row("user", Text).both(Copied("User")),
-    row("userns_mode", Text)
-        .to(Copied("HostConfig.UsernsMode"), Unsupported("nodes remap no users: leave it out")),
+    row("userns_mode", Text).to(
+        Copied("HostConfig.UsernsMode"),
+        Unsupported("user namespace remapping is not supported: remove this field"),
+    ),
     row("uts", Text).both(Copied("HostConfig.UTSMode")),
     row("volumes", List(&Short(short_syntax::volume, &MOUNT)))
         .merge(Unique(|one| by_target(one, ""))),
-    row("volumes_from", TEXTS)
-        .merge(Unique(by_text))
-        .to(Translated, Unsupported("tasks may run on different nodes: name the `volumes`")),
+    row("volumes_from", TEXTS).merge(Unique(by_text)).to(
+        Translated,
+        Unsupported("tasks may run on different nodes: list the `volumes` explicitly"),
+    ),
     row("working_dir", Text).to(Copied("WorkingDir"), Copied("Dir")),
-    row("pre_start", List(&HOOK))
-        .to(Translated, Unsupported("write a service that this one `depends_on` to complete")),
+    row("pre_start", List(&HOOK)).to(
+        Translated,
+        Unsupported(
+            "use a separate service, and make this one wait for it to complete with `depends_on`",
+        ),
+    ),
     row("post_start", List(&HOOK)).to(Translated, HOOKS),
     row("pre_stop", List(&HOOK)).to(Translated, HOOKS),
 ]);
@@ -486,24 +497,23 @@ const DEVICE_REQUESTS: FieldForm = List(&Short(short_syntax::device_request, &DE
 const ULIMITS: FieldForm =
     Map(&IntOr(&Object(&[row("soft", Int).required(), row("hard", Int).required()])));
 
-const ADDRESS: FieldEffect =
-    Unsupported("tasks get their addresses anew: use the name of the service");
+const ADDRESS: FieldEffect = Unsupported("task addresses change: use the service name instead");
 const CLUSTER: FieldEffect =
-    Unsupported("only a cluster has this: write `file`, or deploy a stack");
-const DRIVER_OPTIONS: FieldEffect = Unsupported("no driver here takes options: leave them out");
+    Unsupported("only supported in a swarm: use `file`, or deploy a stack");
+const DRIVER_OPTIONS: FieldEffect = Unsupported("driver options are not supported: remove them");
 const HOOKS: FieldEffect =
-    Unsupported("tasks have no hooks: put the command into the `entrypoint`");
+    Unsupported("tasks have no lifecycle hooks: put the command in the `entrypoint`");
 const LIMITS: FieldEffect =
-    Unsupported("services have other limits: write `deploy.resources.limits`");
+    Unsupported("not supported for stack services: use `deploy.resources.limits`");
 const LINKS: FieldEffect =
-    Unsupported("services find each other by name: write `networks` and `aliases`");
+    Unsupported("services find each other by name: use `networks` and `aliases`");
 const ONE_HOST: FieldEffect =
-    Unsupported("services do not have it: leave it out, or use `shoal compose up`");
+    Unsupported("not supported for stack services: remove it, or use `shoal compose up`");
 const PLUGIN: FieldEffect =
     Unsupported("providers and models are not supported: run a service with an `image`");
-const REAL_TIME: FieldEffect = Unsupported("real-time scheduling is not supported: write `cpus`");
-const REFRESH: FieldEffect = Unsupported("write `pull_policy: always`");
+const REAL_TIME: FieldEffect = Unsupported("real-time scheduling is not supported: use `cpus`");
+const REFRESH: FieldEffect = Unsupported("use `pull_policy: always`");
 const SECRET_DRIVER: FieldEffect =
-    Unsupported("plugins are not supported: write `file` or `environment`");
+    Unsupported("plugins are not supported: use `file` or `environment`");
 const SOCKET: FieldEffect = Unsupported("mount /var/run/docker.sock under `volumes`");
-const WINDOWS: FieldEffect = Unsupported("it is for Windows: leave it out");
+const WINDOWS: FieldEffect = Unsupported("only supported on Windows: remove it");

@@ -108,7 +108,7 @@ fn a_worker_cannot_take_a_name_of_a_registry_or_disturb_a_pinned_image() {
         (report(HOSTED, 'b'), "registry host"),
         (report(pulled, 'b'), "belongs to node m"),
         (report(APP, 'a'), "belongs to node m"),
-        (foreign, "another architecture"),
+        (foreign, "a different architecture"),
     ] {
         let fault = name(&mut view, "w", report).unwrap_err();
         assert!(fault.message.contains(message), "{fault}");

@@ -112,14 +112,14 @@ fn each_problem_has_its_message() {
         list_problems(&view, &all),
         [
             "a>b: 20 % of packets are lost",
-            "a>c: wrong MTU: packets over 1400 bytes do not pass, containers send up to 1450; \
-             raise the MTU of the links between, or make the network with --opt \
+            "a>c: wrong MTU: packets over 1400 bytes are dropped, but containers send up to 1450; \
+             raise the MTU of the links between the nodes, or create the network with --opt \
              com.docker.network.driver.mtu=1400",
             "b: 3 routes are missing",
-            "b>c: no answer: UDP port 4789 is blocked between 192.0.2.2 and 192.0.2.3, one way or \
-             both",
-            "c>b: no answer: UDP port 4789 is blocked between 192.0.2.3 and 192.0.2.2, one way or \
-             both",
+            "b>c: no response: UDP port 4789 is blocked between 192.0.2.2 and 192.0.2.3, in one or \
+             both directions",
+            "c>b: no response: UDP port 4789 is blocked between 192.0.2.3 and 192.0.2.2, in one or \
+             both directions",
         ]
     );
 }
@@ -146,13 +146,13 @@ fn an_unresponsive_tunnel_is_reported_with_its_state() {
         list_problems(&view, &all),
         [
             format!(
-                "a>b: no handshake: UDP port {port} is blocked between 192.0.2.1 and 192.0.2.2, \
-                 one way or both"
+                "a>b: no handshake: UDP port {port} is blocked between 192.0.2.1 and 192.0.2.2, in \
+                 one or both directions"
             ),
-            "a>c: no handshake: c has not said a key yet".to_owned(),
+            "a>c: no handshake: c has not published a key yet".to_owned(),
             format!(
-                "b>a: no handshake: UDP port {port} is blocked between 192.0.2.2 and 192.0.2.1, \
-                 one way or both"
+                "b>a: no handshake: UDP port {port} is blocked between 192.0.2.2 and 192.0.2.1, in \
+                 one or both directions"
             ),
         ]
     );
@@ -160,12 +160,12 @@ fn an_unresponsive_tunnel_is_reported_with_its_state() {
     let drops = BTreeMap::from([("wrong-key".to_owned(), 3)]);
     *path_to(&mut all, "b", "a") = silent("a", TunnelCheck { drops, ..none.clone() });
     let reported = list_problems(&view, &all);
-    assert!(reported[0].starts_with("a>b: wrong key: b drops what a sends"), "{reported:?}");
-    assert!(reported[2].starts_with("b>a: wrong key: b drops what a sends"), "{reported:?}");
+    assert!(reported[0].starts_with("a>b: wrong key: b drops traffic from a"), "{reported:?}");
+    assert!(reported[2].starts_with("b>a: wrong key: b drops traffic from a"), "{reported:?}");
     let old = TunnelCheck { handshake_age: Some(Millis(61_500)), ..none.clone() };
     *path_to(&mut all, "a", "b") = silent("b", old);
     let reported = list_problems(&view, &all);
-    assert!(reported[0].contains("though its last handshake is 61 s old"), "{reported:?}");
+    assert!(reported[0].contains("although the last handshake was 61 s ago"), "{reported:?}");
     // The node's own diagnosis comes first, even if packets get through.
     let problem = TunnelCheck { problem: "the device is down".into(), ..none };
     *path_to(&mut all, "a", "b") = PathCheck { tunnel: Some(problem), ..good("b") };
@@ -196,8 +196,11 @@ fn nat_is_reported_on_both_sides() {
     let reported = list_problems(&view, &all);
     assert_eq!(reported.len(), 2, "{reported:?}");
     for text in reported {
-        assert!(text.contains("NAT between the nodes: b sees packets from 198.51.100.7"), "{text}");
-        assert!(text.contains("none from 192.0.2.1 of a"), "{text}");
+        assert!(
+            text.contains("NAT between the nodes: b receives packets from 198.51.100.7"),
+            "{text}"
+        );
+        assert!(text.contains("none from 192.0.2.1 (a)"), "{text}");
     }
     // If every peer responds, the sender must be another host.
     let mut all = answers();
@@ -205,7 +208,7 @@ fn nat_is_reported_on_both_sides() {
     let reported = list_problems(&view, &all);
     assert_eq!(reported.len(), 1);
     assert!(
-        reported[0].starts_with("b: packets of this network come from 198.51.100.7"),
+        reported[0].starts_with("b: dropping packets for this network from 198.51.100.7"),
         "{reported:?}"
     );
 }
@@ -215,15 +218,15 @@ fn unresponsive_nodes_and_missing_peers_are_reported() {
     let view = view();
     let mut all = answers();
     all.remove(&node_id("c"));
-    all.insert(node_id("b"), Err("it did not answer within 15 s".into()));
+    all.insert(node_id("b"), Err("it did not respond within 15 s".into()));
     let check = all.get_mut(&node_id("a")).unwrap().as_mut().unwrap();
     check.paths.retain(|path| path.node != node_id("b"));
     assert_eq!(
         list_problems(&view, &all),
         [
-            "a>b: it is missing among the peers; it is told within seconds",
+            "a>b: it is missing from the peer list; this should be fixed within seconds",
             "a>c: node c is down",
-            "b: it did not answer within 15 s",
+            "b: it did not respond within 15 s",
             "c: it is down",
         ]
     );
@@ -239,12 +242,13 @@ fn a_condition_names_the_peer_and_is_stable() {
     assert_eq!(condition.code, ConditionCode::PeerPath);
     assert_eq!(
         condition.message,
-        "b (ingress): no answer over the data path; c (ingress): packets of 1450 bytes do not pass"
+        "b (ingress): no response over the data path; c (ingress): packets of 1450 bytes are \
+         dropped"
     );
     assert_eq!(path_condition(&view, &[]), None);
-    assert_eq!(paths_on(&view, network, &all[1..]), ["c: packets of 1450 bytes do not pass"]);
+    assert_eq!(paths_on(&view, network, &all[1..]), ["c: packets of 1450 bytes are dropped"]);
     // An unresponsive peer affects all networks, while a size limit only affects one.
     let elsewhere = NetworkId(Id::from_u128(78).unwrap());
     let all = all.map(|bad| BadPath { network: elsewhere, ..bad });
-    assert_eq!(paths_on(&view, network, &all), ["b: no answer over the data path"]);
+    assert_eq!(paths_on(&view, network, &all), ["b: no response over the data path"]);
 }

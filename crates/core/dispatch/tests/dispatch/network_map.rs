@@ -493,7 +493,7 @@ fn an_external_endpoint_keeps_its_resources_until_its_node_is_lost() {
         (
             ChangeAuthor::Allocator,
             external_endpoint(1, "b", "app", network, 2),
-            "no standalone container of node",
+            "not a standalone container on node",
         ),
         (ChangeAuthor::Allocator, external_endpoint(2, "b", "db", network, 1), "address 10.1.9.1"),
         (

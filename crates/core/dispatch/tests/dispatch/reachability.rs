@@ -82,7 +82,7 @@ fn reasons_for(
     reasons.iter().map(|item| format!("{} {}: {}", item.code, item.count, item.message)).collect()
 }
 
-const HELD: &str = "not published where a program of the host holds the port: 8080/tcp on";
+const HELD: &str = "not published on nodes where a host process is using the port: 8080/tcp on";
 
 #[test]
 fn port_conflicts_name_the_nodes_that_publish_the_port() {
@@ -125,12 +125,12 @@ fn bad_paths_affect_services_with_tasks_at_either_end() {
     let silent = |node| bad(node, BACK, PathProblem::Silent);
     assert_eq!(
         reasons_for(&view, "web", &[], &[("a", silent("b")), ("b", silent("a"))]),
-        ["bad-path 2: not reached from everywhere: a - b (back): no answer over the data path"]
+        ["bad-path 2: not reachable from every node: a - b (back): no response over the data path"]
     );
     let large = bad("b", BACK, PathProblem::TooLarge(1_450));
     let reported = reasons_for(&view, "web", &[], &[("a", large)]);
     assert!(
-        reported[0].ends_with("a - b (back): packets of 1450 bytes do not pass"),
+        reported[0].ends_with("a - b (back): packets of 1450 bytes are dropped"),
         "{reported:?}"
     );
     // Where the peer is watched on another network, silence is one of all; sizes are of one.

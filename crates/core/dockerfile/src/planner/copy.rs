@@ -137,7 +137,7 @@ fn remote(source: &str, args: &CopyArgs) -> Result<Option<(Work, String)>, Strin
     let is_digest = |hex: &str| hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_hexdigit());
     if !checksum.is_empty() && !checksum.strip_prefix("sha256:").is_some_and(is_digest) {
         return Err(format!(
-            "invalid checksum {checksum:?}: write sha256: and 64 hexadecimal digits"
+            "invalid checksum {checksum:?}: use sha256: and 64 hexadecimal digits"
         ));
     }
     let address = source.split(['?', '#']).next().unwrap_or_default();

@@ -24,9 +24,8 @@ impl Planner<'_> {
         let own = &self.options.build_platform;
         if !platform.matches_ignoring_variant(own) {
             return Err(format!(
-                "this node is {own} and cannot run programs of {platform}: build on such a \
-                 node, or \
-                 use FROM --platform=$BUILDPLATFORM"
+                "this node is {own} and cannot run {platform} binaries: build on a node with that \
+                 platform, or use FROM --platform=$BUILDPLATFORM"
             )
             .into());
         }
@@ -132,7 +131,7 @@ fn proxy_entries(name: &str, value: &str) -> Vec<String> {
 fn parse_device(text: &str) -> Result<(String, bool), String> {
     let mut name = None;
     let mut required = false;
-    let wrong = || format!("invalid device {text:?}: write vendor.com/class=name[,required]");
+    let wrong = || format!("invalid device {text:?}: use vendor.com/class=name[,required]");
     for field in text.split(',') {
         match field.split_once('=').unwrap_or((field, "true")) {
             ("required", value) => required = parse_bool(value).ok_or_else(wrong)?,

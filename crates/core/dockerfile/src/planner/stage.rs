@@ -313,7 +313,8 @@ fn marked((shown, change): (String, Change)) -> (String, Option<Change>) {
 /// Takes the base image's ONBUILD instructions, and attributes them to the FROM line.
 fn take_triggers(scope: &mut Scope, lines: LineRange) -> Result<Vec<Instruction>, DockerfileError> {
     let all = Instruction::parse_all(&scope.list("OnBuild").join("\n"));
-    let mut all = all.map_err(|error| lines.error(format!("ONBUILD of the base: {error}")))?;
+    let mut all =
+        all.map_err(|error| lines.error(format!("ONBUILD in the base image: {error}")))?;
     all.iter_mut().for_each(|trigger| trigger.line.lines = lines);
     scope.config.remove("OnBuild");
     Ok(all)

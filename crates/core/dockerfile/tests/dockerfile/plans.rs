@@ -115,7 +115,7 @@ fn unsupported_and_endless_files_are_refused() {
     let long = format!("FROM a\nENV A={}\n", "x".repeat(60_000));
     for (text, words) in [
         ("# syntax=other/frontend\nFROM a", "syntax=other/frontend is not supported"),
-        ("FROM arm\nRUN a", "cannot run programs of linux/arm64"),
+        ("FROM arm\nRUN a", "cannot run linux/arm64"),
         ("FROM a\nRUN --device=a,b c", "invalid device"),
         ("FROM a\nADD --checksum=md5:1 http://h/f /", "invalid checksum"),
         ("FROM a\nRUN --mount=type=tmpfs,target=/t,uid=1 c", "unexpected key 'uid'"),

@@ -19,9 +19,9 @@ fn waits(text: &str) -> String {
 
 #[test]
 fn a_service_starts_when_those_it_depends_on_are_ready() {
-    check(&waiting("db", ""), &waits("waits for db, which does not exist"));
+    check(&waiting("db", ""), &waits("waiting for db, which does not exist"));
     let half = "service db replicas=2\ntask db.1 @a running\ntask db.2 @a starting";
-    check(&waiting("db:healthy", half), &waits("waits for db to be healthy"));
+    check(&waiting("db:healthy", half), &waits("waiting for db to be healthy"));
     check(&waiting("db:started", half), STARTS);
     check(&waiting("db", &half.replace("starting", "running")), STARTS);
 }
@@ -29,7 +29,7 @@ fn a_service_starts_when_those_it_depends_on_are_ready() {
 #[test]
 fn a_job_is_waited_for_until_it_is_done() {
     let job = "service db job=1\nrun db since=11:00:00";
-    check(&waiting("db:completed", job), &waits("waits for db to be completed"));
+    check(&waiting("db:completed", job), &waits("waiting for db to be completed"));
     check(&waiting("db:completed", &format!("{job} ended=11:30:00")), STARTS);
     let plain = "service db replicas=1 restart=on-failure\ntask db.1 @a complete";
     check(&waiting("db:completed", plain), STARTS);

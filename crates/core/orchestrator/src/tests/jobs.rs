@@ -38,7 +38,7 @@ fn a_failed_task_of_a_job_is_tried_again_by_the_restart_policy() {
     );
     check(
         &text.replace("RESTART", "restart=none"),
-        "reason web task-failing x1 task web.1 has ended and is not restarted: the task has ended",
+        "reason web task-failing x1 task web.1 exited and will not be restarted: the task exited",
     );
 }
 

@@ -89,11 +89,9 @@ fn a_lost_task_that_may_not_continue_is_stopped_at_once() {
 #[test]
 fn a_replacement_that_fails_is_tried_again_after_its_delay() {
     let text = lost("task web.1 @b failed age=0s\ntally web.1 attempts=5 resume=12:00:00");
-    let again = "create web.1 ready
-         shutdown web.1
-         tally web.1 attempts=6 resume=12:00:40
-         reason web task-failing x1 task web.1 keeps ending: the task has ended
-         wake 12:00:40";
+    let again = "create web.1 ready\n         shutdown web.1\n         tally web.1 attempts=6 \
+                 resume=12:00:40\n         reason web task-failing x1 task web.1 keeps exiting: \
+                 the task exited\n         wake 12:00:40";
     check(&text, again);
     // This also holds for a drained node, where the older task keeps serving meanwhile.
     check(&text.replace("a down", "a ready drain=60s"), again);

@@ -227,7 +227,7 @@ fn failing(settings: &str) -> String {
 }
 
 const REASON: &str =
-    "reason web task-failing x1 task web.1 has ended and is not restarted: the task has ended";
+    "reason web task-failing x1 task web.1 exited and will not be restarted: the task exited";
 
 #[test]
 fn one_failure_pauses_where_none_is_allowed() {
@@ -290,9 +290,8 @@ fn a_failure_rolls_back_where_the_service_says_so() {
     check(
         &first.replace(" rev=old", ""),
         &format!(
-            "update web paused update paused due to failure or early termination of task web.1 \
-             (it cannot be rolled back: a spec before that of web does not exist)
-             {REASON}"
+            "update web paused update paused due to failure or early termination of task web.1 (it \
+             cannot be rolled back: a previous spec of web does not exist)\n             {REASON}"
         ),
     );
 }

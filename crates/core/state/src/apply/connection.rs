@@ -58,7 +58,7 @@ impl Snapshot {
         check_no_overlap(known, others.map(|other| &**other))?;
         if task.held_network().count() >= limits::NETWORKS_PER_CONTAINER_MAX {
             let max = limits::NETWORKS_PER_CONTAINER_MAX;
-            return Err(ApplyError::Full { what: "networks of a container", max });
+            return Err(ApplyError::Full { what: "networks per container", max });
         }
         Ok(())
     }

@@ -57,9 +57,9 @@ impl Snapshot {
         let found = self.cluster.as_ref().map(|cluster| cluster.network_key_generation);
         let found = found.ok_or_else(|| ApplyError::Missing { what: "the cluster".into() })?;
         if found != expect {
-            return Err(ApplyError::OutOfDate { what: "the key of encrypted networks".into() });
+            return Err(ApplyError::OutOfDate { what: "the network encryption key".into() });
         }
-        let full = || ApplyError::Full { what: "generations of keys", max: u32::MAX as usize };
+        let full = || ApplyError::Full { what: "key generations", max: u32::MAX as usize };
         let next = expect.checked_add(1).ok_or_else(full)?;
         self.with_cluster(stamp, events, |cluster| cluster.network_key_generation = next)?;
         let late = |node: &&Arc<Node>| {

@@ -111,7 +111,7 @@ impl Snapshot {
             if spec.vni().is_some() && spec.vni() == theirs {
                 let key = NetworkSpec::VNI;
                 let name = &network.spec.name;
-                return Err(conflict("--opt", format!("{key} is that of network {name} already")));
+                return Err(conflict("--opt", format!("{key} is already used by network {name}")));
             }
         }
         Ok(())
@@ -178,7 +178,10 @@ impl Snapshot {
         let old = Arc::clone(self.network(id).ok_or_else(|| missing("network", &id))?);
         let unfit = |what: String, reason| Err(ApplyError::NotAllocatable { what, why: reason });
         if !(1..=limits::VNI_MAX).contains(&vni) || (old.vni != 0 && old.vni != vni) {
-            return unfit(format!("identifier {vni}"), "it is out of range, or not the network's");
+            return unfit(
+                format!("identifier {vni}"),
+                "it is out of range, or differs from the network's current one",
+            );
         }
         if let Some(other) = self.net.vnis.get(&vni).filter(|other| **other != id) {
             let what = format!("identifier {vni}");
@@ -187,7 +190,7 @@ impl Snapshot {
         }
         let kept = old.subnets.iter().map(|subnet| subnet.net);
         if !kept.eq(subnets.iter().take(old.subnets.len()).map(|subnet| subnet.net)) {
-            return unfit(format!("subnets of network {id}"), "those given before must stay");
+            return unfit(format!("subnets of network {id}"), "existing subnets cannot be changed");
         }
         if subnets.is_empty() || subnets.len() > limits::SUBNETS_PER_NETWORK_MAX {
             return unfit(format!("subnets of network {id}"), "there are none, or too many");
@@ -222,7 +225,7 @@ impl Snapshot {
         if new.net != new.net.trunc() || !new.net.contains(&new.gateway) {
             return Err(ApplyError::NotAllocatable {
                 what: what(),
-                why: "it is not a subnet with its gateway",
+                why: "it is not a valid subnet and gateway",
             });
         }
         if before.iter().any(|other| nets_overlap(other.net, new.net)) {
@@ -281,7 +284,7 @@ impl Snapshot {
         if number == 0 {
             return Err(ApplyError::NotAllocatable {
                 what: what(),
-                why: "the mesh publishes a port by number",
+                why: "the routing mesh needs a port number",
             });
         }
         match self.mesh_port(protocol, number) {
@@ -350,7 +353,7 @@ impl Snapshot {
             let what = format!("attachment to network {}", item.network);
             return Err(ApplyError::NotAllocatable {
                 what,
-                why: "an address is missing, or one too much",
+                why: "it has too few or too many addresses",
             });
         }
         for address in item.addresses() {
@@ -382,7 +385,7 @@ impl Snapshot {
         let place = known.subnets.iter().position(|subnet| subnet.is_assignable(address));
         place.ok_or_else(|| ApplyError::NotAllocatable {
             what: what(),
-            why: "it is in no subnet, or is one's gateway or end",
+            why: "it is outside the subnets, or is a reserved address",
         })
     }
 
@@ -479,7 +482,7 @@ impl Snapshot {
         let subnets = &network.subnets;
         if !subnets.is_empty() && !subnets.iter().any(|subnet| subnet.is_assignable(address)) {
             let nets: Vec<String> = subnets.iter().map(|subnet| subnet.net.to_string()).collect();
-            let message = format!("{address} is no address for tasks on network {name}");
+            let message = format!("{address} is not a valid task address on network {name}");
             let hint = format!("the network has {}", nets.join(", "));
             return Err(ApplyError::Invalid(Fault::invalid("--network", message).hint(hint)));
         }
@@ -492,7 +495,7 @@ impl Snapshot {
         match by.filter(|other| *other != id) {
             Some(other) => {
                 let message = format!(
-                    "address {address} of network {name} belongs to service {} already",
+                    "address {address} on network {name} already belongs to service {}",
                     self.service_label(other)
                 );
                 Err(conflict("--network", message))
@@ -563,7 +566,8 @@ pub(crate) fn check_no_overlap<'a>(
             let item = &network.spec.name;
             let two = &other.spec.name;
             let message = format!(
-                "networks {item} and {two} have overlapping subnets: no task can be on both"
+                "networks {item} and {two} have overlapping subnets: a task cannot be attached to \
+                 both"
             );
             Err(conflict("--network", message))
         }

@@ -99,7 +99,7 @@ impl Snapshot {
     /// Names what is missing.
     pub fn can_roll_back(&self, service: &Service) -> Result<(), ApplyError> {
         let name = &service.spec.name;
-        let nothing = || ApplyError::Missing { what: format!("a spec before that of {name}") };
+        let nothing = || ApplyError::Missing { what: format!("a previous spec of {name}") };
         let previous = service.previous.as_ref().ok_or_else(nothing)?;
         self.check_service_networking(service.id, previous)?;
         self.check_file_references(previous)

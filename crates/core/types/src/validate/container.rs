@@ -20,9 +20,8 @@ use crate::{
 impl ContainerSpec {
     pub(super) fn validate(&self, level: u32) -> Result<(), Fault> {
         if self.image.trim().is_empty() {
-            return Err(
-                Fault::invalid("image", "must not be empty").hint("name an image, e.g. nginx:1")
-            );
+            return Err(Fault::invalid("image", "must not be empty")
+                .hint("specify an image, such as nginx:1"));
         }
         ImageName::parse(&self.image)?;
         validate_labels("--container-label", &self.labels)?;
@@ -60,9 +59,7 @@ impl ContainerSpec {
             validate_text("--sysctl", value)?;
             if !name.contains(['.', '/']) || name.contains(char::is_whitespace) {
                 let message = format!("`{name}` is not a kernel parameter");
-                return Err(
-                    Fault::invalid("--sysctl", message).hint("write net.core.somaxconn=512")
-                );
+                return Err(Fault::invalid("--sysctl", message).hint("use net.core.somaxconn=512"));
             }
         }
         self.ulimits.iter().try_for_each(validate_ulimit)?;
@@ -71,7 +68,10 @@ impl ContainerSpec {
         }
         self.privileges.as_ref().map_or(Ok(()), validate_privileges)?;
         if !matches!(self.isolation.as_str(), "" | "default") {
-            let message = format!("`{}` is for Windows: nodes of Shoal run Linux", self.isolation);
+            let message = format!(
+                "`{}` is only supported on Windows, and Shoal nodes run Linux",
+                self.isolation
+            );
             return Err(Fault::invalid("--isolation", message));
         }
         validate_host_options(&self.host)
@@ -108,7 +108,7 @@ impl ContainerSpec {
 
 fn validate_env(entry: &str) -> Result<(), Fault> {
     if entry.is_empty() || entry.starts_with('=') {
-        return Err(Fault::invalid("--env", format!("`{entry}` has no name: write NAME=value")));
+        return Err(Fault::invalid("--env", format!("`{entry}` has no name: use NAME=value")));
     }
     Ok(())
 }
@@ -135,7 +135,7 @@ fn validate_signal(signal: &str) -> Result<(), Fault> {
         return Ok(());
     }
     Err(Fault::invalid("--stop-signal", format!("`{signal}` is not a signal"))
-        .hint("write for example SIGTERM, INT or 15"))
+        .hint("use a value such as SIGTERM, INT or 15"))
 }
 
 fn validate_capability(text: &str) -> Result<(), Fault> {
@@ -143,7 +143,7 @@ fn validate_capability(text: &str) -> Result<(), Fault> {
         Some(_) => Ok(()),
         None => {
             Err(Fault::invalid("--cap-add or --cap-drop", format!("`{text}` is not a capability"))
-                .hint("write for example NET_ADMIN, CAP_SYS_TIME or ALL"))
+                .hint("use a value such as NET_ADMIN, CAP_SYS_TIME or ALL"))
         }
     }
 }
@@ -158,7 +158,7 @@ fn validate_mounts(mounts: &[Mount]) -> Result<(), Fault> {
         validate_mount(mount)?;
         let target = mount.target.trim_end_matches('/');
         if target.is_empty() {
-            return Err(wrong("target must not be /: the image is there".into()));
+            return Err(wrong("target must not be /".into()));
         }
         if !targets.insert(target) {
             return Err(wrong(format!("ContainerSpec: duplicate mount point: {}", mount.target)));
@@ -194,14 +194,14 @@ fn validate_mount(mount: &Mount) -> Result<(), Fault> {
         MountKind::Bind => validate_bind(mount.bind.as_ref().unwrap_or(&BindOptions::default())),
         MountKind::Volume => validate_volume(mount),
         MountKind::Tmpfs if !mount.source.is_empty() => {
-            wrong("a tmpfs has no source: leave it out".into())
+            wrong("a tmpfs mount cannot have a source: remove it".into())
         }
         MountKind::Tmpfs => match mount.tmpfs.as_ref().map_or(0, |options| options.mode) {
             0..=0o7777 => Ok(()),
-            mode => wrong(format!("tmpfs-mode {mode:o} is not a mode: write for example 1770")),
+            mode => wrong(format!("tmpfs-mode {mode:o} is not a mode: use a value such as 1770")),
         },
         MountKind::Image if mount.source.is_empty() => {
-            wrong("name the image: type=image,source=IMAGE,target=PATH".into())
+            wrong("specify the image: type=image,source=IMAGE,target=PATH".into())
         }
         MountKind::Image => ImageName::parse(&mount.source).map(drop),
     }
@@ -212,9 +212,9 @@ fn validate_bind(options: &BindOptions) -> Result<(), Fault> {
     if known.contains(&options.propagation.as_str()) {
         return Ok(());
     }
-    let message = format!("`{}` is not a bind-propagation", options.propagation);
+    let message = format!("`{}` is not a valid bind-propagation", options.propagation);
     Err(Fault::invalid("--mount", message)
-        .hint("write rprivate, private, rshared, shared, rslave or slave"))
+        .hint("use rprivate, private, rshared, shared, rslave or slave"))
 }
 
 fn validate_volume(mount: &Mount) -> Result<(), Fault> {
@@ -225,7 +225,10 @@ fn validate_volume(mount: &Mount) -> Result<(), Fault> {
         return Err(unsupported("--mount", &format!("volume driver `{driver}`: plugins")));
     }
     if options.subpath.split('/').any(|part| part == "..") || options.subpath.starts_with('/') {
-        return Err(Fault::invalid("--mount", "volume-subpath must be a folder inside the volume"));
+        return Err(Fault::invalid(
+            "--mount",
+            "volume-subpath must be a directory inside the volume",
+        ));
     }
     match mount.source.is_empty() || mount.source.contains("{{") {
         true => Ok(()),
@@ -250,7 +253,7 @@ pub fn validate_volume_name(field: &str, name: &str) -> Result<(), Fault> {
              \"[a-zA-Z0-9][a-zA-Z0-9_.-]\" are allowed"
         ),
     };
-    Err(Fault::invalid(field, message).hint("a path of the node needs type=bind"))
+    Err(Fault::invalid(field, message).hint("to mount a host path, use type=bind"))
 }
 
 fn validate_healthcheck(check: &Healthcheck, level: u32) -> Result<(), Fault> {
@@ -278,10 +281,9 @@ fn validate_healthcheck(check: &Healthcheck, level: u32) -> Result<(), Fault> {
             "--no-healthcheck conflicts with --health-* options",
         )),
         [first, ..] => {
-            let message = format!("a test that begins with `{first}` is not understood");
-            Err(Fault::invalid("--health-cmd", message).hint(
-                "the first word is CMD and a program follows, or CMD-SHELL and one line, or NONE",
-            ))
+            let message = format!("a test cannot start with `{first}`");
+            Err(Fault::invalid("--health-cmd", message)
+                .hint("use CMD followed by a command, CMD-SHELL followed by one string, or NONE"))
         }
     }
 }
@@ -297,7 +299,7 @@ fn validate_files(kind: &str, files: &[FileReference], level: u32) -> Result<(),
         validate_text(&field, target)?;
         let last = target.rsplit('/').next().unwrap_or_default();
         if ["", ".", ".."].contains(&last) {
-            let message = format!("`{target}` is not the name of a file");
+            let message = format!("`{target}` is not a valid file name");
             return Err(Fault::invalid(field, message));
         }
         // It stays in the container, whose root has nothing above it.
@@ -311,7 +313,7 @@ fn validate_files(kind: &str, files: &[FileReference], level: u32) -> Result<(),
             }
         }
         if file.mode > 0o7777 {
-            let message = format!("mode {:o} is not a mode: write for example 0440", file.mode);
+            let message = format!("mode {:o} is not a mode: use a value such as 0440", file.mode);
             return Err(Fault::invalid(field, message));
         }
         if let Some((other, _)) = targets.iter().find(|(_, taken)| *taken == target) {
@@ -332,7 +334,7 @@ fn validate_ulimit(limit: &Ulimit) -> Result<(), Fault> {
         return wrong(format!("invalid ulimit type: {}", limit.name));
     }
     if limit.soft < -1 || limit.hard < -1 {
-        return wrong(format!("{}: -1 is no limit, and nothing is below it", limit.name));
+        return wrong(format!("{}: the lowest value is -1, which means unlimited", limit.name));
     }
     if limit.hard != -1 && (limit.soft == -1 || limit.soft > limit.hard) {
         return wrong(format!(
@@ -347,21 +349,21 @@ fn validate_privileges(privileges: &Privileges) -> Result<(), Fault> {
     let wrong = |message: String| Err(Fault::invalid("--security-opt", message));
     match (privileges.seccomp_mode.as_str(), privileges.seccomp_profile.is_empty()) {
         ("" | "default" | "unconfined", true) | ("custom", false) => {}
-        ("custom", true) => return wrong("seccomp of mode custom needs a profile".into()),
+        ("custom", true) => return wrong("seccomp mode custom requires a profile".into()),
         ("" | "default" | "unconfined", false) => {
-            return wrong("a seccomp profile needs the mode custom".into());
+            return wrong("a seccomp profile requires the mode custom".into());
         }
         (mode, _) => {
-            return wrong(format!("seccomp: mode `{mode}`: write default, unconfined or custom"));
+            return wrong(format!("seccomp: mode `{mode}`: use default, unconfined or custom"));
         }
     }
     if privileges.seccomp_profile.len() > SECCOMP_BYTES_MAX {
-        return wrong(format!("a seccomp profile has at most {SECCOMP_BYTES_MAX} bytes"));
+        return wrong(format!("a seccomp profile must be at most {SECCOMP_BYTES_MAX} bytes"));
     }
     match (privileges.apparmor_mode.as_str(), privileges.apparmor_profile.is_empty()) {
         ("" | "default" | "disabled", true) | ("custom", false) => Ok(()),
         (mode, _) => wrong(format!(
-            "apparmor: mode `{mode}`: write default, disabled, or custom with the name of a profile"
+            "apparmor: mode `{mode}`: use default, disabled, or custom with the name of a profile"
         )),
     }
 }
@@ -375,13 +377,13 @@ fn validate_host_options(host: &HostOptions) -> Result<(), Fault> {
             || !letters.chars().all(|letter| "rwm".contains(letter))
         {
             let message = format!("`{}` is not a device", device.path_on_host);
-            return Err(Fault::invalid("--device", message).hint("write /dev/x:/dev/y:rwm"));
+            return Err(Fault::invalid("--device", message).hint("use /dev/x:/dev/y:rwm"));
         }
     }
     for rule in &host.device_cgroup_rules {
         if !is_device_rule(rule) {
             let message = format!("invalid device cgroup format '{rule}'");
-            return Err(Fault::invalid("--device-cgroup-rule", message).hint("write c 10:200 rwm"));
+            return Err(Fault::invalid("--device-cgroup-rule", message).hint("use c 10:200 rwm"));
         }
     }
     host.device_requests.iter().try_for_each(DeviceRequest::validate)?;
@@ -391,7 +393,7 @@ fn validate_host_options(host: &HostOptions) -> Result<(), Fault> {
         ("--uts", &host.uts_mode, &["", "host"]),
     ] {
         if !known.contains(&mode.as_str()) {
-            let message = format!("`{mode}` is not a mode: write {}", known[1..].join(", "));
+            let message = format!("`{mode}` is not a mode: use {}", known[1..].join(", "));
             return Err(Fault::invalid(field, message));
         }
     }
@@ -407,12 +409,12 @@ fn validate_host_options(host: &HostOptions) -> Result<(), Fault> {
         }
     }
     if let Some(key) = host.storage_opt.keys().find(|key| *key != "size") {
-        return Err(Fault::invalid("--storage-opt", format!("`{key}`: only size is known")));
+        return Err(Fault::invalid("--storage-opt", format!("`{key}`: only size is supported")));
     }
     host.layer_size()?;
     match host.shm_size {
         0 | 4_096..=0x1000_0000_0000 => Ok(()),
-        size => Err(Fault::invalid("--shm-size", format!("{size} bytes: at least 4096"))),
+        size => Err(Fault::invalid("--shm-size", format!("{size} bytes: must be at least 4096"))),
     }
 }
 
@@ -433,10 +435,10 @@ pub(super) fn validate_swap(resources: &TaskResources, level: u32) -> Result<(),
         return Err(needs_upgrade("--memory-swap"));
     }
     if swap.is_some_and(|swap| swap < -1) {
-        return Err(Fault::invalid("--memory-swap", "must be -1 for any amount, or a size"));
+        return Err(Fault::invalid("--memory-swap", "must be a size, or -1 for unlimited"));
     }
     if swap.is_some_and(|swap| swap != 0) && limit < MEMORY_BYTES_MIN {
-        let message = "memory swap provided, but no memory-limit was set: write --limit-memory";
+        let message = "memory swap provided, but no memory-limit was set: add --limit-memory";
         return Err(Fault::invalid("--memory-swap", message));
     }
     if resources.memory_swappiness.is_some_and(|value| !(-1..=100).contains(&value)) {

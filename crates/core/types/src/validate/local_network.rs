@@ -84,7 +84,7 @@ fn validate_complete(spec: &NetworkSpec) -> Result<(), Fault> {
     match spec.driver {
         NetworkDriver::Bridge | NetworkDriver::Macvlan | NetworkDriver::Ipvlan => {}
         NetworkDriver::Overlay => {
-            let message = "an overlay is the cluster's: its scope is swarm";
+            let message = "an overlay network must have swarm scope";
             return Err(Fault::invalid("--scope", message));
         }
         NetworkDriver::Host | NetworkDriver::None => {
@@ -93,7 +93,7 @@ fn validate_complete(spec: &NetworkSpec) -> Result<(), Fault> {
         }
     }
     if spec.ingress {
-        let message = "the network of the routing mesh is an overlay";
+        let message = "the ingress network must be an overlay";
         return Err(Fault::invalid("--ingress", message));
     }
     if !spec.ipv4 && !spec.ipv6 {
@@ -103,7 +103,7 @@ fn validate_complete(spec: &NetworkSpec) -> Result<(), Fault> {
     validate_pools(spec)?;
     for family in IpFamily::ALL {
         if spec.pools_of(family).count() > 1 {
-            let message = format!("{driver} network can have one {} subnet at most", family.name());
+            let message = format!("{driver} network can have at most one {} subnet", family.name());
             return Err(Fault::invalid("--subnet", message));
         }
     }
@@ -130,7 +130,7 @@ pub(super) fn validate_options(spec: &NetworkSpec) -> Result<(), Fault> {
         let bad = |what: String| Err(Fault::invalid("--opt", format!("{key}={value}: {what}")));
         if !known.contains(&key.as_str()) {
             let message =
-                format!("unknown option {key}: {driver} networks have {}", known.join(", "));
+                format!("unknown option {key}: {driver} networks support {}", known.join(", "));
             return Err(Fault::invalid("--opt", message));
         }
         let words: &[&str] = match key.as_str() {
@@ -161,10 +161,10 @@ fn validate_aux_addresses(spec: &NetworkSpec) -> Result<(), Fault> {
             let bad =
                 |what| Err(Fault::invalid("--aux-address", format!("{name}={address} {what}")));
             if !Subnet::new(net, pool.range, pool.gateway).is_assignable(*address) {
-                return bad("must be an address of the subnet that is not its gateway");
+                return bad("must be an address in the subnet, other than its gateway");
             }
             if !seen.insert(*address) {
-                return bad("is there twice");
+                return bad("is specified twice");
             }
         }
     }
@@ -199,7 +199,7 @@ mod tests {
             assert_eq!(validate_local_network_spec(&spec(driver, options)), Ok(()), "{options:?}");
         }
         for (driver, option, part) in [
-            (Bridge, (option::PARENT, "eth0"), "unknown option parent: bridge networks have"),
+            (Bridge, (option::PARENT, "eth0"), "unknown option parent: bridge networks support"),
             (Bridge, (option::ENABLE_ICC, "yes"), "true, false"),
             (Bridge, (option::BRIDGE_NAME, "much-too-long-a-name"), "interface"),
             (Bridge, (NetworkSpec::MTU, "9"), "between"),

@@ -13,7 +13,7 @@ pub(super) fn validate_log_driver(driver: &LogDriver, level: u32) -> Result<(), 
     let Some((_, known, newer)) = DRIVERS.iter().find(|(name, ..)| *name == driver.name) else {
         let name = &driver.name;
         let known = "json-file, local, none, journald, syslog, gelf and fluentd";
-        return Err(unsupported("--log-driver", &format!("`{name}`: drivers but {known}")));
+        return Err(unsupported("--log-driver", &format!("`{name}`: drivers other than {known}")));
     };
     for key in driver.options.keys().map(String::as_str) {
         if known.contains(&key) || driver.name != "none" && COMMON_OPTIONS.contains(&key) {
@@ -41,14 +41,14 @@ fn validate_buffer_options(driver: &LogDriver) -> Result<(), Fault> {
     let wrong = |message: String| Err(Fault::invalid("--log-opt", message));
     let mode = driver.options.get("mode").map_or("", String::as_str);
     if !["", "blocking", "non-blocking"].contains(&mode) {
-        return wrong(format!("mode `{mode}`: write blocking or non-blocking"));
+        return wrong(format!("mode `{mode}`: use blocking or non-blocking"));
     }
     match driver.options.get("max-buffer-size") {
         Some(_) if mode != "non-blocking" => {
             wrong("max-buffer-size option is only supported with 'mode=non-blocking'".to_owned())
         }
         Some(size) if parse_size(size).is_none() => {
-            wrong(format!("max-buffer-size `{size}`: write for example 4m"))
+            wrong(format!("max-buffer-size `{size}`: use a value such as 4m"))
         }
         _ => Ok(()),
     }
@@ -115,7 +115,7 @@ mod tests {
         ] {
             assert_eq!(check(driver, options, 3), Ok(()), "{driver} {options:?}");
             let rejected = check(driver, options, 2).unwrap_err();
-            assert!(rejected.contains("not every manager"), "{rejected}");
+            assert!(rejected.contains("some managers run an older release"), "{rejected}");
         }
         assert_eq!(check("json-file", &[("max-size", "1m"), ("tag", "x")], 2), Ok(()));
     }
@@ -128,12 +128,12 @@ mod tests {
             ("none", "tag", "x", "unknown log opt"),
             ("local", "mode", "gentle", "blocking or non-blocking"),
             ("local", "max-buffer-size", "4m", "only supported with 'mode=non-blocking'"),
-            ("splunk", "tag", "x", "drivers but json-file"),
+            ("splunk", "tag", "x", "drivers other than json-file"),
         ] {
             let rejected = check(driver, &[(key, value)], 3).unwrap_err();
             assert!(rejected.contains(part), "{driver} {key}: {rejected}");
         }
         let odd = [("mode", "non-blocking"), ("max-buffer-size", "much")];
-        assert!(check("local", &odd, 3).unwrap_err().contains("for example 4m"));
+        assert!(check("local", &odd, 3).unwrap_err().contains("such as 4m"));
     }
 }

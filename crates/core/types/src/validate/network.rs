@@ -51,13 +51,15 @@ pub fn validate_network_spec(spec: &NetworkSpec) -> Result<(), Fault> {
         return validate_per_node_network(spec);
     }
     if spec.driver != NetworkDriver::Overlay {
-        let message = format!("a network of the cluster cannot have driver {}", spec.driver.name());
-        return Err(Fault::invalid("--driver", message).hint("use overlay, or scope local"));
+        let message = format!("a swarm-scoped network cannot use driver {}", spec.driver.name());
+        return Err(
+            Fault::invalid("--driver", message).hint("use the overlay driver, or --scope local")
+        );
     }
     if !spec.config_from.is_empty() {
-        let message = "an overlay is made of nothing that a single node has";
+        let message = "an overlay network cannot use a per-node configuration";
         return Err(Fault::invalid("--config-from", message)
-            .hint("name the driver: --driver macvlan, ipvlan or bridge"));
+            .hint("specify the driver: --driver macvlan, ipvlan or bridge"));
     }
     if !spec.ipv4 && !spec.ipv6 {
         return Err(Fault::invalid("--ipv4", "IPv4 or IPv6 must be enabled"));
@@ -69,13 +71,14 @@ pub fn validate_network_spec(spec: &NetworkSpec) -> Result<(), Fault> {
         return Err(Fault::invalid("--ingress", "ingress network cannot be internal"));
     }
     if spec.ingress && !spec.ipv4 {
-        return Err(Fault::invalid("--ipv4", "ingress network cannot be without IPv4"));
+        return Err(Fault::invalid("--ipv4", "ingress network must have IPv4 enabled"));
     }
     validate_options(spec)?;
     if spec.ipam.iter().any(|pool| !pool.aux.is_empty()) {
-        let message = "networks of the cluster have none: their addresses are given out by it";
+        let message =
+            "not supported on swarm-scoped networks, because the cluster allocates their addresses";
         return Err(Fault::invalid("--aux-address", message)
-            .hint("use --ip-range to keep a part of the subnet for others"));
+            .hint("use --ip-range to keep part of the subnet free for other hosts"));
     }
     validate_pools(spec)
 }
@@ -84,20 +87,21 @@ pub fn validate_network_spec(spec: &NetworkSpec) -> Result<(), Fault> {
 fn validate_per_node_network(spec: &NetworkSpec) -> Result<(), Fault> {
     let driver = spec.driver.name();
     if spec.ingress {
-        let message = format!("the network of the routing mesh is an overlay, not a {driver}");
+        let message = format!("the ingress network must be an overlay, not a {driver}");
         return Err(Fault::invalid("--ingress", message));
     }
     if !spec.config_from.is_empty() {
         return validate_config_from(spec);
     }
-    let hint = "make one on each node with --config-only, and name it here with --config-from";
+    let hint = "create one on each node with --config-only, then pass its name to --config-from";
     if spec.driver != NetworkDriver::Bridge {
-        let message = format!("a {driver} of the cluster is made of a configuration of each node");
+        let message =
+            format!("a swarm-scoped {driver} network needs a configuration network on each node");
         return Err(Fault::invalid("--config-from", message).hint(hint));
     }
     if !spec.ipam.is_empty() || spec.ipv6 || !spec.ipv4 {
         let field = if spec.ipam.is_empty() { "--ipv6" } else { "--subnet" };
-        let message = "each node has addresses of its own on such a network";
+        let message = "each node manages its own addresses on this kind of network";
         return Err(Fault::invalid(field, message).hint(hint));
     }
     super::local_network::validate_options(spec)
@@ -110,7 +114,7 @@ pub(super) fn validate_config_from(spec: &NetworkSpec) -> Result<(), Fault> {
     let refuse = |field: &str, what: &str| {
         let message =
             format!("{what} are not supported if the network depends on a configuration network");
-        Err(Fault::invalid(field, message).hint("say it in that one"))
+        Err(Fault::invalid(field, message).hint("set it on the configuration network instead"))
     };
     if !spec.options.is_empty() {
         return refuse("--opt", "network driver options");
@@ -153,10 +157,10 @@ pub fn validate_address_pools(pools: &[String], mask: u32) -> Result<(), Fault> 
             return bad("is not an IPv4 network such as 10.0.0.0/8".into());
         };
         if net != net.trunc() {
-            return bad(format!("has bits behind its prefix: it should be {}", net.trunc()));
+            return bad(format!("has host bits set: it should be {}", net.trunc()));
         }
         if u32::from(net.prefix_len()) > mask {
-            return bad(format!("is smaller than one subnet of it (/{mask})"));
+            return bad(format!("is smaller than a single subnet (/{mask})"));
         }
         if let Some(other) = seen.iter().find(|other| nets_overlap(**other, net.into())) {
             return bad(format!("overlaps with {other}"));
@@ -184,18 +188,18 @@ fn validate_options(spec: &NetworkSpec) -> Result<(), Fault> {
                 }
             }
             NetworkSpec::OVERLAP if spec.ingress => {
-                return bad(format!("{key}: the ingress network cannot overlap with others"));
+                return bad(format!(
+                    "{key}: the ingress network cannot overlap with other networks"
+                ));
             }
             NetworkSpec::ENCRYPTED | NetworkSpec::OVERLAP | NetworkSpec::DSR => {
                 if !["", "true", "1", "false", "0"].contains(&value.as_str()) {
-                    return bad(format!(
-                        "{key}={value}: must be true or false, or without a value"
-                    ));
+                    return bad(format!("{key}={value}: must be true, false or empty"));
                 }
             }
             _ => {
                 let known = OPTIONS.join(", ");
-                return bad(format!("unknown option {key}: overlay networks have {known}"));
+                return bad(format!("unknown option {key}: overlay networks support {known}"));
             }
         }
     }
@@ -256,20 +260,20 @@ fn validate_pool(spec: &NetworkSpec, pool: &IpamPool) -> Result<IpNet, Fault> {
         .any(|other| nets_overlap(other, net))
     {
         return bad(format!(
-            "subnet {net} is not for ordinary addresses: use for example 10.1.0.0/24"
+            "subnet {net} is in a reserved range: use a subnet such as 10.1.0.0/24"
         ));
     }
     if let Some(range) = pool.range
         && (range != range.trunc() || !net.contains(&range))
     {
-        let message = format!("ip-range {range} must be a part of subnet {net}");
+        let message = format!("ip-range {range} must be within subnet {net}");
         return Err(Fault::invalid("--ip-range", message));
     }
     if let Some(gateway) = pool.gateway {
         // With another gateway the address counts as any other.
         let other = if gateway == net.network() { None } else { Some(net.network()) };
         if !Subnet::new(net, None, other).is_assignable(gateway) {
-            let message = format!("gateway {gateway} must be an address of subnet {net}");
+            let message = format!("gateway {gateway} must be within subnet {net}");
             return Err(Fault::invalid("--gateway", message));
         }
     }
@@ -330,13 +334,13 @@ fn validate_attachment(
     let bad = |message: String| Err(Fault::invalid("--network", message));
     let name = &network.target;
     if name.is_empty() || name.len() > DOMAIN_CHARS_MAX {
-        return bad("name a network: --network NAME or --network name=NAME,alias=OTHER".into());
+        return bad("specify a network: --network NAME or --network name=NAME,alias=OTHER".into());
     }
     validate_aliases("--network", &network.aliases)?;
     // Later managers keep them, as Docker does, and no driver reads them.
     if let Some(key) = network.driver_options.keys().next().filter(|_| level < 2) {
         return bad(format!(
-            "unknown driver option {key}: overlay networks have none for services"
+            "unknown driver option {key}: overlay networks have no per-service options"
         ));
     }
     let fixed = || network.addresses.iter().chain(&network.vips);
@@ -344,17 +348,20 @@ fn validate_attachment(
         return Ok(());
     }
     if predefined(name).is_some() {
-        return bad(format!("network {name} has no fixed addresses"));
+        return bad(format!("network {name} does not support fixed addresses"));
     }
     if !network.addresses.is_empty() && !matches!(spec.mode, ServiceMode::Replicated(_)) {
-        return bad("fixed addresses of tasks need replicated mode: each belongs to a slot".into());
+        return bad(
+            "fixed task addresses require replicated mode, because each address belongs to a slot"
+                .into(),
+        );
     }
     if network.addresses.len() > FIXED_ADDRESSES_MAX {
         return bad(format!("at most {FIXED_ADDRESSES_MAX} fixed addresses are allowed"));
     }
     let mut seen = BTreeSet::new();
     if let Some(twice) = fixed().find(|address| !seen.insert(**address)) {
-        return bad(format!("address {twice} is named twice"));
+        return bad(format!("address {twice} is specified twice"));
     }
     for family in IpFamily::ALL {
         if network.vips.iter().filter(|at| IpFamily::of(**at) == family).count() > 1 {
@@ -362,7 +369,7 @@ fn validate_attachment(
         }
     }
     if !network.vips.is_empty() && spec.endpoint_mode() == EndpointMode::Dnsrr {
-        return bad("a virtual address cannot be had in endpoint mode dnsrr".into());
+        return bad("endpoint mode dnsrr has no virtual address".into());
     }
     Ok(())
 }
@@ -393,7 +400,7 @@ fn validate_ports(spec: &ServiceSpec) -> Result<(), Fault> {
     for port in ports {
         validate_port(port)?;
         if !port.name.is_empty() && !names.insert((port.protocol, port.name.to_lowercase())) {
-            let message = format!("port name {} occurs twice", port.name);
+            let message = format!("port name {} is used twice", port.name);
             return Err(Fault::invalid("--publish", message));
         }
     }
@@ -408,7 +415,8 @@ fn validate_ports(spec: &ServiceSpec) -> Result<(), Fault> {
             || (host.is_empty() && published(&taken, key, port.mode));
         if clash {
             let message = "EndpointSpec: duplicate published ports provided";
-            let hint = format!("port {}/{} is there twice", port.published, port.protocol.name());
+            let hint =
+                format!("port {}/{} is published twice", port.published, port.protocol.name());
             return Err(Fault::invalid("--publish", message).hint(hint));
         }
         taken.insert((key, port.mode, host));
@@ -428,7 +436,7 @@ fn published(
 
 fn validate_port(port: &PortSpec) -> Result<(), Fault> {
     if port.target == 0 {
-        return Err(Fault::invalid("--publish", "a target port between 1 and 65535 is needed"));
+        return Err(Fault::invalid("--publish", "a target port between 1 and 65535 is required"));
     }
     if !port.name.is_empty() && !is_dns_label(&port.name) {
         let message = format!("port name `{}` must be a DNS label", port.name);
@@ -529,7 +537,7 @@ mod tests {
         for value in ["yes", "True", "2", " "] {
             let fault = validate_network_spec(&network(&[("encrypted", value)])).unwrap_err();
             assert_eq!(fault.field, "--opt");
-            assert!(fault.message.contains("must be true or false"), "{}", fault.message);
+            assert!(fault.message.contains("must be true, false or empty"), "{}", fault.message);
         }
         let spec = NetworkSpec { driver: NetworkDriver::Bridge, ..network(&[("encrypted", "")]) };
         assert_eq!(validate_network_spec(&spec).unwrap_err().field, "--opt");

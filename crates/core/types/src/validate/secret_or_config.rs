@@ -25,7 +25,7 @@ pub fn validate_secret_or_config(
     }
     validate_labels("--label", &spec.labels)?;
     if !matches!(spec.template.as_str(), "" | "golang") {
-        let message = format!("`{}` is not a driver of templates: write golang", spec.template);
+        let message = format!("`{}` is not a template driver: use golang", spec.template);
         return Err(Fault::invalid("--template-driver", message));
     }
     let max = match kind {

@@ -17,7 +17,7 @@ pub(super) fn end(input: VolumeInput<'_>, volume: &mut Volume, reported: &JobOut
     let failure = match job.action {
         VolumeAction::Backup => "not backed up",
         VolumeAction::Verify => "not verified",
-        VolumeAction::Prune => "old backups are not pruned",
+        VolumeAction::Prune => "old backups were not pruned",
         VolumeAction::Restore { .. } | VolumeAction::Use { .. } => "not restored",
     };
     let result = reported.result.clone().map_err(|reason| format!("{failure}: {reason}"));

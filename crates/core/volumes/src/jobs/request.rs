@@ -43,7 +43,7 @@ pub fn request_job(
     let action = &request.action;
     if volume.policy().backup.is_none() && !matches!(action, VolumeAction::Use { .. }) {
         return Err(JobRefusal::Impossible(
-            "it has no backups: give it the label shoal.backup".into(),
+            "backups are not configured: add the label shoal.backup".into(),
         ));
     }
     let group = VolumeGroup::of(input.view, volume);
@@ -104,7 +104,7 @@ pub fn cancel_job(input: VolumeInput<'_>, volume: &Volume) -> Vec<Volume> {
             let mut member = Volume::clone(other);
             // A scheduled job that fails is retried within seconds.
             member.job = Some(VolumeJob { is_scheduled: false, ..job.clone() });
-            fail(input, &mut member, "a user has cancelled it");
+            fail(input, &mut member, "cancelled by a user");
             members.push(member);
         }
     }

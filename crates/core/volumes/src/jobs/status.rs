@@ -19,8 +19,8 @@ pub(crate) fn status(input: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
     let state = &volume.backups;
     lines.extend(schedule::paused_since(input, volume).map(|at| {
         format!(
-            "backups are paused, because it lost its data at {at}: run `shoal volume restore \
-             {name}`, or `shoal volume backup {name}` to go on with the new data"
+            "backups are paused because it lost its data at {at}: run `shoal volume restore \
+             {name}`, or `shoal volume backup {name}` to continue with the new data"
         )
     }));
     // The last outcome has a line of its own.
@@ -29,9 +29,11 @@ pub(crate) fn status(input: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
     lines.extend(errors.filter(|error| Some(*error) != shown).cloned());
     lines.extend(state.warning.clone());
     lines.extend(state.prune_due.and_then(|since| match &state.prune.error {
-        Some(reason) => Some(format!("old backups are not pruned: {reason}")),
+        Some(reason) => Some(format!("old backups were not pruned: {reason}")),
         None => (since + PRUNE_PATIENCE <= input.now).then(|| {
-            format!("pruning is overdue: the repository has been locked at every try since {since}")
+            format!(
+                "pruning is overdue: the repository has been locked on every attempt since {since}"
+            )
         }),
     }));
     lines
@@ -46,7 +48,7 @@ fn of_job(input: VolumeInput<'_>, volume: &Volume, job: &VolumeJob) -> String {
         VolumeAction::Verify => "its backup is being verified".to_owned(),
         VolumeAction::Prune => "its backups are being pruned".to_owned(),
         _ if job.is_rescue && is_waiting => {
-            format!("is restored on {node} as soon as its tasks have certainly stopped")
+            format!("will be restored on {node} once its tasks are known to have stopped")
         }
         _ if job.is_rescue => format!("is being restored on {node}"),
         VolumeAction::Restore { .. } | VolumeAction::Use { .. } => "is being restored".to_owned(),
@@ -59,7 +61,7 @@ pub(crate) fn explain(_: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
     let lines = [
         volume.backup_done.map(|at| format!("last backed up at {at}")),
         state.verified.map(|at| format!("its backup was last verified at {at}")),
-        retry.map(|at| format!("the failed backup is tried again at {at}")),
+        retry.map(|at| format!("the failed backup will be retried at {at}")),
     ];
     lines.into_iter().flatten().collect()
 }

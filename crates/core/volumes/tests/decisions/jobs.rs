@@ -283,7 +283,7 @@ fn a_move_waits_a_minute_for_a_backup_and_for_ever_for_a_restore() {
         assert!(scene.pass(&mut memory, 60, &["a", "b"]).job.is_some());
         let volume = scene.pass(&mut memory, 1, &["a", "b"]);
         assert_eq!(volume.phase, phase);
-        let is_shown = scene.status_text().contains("not backed up: a move has interrupted it");
+        let is_shown = scene.status_text().contains("not backed up: it was interrupted by a move");
         assert_eq!(is_shown, action == VolumeAction::Backup);
     }
 }
@@ -299,7 +299,7 @@ fn a_cancelled_backup_ends_for_its_whole_group_and_waits_for_its_schedule() {
         apply(&mut scene.view, ChangeAuthor::Api, Change::SetVolume(Box::new(member)));
     }
     assert_eq!(scene.after(600), None);
-    assert_eq!(scene.status_text(), "not backed up: a user has cancelled it");
+    assert_eq!(scene.status_text(), "not backed up: cancelled by a user");
     scene.request(RESTORE).unwrap();
     let volume = scene.settle();
     assert_eq!(volumes::cancel_job(scene.input(), &volume), []);

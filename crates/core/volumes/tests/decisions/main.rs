@@ -175,7 +175,10 @@ fn a_short_silence_at_the_standby_causes_no_failover() {
 fn an_old_copy_is_promoted_only_if_a_user_accepts_the_loss() {
     let mut scene = Scene::stranded(16_000, 85_000);
     let volume = scene.settle();
-    assert!(status(scene.input(), &volume)[0].contains("lacks up to 85 s, 30 s are allowed"));
+    assert!(
+        status(scene.input(), &volume)[0]
+            .contains("is up to 85 s behind, but only 30 s are allowed")
+    );
     apply(
         &mut scene.view,
         ChangeAuthor::Api,
@@ -218,7 +221,7 @@ fn lost_data_with_an_old_copy_is_waited_for() {
     scene.has("a", ReplicaState::Open);
     let volume = scene.settle();
     let output = status(scene.input(), &volume).concat();
-    assert!(output.contains("missing on a and the copy of data lacks up to 70 s"), "{output}");
+    assert!(output.contains("missing on a and the copy of data is up to 70 s behind"), "{output}");
     scene.report("a").volumes.local = disk;
     let volume = scene.settle();
     assert_eq!((volume.phase, volume.generation), (VolumePhase::Open, 1));
@@ -341,7 +344,7 @@ fn labels_without_an_effect_are_refused() {
     for (service, source, labels, words) in [
         ("replicas=2", "data", "copies=1", "NAME-{{.Task.Slot}}"),
         ("replicas=1", "{{.Node.ID}}", "copies=1", "placeholders"),
-        ("replicas=1", "", "backup=/mnt", "with a name"),
+        ("replicas=1", "", "backup=/mnt", "a named volume"),
         ("replicas=1 update.order=start-first", "data", "copies=1", "stop-first"),
         ("job=1/1", "data", "copies=1", "replicated service"),
         ("replicas=1", "data", "copies=2", "0 or 1"),

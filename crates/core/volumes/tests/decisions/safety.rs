@@ -161,7 +161,7 @@ fn a_volume_that_cannot_open_goes_back_only_to_intact_data() {
         volume.phase = VolumePhase::Opening;
     });
     scene.has("c", ReplicaState::Complete).problem = Some("attribute is too large".into());
-    scene.report("a").volumes.replicas[0].failure = Some("its disk fails".into());
+    scene.report("a").volumes.replicas[0].failure = Some("its disk is failing".into());
     assert_eq!(scene.settle().phase, VolumePhase::Opening);
     scene.report("a").volumes.replicas[0].failure = None;
     let volume = scene.settle();
@@ -185,7 +185,7 @@ fn a_user_can_overrule_a_live_primary_only_if_it_is_impaired() {
 
 #[test]
 fn an_empty_start_avoids_a_dead_disk() {
-    for (problem, stays) in [(None, true), (Some("its disk fails".to_owned()), false)] {
+    for (problem, stays) in [(None, true), (Some("its disk is failing".to_owned()), false)] {
         let mut scene = Scene::new("service db replicas=1", "backup=/mnt");
         scene.settle();
         scene.has("a", ReplicaState::Open).failure = Some("missing".into());

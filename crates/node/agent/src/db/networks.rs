@@ -136,7 +136,7 @@ mod tests {
         let later = StoredNetwork { format: FORMAT + 1, network: Some((&network).into()) };
         db.write(network.id, Some(&later.encode_to_vec())).unwrap();
         let error = db.load().unwrap_err().to_string();
-        assert!(error.contains("has format 2, this version reads 1"), "{error}");
+        assert!(error.contains("has format 2, but this version reads 1"), "{error}");
         db.write(network.id, Some(&[0xff])).unwrap();
         assert!(matches!(db.load(), Err(DbError::Damaged { .. })));
         let empty = StoredNetwork { format: FORMAT, network: None };

@@ -108,7 +108,7 @@ fn a_future_format_is_rejected_with_its_number() {
     let db = TaskDb::in_memory().unwrap();
     db.write(&Batch { put, ..Batch::default() }).unwrap();
     let error = db.load().unwrap_err().to_string();
-    assert!(error.contains("has format 2, this version reads 1"), "{error}");
+    assert!(error.contains("has format 2, but this version reads 1"), "{error}");
 }
 
 #[test]

@@ -39,7 +39,7 @@ where
         let index = last.index;
         let full = last.full;
         if (epoch, index) < (self.stored.epoch, self.stored.index) {
-            tracing::warn!(raft.index = index, "assignments older than the last ones, refused");
+            tracing::warn!(raft.index = index, "rejected outdated assignments");
             return Ok(());
         }
         self.stored.epoch = epoch;
@@ -62,7 +62,7 @@ where
         }
         if !complete {
             // A new session resends everything, including templates.
-            self.close_session("an assignment came without its template");
+            self.close_session("received an assignment without its template");
             return Ok(());
         }
         if full {
@@ -85,7 +85,7 @@ where
                 let key = (assignment.service.to_vec(), assignment.revision);
                 let revision = self.revisions.get(&key).cloned();
                 if revision.is_none() {
-                    tracing::error!(task.id = %id, "assignment without its template passed over");
+                    tracing::error!(task.id = %id, "skipping an assignment without a template");
                     return None;
                 }
                 StoredTask { format: FORMAT, assignment: Some(assignment), revision, status: None }

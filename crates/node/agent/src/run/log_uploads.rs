@@ -26,7 +26,7 @@ where
         let Connection::Up(session) = &self.connection else { return };
         let Some(id) = Id::from_bytes(&subscription.id) else { return };
         if self.uploads.len() >= UPLOADS_MAX {
-            tracing::warn!("too many log uploads, one more refused");
+            tracing::warn!("rejected a log upload: too many concurrent uploads");
             return;
         }
         let node = Arc::clone(&self.node);

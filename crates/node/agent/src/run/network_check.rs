@@ -41,7 +41,7 @@ where
                 self.checks.spawn(async move { (id, node.network.diagnose(network).await) });
                 return;
             }
-            Ok(_) => "too many checks at a time on this node".to_owned(),
+            Ok(_) => "too many concurrent checks on this node".to_owned(),
             Err(fault) => fault.to_string(),
         };
         self.send(Out::Checked(v1::NetworkChecked { id, check: None, problem }));

@@ -112,7 +112,7 @@ async fn try_until_done<R: ContainerBackend, N: NodeNetworking, C: Clock>(
     let mut failures: u32 = 0;
     loop {
         let Err(error) = node.network.update(update.clone()).await else { return true };
-        tracing::warn!(error = %chain(&error), failures, "networks not as wanted, trying again");
+        tracing::warn!(error = %chain(&error), failures, "cannot configure the networks; retrying");
         let wait = RETRY_FLOOR.saturating_mul(1 << failures.min(10)).min(RETRY_CAP);
         failures += 1;
         let at = Millis(node.clock.monotonic().0 + wait.0);
@@ -138,8 +138,8 @@ where
         let part: NetworkMapUpdate = match message.try_into() {
             Ok(part) => part,
             Err(fault) => {
-                tracing::error!(%fault, "a network map that makes no sense");
-                self.close_session("a network map that makes no sense");
+                tracing::error!(%fault, "received an invalid network map");
+                self.close_session("received an invalid network map");
                 return Ok(());
             }
         };
@@ -157,7 +157,7 @@ where
         self.network_maps += 1;
         let item = Item { number: self.network_maps, epoch, update: gathered };
         if !self.map_queue.push(item) {
-            self.close_session("the data path does not keep up");
+            self.close_session("too many pending network updates");
         }
         Ok(())
     }

@@ -31,8 +31,10 @@ where
         // An older release on this node may have stored the epoch without its incarnation.
         let is_bound = self.stored.incarnation != 0 && welcome.epoch == epoch;
         if is_other && (welcome.epoch < epoch || is_bound) {
-            tracing::warn!("managers refused: this node follows another restore of the swarm");
-            self.close_session("managers of another incarnation");
+            tracing::warn!(
+                "rejected the managers: this node belongs to another restore of the swarm"
+            );
+            self.close_session("the managers belong to another restore of the swarm");
             return Ok(());
         }
         if is_other {

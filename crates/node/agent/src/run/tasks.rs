@@ -42,7 +42,7 @@ where
             match self.node.runtime.observe().await {
                 Ok(seen) => break seen,
                 Err(error) => {
-                    tracing::error!(%error, "containers cannot be observed, trying again")
+                    tracing::error!(%error, "cannot list containers; retrying")
                 }
             }
             let at = Millis(self.node.clock.monotonic().0 + OBSERVE_RETRY.0);
@@ -63,9 +63,9 @@ where
             self.start_task(id, task, observed);
         }
         for id in found.into_keys() {
-            tracing::warn!(container.id = id, "container of no task, removed");
+            tracing::warn!(container.id = id, "removed an orphaned container");
             if let Err(error) = self.node.runtime.remove(&id).await {
-                tracing::warn!(container.id = id, %error, "container of no task was not removed");
+                tracing::warn!(container.id = id, %error, "cannot remove an orphaned container");
             }
         }
         self.detach_unknown().await;
@@ -77,7 +77,7 @@ where
         for id in attached {
             let known = id.parse().is_ok_and(|id: TaskId| self.tasks.contains_key(&id));
             if !known && let Err(error) = self.node.network.detach(&id).await {
-                tracing::warn!(task.id = id, %error, "network of no task could not be removed");
+                tracing::warn!(task.id = id, %error, "cannot remove an orphaned task network");
             }
         }
     }
@@ -85,7 +85,7 @@ where
     /// Spawns a task's loop.
     pub(super) fn start_task(&mut self, id: TaskId, stored: StoredTask, observed: TaskObservation) {
         let (Some(assignment), Some(revision)) = (&stored.assignment, &stored.revision) else {
-            tracing::error!(task.id = %id, "task without a template passed over");
+            tracing::error!(task.id = %id, "skipping a task without a template");
             return;
         };
         let spec = revision.spec.clone().unwrap_or_default();
@@ -93,7 +93,7 @@ where
         {
             (Ok(service), Ok(spec)) => (service, TaskSpec::clone(&spec)),
             (Err(fault), _) | (_, Err(fault)) => {
-                tracing::error!(task.id = %id, %fault, "task that makes no sense passed over");
+                tracing::error!(task.id = %id, %fault, "skipping invalid task");
                 return;
             }
         };
@@ -115,7 +115,7 @@ where
         let network = match TaskNetworking::new(&identity, &spec, assignment.network.as_ref()) {
             Ok(network) => network,
             Err(fault) => {
-                tracing::error!(task.id = %id, %fault, "task that makes no sense passed over");
+                tracing::error!(task.id = %id, %fault, "skipping invalid task");
                 return;
             }
         };

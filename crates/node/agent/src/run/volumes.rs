@@ -148,7 +148,7 @@ impl Volumes {
 fn read(orders: &[v1::VolumeOrder]) -> Vec<VolumeOrder> {
     let item = |form: v1::VolumeOrder| {
         let volume = types::Volume::try_from(form.volume?)
-            .inspect_err(|fault| tracing::error!(%fault, "volume passed over"));
+            .inspect_err(|fault| tracing::error!(%fault, "skipping invalid volume"));
         let keys = |password| BackupKeys {
             password: RedactedString(password),
             target_secret: form.target_secret.map(RedactedString),
@@ -204,7 +204,11 @@ where
             let fetching = (links.provider)(image.clone(), None);
             self.loops.spawn(async move {
                 if let Err(error) = fetching.await {
-                    tracing::debug!(%error, "the image of a copied volume comes with its task");
+                    tracing::debug!(
+                        %error,
+                        "cannot prefetch the image for a replicated volume; it will be pulled when \
+                         the task starts"
+                    );
                 }
             });
         }

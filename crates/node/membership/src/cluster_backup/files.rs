@@ -137,8 +137,10 @@ pub(super) fn find(
     }
     let problem = match found.pop() {
         Some(only) if found.is_empty() => return Ok(only),
-        Some(_) => "has backups of several clusters with this key: name one file",
-        None => "has no backup that this key opens: the key is wrong, or the files are damaged",
+        Some(_) => "has backups of several clusters with this key: specify one file",
+        None => {
+            "has no backup that this key can decrypt: the key is wrong, or the files are damaged"
+        }
     };
     Err(io::Error::other(format!("{place} {problem}")))
 }
@@ -162,7 +164,11 @@ fn newest_sound(
         let mut message = format!("Restored from {}/{name}.", target.name());
         if !newer.is_empty() {
             let names = backup::summarize_names(&newer);
-            message += &format!("\nSkipped as damaged, of another key or in the future: {names}.");
+            message += &format!(
+                "\n\
+                 Skipped because they are damaged, use another key or are dated in the future: \
+                 {names}."
+            );
         }
         return Ok(Some((file, message)));
     }

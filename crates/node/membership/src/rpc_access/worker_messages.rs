@@ -207,7 +207,7 @@ async fn fetched(scene: &mut Scene) {
     let tag = "docker.io/library/nginx:latest".to_owned();
     scene.attacker.report_image(Report::Fetched(tag.clone())).await.unwrap();
     let probe = v1::PeerRequest { image: tag, probe: true, ..v1::PeerRequest::default() };
-    assert_eq!(scene.victim.ask_for_peer(&probe).await.problem, "no node that answers has it");
+    assert_eq!(scene.victim.ask_for_peer(&probe).await.problem, "no reachable node has it");
 }
 
 async fn pruning(scene: &mut Scene) {
@@ -288,12 +288,12 @@ async fn peer_request(scene: &mut Scene) {
     let id = format!("sha256:{}", "f".repeat(64));
     let victim = id_bytes(VICTIM.0);
     for (node, image, problem) in [
-        (victim.clone(), "", "it holds no volume of this node"),
-        (victim, &id, "that node is no keeper of the image"),
+        (victim.clone(), "", "it is not the standby for any volume of this node"),
+        (victim, &id, "that node is not a replica of the image"),
         (
             bytes::Bytes::new(),
             "docker.io/library/nginx:latest",
-            "this node has no task of the image",
+            "this node has no task that uses the image",
         ),
     ] {
         let request = v1::PeerRequest { node, image: image.into(), ..v1::PeerRequest::default() };

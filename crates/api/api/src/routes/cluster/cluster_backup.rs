@@ -78,7 +78,7 @@ pub(crate) async fn schedule_status(cluster: ClusterRequest, _: ApiRequest) -> A
 pub(crate) async fn restore(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let query = &request.query;
     let availability = Availability::from_name(query.get("availability"))
-        .ok_or_else(|| Fault::invalid("availability", "write active, pause or drain"))?;
+        .ok_or_else(|| Fault::invalid("availability", "use active, pause or drain"))?;
     let options = JoinOptions {
         token: key(&request),
         remotes: Vec::new(),

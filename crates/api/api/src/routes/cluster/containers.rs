@@ -25,7 +25,7 @@ pub(crate) async fn inspect(cluster: ClusterRequest, request: ApiRequest) -> Api
     let mut shown: serde_json::Value =
         serde_json::from_slice(&bytes).map_err(|error| invalid(error.to_string()))?;
     if !shown["Config"].is_object() || !shown["HostConfig"].is_object() {
-        return Err(invalid("the node's answer lacks Config or HostConfig".into()));
+        return Err(invalid("the node's response has no Config or HostConfig".into()));
     }
     add_settings(&mut shown, &revision.spec);
     Ok(docker_api::json(&shown))

@@ -34,7 +34,10 @@ pub(crate) async fn task_logs(cluster: ClusterRequest, request: ApiRequest) -> A
 pub(crate) async fn combined_logs(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let targets: Vec<String> = request.query.all("target").map(str::to_owned).collect();
     if targets.is_empty() {
-        return Err(Fault::new(ErrorCode::Invalid, "name a service or task with target"));
+        return Err(Fault::new(
+            ErrorCode::Invalid,
+            "specify a service or task with the target parameter",
+        ));
     }
     let form = LogFormat { names: true, ..LogFormat::parse(&request)? };
     logs(cluster, request, targets, form).await
@@ -103,7 +106,7 @@ async fn logs(
             }
             // Docker's clients stop at such a frame. Their users see the gap in `service ps`.
             Ok(LogItem::Warning(text)) => {
-                tracing::warn!(text, "logs are not complete");
+                tracing::warn!(text, "logs are incomplete");
                 None
             }
             Err(fault) => Some(Err(fault)),

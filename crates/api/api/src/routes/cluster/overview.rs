@@ -34,10 +34,10 @@ pub(crate) async fn cluster(cluster: ClusterRequest, _: ApiRequest) -> ApiResult
 pub(crate) async fn tasks(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let view = &cluster.view;
     let tasks: Vec<Arc<Task>> = match (request.query.get("service"), request.query.get("node")) {
-        ("", "") => return Err(Fault::invalid("service", "name a service or a node")),
+        ("", "") => return Err(Fault::invalid("service", "specify a service or a node")),
         (name, "") => view.tasks_of_service(find::service(view, name)?.id).cloned().collect(),
         ("", name) => view.tasks_on_node(find::node(view, name)?.id).cloned().collect(),
-        _ => return Err(Fault::invalid("node", "name a service or a node, not both")),
+        _ => return Err(Fault::invalid("node", "specify a service or a node, not both")),
     };
     Ok(docker_api::list(tasks.into_iter().map(move |item| task(&cluster, &item))))
 }

@@ -104,7 +104,7 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
         }
         other => {
             let message = format!("unsupported registryAuthFrom: {other}");
-            return Err(Fault::new(ErrorCode::Invalid, message).hint("write spec or previous-spec"));
+            return Err(Fault::new(ErrorCode::Invalid, message).hint("use spec or previous-spec"));
         }
     }
     let is_same_image = spec.task.container.image == service.spec.task.container.image;
@@ -121,7 +121,7 @@ fn wants_previous(rollback: &str) -> Result<bool, Fault> {
         "previous" => Ok(true),
         other => {
             let message = format!("unrecognized rollback option {other}");
-            Err(Fault::new(ErrorCode::Invalid, message).hint("write previous or none"))
+            Err(Fault::new(ErrorCode::Invalid, message).hint("use previous or none"))
         }
     }
 }
@@ -199,11 +199,13 @@ fn warnings(
 ) -> Option<Vec<String>> {
     let mut warnings = Vec::from_iter(source);
     if !login_is_kept {
-        warnings.push("the registry's login is not kept: nodes pull without one".to_owned());
+        warnings.push(
+            "the registry credentials were not stored, so nodes will pull without them".to_owned(),
+        );
     }
     let attached = &spec.task.networks;
     if attached.iter().any(|network| !network.driver_options.is_empty()) {
-        warnings.push("driver options of networks are kept, but no driver reads them".to_owned());
+        warnings.push("network driver options are stored but have no effect".to_owned());
     }
     let labels = ["node.labels.", "engine.labels."];
     let of_label = |text: &String| {
@@ -212,7 +214,7 @@ fn warnings(
     };
     if let Some(other) = spec.task.placement.spread.iter().find(|text| !of_label(text)) {
         warnings.push(format!(
-            "tasks are not spread over `{other}`: write node.labels.KEY or engine.labels.KEY"
+            "cannot spread tasks over `{other}`: use node.labels.KEY or engine.labels.KEY"
         ));
     }
     (!warnings.is_empty()).then_some(warnings)

@@ -22,7 +22,7 @@ pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
 
 pub(crate) async fn relocate(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let node = match request.query.get("node") {
-        "" => return Err(Fault::invalid("node", "name the node that the volume moves to")),
+        "" => return Err(Fault::invalid("node", "specify the node to move the volume to")),
         name => find::node(&cluster.view, name)?,
     };
     message_response(cluster.move_volume(&request.parameter, node).await)
@@ -63,10 +63,13 @@ pub(crate) async fn restore(cluster: ClusterRequest, request: ApiRequest) -> Api
     let [at, name] = ["at", "as"]
         .map(|key| Some(request.query.get(key).to_owned()).filter(|text| !text.is_empty()));
     let at = at.map(|text| text.parse().map(base::Timestamp)).transpose();
-    let at = at.map_err(|_| Fault::invalid("at", "write milliseconds since 1970"))?;
+    let at = at.map_err(|_| Fault::invalid("at", "expected a Unix time in milliseconds"))?;
     name.iter().try_for_each(|name| types::validate_volume_name("--as", name))?;
     if let Some(name) = name.as_ref().filter(|name| cluster.view.volume(name).is_some()) {
-        return Err(Fault::invalid("--as", format!("volume {name} exists: write a new name")));
+        return Err(Fault::invalid(
+            "--as",
+            format!("volume {name} already exists: choose a new name"),
+        ));
     }
     run_job(&cluster, request, VolumeAction::Restore { at, name }).await
 }
@@ -75,7 +78,7 @@ pub(crate) async fn key(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
     match cluster_record(&cluster.view)?.backup_key.0.as_str() {
         "" => Err(Fault::new(
             ErrorCode::FailedPrecondition,
-            "there is none until all managers are upgraded",
+            "the backup key is not available until all managers are upgraded",
         )),
         key => Ok(docker_api::json(&json!({ "Key": key }))),
     }
@@ -88,7 +91,7 @@ pub(crate) async fn backups(cluster: ClusterRequest, request: ApiRequest) -> Api
     let away = |reason: &dyn std::fmt::Display| {
         Fault::new(
             ErrorCode::Unavailable,
-            format!("the node of {} cannot be asked: {reason}", volume.name),
+            format!("cannot reach the node that has {}: {reason}", volume.name),
         )
     };
     let is_up = |node: &NodeId| cluster.view.node(*node).is_some_and(|node| !node.is_lost());

@@ -57,7 +57,7 @@ fn upgrade(
 ) -> ApiResult {
     let hijack = request
         .hijack()
-        .ok_or_else(|| Fault::invalid("Upgrade", "the header is missing: write h2c"))?;
+        .ok_or_else(|| Fault::invalid("Upgrade", "the header is missing: set it to h2c"))?;
     let (mut response, taken) = hijack.accept("application/grpc");
     response.headers_mut().insert(header::UPGRADE, HeaderValue::from_static("h2c"));
     let spoken = async {

@@ -26,7 +26,7 @@ pub(crate) async fn disk_usage(server: ApiServer, request: ApiRequest) -> ApiRes
     let wanted: Vec<&str> = request.query.all("type").collect();
     if let Some(kind) = wanted.iter().find(|kind| !KINDS.contains(kind)) {
         let fault = Fault::new(ErrorCode::Invalid, format!("unknown object type: {kind}"));
-        return Err(fault.hint(format!("there are: {}", KINDS.join(", "))));
+        return Err(fault.hint(format!("valid types: {}", KINDS.join(", "))));
     }
     let wants = |kind: &str| wanted.is_empty() || wanted.contains(&kind);
     // Since API 1.52, a client that specifies the level of detail only gets the new format.

@@ -219,7 +219,7 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
 fn window(request: &ApiRequest) -> Result<(u16, u16), Fault> {
     let number = |name: &str| {
         let found = request.query.number::<u16>(name)?;
-        found.ok_or_else(|| Fault::invalid(name, "name the size of the window"))
+        found.ok_or_else(|| Fault::invalid(name, "specify the terminal's height and width"))
     };
     Ok((number("h")?, number("w")?))
 }

@@ -25,7 +25,7 @@ pub(super) async fn announce(
             None => node.image_sharing.withdraw_image(name).await,
         };
         if let Err(fault) = announced {
-            tracing::warn!(image = name, %fault, "the name is not announced");
+            tracing::warn!(image = name, %fault, "cannot announce the image name to the cluster");
             warning =
                 Some(ProgressLine::status(format!("WARNING: {}: {fault}", familiar_name(name))));
         }

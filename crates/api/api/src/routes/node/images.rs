@@ -242,8 +242,9 @@ pub(super) fn check_platform(node: &Node, request: &ApiRequest) -> Result<(), Fa
     let mut wanted = names.into_iter().flat_map(|name| request.query.all(name));
     match wanted.find(|text| !is_platform(text, own)) {
         Some(other) => {
-            let message = format!("{other} is not the platform of this node, which is linux/{own}");
-            Err(Fault::invalid("--platform", message).hint("ask a node of that platform"))
+            let message = format!("{other} does not match this node's platform, linux/{own}");
+            Err(Fault::invalid("--platform", message)
+                .hint("run the command on a node with that platform"))
         }
         None => Ok(()),
     }
@@ -275,7 +276,7 @@ pub(crate) async fn pull(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let image = request.query.get("fromImage");
     let tag = request.query.get("tag");
     if image.is_empty() {
-        return Err(Fault::invalid("fromImage", "name an image, or an archive with fromSrc"));
+        return Err(Fault::invalid("fromImage", "specify an image, or an archive with fromSrc"));
     }
     let reference = match tag {
         "" => image.to_owned(),
@@ -394,7 +395,7 @@ pub(crate) async fn save(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let mut names: Vec<String> = request.query.all("names").map(str::to_owned).collect();
     names.extend((!request.parameter.is_empty()).then(|| request.parameter.clone()));
     if names.is_empty() {
-        return Err(Fault::invalid("names", "name an image"));
+        return Err(Fault::invalid("names", "specify an image"));
     }
     let archive = node.runtime.images().save_images(&names).map_err(|error| match error {
         RuntimeError::ImageMissing { reference, .. } => {

@@ -20,7 +20,7 @@ use crate::server::cluster_of;
 pub(crate) async fn init(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
     let init: InitRequest = request.json().await?;
     if init.listen_addr.is_empty() {
-        let message = "rpc error: code = InvalidArgument desc = invalid ListenAddr \"\": write an \
+        let message = "rpc error: code = InvalidArgument desc = invalid ListenAddr \"\": use an \
                        address such as 0.0.0.0:2377";
         return Err(Fault::new(ErrorCode::Invalid, message));
     }
@@ -61,7 +61,7 @@ async fn change_settings(node: &Node, wanted: SwarmSpec, by: &Caller) -> Result<
         let changed = change_once(node, wanted.clone(), by).await;
         match changed {
             Err(fault) if tokio::time::Instant::now() < deadline => {
-                tracing::debug!(%fault, "the settings of the new cluster cannot be changed yet");
+                tracing::debug!(%fault, "cannot change the new cluster's settings yet; retrying");
                 tokio::time::sleep(LEADER_POLL).await;
             }
             changed => return changed,

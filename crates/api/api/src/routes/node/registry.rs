@@ -58,13 +58,15 @@ pub(crate) async fn search(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let automated = filters.flag("is-automated")?;
     let mut stars = 0;
     for text in filters.values("stars") {
-        let wrong = |_| Fault::invalid("filters", format!("stars={text}: write a number"));
+        let wrong = |_| Fault::invalid("filters", format!("stars={text}: expected a number"));
         stars = text.parse::<u64>().map_err(wrong)?.max(stars);
     }
     let limit = match request.query.number("limit")? {
         None | Some(0) => 25,
         Some(limit @ ..=100) => limit,
-        Some(limit) => return Err(Fault::invalid("limit", format!("{limit} is not 1 to 100"))),
+        Some(limit) => {
+            return Err(Fault::invalid("limit", format!("{limit} is not between 1 and 100")));
+        }
     };
     let found = node
         .runtime

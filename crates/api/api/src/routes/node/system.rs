@@ -217,7 +217,7 @@ pub(crate) async fn auth(node: Arc<Node>, mut request: ApiRequest) -> ApiResult 
     let mut fields = login.as_object().into_iter().flatten();
     let server = fields.find(|(name, _)| name.eq_ignore_ascii_case("serveraddress"));
     let server = server.and_then(|(_, server)| server.as_str()).unwrap_or_default().to_owned();
-    let missing = || Fault::new(ErrorCode::Unauthenticated, "name a user and a password");
+    let missing = || Fault::new(ErrorCode::Unauthenticated, "specify a username and a password");
     let auth = RegistryAuth::from_json(login.to_string().as_bytes()).ok_or_else(missing)?;
     node.runtime
         .images()

@@ -70,13 +70,15 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResul
     let absent = |message: String| Fault::new(ErrorCode::Unimplemented, message);
     if wanted.cluster_volume_spec.as_ref().is_some_and(|spec| !spec.is_null()) {
         return Err(absent(
-            "cluster volumes (CSI) are not supported: use a driver of NFS or the like".into(),
+            "cluster volumes (CSI) are not supported: use the local driver with NFS or a similar \
+             share"
+                .into(),
         ));
     }
     if !matches!(wanted.driver.as_str(), "" | "local") {
         let message = format!("volume driver `{}`: plugins are not supported", wanted.driver);
         return Err(Fault::new(ErrorCode::NotFound, message)
-            .hint("the driver local mounts nfs, cifs and tmpfs, too"));
+            .hint("the local driver can also mount nfs, cifs and tmpfs"));
     }
     check_policy(&node, &wanted)?;
     let volume = Volume { options: wanted.driver_opts, labels: wanted.labels, ..Volume::default() };
@@ -93,12 +95,15 @@ fn check_policy(node: &Node, wanted: &VolumeRequest) -> Result<(), Fault> {
     let known = find(node, &wanted.name).ok().map(|known| VolumePolicy::parse(&known.labels).ok());
     let problem = match known {
         _ if node.status.info_now().is_some_and(|facts| !facts.member) => {
-            "copies and backups need a swarm: run `shoal swarm init` first"
+            "volume replication and backups need a swarm: run `shoal swarm init` first"
         }
         _ if wanted.name.is_empty() => "give the volume a name",
-        _ if !wanted.driver_opts.is_empty() => "not for a volume that is mounted from elsewhere",
+        _ if !wanted.driver_opts.is_empty() => {
+            "not supported for a volume that mounts a share or a device"
+        }
         Some(known) if known != Some(policy) => {
-            "the volume exists, and its labels do not change: set it in the service's mount"
+            "the labels of an existing volume cannot be changed: set the label on the service's \
+             mount"
         }
         _ => return Ok(()),
     };

@@ -72,9 +72,8 @@ pub(crate) async fn build(server: ApiServer, request: ApiRequest) -> ApiResult {
 /// Converts the query to BuildKit's frontend attributes.
 fn attributes(query: &Query) -> Result<BTreeMap<String, String>, Fault> {
     if query.flag("squash") {
-        return Err(
-            Fault::invalid("squash", "is not supported").hint("copy the files into a last stage")
-        );
+        return Err(Fault::invalid("squash", "is not supported")
+            .hint("use a multi-stage build and copy the files into the final stage"));
     }
     if !matches!(query.get("isolation"), "" | "default") {
         return Err(Fault::invalid("isolation", "only default is supported on Linux"));

@@ -29,7 +29,7 @@ pub(super) fn for_request(server: ApiServer, request: &ApiRequest) -> Placement 
         let placed = place(server.clone(), caller.clone());
         let failed = |error| {
             BuildError::new(error)
-                .with_step(&format!("no node with the label {BUILDER} takes the build"))
+                .with_step(&format!("no node with the label {BUILDER} can run the build"))
         };
         placed.map(move |placed| placed.map_err(failed)).boxed()
     })
@@ -55,7 +55,7 @@ async fn place(server: ApiServer, caller: Arc<Caller>) -> anyhow::Result<Option<
     let list = Request::get(format!("/shoal/builders?for={}", own.id)).body(Body::default())?;
     let candidates = body_of(line.send(list).await.map_err(|unsent| unsent.error)?).await?;
     let Some((_, name, id)) = least_loaded(serde_json::from_slice(&candidates)?) else {
-        anyhow::bail!("none answers")
+        anyhow::bail!("none of them responded")
     };
     if id == own.id.to_string() {
         return Ok(None);
@@ -64,9 +64,9 @@ async fn place(server: ApiServer, caller: Arc<Caller>) -> anyhow::Result<Option<
     line.ready().await;
     match line.hijack(open).await.map_err(|unsent| unsent.error)? {
         Ok((_, stream)) => Ok(Some(RemoteBuilder { name, id, connection: Box::new(stream) })),
-        Err(rejection) => {
-            body_of(rejection).await.and(Err(anyhow::anyhow!("{name} does not upgrade")))
-        }
+        Err(rejection) => body_of(rejection)
+            .await
+            .and(Err(anyhow::anyhow!("{name} did not upgrade the connection"))),
     }
 }
 

@@ -215,7 +215,7 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let removed = run_to_completion(async move {
         if query.flag("link") {
             let link = name.trim_start_matches('/').split_once('/');
-            let (owner, alias) = link.ok_or_else(|| Fault::invalid("link", "write /NAME/ALIAS"))?;
+            let (owner, alias) = link.ok_or_else(|| Fault::invalid("link", "use /NAME/ALIAS"))?;
             return node.containers.unlink(&*standalone(&node, owner)?, alias).await;
         }
         let container = standalone(&node, &name)?;

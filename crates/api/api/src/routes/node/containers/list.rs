@@ -262,8 +262,8 @@ fn check_values(filters: &Filters) -> Result<(), Fault> {
             let problem = match key {
                 "status" => one_of("state", value, &ContainerStatus::NAMES),
                 "health" => one_of(key, value, &["none", "starting", "healthy", "unhealthy"]),
-                "exited" => value.parse::<i32>().is_err().then(|| "write an exit code".to_owned()),
-                _ => parse_range(value).is_none().then(|| "write 80 or 80-90/udp".to_owned()),
+                "exited" => value.parse::<i32>().is_err().then(|| "use an exit code".to_owned()),
+                _ => parse_range(value).is_none().then(|| "use 80 or 80-90/udp".to_owned()),
             };
             if let Some(problem) = problem {
                 let message = format!("invalid filter '{key}={value}': {problem}");
