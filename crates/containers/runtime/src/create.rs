@@ -339,7 +339,7 @@ fn write_directories(
             inner.images.discard(&staging);
             Ok(())
         }
-        other => other.map_err(io_failed("cannot resolve the container's directory", &dir)),
+        other => other.map_err(io_failed("cannot rename the container's directory", &dir)),
     });
     if renamed.is_err() {
         inner.images.discard(&staging);

@@ -130,7 +130,7 @@ impl NodeNetwork {
         }
         let path = path.context("network")?;
         let resolver = netd::NetdOptions::new(options.run_dir, build(&options.build)?);
-        let netd = netd::NetdClient::connect_or_start(resolver).await.context("names")?;
+        let netd = netd::NetdClient::connect_or_start(resolver).await.context("DNS")?;
         let db = agent::NetworkDb::open(&options.data_dir.join("networks.db"))?;
         let this = Self {
             path,

@@ -80,7 +80,7 @@ impl NodeNetwork {
         let endpoints = done.pending_dns.clone();
         let update = types::NetworkMapUpdate { index, endpoints, ..Default::default() };
         if !update.is_empty() {
-            self.netd.update(&update).await.context("names")?;
+            self.netd.update(&update).await.context("DNS")?;
         }
         done.pending_dns.clear();
         Ok(())
