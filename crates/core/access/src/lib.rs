@@ -58,19 +58,20 @@ mod tests {
         admin asks for admin: yes
         admin asks for deploy on web of shop: yes
         admin asks for deploy on web: yes
-        deploy asks for admin: ann has the right deploy, and this needs admin
+        deploy asks for admin: ann has deploy permission, but this requires admin
         deploy asks for deploy on web of shop: yes
         deploy asks for view: yes
-        view asks for deploy on web of shop: ann has the right view, and this needs deploy
+        view asks for deploy on web of shop: ann has view permission, but this requires deploy
         view asks for view on web: yes
         open asks for open: yes
-        open asks for view: ann has the right open, and this needs view
+        open asks for view: ann has open permission, but this requires view
         deploy in shop,blog asks for deploy on web of shop: yes
         deploy in shop,blog asks for view on web of blog: yes
-        deploy in shop asks for deploy on web of bank: ann has no right to web of stack bank
-        deploy in shop asks for view on web: ann has no right to web, which is in none of its stacks
+        deploy in shop asks for deploy on web of bank: ann has no permission for web in stack bank
+        deploy in shop asks for view on web: ann has no permission for web, which is not in any of \
+            its stacks
         deploy in shop asks for view: yes
-        deploy in shop asks for deploy: ann may change objects of its stacks only
+        deploy in shop asks for deploy: ann may only change objects in its own stacks
         deploy in shop asks for open: yes
     ";
 

@@ -245,7 +245,7 @@ fn hashes_are_those_of_compose() {
 fn errors_give_the_position_and_a_suggestion() {
     for (line, message) in [
         ("prots: [80]", "4:5: unknown field services.web.prots; did you mean `ports`?"),
-        ("ports: [80, 8o]", "4:17: services.web.ports: `8o`: write"),
+        ("ports: [80, 8o]", "4:17: services.web.ports: `8o`: use"),
         ("shm_size: big", "4:5: services.web.shm_size must be a size"),
         ("image: b", "4:5: duplicate key `image`: first defined on line 3"),
         ("user: ${WHO:?say who}", "4:5: required variable WHO is missing a value: say who"),

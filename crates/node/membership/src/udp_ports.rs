@@ -146,7 +146,7 @@ mod tests {
             for ports in [of_cluster(number, &[]), of_cluster(0, &[0, number])] {
                 let fault = check_free(&ports, Duration::ZERO).await.unwrap_err();
                 assert_eq!(fault.field, ports.last().unwrap().option, "{address}");
-                let own = format!("(process {})", std::process::id());
+                let own = format!("(PID {})", std::process::id());
                 assert!(fault.message.contains(&number.to_string()), "{}", fault.message);
                 assert!(fault.message.ends_with(&own), "{}", fault.message);
             }

@@ -189,7 +189,7 @@ mod tests {
             ("target=80,mode=both", "mode"),
             ("target=80,color=red", "color"),
             ("70000:80", "published"),
-            ("90-80", "backwards"),
+            ("90-80", "lower than the start"),
         ] {
             let error = ports(text).unwrap_err();
             assert!(error.contains(part), "{text}: {error}");

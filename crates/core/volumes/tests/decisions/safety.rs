@@ -104,7 +104,7 @@ fn a_lost_standby_is_replaced_after_max_loss_and_its_copy_outlasts_the_next_ones
 
 #[test]
 fn standbys_and_move_targets_pass_the_schedulers_filters() {
-    for (rule, reason) in [("reserve.cpu=40", "reservations"), ("port=80", "host port")] {
+    for (rule, reason) in [("reserve.cpu=40", "resources"), ("port=80", "host port")] {
         let services = format!(
             "service db replicas=1 {rule}\n\
              service other replicas=1 {rule} label.shoal.follow-volume=off\n\

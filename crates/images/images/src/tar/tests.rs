@@ -189,7 +189,7 @@ fn malformed_headers_are_rejected_with_a_message() {
         (zeros, "unexpected block of zeros"),
         (block(b'0', "f", b"9").to_vec(), "invalid number"),
         (block(b'M', "f", b"0").to_vec(), "type 'M'"),
-        (block(b'x', "r", b"77777777777").to_vec(), "more than"),
+        (block(b'x', "r", b"77777777777").to_vec(), "larger than"),
         (with_records(&[b"99 a=b\n".to_vec()], b""), "is truncated"),
         (with_records(&[b"5 ab\n".to_vec()], b""), "has no value"),
         (with_records(&[record("path", b"p")], b""), "in the middle of an entry"),
