@@ -102,11 +102,9 @@ pub(crate) fn decide_rebalance(decision: &mut ServiceDecision<'_>, kept: &KeptSl
         // Rebalancing moves its volume, which takes the task along.
         let follows =
             slot.current().is_some_and(|task| decision.view.volumes_of(task).next().is_some());
-        if follows {
+        if follows || !pace.replace(decision, slot) {
+            // The task stays for now, so it still counts on its node.
             crowds.entry(node).or_default().push(slot);
-            break;
-        }
-        if !pace.replace(decision, slot) {
             break;
         }
         left -= 1;

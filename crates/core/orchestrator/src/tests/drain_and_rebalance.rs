@@ -139,3 +139,21 @@ fn rebalancing_follows_the_update_config_and_ends() {
         .replace("task web.4 @a", "task web.4 @b");
     check(&even, "balance web 0");
 }
+
+#[test]
+fn a_move_that_waits_for_its_turn_is_not_counted_as_done() {
+    check(
+        "now 12:00:00
+         node a ready since=3600s
+         node b ready since=40s
+         node c ready since=40s
+         service web replicas=3
+         task web.1 @a running
+         task web.2 @a running
+         task web.3 @a running
+         balance web moves=2 since=12:00:00",
+        "create web.3 ready
+         shutdown web.3
+         balance web 1",
+    );
+}
