@@ -16,6 +16,8 @@ MASKS = [
 PLACEMENT_MASKS = [
     (r"\b(?:node|shoal-qs-)[1-3]\b", "<node>"),
     (r"\b\d+\.\d+\.\d+\.\d+(?::\d+)?\b", "<address>"),
+    (r"\b(?:Leader|Reachable)\b", "<manager>"),
+    (r"(?<=^Task: )(\w+)\.\d+", r"\1.<slot>"),
 ]
 WILDCARD = "…"
 
