@@ -137,7 +137,7 @@ fn a_host_whose_udp_ports_are_in_use_cannot_join() {
         let taken = in_namespace(&host.netns(), move || Ok(UdpSocket::bind(("0.0.0.0", port))?));
         taken.unwrap()
     };
-    let own = format!("(process {})", std::process::id());
+    let own = format!("(PID {})", std::process::id());
     let init = ["swarm", "init", "--advertise-addr", first.address()];
     let chosen = [&init[..], &["--encryption-ports", "5001,5002"]].concat();
     let taken = take(first, 5_001);
