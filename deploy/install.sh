@@ -108,7 +108,8 @@ unpack() {
         die "cannot unpack $source. Use the .tar.gz of a release, and check the free disk space."
     [ -f "$WORK/new/lib/shoal/files" ] || die "$source is not a Shoal release"
     version=$("$WORK/new/bin/shoal" --version) ||
-        die "the binary in $source doesn't run here. This host needs the $(uname -m) release."
+        die "the binary in $source doesn't run here. Check that it is the $(uname -m) release," \
+            "and that $PREFIX isn't mounted noexec."
 }
 
 # Links a file if possible, which needs no disk space.
@@ -210,13 +211,13 @@ uninstall() {
         if [ -z "$force" ] && lifecycle is-member; then
             die "this node is in a cluster. Run 'shoal swarm leave' first, or pass --force."
         fi
-        # The daemon is disabled from here on, so a later install must enable it again.
-        rm -f "$COMPLETE"
-        lifecycle removing || { [ $? = 3 ] && [ -n "$force" ]; } ||
-            die "the daemon is stopped and disabled, but no files were removed. To remove them" \
-                "anyway, pass --force. To keep Shoal, run 'systemctl enable --now shoal'."
-        rm "$PREFIX/bin/shoal"
+        lifecycle removing || [ -n "$force" ] ||
+            die "no files were removed. To remove them anyway, pass --force. To keep using Shoal," \
+                "run 'systemctl enable --now shoal'."
+        rm -f "$COMPLETE" "$PREFIX/bin/shoal"
     fi
+    list=$MANIFEST
+    remove_staged
     grep -v '^lib/shoal/' "$MANIFEST" | while read -r file; do rm -f "$PREFIX/$file"; done
     rmdir "$PREFIX/share/doc/shoal" 2>/dev/null || true
     rm -rf "$OWN"

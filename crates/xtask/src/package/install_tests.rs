@@ -27,7 +27,7 @@ const SYSTEMCTL: &str = r#"
             [ ! -e /run/interrupt ] || { rm /run/interrupt; kill -9 $(cat /run/installer); exit 1; }
             [ ! -e /run/slow ] || exit 124
             echo "$version" >/run/running ;;
-        stop*) rm -f /run/running ;;
+        stop*) [ ! -e /run/stuck ] || exit 1; rm -f /run/running ;;
         *ActiveState*) [ -e /run/running ] && echo active || echo inactive ;;
         *NRestarts*) echo 0 ;;
         *MainPID*) echo daemon ;;
@@ -157,4 +157,24 @@ fn a_daemon_that_starts_slowly_is_not_rolled_back() {
     );
     let failure = "the new files are installed. Once the daemon is up, run this again.";
     assert_eq!(printed, format!("{failure}\nshoal 2\n"));
+}
+
+#[test]
+fn an_upgrade_after_a_failed_uninstall_can_still_be_rolled_back() {
+    let printed = run_on_new_host(
+        "installer 1/*.tar.gz >/dev/null
+        touch /run/stuck; fails uninstall >/dev/null
+        touch /run/crash-2; fails 2/*.tar.gz >/dev/null; running
+        installer uninstall --force >/dev/null; find /usr/local -type f",
+    );
+    assert_eq!(printed, "shoal 1\n");
+}
+
+#[test]
+fn removing_a_cluster_member_prints_a_warning() {
+    let printed = run_on_new_host(
+        "installer 1/*.tar.gz >/dev/null; echo active >/run/state
+        /usr/local/lib/shoal/lifecycle removing 2>&1",
+    );
+    assert!(printed.starts_with("shoal: this node is still in a cluster"), "{printed}");
 }
