@@ -19,15 +19,24 @@ impl Halt {
     pub(crate) fn stop(&self, reason: impl Into<Arc<str>>) -> io::Error {
         let reason = reason.into();
         let error = io::Error::other(reason.to_string());
-        let is_first = self.0.send_if_modified(|current| {
-            let is_first = current.is_none();
-            current.get_or_insert_with(|| Arc::clone(&reason));
-            is_first
-        });
-        if is_first {
+        if self.record(&reason) {
             tracing::error!(%reason, "store stopped");
         }
         error
+    }
+
+    /// Like [`Self::stop`], for an orderly shutdown, which is not logged as an error.
+    pub(crate) fn close(&self) {
+        self.record(&"the store was closed".into());
+    }
+
+    /// Returns `true` if this is the first reason, which is the one that is kept.
+    fn record(&self, reason: &Arc<str>) -> bool {
+        self.0.send_if_modified(|current| {
+            let is_first = current.is_none();
+            current.get_or_insert_with(|| Arc::clone(reason));
+            is_first
+        })
     }
 
     pub(crate) fn reason(&self) -> Option<Arc<str>> {

@@ -411,7 +411,7 @@ impl<M: Machine> RaftStore<M> {
     pub async fn shutdown(&self) {
         drop(self.inner.raft.shutdown().await);
         let inner = Arc::clone(&self.inner);
-        drop(inner.halt.stop("the store was closed"));
+        inner.halt.close();
         if tokio::task::spawn_blocking(move || inner.thread.stop()).await.is_err() {
             tracing::error!("raft thread could not be joined");
         }
