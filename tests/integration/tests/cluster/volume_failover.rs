@@ -59,7 +59,7 @@ fn a_task_is_paused_without_its_daemon_and_an_orderly_stop_loses_nothing() {
     run(primary, "volume create data");
     create(&lab, primary, &["shoal.copies=1", "shoal.max-loss=8s"], &[]);
     let wait_until_guarded = || {
-        wait_for_column(manager, "Copy", |copy| copy.starts_with("h3, "));
+        wait_for_column(manager, "Copy", |copy| copy.starts_with("h3, ") && copy.ends_with(" old"));
         // The status passes through "not ready" on the way.
         sleep(Duration::from_millis(1_500));
         wait_for_column(manager, "Status", str::is_empty);
@@ -132,7 +132,7 @@ fn replicated(labels: &[&str]) -> Lab {
     run(primary, "volume create data");
     fs::write(directory(primary).join("precious"), PRECIOUS).unwrap();
     create(&lab, primary, &[&["shoal.copies=1"], labels].concat(), &[]);
-    wait_for_column(manager, "Copy", |copy| copy.starts_with("h3, "));
+    wait_for_column(manager, "Copy", |copy| copy.starts_with("h3, ") && copy.ends_with(" old"));
     lab
 }
 
