@@ -5,7 +5,7 @@ pub(crate) mod cluster;
 pub(crate) mod node;
 pub(crate) mod node_queries;
 
-use cluster::{cluster_backup, networks as shared, overview, tasks};
+use cluster::{cluster_backup, networks as shared, overview, tasks, unknown_tasks};
 use cluster::{
     containers as remote, explain, logs, network_check, nodes, secrets_and_configs, services,
     settings,
@@ -131,10 +131,10 @@ fn recovery_routes(table: RouteTable) -> RouteTable {
         .on(DELETE, "/shoal/swarm/backup/schedule", Write, Admin, cluster_backup::unschedule)
         .on(POST, "/shoal/swarm/restore", Here, Admin, cluster_backup::restore)
         .on(POST, "/shoal/swarm/rejoin", Here, Admin, cluster_backup::rejoin)
-        .on(GET, "/shoal/swarm/unknown", Leader, View, cluster_backup::unknown)
-        .on(GET, "/shoal/swarm/unknown/{}", Leader, View, cluster_backup::templates)
-        .on(POST, "/shoal/swarm/unknown/{}/adopt", Write, Deploy, cluster_backup::adopt)
-        .on(DELETE, "/shoal/swarm/unknown/{}", Write, Deploy, cluster_backup::remove)
+        .on(GET, "/shoal/swarm/unknown", Leader, View, unknown_tasks::list)
+        .on(GET, "/shoal/swarm/unknown/{}", Leader, View, unknown_tasks::templates)
+        .on(POST, "/shoal/swarm/unknown/{}/adopt", Write, Deploy, unknown_tasks::adopt)
+        .on(DELETE, "/shoal/swarm/unknown/{}", Write, Deploy, unknown_tasks::remove)
         .on(GET, "/shoal/volumes", Leader, View, cluster::volumes::list)
         .on(POST, "/shoal/volumes/{}/move", Write, Deploy, cluster::volumes::relocate)
         .on(POST, "/shoal/volumes/{}/start", Write, Admin, cluster::volumes::start)

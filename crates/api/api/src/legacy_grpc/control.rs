@@ -313,9 +313,9 @@ impl Control for ControlApi {
         let request = request.into_inner();
         to_response(self.read_request().await.map(|(cluster, freshness)| {
             let view = &cluster.view;
-            let hindrances = cluster.reachability_problems();
+            let problems = cluster.reachability_problems();
             let services = view.services().filter(|item| views::is_service_listed(&request, item));
-            let services = services.map(|item| views::service(view, &hindrances, item)).collect();
+            let services = services.map(|item| views::service(view, &problems, item)).collect();
             v1::ServiceList { services, freshness: Some(freshness) }
         }))
     }

@@ -13,7 +13,7 @@ use wire::v1::{check_networks_item, logs_item};
 
 pub(super) fn service(
     view: &Snapshot,
-    hindrances: &ReachabilityProblems<'_>,
+    problems: &ReachabilityProblems<'_>,
     service: &Service,
 ) -> v1::ServiceView {
     let (running, desired) = task_counts(view, service);
@@ -22,7 +22,7 @@ pub(super) fn service(
         let container = spec.task.as_mut().and_then(|task| task.container.as_mut());
         container.into_iter().for_each(|container| container.registry_auth.clear());
     }
-    shown.reasons.extend(hindrances.reasons(service).iter().map(Into::into));
+    shown.reasons.extend(problems.reasons(service).iter().map(Into::into));
     v1::ServiceView { service: Some(shown), running, desired, completed: completed(view, service) }
 }
 

@@ -15,5 +15,6 @@ pub(crate) mod secrets_and_configs;
 pub(crate) mod services;
 pub(crate) mod settings;
 pub(crate) mod tasks;
+pub(crate) mod unknown_tasks;
 mod unsupported;
 pub(crate) mod volumes;

@@ -1,9 +1,7 @@
-//! `/shoal/swarm`: cluster backup and restore, and the tasks that a restored backup doesn't
-//! contain.
+//! `/shoal/swarm`: cluster backup and restore.
 //!
 //! The backup's key is sent in a header, which is never logged.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use docker_api::object::ClusterBackupStatus;
@@ -12,9 +10,9 @@ use http_body_util::{BodyExt, Limited};
 use manager::ClusterRequest;
 use membership::JoinOptions;
 use node::Node;
-use serde_json::{Value, json};
+use serde_json::json;
 use types::volume_policy::KEEP_DEFAULT;
-use types::{Availability, ClusterBackup, Fault, TaskSpec};
+use types::{Availability, ClusterBackup, Fault};
 
 use crate::routes::node::membership::check_addresses;
 use crate::routes::run_to_completion;
@@ -106,52 +104,5 @@ pub(crate) async fn restore(node: Arc<Node>, request: ApiRequest) -> ApiResult {
 pub(crate) async fn rejoin(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let address = request.query.get("address").to_owned();
     run_to_completion(async move { node.membership.rejoin(&address).await }).await?;
-    Ok(docker_api::empty())
-}
-
-pub(crate) async fn unknown(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
-    let view = &cluster.view;
-    let shown = |(item, reason): (dispatch::UnknownTask, String)| {
-        let node = item.task.node.map(|node| view.node_name(node));
-        let state = item.task.status.state.name();
-        json!({ "Service": item.service_name, "Node": node, "State": state, "Reason": reason })
-    };
-    let tasks: Vec<Value> = cluster.unknown_tasks().into_iter().map(shown).collect();
-    let awaited: Vec<String> =
-        view.awaited_workers().iter().map(|node| view.node_name(*node)).collect();
-    Ok(docker_api::json(&json!({ "Tasks": tasks, "Awaited": awaited })))
-}
-
-/// The templates that `adopt` would take from nodes, beside the one that the service has now.
-pub(crate) async fn templates(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let tasks = cluster.unknown_tasks_of(&request.parameter)?;
-    let service = cluster.view.service(tasks[0].task.service);
-    let mut current = service.map(|service| service.spec.task.clone()).unwrap_or_default();
-    // Nodes do not store logins, and an adoption keeps the service's.
-    current.container.registry_auth = types::RedactedString::default();
-    let mut reported: Vec<(&Arc<TaskSpec>, BTreeSet<String>)> = Vec::new();
-    for item in &tasks {
-        let node = item.task.node.map(|node| cluster.view.node_name(node));
-        match reported.iter_mut().find(|(spec, _)| **spec == item.spec) {
-            Some((_, nodes)) => nodes.extend(node),
-            None => reported.push((&item.spec, node.into_iter().collect())),
-        }
-    }
-    let shown = |(spec, nodes)| json!({ "Nodes": nodes, "TaskTemplate": spec });
-    let reported: Vec<Value> = reported.into_iter().map(shown).collect();
-    Ok(docker_api::json(&json!({
-        "TaskTemplate": current, "Reported": reported,
-        "Fingerprint": manager::api::fingerprint(&tasks),
-    })))
-}
-
-pub(crate) async fn adopt(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let reviewed = Some(request.query.get("fingerprint")).filter(|text| !text.is_empty());
-    let id = cluster.adopt_service(&request.parameter, reviewed).await?;
-    Ok(docker_api::json(&json!({ "ID": id.to_string() })))
-}
-
-pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
-    cluster.remove_unknown(&request.parameter).await?;
     Ok(docker_api::empty())
 }

@@ -18,8 +18,8 @@ use types::{
 
 pub(crate) async fn cluster(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
     let view = &cluster.view;
-    let hindrances = cluster.reachability_problems();
-    let services = view.services().map(|item| service(&cluster, item, &hindrances.reasons(item)));
+    let problems = cluster.reachability_problems();
+    let services = view.services().map(|item| service(&cluster, item, &problems.reasons(item)));
     let parts: [(&str, Json); 5] = [
         ("Now", cluster.api.now().0.into()),
         ("Services", services.collect()),

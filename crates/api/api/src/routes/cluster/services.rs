@@ -24,7 +24,7 @@ const NO_AUTH: [&str; 2] = ["", "e30="];
 pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let filters = request.query.filters(FILTERS)?;
     let with_status = request.query.strict_flag("status")?;
-    let hindrances = cluster.reachability_problems();
+    let problems = cluster.reachability_problems();
     let listed = |service: &&Arc<Service>| {
         filters.prefix("id", &service.id.to_string())
             && filters.prefix("name", &service.spec.name)
@@ -33,7 +33,7 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
             && filters.labels("label", &service.spec.labels)
     };
     let shown = |service: &Arc<Service>| {
-        let mut shown = objects::service(&cluster.view, service, hindrances.reasons(service));
+        let mut shown = objects::service(&cluster.view, service, problems.reasons(service));
         shown.service_status = with_status.then(|| status(&cluster.view, service));
         shown
     };
@@ -48,8 +48,8 @@ fn status(view: &state::Snapshot, service: &Service) -> ServiceStatus {
 
 pub(crate) async fn get(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let service = find::service(&cluster.view, &request.parameter)?;
-    let hindrances = cluster.reachability_problems();
-    let mut shown = objects::service(&cluster.view, service, hindrances.reasons(service));
+    let problems = cluster.reachability_problems();
+    let mut shown = objects::service(&cluster.view, service, problems.reasons(service));
     if request.query.strict_flag("insertDefaults")? {
         shown.spec = Arc::new(with_defaults(&shown.spec));
     }

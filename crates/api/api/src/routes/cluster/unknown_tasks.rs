@@ -1,0 +1,56 @@
+//! `/shoal/swarm/unknown`: the running tasks that a restored cluster backup doesn't contain.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use docker_api::{ApiRequest, ApiResult};
+use manager::ClusterRequest;
+use serde_json::{Value, json};
+use types::TaskSpec;
+
+pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
+    let view = &cluster.view;
+    let shown = |(item, reason): (dispatch::UnknownTask, String)| {
+        let node = item.task.node.map(|node| view.node_name(node));
+        let state = item.task.status.state.name();
+        json!({ "Service": item.service_name, "Node": node, "State": state, "Reason": reason })
+    };
+    let tasks: Vec<Value> = cluster.unknown_tasks().into_iter().map(shown).collect();
+    let awaited: Vec<String> =
+        view.awaited_workers().iter().map(|node| view.node_name(*node)).collect();
+    Ok(docker_api::json(&json!({ "Tasks": tasks, "Awaited": awaited })))
+}
+
+/// The templates that `adopt` would take from nodes, beside the one that the service has now.
+pub(crate) async fn templates(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let tasks = cluster.unknown_tasks_of(&request.parameter)?;
+    let service = cluster.view.service(tasks[0].task.service);
+    let mut current = service.map(|service| service.spec.task.clone()).unwrap_or_default();
+    // Nodes do not store logins, and an adoption keeps the service's.
+    current.container.registry_auth = types::RedactedString::default();
+    let mut reported: Vec<(&Arc<TaskSpec>, BTreeSet<String>)> = Vec::new();
+    for item in &tasks {
+        let node = item.task.node.map(|node| cluster.view.node_name(node));
+        match reported.iter_mut().find(|(spec, _)| **spec == item.spec) {
+            Some((_, nodes)) => nodes.extend(node),
+            None => reported.push((&item.spec, node.into_iter().collect())),
+        }
+    }
+    let shown = |(spec, nodes)| json!({ "Nodes": nodes, "TaskTemplate": spec });
+    let reported: Vec<Value> = reported.into_iter().map(shown).collect();
+    Ok(docker_api::json(&json!({
+        "TaskTemplate": current, "Reported": reported,
+        "Fingerprint": manager::api::fingerprint(&tasks),
+    })))
+}
+
+pub(crate) async fn adopt(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let reviewed = Some(request.query.get("fingerprint")).filter(|text| !text.is_empty());
+    let id = cluster.adopt_service(&request.parameter, reviewed).await?;
+    Ok(docker_api::json(&json!({ "ID": id.to_string() })))
+}
+
+pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    cluster.remove_unknown(&request.parameter).await?;
+    Ok(docker_api::empty())
+}
