@@ -123,7 +123,7 @@ async fn supervise(mut child: Child, input: String, run: Arc<Mutex<Run>>) {
     let ended = tokio::time::timeout(RUN_TIMEOUT, all).await;
     let mut run = run.lock();
     if ended.is_err() {
-        run.output.extend(b"\nNot done after 15 minutes. The cluster goes on trying.\n");
+        run.output.extend(b"\nNot finished after 15 minutes. The cluster keeps trying.\n");
     }
     run.code = Some(ended.ok().and_then(|status| status.ok()?.code()).unwrap_or(1));
 }

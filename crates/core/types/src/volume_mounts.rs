@@ -106,7 +106,10 @@ impl ServiceSpec {
         if replicas.min(replicas_max) > 1
             && (!is_asked || Some(first) == self.volume_name(mount, 2))
         {
-            return Err("tasks on several nodes share this name: use NAME-{{.Task.Slot}}");
+            return Err(
+                "several replicas can't share this volume: give each replica its own, with \
+                        source=NAME-{{.Task.Slot}}",
+            );
         }
         Ok(())
     }

@@ -259,13 +259,14 @@ fn node_lines(view: &Snapshot, node: &Node, now: Timestamp) -> Vec<String> {
     lines.extend(status.conditions.iter().map(|condition| condition.message.clone()));
     let left: Vec<&Task> =
         view.tasks_on_node(node.id).filter(|task| task.is_active()).map(|task| &**task).collect();
+    let tasks = match left.len() {
+        1 => "1 task".to_owned(),
+        count => format!("{count} tasks"),
+    };
     match node.spec.availability {
-        Availability::Active => {
-            lines.push(format!("it has {} tasks and accepts new ones", left.len()))
-        }
+        Availability::Active => lines.push(format!("it has {tasks} and accepts new ones")),
         Availability::Pause => {
-            lines
-                .push(format!("it is paused: it has {} tasks and accepts no new ones", left.len()));
+            lines.push(format!("it is paused: it has {tasks} and accepts no new ones"));
         }
         Availability::Drain if left.is_empty() => {
             lines.push("it is drained: no tasks are left".into())
