@@ -21,7 +21,7 @@ use types::{Attachment, EndpointMode, EndpointPart, NetworkMapUpdate, ServicePar
 
 pub(crate) use self::client::address_query;
 use self::client::{Queries, latencies, rate};
-use crate::docker::Docker;
+use crate::docker::{Docker, find_program};
 use crate::figure::{Figure, MEBI, median};
 use crate::network::rig::{Host, Rig, address, id, network_part, open};
 
@@ -219,6 +219,7 @@ struct DockerResolver {
 
 impl DockerResolver {
     fn start() -> Result<Self> {
+        find_program("iptables").context("Docker's resolver needs iptables, which is missing")?;
         let archives = tempfile::tempdir()?;
         let archive = archives.path().join("whoami.tar");
         let whoami = program("whoami", "WHOAMI_BIN", true)?;
