@@ -167,7 +167,11 @@ fn a_task_runs_once_it_is_healthy_and_is_replaced_when_it_is_not() {
         Ok(manager.tasks("web")?.iter().any(|task| task.state == "Starting"))
     })
     .unwrap();
-    inside(manager, "web.1", &["touch", "/data/well"]);
+    // A task is already "Starting" just before its container's process exists.
+    wait_until("an exec in the starting task", LONG, || {
+        Ok(manager.shoal(&["exec", "web.1", BUSYBOX, "touch", "/data/well"])?.ok().is_ok())
+    })
+    .unwrap();
     let task = manager.wait_for_running("web", 1, SHORT).unwrap().remove(0);
     inside(manager, "web.1", &["rm", "/data/well"]);
     wait_until("the ill one to end", LONG, || {
