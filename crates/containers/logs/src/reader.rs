@@ -103,16 +103,10 @@ impl LogReader {
     /// Called at the end of the newest known file. Returns whether there are newer files now.
     fn follow_rotation(&mut self) -> io::Result<bool> {
         let Some(last) = self.files.back() else { return Ok(false) };
-        match std::fs::metadata(&self.path) {
-            Ok(metadata) if metadata.ino() == last.inode => return Ok(false),
-            Ok(_) => {}
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-            Err(error) => return Err(error),
+        if inode_of(&self.path)?.is_none_or(|inode| inode == last.inode) {
+            return Ok(false);
         }
-        let mut files = open_all(&self.path)?;
-        if let Some(at) = files.iter().position(|file| file.inode == last.inode) {
-            files.drain(..=at);
-        }
+        let files = open_newer_than(&self.path, Some(last.inode))?;
         // The open file stays first, because lines added to it since the last read are older.
         let newer = !files.is_empty();
         self.files.extend(files);
@@ -152,28 +146,57 @@ impl OpenFile {
     }
 }
 
-/// Opens all files, oldest first. A concurrent rotation renames each file to the next number,
-/// starting with the oldest, so one number is briefly missing. Going from newest to oldest finds
-/// every file at least once, and duplicates are dropped.
+/// Opens all files, oldest first.
 fn open_all(path: &Path) -> io::Result<VecDeque<OpenFile>> {
-    let mut files: VecDeque<OpenFile> = VecDeque::new();
-    let mut missing = 0;
-    for age in 0..=FILES_MAX {
-        match OpenFile::open(&file_path(path, age)) {
-            Ok(file) => {
-                missing = 0;
-                if files.iter().all(|other| other.inode != file.inode) {
-                    files.push_front(file);
-                }
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => missing += 1,
-            Err(error) => return Err(error),
-        }
-        if missing == 2 {
+    open_newer_than(path, None)
+}
+
+/// Opens the files that are newer than the one with the inode `known`, oldest first.
+///
+/// The shim may rotate any number of times meanwhile, so a file's number says nothing about its
+/// order. Instead, each file is found as the neighbour of the next newer one, and counts only if
+/// that one has not moved in the meantime. Files only move to higher numbers, which bounds the loop.
+fn open_newer_than(path: &Path, known: Option<u64>) -> io::Result<VecDeque<OpenFile>> {
+    let mut files = VecDeque::new();
+    // The current file is briefly missing at the end of each rotation.
+    let mut next = open_first(path, &[0, 1, 0, 1])?;
+    while let Some((mut age, file)) = next.take() {
+        let inode = file.inode;
+        if Some(inode) == known {
             break;
+        }
+        files.push_front(file);
+        while age < FILES_MAX {
+            // A rotation renames the oldest file first, so it leaves a gap of one number.
+            let older = open_first(path, &[age + 1, age + 2])?;
+            if inode_of(&file_path(path, age))? == Some(inode) {
+                next = older;
+                break;
+            }
+            age += 1;
         }
     }
     Ok(files)
+}
+
+/// Opens the first of the files with these numbers that exists.
+fn open_first(path: &Path, ages: &[u32]) -> io::Result<Option<(u32, OpenFile)>> {
+    for &age in ages {
+        match OpenFile::open(&file_path(path, age)) {
+            Ok(file) => return Ok(Some((age, file))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(None)
+}
+
+fn inode_of(path: &Path) -> io::Result<Option<u64>> {
+    match std::fs::metadata(path) {
+        Ok(metadata) => Ok(Some(metadata.ino())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 fn parse_line(line: &[u8]) -> Option<LogLine> {
@@ -229,5 +252,29 @@ mod tests {
             seen += batch.len();
         }
         assert_eq!(seen, 400);
+    }
+
+    #[test]
+    fn files_are_opened_in_order_while_the_log_rotates_quickly() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("output.log");
+        let mut writer = LogWriter::open(&path, 4096, 30).unwrap();
+        // Each line fills a file.
+        let writing = std::thread::spawn(move || {
+            for number in 0..3000 {
+                writer.push(OutputStream::Stdout, format!("{number:3000}\n").as_bytes(), 0);
+            }
+        });
+        while !writing.is_finished() {
+            let numbers: Vec<u32> = open_all(&path)
+                .unwrap()
+                .iter_mut()
+                .filter_map(|file| parse_line(&file.read_line().unwrap()?))
+                .map(|line| std::str::from_utf8(&line.data).unwrap().trim().parse().unwrap())
+                .collect();
+            assert!(numbers.is_sorted_by(|older, newer| older + 1 == *newer), "{numbers:?}");
+        }
+        writing.join().unwrap();
+        assert_eq!(open_all(&path).unwrap().len(), 30);
     }
 }
