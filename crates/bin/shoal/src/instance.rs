@@ -2,7 +2,10 @@
 //!
 //! Cgroups, interfaces and mounts that carry the instance ID belong to this daemon.
 
+use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
@@ -12,6 +15,10 @@ use ring::rand::{SecureRandom, SystemRandom};
 
 /// Long enough to be unique on a host, and short enough for interface names.
 const INSTANCE_CHARS: usize = 8;
+const LOCK_FILE: &str = "lock";
+const ID_FILE: &str = "instance";
+/// Where the data directory was when it was last opened. A copy has the original's path here.
+const LOCATION_FILE: &str = "instance-location";
 
 /// The lock on a data directory, held while this lives.
 pub(crate) struct Instance {
@@ -23,14 +30,39 @@ impl Instance {
     /// Locks `data_dir`, making it when it is missing.
     pub(crate) fn open(data_dir: &Path) -> Result<Self> {
         pki::create_private_dir(data_dir)?;
-        let path = data_dir.join("lock");
+        let path = data_dir.join(LOCK_FILE);
         let file = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
         let file = file.with_context(|| format!("cannot open {}", path.display()))?;
         let Ok(lock) = Flock::lock(file, FlockArg::LockExclusiveNonblock) else {
             bail!("--data-dir {}: in use by another daemon", data_dir.display());
         };
-        Ok(Self { id: instance_id(&data_dir.join("instance"))?, _lock: lock })
+        let id_file = data_dir.join(ID_FILE);
+        let mut id = instance_id(&id_file)?;
+        let location = fs::canonicalize(data_dir)?;
+        let recorded = fs::read(data_dir.join(LOCATION_FILE)).unwrap_or_default();
+        if recorded != location.as_os_str().as_bytes() {
+            if is_running_at(Path::new(OsStr::from_bytes(&recorded)), &id, data_dir) {
+                // With the same ID, it would take the original's containers for its own leftovers.
+                id = new_instance_id(&id_file)?;
+            }
+            let path = data_dir.join(LOCATION_FILE);
+            // The daemon must start on a full disk too.
+            if let Err(error) = pki::write_atomic(&path, location.as_os_str().as_bytes(), 0o600) {
+                tracing::warn!(%error, "cannot record the location of the data directory");
+            }
+        }
+        Ok(Self { id, _lock: lock })
     }
+}
+
+/// `true` if another daemon on this host runs in `original` with this ID.
+fn is_running_at(original: &Path, id: &str, own: &Path) -> bool {
+    let inode = |dir: &Path| fs::metadata(dir.join(LOCK_FILE)).ok().map(|it| (it.dev(), it.ino()));
+    original.is_absolute()
+        && inode(original) != inode(own)
+        && fs::read_to_string(original.join(ID_FILE)).is_ok_and(|other| other.trim() == id)
+        && File::open(original.join(LOCK_FILE))
+            .is_ok_and(|lock| Flock::lock(lock, FlockArg::LockSharedNonblock).is_err())
 }
 
 fn instance_id(path: &Path) -> Result<String> {
@@ -44,6 +76,10 @@ fn instance_id(path: &Path) -> Result<String> {
             path.display()
         );
     }
+    new_instance_id(path)
+}
+
+fn new_instance_id(path: &Path) -> Result<String> {
     let id = id_source()?.generate().to_string();
     let id = id[Id::TEXT_LEN - INSTANCE_CHARS..].to_owned();
     pki::write_atomic(path, id.as_bytes(), 0o600).context("cannot write the instance ID")?;
@@ -72,6 +108,25 @@ mod tests {
         let id = first.id.clone();
         drop(first);
         assert_eq!(Instance::open(&dir).unwrap().id, id);
+        #[expect(clippy::disallowed_methods, reason = "the test's own files")]
+        fs::remove_dir_all(&dir).unwrap();
+    }
+
+    #[test]
+    fn a_copy_only_gets_a_new_id_while_the_original_runs() {
+        let dir = std::env::temp_dir().join(format!("shoal-copies-{}", std::process::id()));
+        let original = Instance::open(&dir.join("original")).unwrap();
+        let id = original.id.clone();
+        let open_copy = |name: &str| {
+            fs::create_dir_all(dir.join(name)).unwrap();
+            for file in [ID_FILE, LOCATION_FILE] {
+                fs::copy(dir.join("original").join(file), dir.join(name).join(file)).unwrap();
+            }
+            Instance::open(&dir.join(name)).unwrap().id
+        };
+        assert_ne!(open_copy("beside"), id);
+        drop(original);
+        assert_eq!(open_copy("moved"), id);
         #[expect(clippy::disallowed_methods, reason = "the test's own files")]
         fs::remove_dir_all(&dir).unwrap();
     }
