@@ -5,19 +5,31 @@
 //! says how old it is.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use docker_api::object::DEPLOY_HEADER;
 use docker_api::{ApiResult, Body, ErrorOrigin, error_response};
-use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use manager::leader::{
     FORWARD_ATTEMPTS_MAX, ForwardOutcome, LeaderLocation, leader_unreachable, replaced_meanwhile,
     unless_replaced,
 };
 use manager::{ClusterApi, Freshness, not_leader};
+use types::limits::DEPLOY_ID_BYTES_MAX;
 use types::{ErrorCode, Fault};
 
 use crate::caller::caller_of;
 use crate::legacy_grpc::LegacyLeaderClient as OlderLeader;
 use crate::router::{RouteMatch, RouteScope};
+
+/// Marks the response of a manager that has not carried out a request because it doesn't lead.
+pub(crate) const NOT_LEADER_HEADER: &str = "shoal-not-leader";
+/// The routes that make a single change, so that a rejected request has had no effect.
+const REPEATABLE_ROOTS: [&str; 4] = ["/services", "/secrets", "/configs", "/nodes"];
+const REPEATABLE_BYTES_MAX: u64 = 2 << 20;
+const WRITE_ATTEMPTS_MAX: usize = 4;
+const WRITE_RETRY_PAUSE: Duration = Duration::from_millis(50);
+const LAST_ANSWER_WAIT: Duration = Duration::from_millis(500);
 
 /// Handles a client's request on a manager, forwarding it to the leader if necessary.
 pub(crate) async fn handle(
@@ -45,6 +57,7 @@ pub(crate) async fn handle_locally(
         false => (cluster.snapshot(), Freshness::CURRENT),
     };
     let mut cluster_request = cluster.request(view, caller_of(request.extensions()));
+    cluster_request.deploy = deploy_of(&request)?;
     if let Some(address) = older.filter(|_| !found.is_read()) {
         cluster_request =
             cluster_request.with_legacy_leader(Arc::new(OlderLeader::connect(cluster, address)?));
@@ -64,8 +77,8 @@ async fn read(cluster: &ClusterApi, found: &RouteMatch<'_>, request: Request<Bod
     let again = clone_request(&request);
     let mut request = request;
     for _ in 0..FORWARD_ATTEMPTS_MAX {
-        let replaced = cluster.leader().wait_until_replaced();
         let LeaderLocation::Remote(address) = cluster.leader().locate().await else { break };
+        let replaced = cluster.leader().wait_until_replaced(&address);
         match unless_replaced(cluster.leader().forward(&address, request), replaced).await {
             None => request = clone_request(&again),
             Some(ForwardOutcome::Answered(response)) if is_no_leader(&response) => {
@@ -84,12 +97,57 @@ async fn read(cluster: &ClusterApi, found: &RouteMatch<'_>, request: Request<Bod
     handle_locally(cluster, found, request, None).await
 }
 
+fn deploy_of(request: &Request<Body>) -> Result<String, Fault> {
+    let Some(value) = request.headers().get(DEPLOY_HEADER) else { return Ok(String::new()) };
+    let id = value.to_str().ok().filter(|id| id.len() <= DEPLOY_ID_BYTES_MAX);
+    let invalid = || Fault::invalid(DEPLOY_HEADER, "must be at most 64 ASCII characters");
+    id.map(str::to_owned).ok_or_else(invalid)
+}
+
+/// Sends a write again if the manager that got it had handed over without storing it.
 async fn write(cluster: &ClusterApi, found: &RouteMatch<'_>, request: Request<Body>) -> ApiResult {
-    let replaced = cluster.leader().wait_until_replaced();
+    let pattern = found.route.pattern;
+    let is_one_change = REPEATABLE_ROOTS.iter().any(|root| pattern.starts_with(root));
+    let length = match request.headers().get(header::CONTENT_LENGTH) {
+        Some(length) => length.to_str().ok().and_then(|length| length.parse::<u64>().ok()),
+        None => (request.method() == Method::DELETE).then_some(0),
+    };
+    if !is_one_change || length.is_none_or(|length| length > REPEATABLE_BYTES_MAX) {
+        return write_once(cluster, found, request).await;
+    }
+    let (head, body) = request.into_parts();
+    let bytes = docker_api::read_body(body).await?;
+    let copy = || Request::from_parts(head.clone(), docker_api::full(bytes.clone()));
+    for _ in 1..WRITE_ATTEMPTS_MAX {
+        match write_once(cluster, found, copy()).await {
+            Ok(response) if response.headers().contains_key(NOT_LEADER_HEADER) => {}
+            Err(fault) if is_redirection(&fault) => {}
+            result => return result,
+        }
+        tokio::time::sleep(WRITE_RETRY_PAUSE).await;
+    }
+    write_once(cluster, found, copy()).await
+}
+
+/// `true` if the request was not carried out, because another manager leads.
+pub(crate) fn is_redirection(fault: &Fault) -> bool {
+    fault.code == ErrorCode::Unavailable && fault.field == "leader"
+}
+
+async fn write_once(
+    cluster: &ClusterApi,
+    found: &RouteMatch<'_>,
+    request: Request<Body>,
+) -> ApiResult {
     let address = match cluster.leader().locate().await {
         LeaderLocation::Local => return handle_locally(cluster, found, request, None).await,
         LeaderLocation::NoLeader => return Err(not_leader(None)),
         LeaderLocation::Remote(address) => address,
+    };
+    let replaced = async {
+        cluster.leader().wait_until_replaced(&address).await;
+        // A leader that hands over in an orderly way still answers what it has accepted.
+        tokio::time::sleep(LAST_ANSWER_WAIT).await;
     };
     match unless_replaced(cluster.leader().forward(&address, request), replaced).await {
         Some(ForwardOutcome::Answered(response)) => Ok(response),
@@ -109,7 +167,7 @@ async fn write(cluster: &ClusterApi, found: &RouteMatch<'_>, request: Request<Bo
     }
 }
 
-/// Reads have no body, so nothing is lost.
+/// Copies a request without its body.
 fn clone_request(request: &Request<Body>) -> Request<Body> {
     let mut copy = Request::new(Body::default());
     *copy.method_mut() = Method::clone(request.method());

@@ -5,6 +5,7 @@ pub(crate) mod cluster;
 pub(crate) mod node;
 pub(crate) mod node_queries;
 
+use cluster::{alerts, history, node_disks};
 use cluster::{cluster_backup, networks as shared, overview, tasks, unknown_tasks};
 use cluster::{
     containers as remote, explain, logs, network_check, nodes, secrets_and_configs, services,
@@ -25,7 +26,8 @@ pub(crate) use node::{fault, run_to_completion};
 
 /// The first matching route wins.
 pub(crate) fn table() -> RouteTable {
-    container_routes(cluster_routes(node_routes(recovery_routes(RouteTable::default()))))
+    let table = operations_routes(recovery_routes(RouteTable::default()));
+    container_routes(cluster_routes(node_routes(table)))
 }
 
 fn node_routes(table: RouteTable) -> RouteTable {
@@ -121,6 +123,26 @@ fn cluster_routes(table: RouteTable) -> RouteTable {
         .on(POST, "/shoal/configs/{}/compare", Write, Deploy, secrets_and_configs::configs::compare)
         .on(DELETE, "/configs/{}", Write, Deploy, secrets_and_configs::configs::remove)
         .on(GET, "/shoal/networks/check", Leader, View, network_check::paths)
+}
+
+fn operations_routes(table: RouteTable) -> RouteTable {
+    table
+        .on(GET, "/shoal/problems", Read, View, alerts::problems)
+        .on(GET, "/shoal/alerts", Leader, View, alerts::list)
+        .on(POST, "/shoal/alerts/create", Write, Admin, alerts::create)
+        .on(POST, "/shoal/alerts/{}/test", Write, Admin, alerts::test)
+        .on(DELETE, "/shoal/alerts/{}", Write, Admin, alerts::remove)
+        .on(GET, "/shoal/services/{}/history", Read, View, history::list)
+        .on(POST, "/shoal/services/{}/rollback", Write, Deploy, history::restore)
+        .on(POST, "/shoal/services/{}/run", Write, Deploy, services::run)
+        .on(POST, "/shoal/stacks/{}/rollback", Write, Deploy, history::roll_back_stack)
+        .on(GET, "/shoal/explain/any/{}", Leader, View, explain::any)
+        .on(GET, "/shoal/nodes/{}/df", Leader, View, node_disks::usage)
+        .on(POST, "/shoal/nodes/{}/prune", Leader, Admin, node_disks::prune)
+        .on(GET, "/shoal/node/df", Node, View, node_disks::local_usage)
+        .on(POST, "/shoal/node/prune", Node, Admin, node_disks::prune_locally)
+        .on(POST, "/shoal/swarm/address", Here, Admin, membership::set_address)
+        .on(POST, "/shoal/node/stop", Here, Admin, membership::stop_everything)
 }
 
 fn recovery_routes(table: RouteTable) -> RouteTable {

@@ -14,7 +14,7 @@ use docker_api::{
     parse_error_response, strip_version,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
-use manager::{ClusterApi, not_leader};
+use manager::ClusterApi;
 use membership::MembershipStatus;
 use node::Node;
 use parking_lot::Mutex;
@@ -158,8 +158,12 @@ impl ApiServer {
         } else {
             ErrorOrigin::Node
         };
+        let is_redirection = responded.as_ref().is_err_and(forward::is_redirection);
         let mut response = responded.unwrap_or_else(|fault| error_response(&fault, origin));
         let headers = response.headers_mut();
+        if is_redirection {
+            headers.insert(forward::NOT_LEADER_HEADER, HeaderValue::from_static("true"));
+        }
         headers.remove(OBJECT);
         match from {
             RequestSource::Client => add_headers(headers),
@@ -216,7 +220,7 @@ impl ApiServer {
         access::authorize(caller, found.route.permission, object_of(&found))?;
         let cluster = self.cluster().await?;
         if !cluster.is_leader() {
-            return Err(not_leader(cluster.leader().address().as_deref()));
+            return Err(cluster.leader().redirection().await);
         }
         forward::handle_locally(&cluster, &found, request, None).await
     }

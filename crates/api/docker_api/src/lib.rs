@@ -35,6 +35,7 @@ pub use request::ApiRequest;
 pub use response::{
     Body, BodyError, WARNING_HEADER, boxed, created, empty, full, json, json_lines, json_lines_as,
     json_lines_content_type, list, no_content, pruned, read_body, read_body_limited, stream, text,
+    with_warning,
 };
 pub use serve::{is_grpc, serve};
 

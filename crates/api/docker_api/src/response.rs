@@ -28,6 +28,16 @@ pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json"
 /// Carries a warning for the user when the response body has no field for one.
 pub const WARNING_HEADER: &str = "shoal-warning";
 
+/// Adds a warning for Shoal's CLI to a response whose body has no place for one.
+#[must_use]
+pub fn with_warning(mut response: Response<Body>, warning: Option<String>) -> Response<Body> {
+    let printable = warning.map(|text| text.replace(char::is_control, " "));
+    if let Some(value) = printable.and_then(|text| http::HeaderValue::try_from(text).ok()) {
+        response.headers_mut().insert(WARNING_HEADER, value);
+    }
+    response
+}
+
 /// Boxes any body.
 pub fn boxed<B>(body: B) -> Body
 where

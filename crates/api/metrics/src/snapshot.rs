@@ -52,6 +52,12 @@ pub struct ManagerMetrics {
     pub volumes: Vec<VolumeMetrics>,
     /// Milliseconds since the last scheduled cluster backup succeeded.
     pub cluster_backup_age: Option<u64>,
+    /// The number of problems of each kind. A follower only knows whether there is a leader.
+    pub problem_counts: BTreeMap<&'static str, u64>,
+    /// The same by kind, type of object and object.
+    pub problems: BTreeMap<(&'static str, &'static str, String), u64>,
+    /// The running and the desired tasks of each service, by name. Only the leader reports them.
+    pub service_tasks: BTreeMap<String, (u64, u64)>,
 }
 
 /// A volume of the cluster. Times are milliseconds.

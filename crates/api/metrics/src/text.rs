@@ -140,7 +140,25 @@ impl Writer<'_> {
             |millis| ConstGauge::new(millis as f64 / 1_000.0),
         )?;
         self.volumes(&facts.volumes)?;
+        self.problems(facts)?;
         self.latencies(facts)
+    }
+
+    fn problems(&mut self, facts: &ManagerMetrics) -> fmt::Result {
+        let counts = facts.problem_counts.iter();
+        let counts = counts.map(|(kind, count)| (vec![("kind", (*kind).to_owned())], *count));
+        self.gauges("shoal_problems", "The number of current problems of each kind", counts)?;
+        let problems = facts.problems.iter().map(|((kind, object_type, object), count)| {
+            let labels = [("kind", *kind), ("object_type", *object_type), ("object", object)];
+            (labels.map(|(name, value)| (name, value.to_owned())).to_vec(), *count)
+        });
+        self.gauges("shoal_problem", "A current problem of one object", problems)?;
+        let tasks = |pick: fn(&(u64, u64)) -> u64| {
+            let services = facts.service_tasks.iter();
+            services.map(move |(name, counts)| (vec![("service", name.clone())], pick(counts)))
+        };
+        self.gauges("shoal_service_running_tasks", "Running tasks of a service", tasks(|it| it.0))?;
+        self.gauges("shoal_service_desired_tasks", "Desired tasks of a service", tasks(|it| it.1))
     }
 
     fn volumes(&mut self, volumes: &[VolumeMetrics]) -> fmt::Result {

@@ -41,6 +41,10 @@ struct ConfigFile {
     build_cache_size: Option<String>,
     /// `true` if builds may be allowed `RUN --security=insecure`.
     build_insecure: Option<bool>,
+    /// How full the disk may get, in percent, before unused images are removed.
+    image_gc_threshold: Option<i64>,
+    /// How full the disk may get, in percent, before that is reported as a problem.
+    disk_warning_threshold: Option<i64>,
     /// Cgroup below which all containers are.
     cgroup_parent: Option<PathBuf>,
     /// `lan` or `wan`: how soon a silent manager is taken for lost.
@@ -71,6 +75,7 @@ pub(crate) struct DaemonConfig {
     pub cdi_spec_dirs: Vec<PathBuf>,
     pub remote_exec: bool,
     pub builds: builder::BuilderConfig,
+    pub disk: node::DiskThresholds,
     pub cgroup_parent: PathBuf,
     pub raft_timing: store::RaftTiming,
     pub encryption: EncryptionMode,
@@ -142,6 +147,7 @@ impl DaemonConfig {
                 .unwrap_or_else(|| CDI_DIRS_DEFAULT.map(PathBuf::from).to_vec()),
             remote_exec: file.remote_exec.unwrap_or(true),
             builds: builder_config(file.build_cache_size.as_deref(), file.build_insecure)?,
+            disk: disk_thresholds(file.image_gc_threshold, file.disk_warning_threshold)?,
             cgroup_parent: file.cgroup_parent.unwrap_or_else(|| "/shoal".into()),
             raft_timing,
             encryption,
@@ -149,6 +155,19 @@ impl DaemonConfig {
             api,
         })
     }
+}
+
+fn disk_thresholds(image_gc: Option<i64>, warning: Option<i64>) -> Result<node::DiskThresholds> {
+    let percent = |field: &str, value: Option<i64>, default: u8| match value {
+        None => Ok(default),
+        Some(percent @ 1..=100) => Ok(percent as u8),
+        Some(other) => bail!("{field}: {other} is not valid: use a percentage from 1 to 100"),
+    };
+    let defaults = node::DiskThresholds::default();
+    Ok(node::DiskThresholds {
+        image_gc: percent("image_gc_threshold", image_gc, defaults.image_gc)?,
+        warning: percent("disk_warning_threshold", warning, defaults.warning)?,
+    })
 }
 
 fn builder_config(

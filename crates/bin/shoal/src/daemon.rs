@@ -136,6 +136,7 @@ fn node_options(config: DaemonConfig, instance: &Instance) -> node::NodeOptions 
         labels: config.labels,
         resources: config.resources,
         raft_timing: config.raft_timing,
+        disk: config.disk,
         metrics_addr: config.metrics_addr,
         commit: BUILD.commit,
     }

@@ -11,6 +11,7 @@ use anyhow::{Context, Result};
 use interfaces::Histogram;
 use interfaces::membership::MembershipView as _;
 use manager::ClusterApi;
+use manager::api::{ProblemKind, task_counts};
 use membership::MembershipStatus;
 use metrics::{
     BuildMetrics, EncryptionMetrics, Latency, ManagerMetrics, MemberMetrics, MetricsServer,
@@ -107,9 +108,28 @@ async fn manager_metrics(cluster: ClusterApi) -> Result<ManagerMetrics, Unavaila
         for task in view.tasks() {
             *facts.tasks.entry(task.status.state).or_default() += 1;
         }
+        add_problems(&mut facts, &cluster);
         facts
     });
     counted.await.map_err(|error| Unavailable(error.to_string()))
+}
+
+fn add_problems(facts: &mut ManagerMetrics, cluster: &ClusterApi) {
+    if !cluster.is_leader() {
+        let is_leaderless = cluster.leader().address().is_none();
+        facts.problem_counts.insert(ProblemKind::NoLeader.name(), is_leaderless.into());
+        return;
+    }
+    let view = &cluster.snapshot();
+    facts.problem_counts = ProblemKind::ALL.into_iter().map(|kind| (kind.name(), 0)).collect();
+    for problem in cluster.problems(view, false) {
+        let kind = problem.kind.name();
+        *facts.problem_counts.entry(kind).or_default() += 1;
+        *facts.problems.entry((kind, problem.subject.kind, problem.subject.name)).or_default() += 1;
+    }
+    let counts = |service: &types::Service| (service.spec.name.clone(), task_counts(view, service));
+    let services = view.services().filter(|service| !service.spec.mode.is_job());
+    facts.service_tasks = services.map(|service| counts(service)).collect();
 }
 
 fn volumes(cluster: &ClusterApi) -> Vec<metrics::VolumeMetrics> {

@@ -30,6 +30,8 @@ pub(crate) const REGISTRY_LOGIN: &str = "x-registry-auth";
 pub(crate) struct Daemon {
     host: Host,
     connection: HttpConnection,
+    /// Marks every request as part of one deploy.
+    deploy: Option<HeaderValue>,
 }
 
 /// Filters of a list: several values of a key mean any of them.
@@ -201,8 +203,11 @@ impl Daemon {
 
     async fn send_with_retry(
         &mut self,
-        request: Request<Body>,
+        mut request: Request<Body>,
     ) -> Result<Response<Body>, CliError> {
+        if let Some(deploy) = &self.deploy {
+            request.headers_mut().insert(docker_api::object::DEPLOY_HEADER, deploy.clone());
+        }
         let is_local = self.host.socket().is_some();
         if is_local && !self.connection.ready().await {
             self.connection = self.host.open().await?;
@@ -241,6 +246,12 @@ impl Daemon {
         }
     }
 
+    /// Makes the following changes one deploy, which gives each service at most one new version.
+    pub(crate) fn begin_deploy(&mut self) {
+        let id = format!("{}-{}", crate::commands::now().0, std::process::id());
+        self.deploy = HeaderValue::try_from(id).ok();
+    }
+
     /// Opens a second connection to a local daemon. Returns `None` for other hosts, since ssh may
     /// prompt the user.
     pub(crate) async fn parallel(&self) -> Option<Self> {
@@ -250,7 +261,7 @@ impl Daemon {
 
     /// Opens another connection, to any kind of host.
     pub(crate) async fn reconnect(&self) -> Result<Self, CliError> {
-        Ok(Self { host: self.host.clone(), connection: self.host.open().await? })
+        Ok(Self { host: self.host.clone(), connection: self.host.open().await?, deploy: None })
     }
 }
 
@@ -345,7 +356,7 @@ fn warn_when_stale(headers: &HeaderMap) {
 
 /// Connects, within [`CONNECT_TIMEOUT`].
 pub(crate) async fn connect(host: &Host) -> Result<Daemon, CliError> {
-    let mut daemon = Daemon { host: host.clone(), connection: host.open().await? };
+    let mut daemon = Daemon { host: host.clone(), connection: host.open().await?, deploy: None };
     if let Host::Ssh { target, .. } = host {
         check_ssh(&mut daemon, target).await?;
     }

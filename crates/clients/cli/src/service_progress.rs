@@ -26,8 +26,17 @@ pub(crate) async fn wait(
     name: &str,
     waiting: &Waiting,
 ) -> Result<(), CliError> {
+    wait_with(ConvergenceTracker::new(now()), daemon, id, name, waiting).await
+}
+
+pub(crate) async fn wait_with(
+    mut judge: ConvergenceTracker,
+    daemon: &mut Daemon,
+    id: &str,
+    name: &str,
+    waiting: &Waiting,
+) -> Result<(), CliError> {
     let started = Instant::now();
-    let mut judge = ConvergenceTracker::new(now());
     let mut screen = Screen::new(waiting.quiet);
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
     loop {

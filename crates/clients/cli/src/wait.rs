@@ -8,7 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Millis, Timestamp};
-use types::{RestartCondition, Service, ServiceMode, SlotKey, Task, TaskSpec, TaskState};
+use types::{
+    JobRun, RestartCondition, Service, ServiceMode, SlotKey, Task, TaskSpec, TaskState,
+    UpdateStatus,
+};
 
 /// A task of the service, as the daemon shows it.
 pub(crate) struct TaskView {
@@ -31,7 +34,10 @@ impl TaskView {
         match (self.error.as_str(), self.task.status.exit_code) {
             ("", Some(code)) => format!("exit code {code}"),
             ("", None) => self.task.status.state.name().to_owned(),
-            (error, _) => error.to_owned(),
+            (error, _) => match self.task.status.failed_health_check() {
+                Some(check) => format!("{error} ({check})"),
+                None => error.to_owned(),
+            },
         }
     }
 }
@@ -64,11 +70,26 @@ pub(crate) struct ConvergenceTracker {
     /// Tasks are being stopped, and since when.
     leaving_from: Option<Duration>,
     best: u64,
+    /// The job has just been told to run, so its schedule is no reason to stop waiting.
+    expects_run: bool,
 }
 
 impl ConvergenceTracker {
     pub(crate) fn new(since: Timestamp) -> Self {
-        Self { since, stable_from: None, stuck_from: None, leaving_from: None, best: 0 }
+        let expects_run = false;
+        Self {
+            since,
+            stable_from: None,
+            stuck_from: None,
+            leaving_from: None,
+            best: 0,
+            expects_run,
+        }
+    }
+
+    /// Waits for the run of a job that `service run` has started.
+    pub(crate) fn for_run(since: Timestamp) -> Self {
+        Self { expects_run: true, ..Self::new(since) }
     }
 
     /// Evaluates one poll, made `elapsed` after the wait began.
@@ -88,7 +109,17 @@ impl ConvergenceTracker {
             waits_for: reason(service, tasks, self.since)
                 .unwrap_or_else(|| format!("{done} of {desired} tasks running")),
         };
-        if let Some(watch) = status.watch {
+        if let Some(update) = service.update.as_ref().filter(|update| update.state.is_paused()) {
+            verdict.outcome =
+                Outcome::Failed(with_failure(update.message.clone(), tasks, self.since));
+            return verdict;
+        }
+        let is_running = self.expects_run && !service.run.as_ref().is_some_and(JobRun::has_ended);
+        if is_running && service.spec.is_stopped() {
+            verdict.outcome = Outcome::Failed("the job was stopped before it completed".to_owned());
+            return verdict;
+        }
+        if let Some(watch) = status.watch.filter(|_| !is_running) {
             let from = *self.stable_from.get_or_insert(elapsed);
             let left = watch.saturating_sub(elapsed.saturating_sub(from));
             verdict.verify_secs = Some(left.as_secs_f64().ceil() as u64);
@@ -130,12 +161,6 @@ impl ConvergenceTracker {
         done: u64,
         elapsed: Duration,
     ) -> Option<String> {
-        let outdated =
-            tasks.iter().any(|seen| seen.task.is_active() && !seen.is_up_to_date(service));
-        let paused = service.update.as_ref().filter(|update| update.state.is_paused());
-        if let Some(update) = paused.filter(|_| outdated) {
-            return Some(with_failure(update.message.clone(), tasks, self.since));
-        }
         let failures = || tasks.iter().filter(|seen| is_failure(service, seen, self.since));
         if service.spec.task.restart.condition == RestartCondition::None
             && let Some(seen) = failures().next()
@@ -164,7 +189,9 @@ impl ConvergenceTracker {
         if elapsed.saturating_sub(from) < STUCK_AFTER {
             return None;
         }
+        let is_idle = self.expects_run && !tasks.iter().any(|seen| seen.task.is_active());
         reason(service, tasks, self.since)
+            .or_else(|| is_idle.then(|| "no node can run the job".to_owned()))
     }
 }
 
@@ -264,6 +291,10 @@ fn reason(service: &Service, tasks: &[TaskView], since: Timestamp) -> Option<Str
         let texts: Vec<&str> =
             service.reasons.iter().map(|reason| reason.message.as_str()).collect();
         return Some(texts.join("; "));
+    }
+    let waits = |message: &&String| message.contains(UpdateStatus::WAITS_FOR_DISK);
+    if let Some(message) = service.update.as_ref().map(|update| &update.message).filter(waits) {
+        return Some(message.clone());
     }
     let failed = tasks.iter().filter(|seen| is_failure(service, seen, since));
     let newest = failed.max_by_key(|seen| seen.task.status.at)?;

@@ -48,6 +48,8 @@ const ALLOWED: &[&str] = &[
     "service scale _",
     "service restart _",
     "service rollback _",
+    "service rollback --to _ _",
+    "service run _",
     "service start _",
     "service rm _",
     "node update --availability _ _",

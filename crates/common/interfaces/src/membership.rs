@@ -25,6 +25,8 @@ pub struct MembershipInfo {
     pub address: String,
     pub managers: Vec<String>,
     pub error: String,
+    /// The address of a host that runs a rejected copy of this node.
+    pub copy: Option<String>,
 }
 
 pub trait MembershipView: Send + Sync {

@@ -294,6 +294,11 @@ pub trait ContainerBackend: Send + Sync + 'static {
         seen: Option<HealthCounts>,
     ) -> impl Future<Output = HealthCounts> + Send;
 
+    /// The exit code and output of the container's last health check, if there has been one.
+    fn last_health_check(&self, _id: &str) -> Option<(i32, String)> {
+        None
+    }
+
     /// Waits until all these TCP ports are listening in the container's network namespace. Never
     /// returns if the container is not running.
     fn wait_until_listening(&self, id: &str, ports: &[u16]) -> impl Future<Output = ()> + Send;

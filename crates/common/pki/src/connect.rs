@@ -3,14 +3,16 @@
 
 use std::future::Future;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use rustls::{AlertDescription, ClientConfig};
 use rustls_pki_types::ServerName;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -28,11 +30,16 @@ pub use crate::verify::{ExpectedPeer, PeerMismatch};
 #[derive(Debug, Clone)]
 pub struct TlsDialer {
     config: Arc<ClientConfig>,
+    own_route: OwnRoute,
 }
+
+/// This manager's advertised address, and the local one that leads to the same port. It is only set
+/// while the host doesn't have the advertised address.
+pub(crate) type OwnRoute = Arc<OnceLock<(String, SocketAddr)>>;
 
 impl TlsDialer {
     pub(crate) fn from_config(config: Arc<ClientConfig>) -> Self {
-        Self { config }
+        Self { config, own_route: OwnRoute::default() }
     }
 }
 
@@ -51,7 +58,7 @@ pub fn connector_for(
     expected: ExpectedPeer,
     protocol: &[u8],
 ) -> Result<TlsDialer, TlsError> {
-    tls.client_config(expected, protocol).map(TlsDialer::from_config)
+    Ok(TlsDialer { config: tls.client_config(expected, protocol)?, own_route: tls.own_route() })
 }
 
 /// A channel to `address` (`host:port`), dialled at the first call and again after each break.
@@ -86,7 +93,14 @@ impl TlsDialer {
         &self,
         address: &str,
     ) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>> {
-        dial(Arc::clone(&self.config), address).await
+        dial(Arc::clone(&self.config), &self.route(address)).await
+    }
+
+    fn route(&self, address: &str) -> String {
+        match self.own_route.get() {
+            Some((advertised, local)) if advertised == address => local.to_string(),
+            _ => address.to_owned(),
+        }
     }
 }
 
@@ -118,19 +132,23 @@ impl tower::Service<Uri> for TlsDialer {
 
     fn call(&mut self, uri: Uri) -> Self::Future {
         let config = Arc::clone(&self.config);
-        Box::pin(async move {
-            let ca = uri.authority().map_or("", http::uri::Authority::as_str);
-            dial(config, ca).await.map(TokioIo::new)
-        })
+        let address = self.route(uri.authority().map_or("", http::uri::Authority::as_str));
+        Box::pin(async move { dial(config, &address).await.map(TokioIo::new) })
     }
 }
 
-async fn dial(config: Arc<ClientConfig>, ca: &str) -> io::Result<TlsStream<TcpStream>> {
-    let late = |what: &str| io::Error::new(io::ErrorKind::TimedOut, format!("{what} {ca}"));
-    let tcp = timeout(CONNECT_TIMEOUT, TcpStream::connect(ca))
+async fn dial(config: Arc<ClientConfig>, address: &str) -> io::Result<TlsStream<TcpStream>> {
+    let late = |what: &str| io::Error::new(io::ErrorKind::TimedOut, format!("{what} {address}"));
+    let tcp = timeout(CONNECT_TIMEOUT, TcpStream::connect(address))
         .await
         .map_err(|_| late("no connection to"))??;
     tcp.set_nodelay(true)?;
+    // A followed log or a shell sends nothing while it waits, and would never notice a dead peer.
+    let probes = TcpKeepalive::new()
+        .with_time(KEEP_ALIVE_PERIOD * 2)
+        .with_interval(KEEP_ALIVE_PERIOD)
+        .with_retries(KEEP_ALIVE_PROBES);
+    SockRef::from(&tcp).set_tcp_keepalive(&probes)?;
     // The name is fixed. The verifier reads the peer's identity from its subject.
     let name = ServerName::try_from(CertificateRole::Manager.organizational_unit())
         .map_err(io::Error::other)?;
@@ -142,3 +160,4 @@ async fn dial(config: Arc<ClientConfig>, ca: &str) -> io::Result<TlsStream<TcpSt
 /// Large enough for one big log entry in flight, so that round trips don't stall a stream.
 const STREAM_WINDOW: u32 = 8 * 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
+const KEEP_ALIVE_PROBES: u32 = 4;

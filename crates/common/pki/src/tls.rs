@@ -15,6 +15,7 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::ca::{self, CaError};
+use crate::connect::OwnRoute;
 use crate::identity::{IdentityError, NodeIdentity};
 use crate::key::NodeKey;
 use crate::rotation::digest_of;
@@ -24,6 +25,7 @@ use crate::verify::{ClientVerifier, ExpectedPeer, ServerVerifier, Trust, provide
 pub struct NodeTls {
     own: ArcSwap<OwnCertificate>,
     trust: ArcSwap<Trust>,
+    own_route: OwnRoute,
 }
 
 struct OwnCertificate {
@@ -43,7 +45,19 @@ impl NodeTls {
     /// When a text is damaged, or key, certificate and roots do not belong together.
     pub fn new(key: &NodeKey, chain_pem: &str, roots_pem: &str) -> Result<Arc<Self>, TlsError> {
         let (own, trust) = load(key, chain_pem, roots_pem)?;
-        Ok(Arc::new(Self { own: ArcSwap::from_pointee(own), trust: ArcSwap::from_pointee(trust) }))
+        let own = ArcSwap::from_pointee(own);
+        let trust = ArcSwap::from_pointee(trust);
+        Ok(Arc::new(Self { own, trust, own_route: OwnRoute::default() }))
+    }
+
+    /// Makes this node's dialers connect to `local` instead of `advertised`, so that a manager
+    /// reaches itself at an address that its host doesn't have. Only the first call has an effect.
+    pub fn reach_self_at(&self, advertised: std::net::SocketAddr, local: std::net::SocketAddr) {
+        let _ = self.own_route.set((advertised.to_string(), local));
+    }
+
+    pub(crate) fn own_route(&self) -> OwnRoute {
+        Arc::clone(&self.own_route)
     }
 
     /// Uses a new certificate and roots from the next handshake on. Fails like [`Self::new`], and

@@ -3,6 +3,8 @@
 //! An unknown field is an error, never skipped, so an older manager can't silently diverge. This is
 //! detected by re-encoding: the result must be as long as the input.
 
+mod alerts;
+mod history;
 mod network;
 mod recovery;
 mod snapshot;
@@ -100,6 +102,7 @@ pub fn encode_proposal(proposal: &Proposal) -> Vec<u8> {
             .map(atom)
             .collect(),
         caller: proposal.caller.clone(),
+        deploy: proposal.deploy.clone(),
     };
     message.encode_to_vec()
 }
@@ -124,7 +127,8 @@ pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, StorageFormatError> {
         let change = Change::RaiseFormatLevel(message.raise_format_level);
         change_sets.push(ChangeSet::one(ChangeAuthor::Cluster, change));
     }
-    Ok(Proposal { time: Timestamp(message.time), change_sets, caller: message.caller })
+    let time = Timestamp(message.time);
+    Ok(Proposal { time, change_sets, caller: message.caller, deploy: message.deploy })
 }
 
 fn pack_tasks(ids: impl Iterator<Item = TaskId>) -> Bytes {

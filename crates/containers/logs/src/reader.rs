@@ -155,7 +155,8 @@ fn open_all(path: &Path) -> io::Result<VecDeque<OpenFile>> {
 ///
 /// The shim may rotate any number of times meanwhile, so a file's number says nothing about its
 /// order. Instead, each file is found as the neighbour of the next newer one, and counts only if
-/// that one has not moved in the meantime. Files only move to higher numbers, which bounds the loop.
+/// that one has not moved in the meantime. Files only move to higher numbers, which bounds the
+/// loop.
 fn open_newer_than(path: &Path, known: Option<u64>) -> io::Result<VecDeque<OpenFile>> {
     let mut files = VecDeque::new();
     // The current file is briefly missing at the end of each rotation.

@@ -79,6 +79,10 @@ impl ContainerBackend for ContainerRuntime {
         }
     }
 
+    fn last_health_check(&self, id: &str) -> Option<(i32, String)> {
+        self.container(id).ok()?.checks().pop().map(|check| (check.code, check.output))
+    }
+
     async fn wait_until_listening(&self, id: &str, ports: &[u16]) {
         match self.container(id) {
             Ok(container) => listening_ports::wait_for_listeners(&container, ports).await,

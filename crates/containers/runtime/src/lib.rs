@@ -51,6 +51,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
+pub use images::DiskUsage;
 pub use images::{ImageOffer, NewImage, OfferedLayer, PushItem};
 use images::{ImageStore, ImageUsers};
 use interfaces::runtime::RuntimeError;
@@ -77,7 +78,7 @@ pub use crate::host_features::HostFeatures;
 pub use crate::inspect::{ContainerInfo, MountInfo};
 pub use crate::processes::ProcessList;
 use crate::record::ContainerRecord;
-use crate::recovery::{recover_phase, wait_for_shim_exit};
+use crate::recovery::{leave_foreign_cgroup, recover_phase, wait_for_shim_exit};
 use crate::shim_binary::ShimBinary;
 pub use crate::spec::parse_signal as signal_number;
 pub use crate::spec::{MASKED_PATHS, READONLY_PATHS, ResourceLimits};
@@ -293,12 +294,13 @@ impl Inner {
         let entries = fs::read_dir(&dir).map_err(io_failed("cannot read the containers", &dir))?;
         for entry in entries.flatten() {
             let path = entry.path();
-            let Some(record) = ContainerRecord::read(&path)? else {
+            let Some(mut record) = ContainerRecord::read(&path)? else {
                 tracing::warn!(path = %path.display(), "removed a container that had no record");
                 self.images.discard(&path);
                 continue;
             };
             let run_dir = self.container_run_dir(&record.id);
+            leave_foreign_cgroup(&mut record, &run_dir, &self.options.instance_cgroup());
             let phase = recover_phase(&record, &path, &run_dir, &self.boot_id, &self.cgroups);
             self.insert(Container::new(self, record, phase));
         }

@@ -9,13 +9,16 @@ use std::io::{self, BufRead, BufReader};
 use std::time::Duration;
 
 use interfaces::runtime_errors::blocking;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::container::{Container, Phase};
 
 /// The polling period grows from this to the maximum.
 const POLL_PERIOD_MIN: Duration = Duration::from_millis(2);
 const POLL_PERIOD_MAX: Duration = Duration::from_millis(100);
+/// A container that has not listened after this long may never do so, and is polled rarely.
+const PATIENCE: Duration = Duration::from_secs(10);
+const LATE_POLL_PERIOD: Duration = Duration::from_secs(3);
 /// `TCP_LISTEN` of the kernel's `tcp_states.h`, as the tables print it.
 const LISTEN: &str = "0A";
 
@@ -24,6 +27,7 @@ const LISTEN: &str = "0A";
 pub(crate) async fn wait_for_listeners(container: &Container, ports: &[u16]) {
     let wanted: BTreeSet<u16> = ports.iter().copied().collect();
     let mut period = POLL_PERIOD_MIN;
+    let started = Instant::now();
     while let Phase::Running { pid, .. } = container.phase() {
         let found = blocking("cannot list the container's listening ports", move || {
             Ok(listening_ports(pid))
@@ -33,7 +37,8 @@ pub(crate) async fn wait_for_listeners(container: &Container, ports: &[u16]) {
             return;
         }
         sleep(period).await;
-        period = (period * 2).min(POLL_PERIOD_MAX);
+        let is_late = started.elapsed() > PATIENCE;
+        period = (period * 2).min(if is_late { LATE_POLL_PERIOD } else { POLL_PERIOD_MAX });
     }
     std::future::pending().await
 }

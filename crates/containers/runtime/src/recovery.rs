@@ -17,6 +17,20 @@ use shim::files::{self, ExitRecord, StartRecord, StateRecord};
 use crate::container::Phase;
 use crate::record::ContainerRecord;
 
+/// Moves a container into this daemon's cgroup if its record was copied from another daemon's data
+/// directory. The processes in the recorded cgroup belong to that daemon, and must not be killed.
+pub(crate) fn leave_foreign_cgroup(record: &mut ContainerRecord, run_dir: &Path, own: &Path) {
+    let name_length = |path: &Path| path.file_name().map(std::ffi::OsStr::len);
+    let is_foreign = record.cgroup.parent().is_some_and(|instance| {
+        instance != own
+            && instance.parent() == own.parent()
+            && name_length(instance) == name_length(own)
+    });
+    if is_foreign && !run_dir.join(files::LOCK).exists() {
+        record.cgroup = own.join(&record.id);
+    }
+}
+
 /// Determines the phase of a container that an earlier daemon created. If it is `Starting` or
 /// `Running`, the caller must adopt the container. Blocks.
 pub(crate) fn recover_phase(

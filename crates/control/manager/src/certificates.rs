@@ -40,11 +40,12 @@ pub struct CertificateApi<S, C> {
     store: S,
     clock: C,
     ids: Arc<Mutex<IdGenerator>>,
+    tls: Arc<pki::NodeTls>,
 }
 
 impl<S: Store, C: Clock> CertificateApi<S, C> {
-    pub fn new(store: S, clock: C, ids: IdGenerator) -> Self {
-        Self { store, clock, ids: Arc::new(Mutex::new(ids)) }
+    pub fn new(store: S, clock: C, ids: IdGenerator, tls: Arc<pki::NodeTls>) -> Self {
+        Self { store, clock, ids: Arc::new(Mutex::new(ids)), tls }
     }
 
     fn new_id(&self) -> Id {
@@ -90,7 +91,8 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
         };
         let role = self.role_of(&token)?;
         let id = NodeId(self.new_id());
-        let issued = self.sign(&request.csr, id, role)?;
+        let mut issued = self.sign(&request.csr, id, role)?;
+        issued.warnings.extend(namesake_warning(&self.store.snapshot(), &request.hostname));
         let node = Node {
             id,
             meta: types::ObjectMeta::default(),
@@ -189,6 +191,46 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
         Ok(raft_id)
     }
 
+    /// Changes a manager's address in Raft and in its record. It fails with `NotFound` if the node
+    /// is not that Raft member.
+    async fn set_manager_address(
+        &self,
+        node: NodeId,
+        request: v1::SetAddressRequest,
+    ) -> Result<(), Fault> {
+        let v1::SetAddressRequest { raft_id, address } = request;
+        self.check_leads()?;
+        if address.parse::<std::net::SocketAddr>().is_err() {
+            return Err(Fault::invalid("ADDRESS", "must be an address and a port"));
+        }
+        let view = self.store.snapshot();
+        let known = view.node(node).and_then(|known| known.manager.as_ref());
+        let Some(known) = known.filter(|known| known.raft_id == raft_id) else {
+            return Err(Fault::new(ErrorCode::NotFound, "this node is not a Raft member"));
+        };
+        if known.address == address {
+            return Ok(());
+        }
+        self.check_reachable(node, &address).await?;
+        // The record comes last, because the node repeats its request until that has changed.
+        let added = self.store.add_learner(raft_id, node, address.clone()).await;
+        added.map_err(|error| proposal_fault(&error))?;
+        tracing::info!(node.id = %node, from = known.address, to = address, "a manager has moved");
+        let manager = Some(ManagerStatus { raft_id, address });
+        self.write(ChangeAuthor::Cluster, Change::SetNodeManager { id: node, manager }).await
+    }
+
+    /// Checks that this node's manager, and no other, answers at the address.
+    async fn check_reachable(&self, node: NodeId, address: &str) -> Result<(), Fault> {
+        let dialer = pki::connector(&self.tls, pki::ExpectedPeer { node: Some(node.0) });
+        let dialer = dialer.map_err(|error| Fault::new(ErrorCode::Internal, error.to_string()))?;
+        dialer.open(address).await.map(drop).map_err(|error| {
+            let message = format!("the leader cannot reach this manager at {address}: {error}");
+            Fault::new(ErrorCode::FailedPrecondition, message)
+                .hint("choose an address that the other managers can reach, and check the firewall")
+        })
+    }
+
     async fn leave_managers(&self, node: NodeId) -> Result<(), Fault> {
         self.check_leads()?;
         let view = self.store.snapshot();
@@ -207,6 +249,19 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
             "this node has not been removed from the Raft members yet",
         ))
     }
+}
+
+/// Warns that a joining node's host name is taken, which makes the name ambiguous.
+fn namesake_warning(view: &Snapshot, hostname: &str) -> Option<String> {
+    let other = view.nodes().find(|node| !hostname.is_empty() && node.hostname() == hostname)?;
+    let id = other.id;
+    let demote =
+        if other.manager.is_some() { format!("shoal node demote {id} && ") } else { String::new() };
+    Some(format!(
+        "the swarm already has a node named {hostname} (ID {id}, {}). If this host replaces it, \
+         run this on a manager: {demote}shoal node rm --force {id}",
+        other.status.state.name()
+    ))
 }
 
 fn sign(
@@ -233,6 +288,7 @@ fn sign(
         root: ca.roots,
         role: role as i32,
         managers: dispatcher_addresses(view),
+        warnings: Vec::new(),
     })
 }
 
@@ -304,6 +360,16 @@ impl<S: Store, C: Clock> Membership for CertificateApi<S, C> {
         let node = authorize_node(&self.store, &request, AllowedRoles::Manager, self.clock.now())?;
         let raft_id = self.join_managers(node, request.into_inner()).await;
         to_response(raft_id.map(|raft_id| v1::MembershipJoinResponse { raft_id }))
+    }
+
+    async fn set_address(
+        &self,
+        request: Request<v1::SetAddressRequest>,
+    ) -> Result<Response<v1::Empty>, Status> {
+        let node = authorize_node(&self.store, &request, AllowedRoles::Manager, self.clock.now())?;
+        to_response(
+            self.set_manager_address(node, request.into_inner()).await.map(|()| v1::Empty {}),
+        )
     }
 
     async fn leave(

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dispatch::{
     ImageSource, ImageTransfers, decide_name, decide_offer, decide_prune, decide_withdrawal,
-    may_fetch,
+    is_image_needed, may_fetch,
 };
 use interfaces::{Clock, Store};
 use state::{Change, ChangeAuthor, ChangeSet, Proposal};
@@ -47,7 +47,7 @@ impl PeerRelay {
         // Otherwise two workers could both find a name free, or two image replicas could both
         // prune. The many reports of a rollout store nothing, and must not block the others.
         let _guard = match report.report {
-            Some(Report::Fetched(_)) => None,
+            Some(Report::Fetched(_) | Report::Unneeded(_)) => None,
             _ => Some(self.reporting.lock().await),
         };
         store.read_barrier().await.map_err(|error| proposal_fault(&error))?;
@@ -69,6 +69,11 @@ impl PeerRelay {
                 let has_copy = |other: &Node| self.transfers.borrow().has_copy(other, &id);
                 decide_prune(&view, sender, &id, has_copy)?
             }
+            Report::Unneeded(image) if is_image_needed(&view, &image.id, &image.names) => {
+                let message = "a service uses the image, or could be rolled back to it";
+                return Err(Fault::new(ErrorCode::Conflict, message));
+            }
+            Report::Unneeded(_) => Vec::new(),
             Report::Fetched(image) => {
                 if may_fetch(&view, node, &image) {
                     let now = self.api.clock.monotonic();

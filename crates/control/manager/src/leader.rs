@@ -31,6 +31,9 @@ const NO_LEADER: &str = "The swarm does not have a leader. It's possible that to
 /// Several times the length of an election among reachable managers.
 const ELECTION_MAX: Duration = Duration::from_secs(4);
 
+/// How long a call waits for its leader to be elected again.
+const REELECTION_WAIT: Duration = Duration::from_millis(1_500);
+
 /// The fault that redirects a caller to the leader, whose address is in the hint.
 #[must_use]
 pub fn not_leader(leader: Option<&str>) -> Fault {
@@ -152,6 +155,15 @@ impl LeaderClient {
         }
     }
 
+    /// Returns the error for a write that this manager has not stored because it doesn't lead. It
+    /// names the leader if an election produces one, so that the write can be sent there.
+    pub async fn redirection(&self) -> Fault {
+        match self.locate().await {
+            LeaderLocation::NoLeader => not_leader(None),
+            _ => not_leader(self.address().as_deref()),
+        }
+    }
+
     /// `true` if a leader with a quorum answers a query. If that is another node, it has also
     /// accepted this node as a manager.
     pub async fn is_confirmed(&self) -> bool {
@@ -169,17 +181,26 @@ impl LeaderClient {
         freshness.is_some_and(|fresh| fresh.leader_known && fresh.behind_ms == 0)
     }
 
-    /// Returns when another manager takes over. Calls to the old leader can then be abandoned,
-    /// since its connection may take a while to fail.
-    pub fn wait_until_replaced(&self) -> impl Future<Output = ()> + Send + use<> {
+    /// Returns when the manager at `address` no longer counts as the leader: another one has taken
+    /// over, or this manager has stopped hearing from any. Calls to it can then be abandoned, since
+    /// their connection may take a long time to fail.
+    pub fn wait_until_replaced(&self, address: &str) -> impl Future<Output = ()> + Send + use<> {
         let mut leadership = self.store.leadership();
-        let requested = leadership.borrow_and_update().leader.as_ref().map(|(id, _)| *id);
+        let address = address.to_owned();
+        let given_up = Arc::clone(&self.given_up);
         async move {
-            let another = leadership
-                .wait_for(|now| now.leader.as_ref().is_some_and(|(id, _)| Some(*id) != requested));
-            if another.await.is_err() {
-                // The store has ended; the call itself will notice.
-                std::future::pending::<()>().await;
+            let is_same = |now: &Leadership| now.leader.as_ref().is_some_and(|it| it.1 == address);
+            loop {
+                if leadership.wait_for(|now| !is_same(now)).await.is_err() {
+                    // The store has ended; the call itself will notice.
+                    std::future::pending::<()>().await;
+                }
+                let elected = leadership.wait_for(|now| now.leader.is_some());
+                match tokio::time::timeout(REELECTION_WAIT, elected).await {
+                    Ok(Ok(now)) if is_same(&now) => {}
+                    Ok(_) => return,
+                    Err(_) => return given_up.store(true, Ordering::Relaxed),
+                }
             }
         }
     }

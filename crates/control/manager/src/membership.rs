@@ -1,7 +1,7 @@
 //! The leader's loop that reconciles Raft membership with node roles, one step at a time.
 //!
-//! It also raises the format level and finishes CA rotations. The `cluster` crate decides which
-//! step is safe.
+//! It also raises the format level, finishes CA rotations and removes nodes that stay down. The
+//! `cluster` crate decides which step is safe.
 
 use base::Millis;
 use cluster::{MembershipStep, decide_ca_rotation, decide_format_level, decide_membership};
@@ -68,13 +68,29 @@ async fn step<S: Store, C: Clock>(store: &S, clock: &C, dispatcher: &DispatcherH
     let members = store.members();
     let step = decide_membership(&view, &members, store.raft_id())
         .or_else(|| decide_format_level(&view, &members, &dispatcher.format_levels()))
-        .or_else(|| decide_ca_rotation(&view, clock.now()));
+        .or_else(|| decide_ca_rotation(&view, clock.now()))
+        .or_else(|| expired_node(&view, clock, dispatcher));
     let Some(step) = step else { return };
-    tracing::info!(?step, "changing the Raft members");
+    tracing::info!(?step, "changing the cluster's members");
     if let Err(error) = perform(store, clock, step).await {
-        tracing::warn!(%error, "cannot change the Raft members; retrying");
+        tracing::warn!(%error, "cannot change the cluster's members; retrying");
     }
 }
+
+/// A new leader first gives the nodes time to reconnect, because the whole cluster may have been
+/// off for longer than the policy allows.
+fn expired_node<C: Clock>(
+    view: &state::Snapshot,
+    clock: &C,
+    dispatcher: &DispatcherHandle,
+) -> Option<MembershipStep> {
+    let after = view.cluster()?.spec.remove_down_nodes_after()?;
+    let leads_since = dispatcher.volumes.borrow().leads_since;
+    let has_waited = clock.monotonic().0 >= leads_since.0 + after.min(RECONNECT_WAIT_MAX).0;
+    cluster::decide_node_removal(view, clock.now()).filter(|_| has_waited)
+}
+
+const RECONNECT_WAIT_MAX: Millis = Millis::from_secs(3_600);
 
 async fn perform<S: Store, C: Clock>(
     store: &S,

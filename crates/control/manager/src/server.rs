@@ -205,7 +205,10 @@ impl<S: Store, C: Clock> Dispatcher for DispatcherService<S, C> {
         &self,
         request: Request<v1::ManagersRequest>,
     ) -> Result<Response<v1::ManagersResponse>, Status> {
-        self.caller(&request)?;
+        let node = self.caller(&request)?;
+        if let Some(peer) = peer_info(&request).filter(|_| request.get_ref().is_copy) {
+            self.managers.dispatcher.report_copy(node, peer.addr.ip().to_string()).await;
+        }
         let leader = self.managers.store.leadership().borrow().leader.clone();
         Ok(Response::new(v1::ManagersResponse {
             leader: leader.map(|(_, address)| address).unwrap_or_default(),

@@ -5,15 +5,18 @@
 
 use std::future::Future;
 use std::io::Read;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use base::Id;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
+use openraft::alias::WatchReceiverOf;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{
     NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
 };
+use openraft::metrics::RaftServerMetrics;
 use openraft::network::{Backoff, RPCOption, RPCTypes};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
@@ -50,6 +53,8 @@ pub(crate) struct ClientFactory {
     pub(crate) tls: Arc<NodeTls>,
     pub(crate) timing: RaftTiming,
     pub(crate) snapshots: SnapshotStore,
+    /// Has the members' current addresses. It is set once openraft has started.
+    pub(crate) metrics: Arc<OnceLock<WatchReceiverOf<Types, RaftServerMetrics<Types>>>>,
 }
 
 impl RaftNetworkFactory<Types> for ClientFactory {
@@ -74,13 +79,18 @@ impl ClientFactory {
             tracing::error!(raft.peer = target, %reason, "cannot connect to a Raft member");
             reason
         });
-        Client {
-            own: self.own,
-            target,
-            client,
-            timing: self.timing,
-            snapshots: self.snapshots.clone(),
-        }
+        Client { target, peer: node.clone(), factory: self.clone(), client }
+    }
+
+    /// Returns a member's entry if it differs from `known`.
+    fn moved(&self, target: u64, known: &Peer) -> Option<Peer> {
+        let metrics = self.metrics.get()?.borrow_watched();
+        metrics
+            .membership_config
+            .membership()
+            .get_node(&target)
+            .filter(|now| *now != known)
+            .cloned()
     }
 
     fn connect(&self, node: &Peer) -> Result<RaftClient<Channel>, String> {
@@ -105,15 +115,18 @@ impl ClientFactory {
 
 /// One connection to one member, dialled at the first call and again after each break.
 pub(crate) struct Client {
-    own: u64,
     target: u64,
+    peer: Peer,
+    factory: ClientFactory,
     client: Result<RaftClient<Channel>, String>,
-    timing: RaftTiming,
-    snapshots: SnapshotStore,
 }
 
 impl Client {
-    fn client(&self) -> Result<RaftClient<Channel>, RpcError> {
+    /// openraft keeps a member's clients when its address changes, so they follow it themselves.
+    fn client(&mut self) -> Result<RaftClient<Channel>, RpcError> {
+        if let Some(peer) = self.factory.moved(self.target, &self.peer) {
+            *self = self.factory.client(self.target, &peer);
+        }
         match &self.client {
             Ok(client) => Ok(client.clone()),
             Err(reason) => Err(Unreachable::from_string(reason).into()),
@@ -121,11 +134,11 @@ impl Client {
     }
 
     fn route(&self) -> Option<pb::Route> {
-        Some(pb::Route { from: self.own, to: self.target })
+        Some(pb::Route { from: self.factory.own, to: self.target })
     }
 
     fn timed_out(&self, action: RPCTypes, timeout: Duration) -> RpcError {
-        Timeout { action, id: self.own, target: self.target, timeout }.into()
+        Timeout { action, id: self.factory.own, target: self.target, timeout }.into()
     }
 
     async fn unary<T>(
@@ -186,7 +199,7 @@ impl RaftNetworkV2<Types> for Client {
             };
             let mut client = self.client()?;
             let route = self.route();
-            let limit = self.timing.append_idle();
+            let limit = self.factory.timing.append_idle();
             let input = futures::stream::once(futures::future::ready(first)).chain(input);
             let requests = input.map(move |rpc| convert::append_request(route, rpc));
             let opening = tokio::time::timeout(limit, client.append(requests)).await;
@@ -243,7 +256,7 @@ impl RaftNetworkV2<Types> for Client {
             ballot: Some(convert::ballot(&vote)),
             meta: crate::codec::encode_meta(&snapshot.meta),
         };
-        let snapshots = self.snapshots.clone();
+        let snapshots = self.factory.snapshots.clone();
         let reader = tokio::task::spawn_blocking(move || {
             send_snapshot(&snapshots, &snapshot.snapshot, head, &sender)
         });
@@ -291,8 +304,8 @@ impl RaftNetworkV2<Types> for Client {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        let floor = self.timing.heartbeat();
-        let cap = self.timing.election_max();
+        let floor = self.factory.timing.heartbeat();
+        let cap = self.factory.timing.election_max();
         let doubling = std::iter::successors(Some(floor), move |last| Some((*last * 2).min(cap)));
         Some(Backoff::new(doubling))
     }

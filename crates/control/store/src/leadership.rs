@@ -1,10 +1,15 @@
 //! Derives the current leader from openraft's metrics, and publishes it on a watch channel.
 //!
 //! A leader that has not heard from a majority for two leases no longer counts as the leader.
+//! Neither does one that this follower has stopped hearing from, even if the others still do.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use base::Id;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Instant as _, Raft, ServerState};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::halt::Halt;
@@ -12,6 +17,9 @@ use crate::machine::Machine;
 use crate::options::RaftTiming;
 use crate::raft_types::{Peer, Types};
 use crate::state_machine::StateMachine;
+
+/// Long enough that a busy leader is not given up on, with any timing.
+const LEADER_SILENCE_MIN: Duration = Duration::from_secs(3);
 
 /// Current leader, as far as this manager knows.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -48,15 +56,27 @@ pub(crate) async fn watch_metrics<M: Machine>(
     raft: Raft<Types, StateMachine<M>>,
     timing: RaftTiming,
     halt: Halt,
+    last_contact: Arc<Mutex<Option<Instant>>>,
     reported: watch::Sender<RaftLeadership>,
 ) {
+    let patience = LEADER_SILENCE_MIN.max(timing.election_max() * 3);
+    let mut last_entry = (None, Instant::now());
     let mut metrics = raft.metrics();
     let mut halted = halt.watch();
     loop {
-        let now = match halt.reason() {
+        let mut now = match halt.reason() {
             Some(_) => RaftLeadership { term: reported.borrow().term, ..RaftLeadership::default() },
             None => read(&metrics.borrow_and_update(), timing),
         };
+        // Entries arrive on a stream that is authorized, and counted as contact, only once.
+        let index = metrics.borrow_watched().last_log_index;
+        if index != last_entry.0 {
+            last_entry = (index, Instant::now());
+        }
+        let heard = last_contact.lock().map_or(last_entry.1, |at| at.max(last_entry.1));
+        if !now.is_me && heard.elapsed() > patience {
+            now.leader = None;
+        }
         reported.send_if_modified(|before| {
             let changed = *before != now;
             if changed {

@@ -175,7 +175,9 @@ impl<M: Machine> RaftStore<M> {
             tls,
             timing: tuning.timing,
             snapshots: snapshots.clone(),
+            metrics: Arc::default(),
         };
+        let members = Arc::clone(&network.metrics);
         let parts = Parts {
             raft_id,
             disk,
@@ -195,6 +197,7 @@ impl<M: Machine> RaftStore<M> {
         };
         let thread = RaftThread::start().map_err(OpenError::Thread)?;
         let raft = thread.run(parts.start()).await.ok_or(OpenError::Panicked)??;
+        members.get_or_init(|| raft.server_metrics());
         let peer = Peer { node: node.as_u128(), address };
         Ok(Self {
             inner: Arc::new(Inner {
@@ -504,6 +507,7 @@ impl<M: Machine> Parts<M> {
             raft.clone(),
             self.tuning.timing,
             self.halt,
+            Arc::clone(&last_leader_contact),
             self.leadership,
         ));
         let space = DiskMonitor {

@@ -3,11 +3,15 @@
 //!
 //! No step is taken that would leave fewer than a majority of voters reachable.
 
+mod down_nodes;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::Timestamp;
 use state::{Change, ChangeAuthor, ChangeSet, RaftMember, Snapshot};
 use types::{ConditionCode, ErrorCode, Fault, Node, NodeId, NodeRole, limits};
+
+pub use down_nodes::{decide_node_removal, removal_time, sole_volumes, why_node_is_kept};
 
 /// One membership change. Decide again after it.
 #[derive(Clone, Debug, PartialEq)]

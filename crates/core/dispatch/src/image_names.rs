@@ -130,9 +130,21 @@ pub fn decide_prune(
 }
 
 pub(crate) fn is_named_by_service(view: &Snapshot, image: &SharedImage) -> bool {
-    let specs = view.services().flat_map(|service| service.previous.iter().chain([&service.spec]));
-    let mut names = specs.filter_map(|spec| ImageName::parse(&spec.task.container.image).ok());
-    names.any(|name| image.matches_reference(&name))
+    kept_images(view).any(|name| image.matches_reference(&name))
+}
+
+fn kept_images(view: &Snapshot) -> impl Iterator<Item = ImageName> {
+    view.kept_specs().filter_map(|spec| ImageName::parse(&spec.task.container.image).ok())
+}
+
+/// `true` if a service runs the image with this ID and these fully qualified names, or could be
+/// rolled back to it.
+#[must_use]
+pub fn is_image_needed(view: &Snapshot, id: &str, names: &[String]) -> bool {
+    kept_images(view).any(|wanted| match &wanted.digest {
+        Some(digest) => digest == id || wanted.pinned().is_some_and(|name| names.contains(&name)),
+        None => names.contains(&wanted.to_string()),
+    })
 }
 
 /// From level 4 on, a manager names the result of a build that it gave to a builder. Managers of

@@ -74,8 +74,9 @@ fn is_set_aside(view: &Snapshot, image: &SharedImage) -> bool {
 
 /// Digests that services run, or would after a rollback.
 fn pinned_digests(view: &Snapshot) -> BTreeSet<String> {
-    let specs = view.services().flat_map(|service| service.previous.iter().chain([&service.spec]));
-    specs.filter_map(|spec| ImageName::parse(&spec.task.container.image).ok()?.digest).collect()
+    view.kept_specs()
+        .filter_map(|spec| ImageName::parse(&spec.task.container.image).ok()?.digest)
+        .collect()
 }
 
 fn replica_rank(

@@ -24,7 +24,9 @@ mod unknown_tasks;
 pub use assignments::{AssignmentChanges, SentAssignments};
 pub use clock_skew::{ClockReading, ClockReadings, ClockVerdict};
 pub use draining::{DrainingTasks, ReleasedStop};
-pub use image_names::{decide_name, decide_offer, decide_prune, decide_withdrawal};
+pub use image_names::{
+    decide_name, decide_offer, decide_prune, decide_withdrawal, is_image_needed,
+};
 pub use images::{ImageSource, ImageTransfers, decide_images, may_fetch};
 pub use key_rotation::{KeyLag, KeyRotationProgress, key_rotation_progress};
 pub use liveness::HeartbeatTracker;

@@ -6,9 +6,8 @@ use std::collections::BTreeSet;
 
 use base::Timestamp;
 use state::Snapshot;
+use types::task_errors::TASK_LOST;
 use types::{NodeId, Task, TaskId, TaskState, TaskStatus};
-
-const LOST: &str = "the node no longer has this task: its record of it is gone";
 
 /// Returns the final states for the tasks that `node` accepted but that are missing from `has`, its
 /// full inventory.
@@ -33,7 +32,7 @@ fn final_status(task: &Task, now: Timestamp) -> TaskStatus {
         true => TaskState::Shutdown,
         false => TaskState::Failed,
     };
-    TaskStatus { state, at: now, error: Some(LOST.into()), ..TaskStatus::default() }
+    TaskStatus { state, at: now, error: Some(TASK_LOST.into()), ..TaskStatus::default() }
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ impl SentSecrets {
 /// A service's registry credentials use the service's ID, and change with its spec.
 fn version(view: &Snapshot, id: SecretOrConfigId) -> Option<u64> {
     let login = || Some(view.service(ServiceId(id.0))?.meta.spec_version);
-    view.data(id).map(|data| data.meta.version).or_else(login)
+    view.content(id).map(|data| data.meta.version).or_else(login)
 }
 
 fn needed(view: &Snapshot, node: NodeId) -> BTreeSet<SecretOrConfigId> {

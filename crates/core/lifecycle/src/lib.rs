@@ -5,12 +5,14 @@
 //! exactly one step, and the reported state never moves backwards.
 
 pub mod lease;
+pub mod shutdown;
 pub mod standalone;
 pub mod volume_dir;
 
 use std::sync::Arc;
 
 use base::Timestamp;
+use types::task_errors::{CONTAINER_LOST, HEALTH_CHECK_FAILED, NODE_RESTARTED};
 use types::{TaskState, TaskStatus};
 
 /// State of a task's container, as far as the node knows it.
@@ -157,7 +159,7 @@ fn run(status: &TaskStatus, observed: &TaskObservation, now: Timestamp) -> TaskS
         TaskObservation::Absent if status.state == TaskState::Starting => TaskStep::Prepare,
         // The record that it was started doesn't survive a reboot.
         TaskObservation::Created if status.state >= TaskState::Running => {
-            TaskStep::Report(failed(TaskState::Failed, "the node restarted", None, now))
+            TaskStep::Report(failed(TaskState::Failed, NODE_RESTARTED, None, now))
         }
         TaskObservation::Created => TaskStep::Start,
         // Docker's message. The next step stops it.
@@ -172,11 +174,27 @@ fn run(status: &TaskStatus, observed: &TaskObservation, now: Timestamp) -> TaskS
         TaskObservation::Running { .. } => TaskStep::Wait,
         TaskObservation::Exited { code, oom } => TaskStep::Report(exit_status(*code, *oom, now)),
         TaskObservation::Absent | TaskObservation::Lost => {
-            let error = "the container was lost: its exit status is unknown";
-            TaskStep::Report(failed(TaskState::Failed, error, None, now))
+            TaskStep::Report(failed(TaskState::Failed, CONTAINER_LOST, None, now))
         }
     }
 }
+
+/// Describes a failed health check on one line. `code` is negative if the check timed out.
+#[must_use]
+pub fn describe_check(code: i32, output: &str) -> String {
+    let result = if code < 0 { "timed out".to_owned() } else { format!("exited with {code}") };
+    let words: Vec<&str> = output.split(|c: char| c.is_whitespace() || c.is_control()).collect();
+    let output = words.into_iter().filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ");
+    // The error is usually at the end, after any progress output.
+    let tail = &output[output.ceil_char_boundary(output.len().saturating_sub(CHECK_BYTES_MAX))..];
+    match tail.is_empty() {
+        true => format!("{HEALTH_CHECK_FAILED} {result} and printed nothing"),
+        false => format!("{HEALTH_CHECK_FAILED} {result}: {tail}"),
+    }
+}
+
+/// How much of a health check's output goes into a task's status.
+const CHECK_BYTES_MAX: usize = 240;
 
 /// The status of a container that exited by itself.
 fn exit_status(code: i32, oom: bool, now: Timestamp) -> TaskStatus {
@@ -221,6 +239,15 @@ fn at(state: TaskState, at: Timestamp, message: &str) -> TaskStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failed_check_is_one_line_that_ends_like_its_output() {
+        let output = format!("{}\n\x1bconnection refused\n", "é".repeat(500));
+        let text = describe_check(7, &output);
+        assert!(text.starts_with("the last health check exited with 7"), "{text}");
+        assert!(text.ends_with("é connection refused") && text.len() < 300, "{text}");
+        assert_eq!(describe_check(-1, "\n"), "the last health check timed out and printed nothing");
+    }
 
     fn step(desired: TaskState, state: TaskState, observed: TaskObservation) -> String {
         let status = TaskStatus { state, ..TaskStatus::default() };

@@ -151,6 +151,7 @@ fn slots_per_node<'a>(
     kept: &KeptSlots<'a>,
 ) -> BTreeMap<NodeId, Vec<&'a SlotView<'a>>> {
     let nodes = decision.view.nodes().filter(|node| is_eligible(decision.revision, node));
+    let nodes = nodes.filter(|node| !node.status.has(types::ConditionCode::DiskFull));
     let mut crowds: BTreeMap<NodeId, Vec<&SlotView<'_>>> =
         nodes.map(|node| (node.id, Vec::new())).collect();
     for slot in kept {

@@ -119,7 +119,20 @@ fn decide_exited(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, ended:
         Some(history) if history.revision == decision.revision.number => (**history).clone(),
         _ => fresh,
     };
-    if !should_restart(policy, ended) || is_exhausted(policy, &history, decision.now) {
+    if !should_restart(policy, ended) {
+        return;
+    }
+    // A reboot uses up no restart attempts and adds nothing to the back-off.
+    if ended.was_interrupted() {
+        let resume_at = decision.now + policy.delay.as_millis();
+        if decision.replace(key, ended, TaskState::Ready) {
+            decision.plan.wake(resume_at);
+            let history = RestartHistory { attempts: 0, resume_at, ..history };
+            decision.set_restart_history(key, Some(history));
+        }
+        return;
+    }
+    if is_exhausted(policy, &history, decision.now) {
         return;
     }
     // It failed while being prepared, before its own delay had passed. Prepare the next one when

@@ -5,6 +5,7 @@ mod drain_and_rebalance;
 mod jobs;
 mod lost_nodes;
 mod secrets;
+mod stack_rollback;
 mod updates;
 
 use base::{IdGenerator, Timestamp};
@@ -451,4 +452,15 @@ fn a_reason_counts_the_slots_that_fail_and_names_the_first() {
          task web.3 @a rejected",
         "reason web task-failing x2 task web.2 exited and will not be restarted: the task exited",
     );
+}
+
+#[test]
+fn a_reboot_uses_up_no_restart_attempt() {
+    let text = "now 12:00:00
+         node a ready
+         service web replicas=1 attempts=1
+         tally web.1 attempts=1 times=1
+         task web.1 @a failed error=ERROR";
+    assert!(!decided(&text.replace("ERROR", "crashed")).contains("create"));
+    assert!(decided(&text.replace("ERROR", "rebooted")).contains("create web.1"));
 }

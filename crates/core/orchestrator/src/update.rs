@@ -5,9 +5,10 @@
 //! one stopped.
 
 use base::Timestamp;
+use state::RollbackTarget;
 use types::{
-    FailureAction, RestartCondition, SlotKey, Task, TaskState, UpdateConfig, UpdateState,
-    UpdateStatus,
+    ConditionCode, FailureAction, FileReference, RestartCondition, Revision, SlotKey, Task,
+    TaskState, UpdateConfig, UpdateState, UpdateStatus,
 };
 
 use crate::decision::{KeptSlots, ServiceDecision};
@@ -22,11 +23,11 @@ pub(crate) fn decide_update(decision: &mut ServiceDecision<'_>, kept: &KeptSlots
         return;
     }
     // A node that accepts no tasks keeps the one it has, and the update doesn't wait for it.
-    let takes = |key: SlotKey| match key {
+    let takes = |slot: &SlotView<'_>| match slot.key {
         SlotKey::Node(id) => decision.view.node(id).is_some_and(|node| node.is_schedulable()),
         SlotKey::Replica(_) => true,
     };
-    let kept: &KeptSlots<'_> = &kept.iter().copied().filter(|slot| takes(slot.key)).collect();
+    let kept: &KeptSlots<'_> = &kept.iter().copied().filter(|slot| takes(slot)).collect();
     let dirty: Vec<&&SlotView<'_>> =
         kept.iter().filter(|slot| is_outdated(decision, slot)).collect();
     let known = known.filter(|status| status.state.is_in_progress());
@@ -51,11 +52,22 @@ pub(crate) fn decide_update(decision: &mut ServiceDecision<'_>, kept: &KeptSlots
         return;
     }
     if dirty.is_empty() {
-        decide_completion(decision, kept, status, &config, failures.len());
+        decide_completion(decision, kept, with_waiting_note(status, None), &config, failures.len());
         return;
     }
-    decision.set_update(Some(status));
+    let is_held =
+        |slot: &&&SlotView<'_>| slot.is_running() && is_bound_to_full_node(decision, slot);
+    let waiting = dirty.iter().all(is_held).then(|| slot_text(decision, dirty[0]));
+    decision.set_update(Some(with_waiting_note(status, waiting)));
     replace_some(decision, kept, dirty, &config);
+}
+
+/// Says in the status message if the update waits for space on a node.
+fn with_waiting_note(mut status: UpdateStatus, node: Option<String>) -> UpdateStatus {
+    let note = UpdateStatus::WAITS_FOR_DISK;
+    status.message.truncate(status.message.find(note).unwrap_or(status.message.len()));
+    status.message.extend(node.map(|node| format!("{note}{node}")));
+    status
 }
 
 fn replace_some(
@@ -68,6 +80,8 @@ fn replace_some(
     // Replace tasks that aren't running first, since that costs no capacity.
     dirty.sort_by_key(|slot| slot.is_running());
     let left = dirty.len();
+    // The new task could only go to the same node, so the old one stays until there is space.
+    dirty.retain(|slot| !(slot.is_running() && is_bound_to_full_node(decision, slot)));
     let mut started = false;
     for slot in dirty {
         started |= match slot.current().filter(|_| older_task_is_current(decision, slot)) {
@@ -79,6 +93,11 @@ fn replace_some(
         let name = &decision.service.spec.name;
         decision.note("updating", format!("{name} {left} slots left"));
     }
+}
+
+fn is_bound_to_full_node(decision: &ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
+    let SlotKey::Node(id) = slot.key else { return false };
+    decision.view.node(id).is_some_and(|node| node.status.has(ConditionCode::DiskFull))
 }
 
 /// Completes the update once all slots are up to date and have run for the monitor period.
@@ -110,7 +129,10 @@ fn decide_completion(
     let (state, message) = match status.state {
         UpdateState::RollbackStarted => {
             // Docker's message, followed by the reason for the rollback.
-            let cause = status.message.starts_with(ROLLED_BACK).then(|| status.message.clone());
+            let cause = status
+                .message
+                .starts_with(UpdateStatus::ROLLED_BACK)
+                .then(|| status.message.clone());
             let message = cause.map_or(String::new(), |cause| format!("; {cause}"));
             (UpdateState::RollbackCompleted, format!("rollback completed{message}"))
         }
@@ -122,7 +144,9 @@ fn decide_completion(
     decision.set_update(Some(status));
 }
 
-const ROLLED_BACK: &str = "update rolled back";
+/// How often a slot's new task may find a full disk before that counts as a failure. An image that
+/// fits on no node must not keep the update going forever.
+const FULL_DISKS_PER_SLOT_MAX: usize = 2;
 
 /// A new task that exited too soon or failed to start in time.
 struct UpdateFailure {
@@ -146,8 +170,13 @@ fn find_failures(
     for slot in kept {
         let created =
             slot.tasks.iter().filter(|t| t.revision == number && t.meta.created >= started);
-        for task in created {
+        let mut full_disks = 0;
+        for task in created.filter(|task| !task.was_interrupted()) {
             let status = &task.status;
+            if status.is_out_of_disk_space() && full_disks < FULL_DISKS_PER_SLOT_MAX {
+                full_disks += 1;
+                continue;
+            }
             let ended =
                 status.has_failed() || status.state == TaskState::Complete && !ends_by_itself;
             let soon =
@@ -201,13 +230,13 @@ fn fail(
         false => format!(" due to failure or early termination of task {}", failure.text),
     };
     if config.failure_action == FailureAction::Rollback && !rolls_back {
-        match decision.view.can_roll_back(decision.service) {
-            Ok(()) => {
+        match decision.view.resolve_rollback(decision.service, RollbackTarget::BeforeFailure) {
+            Ok(_) => {
                 decision.roll_back(UpdateStatus {
                     state: UpdateState::RollbackStarted,
                     started: decision.now,
                     completed: Timestamp::ZERO,
-                    message: format!("{ROLLED_BACK}{reason}"),
+                    message: format!("{}{reason}", UpdateStatus::ROLLED_BACK),
                 });
                 return;
             }
@@ -242,17 +271,52 @@ pub(crate) fn is_up_to_date(decision: &ServiceDecision<'_>, task: &Task) -> bool
         return true;
     }
     let node = decision.view.node_of(task).map(|node| &**node);
-    let old = decision.view.revision(task.service, task.revision);
-    old.is_some_and(|old| old.satisfies(decision.revision, node))
-        && has_current_secrets(decision, task)
+    let Some(old) = decision.view.revision(task.service, task.revision) else { return false };
+    let new = decision.revision;
+    let mut files = old.spec.container.files().zip(new.spec.container.files());
+    if !files.all(|(had, wanted)| has_content(decision, task, had, wanted)) {
+        return false;
+    }
+    match with_file_ids_of(old, new) {
+        Some(old) => old.satisfies(new, node),
+        None => old.satisfies(new, node),
+    }
 }
 
-/// `true` if the task has the current content of its secrets and configs. New content creates a
+/// `true` if the file that the task was given has the wanted content. New content creates a
 /// revision with the same template.
-fn has_current_secrets(decision: &ServiceDecision<'_>, task: &Task) -> bool {
-    let mut files = decision.revision.spec.container.files().filter(|file| !file.in_place);
-    files.all(|file| {
-        let object = decision.view.data(file.id);
-        object.is_none_or(|object| object.content_since() <= task.revision)
+fn has_content(
+    decision: &ServiceDecision<'_>,
+    task: &Task,
+    had: &FileReference,
+    wanted: &FileReference,
+) -> bool {
+    let view = decision.view;
+    let Some(content) = view.content(wanted.id).filter(|_| !wanted.in_place) else {
+        return had.id == wanted.id;
+    };
+    view.content_at(had.id, task.revision).is_some_and(|given| {
+        // A task that started after the content was replaced may have received the new one.
+        let was_replaced =
+            view.content(had.id).is_none_or(|now| now.revision() != given.revision());
+        let started = task.status.ran_since;
+        let is_certain =
+            !was_replaced || started > Timestamp::ZERO && started <= given.meta.updated;
+        is_certain && given.id == content.id && given.has_same_content(content)
     })
+}
+
+/// Returns `old` with the IDs by which `new` refers to its files, or `None` if they are the same.
+/// An old content has an ID of its own.
+fn with_file_ids_of(old: &Revision, new: &Revision) -> Option<Revision> {
+    let wanted = || new.spec.container.files().map(|file| file.id);
+    if old.spec.container.files().map(|file| file.id).eq(wanted()) {
+        return None;
+    }
+    let mut old = old.clone();
+    let container = &mut std::sync::Arc::make_mut(&mut old.spec).container;
+    for (file, id) in container.secrets.iter_mut().chain(&mut container.configs).zip(wanted()) {
+        file.id = id;
+    }
+    Some(old)
 }

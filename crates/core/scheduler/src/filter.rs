@@ -21,6 +21,19 @@ pub(crate) struct AllowedNodes {
     pub misses: FilterMisses,
 }
 
+impl AllowedNodes {
+    /// Returns the set without these nodes, or `None` if it has none of them.
+    pub(crate) fn without(&self, excluded: &[usize]) -> Option<Self> {
+        let removed = excluded.iter().filter(|at| self.nodes[**at]).count();
+        (removed > 0).then(|| {
+            let mut nodes = self.nodes.clone();
+            excluded.iter().for_each(|at| nodes[*at] = false);
+            let soft_misses = self.soft_misses.clone();
+            Self { nodes, soft_misses, count: self.count - removed, misses: self.misses.clone() }
+        })
+    }
+}
+
 /// The number of nodes that failed each filter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FilterMisses {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::iter::Peekable;
 
 use state::{NodeUsage, Snapshot};
-use types::{Node, NodeId, Resources};
+use types::{ConditionCode, Node, NodeId, Resources};
 
 /// One node.
 pub(crate) struct Candidate<'a> {
@@ -41,6 +41,8 @@ impl<'a> Candidate<'a> {
 /// All nodes, ordered by ID and addressed by index.
 pub(crate) struct NodeTable<'a> {
     pub list: Vec<Candidate<'a>>,
+    /// The indexes of the nodes whose disk is full.
+    pub full_disks: Vec<usize>,
     /// Nodes that take tasks, the least loaded first; made when it is first asked for.
     by_load: Option<BTreeSet<(u32, usize)>>,
     /// Nodes that got tasks since they were filed.
@@ -54,13 +56,15 @@ impl<'a> NodeTable<'a> {
             Candidate::new(node, value_at(&mut usages, node.id).unwrap_or_default())
         };
         let list: Vec<Candidate<'a>> = view.nodes().map(candidate).collect();
-        Self { list, by_load: None, moved: Vec::new() }
+        let is_full = |at: &usize| list[*at].node.status.has(ConditionCode::DiskFull);
+        let full_disks = (0..list.len()).filter(is_full).collect();
+        Self { list, full_disks, by_load: None, moved: Vec::new() }
     }
 
     /// A list of just this node, as number 0.
     pub(crate) fn only(view: &Snapshot, node: &'a Node) -> Self {
         let list = vec![Candidate::new(node, view.usage(node.id))];
-        Self { list, by_load: None, moved: Vec::new() }
+        Self { list, full_disks: Vec::new(), by_load: None, moved: Vec::new() }
     }
 
     pub(crate) fn index_of(&self, id: NodeId) -> Option<usize> {

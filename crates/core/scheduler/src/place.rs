@@ -2,7 +2,8 @@
 //!
 //! Nodes are ranked by: no earlier failure of this revision, soft constraints, fewest tasks of the
 //! service, image present, fewest tasks overall. Placement preferences spread tasks over label
-//! values first. The ranking is updated after every placement.
+//! values first. The ranking is updated after every placement. A node with a full disk only gets
+//! the tasks that fit nowhere else.
 
 use std::cmp::Reverse;
 use std::collections::binary_heap::PeekMut;
@@ -93,6 +94,24 @@ pub(crate) fn confirm_global(
 
 /// Spreads the tasks of a replicated service.
 pub(crate) fn spread(
+    view: &Snapshot,
+    group: &TaskGroup<'_>,
+    nodes: &mut NodeTable<'_>,
+    filters: &mut FilterCache,
+    allowed: &AllowedNodes,
+    (ports, amounts): ScarceResources<'_>,
+    pairs: &mut Vec<(TaskId, NodeId)>,
+) -> Option<(usize, FilterMisses)> {
+    let mut left = group.tasks.len();
+    if let Some(roomy) = allowed.without(&nodes.full_disks) {
+        left = spread_over(view, group, nodes, filters, &roomy, (ports, amounts), pairs)?.0;
+    }
+    let rest = TaskGroup { tasks: &group.tasks[group.tasks.len() - left..], ..*group };
+    spread_over(view, &rest, nodes, filters, allowed, (ports, amounts), pairs)
+}
+
+/// Places the tasks in order. Returns how many are left, and why.
+fn spread_over(
     view: &Snapshot,
     group: &TaskGroup<'_>,
     nodes: &mut NodeTable<'_>,
@@ -250,6 +269,7 @@ fn failed_nodes(view: &Snapshot, group: &TaskGroup<'_>) -> BTreeSet<NodeId> {
     let ended_badly = |state| matches!(state, TaskState::Rejected | TaskState::Failed);
     view.tasks_of_service(group.service.id)
         .filter(|t| t.revision == group.revision.number && ended_badly(t.status.state))
+        .filter(|task| !task.was_interrupted())
         .filter_map(|task| task.node)
         .collect()
 }

@@ -338,3 +338,28 @@ fn tasks_of_two_templates_share_the_limit_of_a_node() {
          (max replicas per node limit exceed on 1 node)",
     );
 }
+
+#[test]
+fn a_node_with_a_full_disk_only_gets_tasks_that_fit_nowhere_else() {
+    let text = "node a ready full
+         node b ready
+         service web replicas=3 max=MAX
+         task web.1 pending
+         task web.2 pending
+         task web.3 pending";
+    check(&text.replace("MAX", "3"), "assign web.1@b web.2@b web.3@b");
+    check(&text.replace("MAX", "2"), "assign web.1@b web.2@b web.3@a");
+}
+
+#[test]
+fn a_failure_counts_against_a_node_and_a_reboot_does_not() {
+    let text = "node a ready
+         node b ready
+         service web replicas=2
+         tally web.1 attempts=1
+         task web.1 @a failed desired=shutdown error=ERROR
+         task web.1 pending
+         task web.2 @b running";
+    check(&text.replace("ERROR", "crashed"), "assign web.1@b");
+    check(&text.replace("ERROR", "rebooted"), "assign web.1@a");
+}

@@ -7,6 +7,7 @@ mod connection;
 pub(crate) mod encryption;
 pub(crate) mod network;
 mod recovery;
+mod rollback;
 mod secret_or_config;
 mod service;
 
@@ -18,6 +19,7 @@ use types::{
     Task, TaskId, TaskState, TaskStatus, limits,
 };
 
+pub use self::rollback::RollbackTarget;
 use crate::change::{Change, ChangeSet};
 use crate::{ApplyError, Proposal, Snapshot, StateEvent};
 
@@ -30,6 +32,13 @@ pub struct EntryStamp {
     pub time: Timestamp,
 }
 
+/// Who asked for a change, as the version history records it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ChangeOrigin<'a> {
+    pub caller: &'a str,
+    pub deploy: &'a str,
+}
+
 impl Snapshot {
     /// Applies each change set of a proposal. A rejected one doesn't affect the others.
     pub fn apply_proposal(
@@ -39,10 +48,11 @@ impl Snapshot {
         events: &mut Vec<StateEvent>,
     ) -> Vec<Result<(), ApplyError>> {
         let stamp = EntryStamp { index, time: proposal.time.max(self.time) };
+        let origin = ChangeOrigin { caller: &proposal.caller, deploy: &proposal.deploy };
         let results = proposal
             .change_sets
             .iter()
-            .map(|change_set| self.apply(stamp, change_set, events))
+            .map(|change_set| self.apply_from(stamp, origin, change_set, events))
             .collect();
         self.index = self.index.max(index);
         self.time = stamp.time;
@@ -56,6 +66,16 @@ impl Snapshot {
         change_set: &ChangeSet,
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
+        self.apply_from(stamp, ChangeOrigin::default(), change_set, events)
+    }
+
+    fn apply_from(
+        &mut self,
+        stamp: EntryStamp,
+        origin: ChangeOrigin<'_>,
+        change_set: &ChangeSet,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         let mut next = self.clone();
         let before = events.len();
         for change in &change_set.changes {
@@ -63,7 +83,7 @@ impl Snapshot {
                 events.truncate(before);
                 return Err(ApplyError::NotTheWriter { author: change_set.author.name() });
             }
-            if let Err(rejection) = next.apply_one(stamp, change, events) {
+            if let Err(rejection) = next.apply_one(stamp, origin, change, events) {
                 events.truncate(before);
                 return Err(rejection);
             }
@@ -77,6 +97,7 @@ impl Snapshot {
     fn apply_one(
         &mut self,
         stamp: EntryStamp,
+        origin: ChangeOrigin<'_>,
         change: &Change,
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
@@ -129,36 +150,18 @@ impl Snapshot {
                 self.with_node(stamp, *id, events, |n| n.certificate_expires = *expires)
             }
             Change::RemoveNode(id) => self.remove_node(stamp, *id, events),
-            other => self.apply_service_change(stamp, other, events),
+            Change::Alert(change) => self.apply_alert_change(change),
+            other => self.apply_service_change(stamp, origin, other, events),
         }
     }
 
-    fn apply_service_change(
+    fn apply_task_change(
         &mut self,
         stamp: EntryStamp,
         change: &Change,
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
         match change {
-            Change::CreateService { id, spec } => self.create_service(stamp, *id, spec, events),
-            Change::UpdateService { id, expect, spec } => {
-                self.update_service(stamp, *id, *expect, spec, events)
-            }
-            Change::RemoveService(id) => self.remove_service(stamp, *id, events),
-            Change::SetUpdateStatus { id, expect, status } => {
-                self.set_update_status(stamp, *id, (*expect, status.as_ref()), events)
-            }
-            Change::RollBack { id, expect, status, forget } => {
-                self.roll_back(stamp, *id, *expect, (status, *forget), events)
-            }
-            Change::RunJob(id) => self.run_job(stamp, *id, events),
-            Change::SetJobRun { id, run } => self.set_job_run(stamp, *id, run, events),
-            Change::SetRebalance { id, balance } => {
-                self.set_rebalance(stamp, *id, *balance, events)
-            }
-            Change::SetReason { service, decider, reason } => {
-                self.set_reason(stamp, *service, decider, reason.as_ref(), events)
-            }
             Change::CreateTasks { service, revision, seed, desired, slots, nodes } => {
                 let batch = TaskBatch { service: *service, revision: *revision, desired: *desired };
                 self.create_tasks(stamp, batch, *seed, slots, nodes, events)
@@ -186,11 +189,6 @@ impl Snapshot {
             Change::SetRestartHistory { service, slot, tally } => {
                 self.set_restart_history(*service, *slot, tally.as_ref());
                 Ok(())
-            }
-            Change::CreateSecretOrConfig { .. }
-            | Change::UpdateSecretOrConfig { .. }
-            | Change::RemoveSecretOrConfig(_) => {
-                self.apply_secret_or_config_change(stamp, change, events)
             }
             other => self.apply_recovery_change(stamp, other, events),
         }

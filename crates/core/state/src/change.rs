@@ -13,6 +13,8 @@ use types::{
     SlotKey, Subnet, TaskId, TaskNetwork, TaskState, TaskStatus, UpdateStatus,
 };
 
+use crate::AlertChange;
+
 /// One change. Task changes take lists, so that changing thousands of tasks stays compact.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
@@ -95,6 +97,13 @@ pub enum Change {
         status: UpdateStatus,
         /// `true` if the spec that was in force is discarded, so that it is not rolled back to.
         forget: bool,
+    },
+    /// Returns to a version in the service's history. From level 4 on.
+    RestoreVersion {
+        id: ServiceId,
+        expect: u64,
+        number: u64,
+        status: UpdateStatus,
     },
     /// A job runs again, with the template that it has now.
     RunJob(ServiceId),
@@ -214,6 +223,8 @@ pub enum Change {
         task: TaskId,
         network: NetworkId,
     },
+    /// From level 4 on.
+    Alert(AlertChange),
 }
 
 /// The component that made a change set.
@@ -226,7 +237,7 @@ pub enum ChangeAuthor {
     Scheduler = 4,
     /// The dispatcher: liveness, and what the nodes report.
     Dispatch = 5,
-    /// Roles, membership, certificates.
+    /// Roles, membership, certificates and alerts.
     Cluster = 6,
 }
 
@@ -275,6 +286,7 @@ impl ChangeAuthor {
             | Change::CreateService { .. }
             | Change::UpdateService { .. }
             | Change::RemoveService(_)
+            | Change::RestoreVersion { .. }
             | Change::CreateNetwork { .. }
             | Change::RemoveNetwork(_)
             | Change::CreateSecretOrConfig { .. }
@@ -289,11 +301,10 @@ impl ChangeAuthor {
             | Change::ConnectTask { .. }
             | Change::SetExternalEndpoint(_)
             | Change::DisconnectTask { .. } => self == Self::Allocator,
-            Change::RollBack { .. } | Change::SetRebalance { .. } => {
+            Change::RollBack { .. } | Change::SetRebalance { .. } | Change::RunJob(_) => {
                 matches!(self, Self::Api | Self::Orchestrator)
             }
             Change::SetUpdateStatus { .. }
-            | Change::RunJob(_)
             | Change::SetJobRun { .. }
             | Change::CreateTasks { .. }
             | Change::SetDesiredState { .. }
@@ -316,6 +327,10 @@ impl ChangeAuthor {
             | Change::SetNodeRole { .. }
             | Change::SetNodeManager { .. }
             | Change::SetNodeCertificate { .. } => self == Self::Cluster,
+            Change::Alert(AlertChange::Add(_) | AlertChange::Remove(_)) => self == Self::Api,
+            Change::Alert(AlertChange::Queue { .. } | AlertChange::Dequeue { .. }) => {
+                self == Self::Cluster
+            }
             Change::SetReason { decider, .. } => decider == self.name(),
         }
     }
@@ -343,12 +358,14 @@ pub struct Proposal {
     /// Name of the caller who requested the changes. Empty for the cluster's own changes. Needs
     /// format level 3.
     pub caller: String,
+    /// Shared by the requests of one `stack deploy`. Needs format level 4.
+    pub deploy: String,
 }
 
 impl Proposal {
     /// Creates a proposal without a caller.
     #[must_use]
     pub fn new(time: Timestamp, change_sets: Vec<ChangeSet>) -> Self {
-        Self { time, change_sets, caller: String::new() }
+        Self { time, change_sets, ..Self::default() }
     }
 }

@@ -4,6 +4,7 @@
 //! `apply` depends only on the state, the stamp and the change set. It reads no clock and generates
 //! no IDs, so all managers that apply the same log reach the same state.
 
+mod alerts;
 mod apply;
 mod change;
 mod decide;
@@ -11,6 +12,7 @@ mod error;
 mod event;
 mod external_endpoints;
 mod force_new_cluster;
+mod history;
 mod images;
 mod index;
 mod low_disk;
@@ -19,10 +21,12 @@ mod network_index;
 mod networks;
 mod restore;
 mod snapshot;
+mod task_counts;
 mod verify;
 mod volumes;
 
-pub use apply::EntryStamp;
+pub use alerts::AlertChange;
+pub use apply::{EntryStamp, RollbackTarget};
 pub use change::{Change, ChangeAuthor, ChangeSet, Proposal};
 pub use decide::{Decider, DecisionContext, DecisionNote, Plan};
 pub use error::ApplyError;
@@ -33,4 +37,5 @@ pub use member::RaftMember;
 pub use networks::{AddressOwner, Quarantined};
 pub use restore::{RestoreError, SnapshotBuilder};
 pub use snapshot::Snapshot;
+pub use task_counts::{completed, task_counts};
 pub use verify::verify;

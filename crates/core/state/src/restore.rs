@@ -105,6 +105,26 @@ impl SnapshotBuilder {
         self.state.data.insert(object.id, Arc::new(object));
     }
 
+    pub fn old_content(&mut self, object: SecretOrConfig) {
+        self.state.history.keep(object);
+    }
+
+    /// Adds a service's next version. The last call decides the files of its previous spec.
+    pub fn service_version(
+        &mut self,
+        service: ServiceId,
+        version: types::ServiceVersion,
+        previous_files: types::FileRevisions,
+    ) {
+        let history = Arc::make_mut(self.state.history.services.entry(service).or_default());
+        history.versions.push(Arc::new(version));
+        history.previous_files = previous_files;
+    }
+
+    pub fn alert(&mut self, alert: types::Alert) {
+        self.state.alerts.insert(alert.target.name.clone(), Arc::new(alert));
+    }
+
     pub fn quarantined(&mut self, what: Quarantined, until: Timestamp) {
         self.state.net.quarantine_until(what, until);
     }

@@ -44,6 +44,8 @@ pub struct Snapshot {
     pub(crate) data_names: OrdMap<(SecretOrConfigKind, Arc<str>), SecretOrConfigId>,
     pub(crate) images: crate::ImageTable,
     pub(crate) volumes: OrdMap<String, Arc<types::Volume>>,
+    pub(crate) history: crate::history::HistoryTables,
+    pub(crate) alerts: OrdMap<String, Arc<types::Alert>>,
 }
 
 impl Snapshot {

@@ -34,6 +34,11 @@ pub const DRAIN_DEADLINE: &str = "shoal.drain-deadline";
 pub const BUILDER: &str = "shoal.builder";
 /// On the cluster, `off`: images that are built or loaded on a worker stay there.
 pub const WORKER_IMAGES: &str = "shoal.worker-images";
+/// On the cluster: how long a worker may be down before it is removed.
+pub const REMOVE_DOWN_NODES: &str = "shoal.remove-down-nodes";
+/// Docker's labels for a service's stack, and for the image as the Compose file names it.
+pub const STACK: &str = "com.docker.stack.namespace";
+pub const STACK_IMAGE: &str = "com.docker.stack.image";
 
 /// Condition that another service must meet before a dependent one starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +91,7 @@ impl ServiceSpec {
         &self,
         dependency: &'a Dependency,
     ) -> impl Iterator<Item = String> + 'a {
-        let stack = self.labels.get("com.docker.stack.namespace");
+        let stack = self.labels.get(STACK);
         let own = stack.map(|stack| format!("{stack}_{}", dependency.service));
         own.into_iter().chain([dependency.service.clone()])
     }
@@ -191,6 +196,15 @@ impl ContainerSpec {
     #[must_use]
     pub fn isolation_stop(&self) -> Option<Millis> {
         duration(&self.labels, ISOLATION_STOP)
+    }
+}
+
+impl crate::ClusterSpec {
+    /// How long a worker may be down before it is removed. `None` means forever.
+    #[must_use]
+    pub fn remove_down_nodes_after(&self) -> Option<Millis> {
+        let after = duration(&self.labels, REMOVE_DOWN_NODES);
+        after.filter(|after| *after >= limits::REMOVE_DOWN_NODES_MIN)
     }
 }
 

@@ -4,6 +4,7 @@
 //! Storage and wire formats live in `wire`. A spec that has passed [`ServiceSpec::validate`] needs
 //! no further validation.
 
+mod alert;
 mod caller;
 mod capability;
 mod cluster;
@@ -17,6 +18,7 @@ mod encryption;
 mod external_endpoint;
 mod fault;
 mod generic_resources;
+mod history;
 mod ids;
 mod image_name;
 mod json;
@@ -41,13 +43,16 @@ mod service;
 mod shared_image;
 mod size;
 mod spec;
+mod spec_changes;
 mod task;
+pub mod task_errors;
 mod validate;
 mod volume;
 mod volume_job;
 mod volume_mounts;
 pub mod volume_policy;
 
+pub use alert::{Alert, AlertFormat, AlertMessage, AlertProblem, AlertTarget};
 pub use caller::{AccessRole, Caller, CallerTransport, Permission};
 pub use capability::{CAPABILITIES, Capability};
 pub use cluster::{CaRotation, Cluster, ClusterSpec, RestoreInfo};
@@ -70,6 +75,7 @@ pub use encryption::{
 pub use external_endpoint::{ExternalEndpoint, is_valid_endpoint_name};
 pub use fault::{ErrorCode, Fault};
 pub use generic_resources::GenericResources;
+pub use history::{FileRevisions, ServiceHistory, ServiceVersion, VersionCause};
 pub use ids::{ClusterId, NetworkId, NodeId, SecretOrConfigId, ServiceId, TaskId, VolumeId};
 pub use image_name::ImageName;
 pub use local_network::{LocalNetwork, local_option};
@@ -102,6 +108,7 @@ pub use spec::{
     Resources, RestartCondition, RestartPolicy, ServiceMode, ServiceSpec, TaskResources,
     TaskRuntime, TaskSpec, UpdateConfig, UpdateOrder,
 };
+pub use spec_changes::{SpecWithFiles, describe_runtime_changes, describe_version_changes};
 pub use task::{ResourceClaims, RestartHistory, Slot, SlotKey, Task, TaskState, TaskStatus};
 pub use validate::{
     POOL_DEFAULT, POOL_MASK, merge_config_network, validate_address_pools, validate_aliases,

@@ -80,6 +80,30 @@ pub const IMAGES_PER_WORKER_MAX: usize = 1_000;
 pub const IMAGE_TRUST_LEVEL: u32 = 4;
 /// The first format level that records a volume's loss guard and the state of its backups.
 pub const VOLUME_SAFETY_LEVEL: u32 = 4;
+/// The first format level that stores version histories and lets users start a job's run.
+pub const HISTORY_LEVEL: u32 = 4;
+/// Versions that are kept of each service, including the current one.
+pub const SERVICE_VERSIONS_MAX: usize = 10;
+/// Longest ID that a client may give a deploy.
+pub const DEPLOY_ID_BYTES_MAX: usize = 64;
+/// The first format level with alerts, the volume names of nodes, and the node conditions from
+/// `DiskLow` on.
+pub const MONITORING_LEVEL: u32 = 4;
+/// Alert targets of one cluster. The leader sends to all of them at once.
+pub const ALERT_TARGETS_MAX: usize = 32;
+pub const ALERT_URL_BYTES_MAX: usize = 4_096;
+/// The range of an alert's delay and of a heartbeat's interval.
+pub const ALERT_PERIOD_MIN: Millis = Millis::from_secs(1);
+pub const ALERT_PERIOD_MAX: Millis = Millis::from_secs(86_400);
+pub const ALERT_DELAY_DEFAULT: Millis = Millis::from_secs(30);
+/// Open alerts and waiting messages of one target, which together must fit in a snapshot record.
+/// Further problems are sent when there is room.
+pub const ALERTS_OPEN_MAX: usize = 500;
+pub const ALERTS_QUEUED_MAX: usize = 200;
+/// Volume names in a node's description. A node that has more is never removed automatically.
+pub const DESCRIBED_VOLUMES_MAX: usize = 100;
+/// The shortest time after which a node that is down may be removed automatically.
+pub const REMOVE_DOWN_NODES_MIN: Millis = Millis::from_secs(10);
 /// Nodes that keep a copy of an image that is in no registry, so that it survives the loss of one.
 pub const IMAGE_REPLICAS: usize = 2;
 /// The first format level whose nodes send data to each other.

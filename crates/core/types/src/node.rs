@@ -168,6 +168,8 @@ pub struct NodeDescription {
     pub trust: String,
     /// The highest format level that its version supports. Zero before level 3.
     pub format_level: u32,
+    /// The named volumes on its own disk, sorted. `None` if they are unknown or too many to list.
+    pub volumes: Option<Vec<String>>,
 }
 
 impl NodeDescription {
@@ -183,6 +185,9 @@ impl NodeDescription {
         }
         if level < 3 {
             self.format_level = 0;
+        }
+        if level < crate::limits::MONITORING_LEVEL {
+            self.volumes = None;
         }
         self
     }
@@ -227,7 +232,7 @@ impl NodeStatus {
 pub enum ConditionCode {
     /// Its clock differs from the managers', so it doesn't campaign for leadership.
     ClockOff = 1,
-    /// A manager whose disk is full. It accepts no writes and doesn't lead.
+    /// Its disk is full. It only gets tasks that fit nowhere else, and a manager doesn't lead.
     DiskFull = 2,
     /// A manager whose store has stopped: only a restart of its daemon helps.
     StoreStopped = 3,
@@ -243,10 +248,18 @@ pub enum ConditionCode {
     PeerPath = 8,
     /// Packets of an encrypted network were seen unencrypted; they are dropped.
     ClearText = 9,
+    /// Its disk is nearly full.
+    DiskLow = 10,
+    /// Another host is running a copy of this node's data directory.
+    Cloned = 11,
+    /// The host no longer has the address that other nodes use.
+    AddressLost = 12,
+    /// It is stopping its tasks because the host is shutting down, and accepts no new ones.
+    ShuttingDown = 13,
 }
 
 impl ConditionCode {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 13] = [
         Self::ClockOff,
         Self::DiskFull,
         Self::StoreStopped,
@@ -256,7 +269,17 @@ impl ConditionCode {
         Self::DataPathBehind,
         Self::PeerPath,
         Self::ClearText,
+        Self::DiskLow,
+        Self::Cloned,
+        Self::AddressLost,
+        Self::ShuttingDown,
     ];
+
+    /// `true` if managers at format `level` can store the condition.
+    #[must_use]
+    pub fn is_known_at(self, level: u32) -> bool {
+        self < Self::DiskLow || level >= crate::limits::MONITORING_LEVEL
+    }
 
     #[must_use]
     pub fn from_number(number: i32) -> Option<Self> {
@@ -344,7 +367,9 @@ impl Node {
     /// `true` if the node may be given new tasks.
     #[must_use]
     pub fn is_schedulable(&self) -> bool {
-        self.status.state == NodeState::Ready && self.spec.availability == Availability::Active
+        self.status.state == NodeState::Ready
+            && self.spec.availability == Availability::Active
+            && !self.status.has(ConditionCode::ShuttingDown)
     }
 
     /// `true` if the node is gone, so that its tasks must be replaced at once.

@@ -33,9 +33,22 @@ pub struct SecretOrConfig {
     pub spec: SecretOrConfigSpec,
     /// Raft index of the last change of its content; zero: not known, from managers below level 3.
     pub content_version: u64,
+    /// How often its content has changed since the cluster began to keep version histories.
+    pub content_changes: u64,
 }
 
 impl SecretOrConfig {
+    /// The number of its content, counted from 1.
+    #[must_use]
+    pub const fn revision(&self) -> u64 {
+        self.content_changes + 1
+    }
+
+    #[must_use]
+    pub fn has_same_content(&self, other: &Self) -> bool {
+        self.spec.content == other.spec.content && self.spec.template == other.spec.template
+    }
+
     /// The content has not changed since this Raft index.
     #[must_use]
     pub fn content_since(&self) -> u64 {

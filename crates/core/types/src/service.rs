@@ -219,6 +219,20 @@ pub struct UpdateStatus {
     pub message: String,
 }
 
+impl UpdateStatus {
+    /// The start of Docker's message for an automatic rollback.
+    pub const ROLLED_BACK: &str = "update rolled back";
+    /// Follows the message of an update that can't continue on a node, and is followed by its name.
+    pub const WAITS_FOR_DISK: &str = "; waiting for free disk space on node ";
+
+    /// `true` if the update failed and is being rolled back, or has been.
+    #[must_use]
+    pub fn is_automatic_rollback(&self) -> bool {
+        matches!(self.state, UpdateState::RollbackStarted | UpdateState::RollbackCompleted)
+            && self.message.contains(Self::ROLLED_BACK)
+    }
+}
+
 /// One decider's explanation of why a service has not converged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceReason {

@@ -232,6 +232,12 @@ pub fn validate_cluster_spec(spec: &ClusterSpec, level: u32) -> Result<(), Fault
             return Err(Fault::invalid(crate::labels::WORKER_IMAGES, message));
         }
     }
+    if spec.labels.contains_key(crate::labels::REMOVE_DOWN_NODES)
+        && spec.remove_down_nodes_after().is_none()
+    {
+        let message = "must be a duration of at least 10s, such as 72h";
+        return Err(Fault::invalid("--remove-down-nodes", message));
+    }
     if spec.task_history_limit > TASK_HISTORY_MAX {
         return Err(Fault::invalid(
             "--task-history-limit",

@@ -14,6 +14,13 @@ impl Mount {
         static NONE: Labels = Labels::new();
         self.volume.as_ref().map_or(&NONE, |options| &options.labels)
     }
+
+    /// `true` if the volume's data is mounted from elsewhere, such as an NFS server.
+    #[must_use]
+    pub fn is_external(&self) -> bool {
+        let driver = self.volume.as_ref().and_then(|options| options.driver.as_ref());
+        driver.is_some_and(|driver| !driver.options.is_empty())
+    }
 }
 
 impl ServiceSpec {

@@ -33,6 +33,16 @@ pub(crate) struct Ledger {
     /// has the ID that the cluster's name had then, so a later build by the name's owner applies
     /// again.
     pub local: BTreeMap<String, Option<String>>,
+    /// Images that only tasks have asked for, by ID. They may be removed when the disk fills up.
+    pub fetched: BTreeMap<String, FetchedImage>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct FetchedImage {
+    /// Milliseconds since the Unix epoch.
+    pub at: u64,
+    /// The tags that it was fetched under. Any other tag is a user's.
+    pub names: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -131,6 +141,7 @@ impl Ledger {
         }
         self.received_earlier.retain(|key| key.1 != id);
         self.pulled.remove(id);
+        self.fetched.remove(id);
     }
 }
 

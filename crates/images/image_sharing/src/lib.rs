@@ -4,6 +4,7 @@
 //! node. A name that a manager has built never comes from a registry, and a worker's image is used
 //! only if no registry has that name.
 
+mod eviction;
 mod ledger;
 mod names;
 mod prune;
@@ -67,6 +68,8 @@ pub struct ImageSharing {
     was_manager: AtomicBool,
     fetches: Mutex<BTreeMap<String, Weak<Mutex<()>>>>,
     checks: Mutex<trust::Checks>,
+    /// The credentials that tasks last used, by registry.
+    logins: Mutex<BTreeMap<String, RegistryAuth>>,
     sent_bytes: AtomicU64,
     received_bytes: Arc<AtomicU64>,
 }
@@ -91,6 +94,7 @@ impl ImageSharing {
             was_manager: AtomicBool::new(false),
             fetches: Mutex::default(),
             checks: Mutex::default(),
+            logins: Mutex::default(),
             sent_bytes: AtomicU64::new(0),
             received_bytes: Arc::default(),
         }
@@ -239,6 +243,22 @@ impl ImageSharing {
     }
 
     async fn provide_for_task(
+        &self,
+        reference: &str,
+        login: Option<RegistryAuth>,
+    ) -> Result<(), RuntimeError> {
+        self.remember_login(reference, login.as_ref()).await;
+        let found = |it: &Self| it.runtime.images().find(reference).ok().flatten().map(|it| it.id);
+        let known = found(self);
+        let before = self.image_ids();
+        self.fetch_for_task(reference, login).await?;
+        if found(self) != known {
+            self.note_fetched(reference, &before).await;
+        }
+        Ok(())
+    }
+
+    async fn fetch_for_task(
         &self,
         reference: &str,
         login: Option<RegistryAuth>,

@@ -1,7 +1,8 @@
 //! Prunes this node's images without removing any of them from the cluster.
 //!
 //! Replicas stay. Any other image that the cluster has a record of is deleted only after another
-//! node has just verified its replica and the leader has agreed. Its names stay in force.
+//! node has just verified its replica and the leader has agreed. Its names stay in force. A
+//! registry's image stays if a service uses it or could be rolled back to it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use types::{ErrorCode, Fault, NodeId, SharedImage};
 use wire::v1::image_report::Report;
 
 use crate::ImageSharing;
+use crate::eviction::ImageNeed;
 use crate::names::REPORT_TIMEOUT;
 
 /// A node that takes this long to fail counts as unresponsive.
@@ -29,6 +31,7 @@ impl ImageSharing {
         // Names that are still on their way to the leader have no record that could protect them.
         let announced = timeout(REPORT_TIMEOUT, self.announce()).await;
         let mut has_leader = self.table.borrow().is_some() && matches!(announced, Ok(Ok(())));
+        let mut asks_leader = is_member && has_leader;
         let spares = self.replicas();
         let mut released = Vec::new();
         let mut silent = BTreeSet::new();
@@ -37,7 +40,14 @@ impl ImageSharing {
                 continue;
             }
             if !is_member || !self.may_be_shared(&id) {
-                released.push(id);
+                // Without a leader, a user must still be able to free the disk.
+                let image = self.runtime.images().find(&id)?.filter(|_| asks_leader);
+                let need = match image {
+                    Some(image) => self.image_need(&image).await,
+                    None => ImageNeed::Unneeded,
+                };
+                asks_leader &= need != ImageNeed::Unknown;
+                released.extend((need != ImageNeed::Needed).then_some(id));
             } else if has_leader
                 && (self.is_alone() || self.has_intact_replica_elsewhere(&id, &mut silent).await)
             {
@@ -113,7 +123,7 @@ impl ImageSharing {
         self.cluster.cluster_state().is_some_and(|state| state.nodes().nth(1).is_none())
     }
 
-    fn may_be_shared(&self, id: &str) -> bool {
+    pub(crate) fn may_be_shared(&self, id: &str) -> bool {
         let table = self.table.borrow();
         self.ledger.read().knows(id)
             || table.iter().flat_map(|table| table.records.keys()).any(|key| key.1 == id)

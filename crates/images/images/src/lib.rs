@@ -16,6 +16,7 @@ mod compression;
 pub mod diff;
 mod digest;
 mod disk_space;
+mod disk_usage;
 mod export;
 pub mod extract;
 #[doc(hidden)]
@@ -49,6 +50,7 @@ use interfaces::runtime::RuntimeError;
 use registry::RegistryClient;
 
 pub use crate::commit::{ImageDraft, NewImage};
+pub use crate::disk_usage::DiskUsage;
 pub use crate::gc::GcGuard;
 pub use crate::image::StoredImage;
 use crate::layer_stack::Pins;

@@ -17,6 +17,8 @@ const MANAGERS_MAX: usize = 64;
 #[derive(Debug)]
 pub(crate) struct ManagerChoice {
     managers: Vec<String>,
+    /// Tried after `managers`, and never replaced.
+    stable: Vec<String>,
     /// The leader's address, according to a manager.
     hint: Option<String>,
     /// The manager whose session just ended. The others are tried first.
@@ -27,7 +29,19 @@ pub(crate) struct ManagerChoice {
 
 impl ManagerChoice {
     pub(crate) fn new(managers: Vec<String>) -> Self {
-        Self { managers, hint: None, lost: None, next: 0, failures: 0 }
+        Self { managers, stable: Vec::new(), hint: None, lost: None, next: 0, failures: 0 }
+    }
+
+    /// Adds addresses that stay valid when the managers' addresses change. One that is not listed
+    /// is tried first, since the list is then probably out of date.
+    pub(crate) fn with_stable(self, stable: Vec<String>) -> Self {
+        let hint = stable.iter().find(|address| !self.managers.contains(address)).cloned();
+        Self { stable, hint, ..self }
+    }
+
+    fn candidates(&self) -> impl Iterator<Item = &String> {
+        let further = self.stable.iter().filter(|address| !self.managers.contains(address));
+        self.managers.iter().chain(further)
     }
 
     pub(crate) fn managers(&self) -> &[String] {
@@ -58,8 +72,8 @@ impl ManagerChoice {
     }
 
     fn next_in_turn(&mut self) -> Option<String> {
-        let count = self.managers.len();
-        let address = self.managers.get(self.next % count.max(1)).cloned();
+        let count = self.candidates().count();
+        let address = self.candidates().nth(self.next % count.max(1)).cloned();
         self.next = self.next.wrapping_add(1);
         address
     }
@@ -76,7 +90,7 @@ impl ManagerChoice {
 
     /// Returns the number of failed rounds through all managers.
     fn rounds(&self) -> u32 {
-        self.failures / (self.managers.len() as u32).max(1)
+        self.failures / (self.candidates().count() as u32).max(1)
     }
 
     /// Records a redirect, which may or may not name a leader.
@@ -145,6 +159,14 @@ mod tests {
         let waits: Vec<Millis> = (0..20).map(|_| choice.failed(&mut ids)).collect();
         assert!(waits[0] <= Millis(200) && waits.iter().all(|wait| *wait <= BACKOFF_CAP));
         assert!(waits[19] >= Millis(BACKOFF_CAP.0 / 2));
+    }
+
+    #[test]
+    fn a_stable_address_outlives_the_list() {
+        let mut choice = ManagerChoice::new(vec!["old".into()]).with_stable(vec!["name".into()]);
+        choice.learn(vec!["a".into()]);
+        let tried: Vec<String> = (0..4).filter_map(|_| choice.address()).collect();
+        assert_eq!(tried, ["name", "a", "name", "a"]);
     }
 
     #[test]

@@ -1,10 +1,12 @@
 //! Delays a task's readiness until its process listens on the service's published ports.
 //!
-//! A task that never listens runs anyway, and its status says so.
+//! A task that doesn't listen in time runs anyway, and its status says so until it does.
 
 use base::Millis;
 use interfaces::Clock;
 use interfaces::runtime::ContainerBackend;
+use types::task_errors::NOT_LISTENING;
+use types::{TaskState, TaskStatus};
 use wire::v1;
 
 use crate::task::TaskContext;
@@ -14,26 +16,38 @@ const LISTEN_TIMEOUT: Millis = Millis::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(crate) struct PortReadiness {
-    /// Ports to wait for. Empty once the task listens or the wait has timed out.
+    /// Ports to wait for. Empty once the task listens.
     ports: Vec<u16>,
     until: Option<Millis>,
-    missed: Option<String>,
+    /// The wait has timed out, and the task still doesn't listen.
+    is_late: bool,
 }
 
 impl PortReadiness {
-    pub(crate) fn new(assigned: Option<&v1::AssignedNetwork>) -> Self {
-        let ports = assigned.map_or(&[][..], |assigned| &assigned.listens);
+    /// `status` is the task's last one, which an earlier daemon may have reported.
+    pub(crate) fn new(assigned: Option<&v1::AssignedNetwork>, status: &TaskStatus) -> Self {
+        let is_late = status.is_not_listening();
+        let is_settled = status.state >= TaskState::Running && !is_late;
+        let ports = assigned.filter(|_| !is_settled).map_or(&[][..], |assigned| &assigned.listens);
         let ports = ports.iter().filter_map(|port| u16::try_from(*port).ok()).collect();
-        Self { ports, ..Self::default() }
+        Self { ports, until: None, is_late }
     }
 
+    /// `true` while the task must not count as running.
     pub(crate) const fn is_awaited(&self) -> bool {
+        self.is_watched() && !self.is_late
+    }
+
+    pub(crate) const fn is_watched(&self) -> bool {
         !self.ports.is_empty()
     }
 
     /// Returns the status message for a task that runs without listening on its published ports.
-    pub(crate) fn missed(&self) -> Option<&str> {
-        self.missed.as_deref()
+    pub(crate) fn missed(&self) -> Option<String> {
+        let ports: Vec<String> = self.ports.iter().map(u16::to_string).collect();
+        let seconds = LISTEN_TIMEOUT.0 / 1_000;
+        (self.is_late && self.is_watched())
+            .then(|| format!("{NOT_LISTENING} ({}) within {seconds} s", ports.join(", ")))
     }
 
     /// Waits until the task listens or the timeout expires. Cancel-safe.
@@ -46,22 +60,16 @@ impl PortReadiness {
         let until = *self.until.get_or_insert(Millis(now.0 + LISTEN_TIMEOUT.0));
         tokio::select! {
             biased;
-            () = node.runtime.wait_until_listening(id, &self.ports) => {}
-            () = node.clock.sleep_until(until) => {
-                let ports: Vec<String> = self.ports.iter().map(u16::to_string).collect();
-                let ports = ports.join(", ");
+            () = node.runtime.wait_until_listening(id, &self.ports) => self.ports.clear(),
+            () = node.clock.sleep_until(until), if !self.is_late => {
+                let ports = &self.ports;
                 tracing::warn!(
                     task.id = id,
-                    ports,
+                    ?ports,
                     "the task is not listening on its published ports"
                 );
-                self.missed = Some(format!(
-                    "started, but it did not listen on all of its published ports ({ports}) within \
-                     {} s",
-                    LISTEN_TIMEOUT.0 / 1_000
-                ));
+                self.is_late = true;
             }
         }
-        self.ports.clear();
     }
 }

@@ -6,6 +6,7 @@
 mod assignments;
 mod contact;
 mod directives;
+mod halt;
 mod heartbeat;
 mod log_uploads;
 mod network_check;
@@ -61,6 +62,8 @@ struct LocalTask {
     /// Names of the task's volumes.
     mounted: Vec<String>,
     isolation_stop: Option<Millis>,
+    /// The task was stopped for a shutdown of the host, whatever the managers want.
+    is_halted: bool,
 }
 
 enum Connection {
@@ -134,6 +137,7 @@ pub struct Agent<R, N, C, D> {
     secrets: watch::Sender<SecretsAndConfigs>,
     calls: mpsc::Sender<ManagerCall>,
     volumes: volumes::Volumes,
+    halt: watch::Receiver<bool>,
 }
 
 enum Wakeup {
@@ -146,6 +150,7 @@ enum Wakeup {
     Conditions,
     Uploaded,
     Volumes,
+    Halt,
     Checked(Option<CheckResult>),
 }
 
@@ -170,7 +175,7 @@ where
         let known =
             NodeDirectives { managers: stored.managers.clone(), ..NodeDirectives::default() };
         let (orders, orders_rx) = watch::channel(known);
-        let started = options.clock.monotonic();
+        let contact = ManagerContact::new(options.paths, options.clock.monotonic());
         let node = TaskContext {
             runtime: options.runtime,
             network: options.network,
@@ -183,11 +188,9 @@ where
         let (carried_tx, applied_maps) = watch::channel(0);
         let mut loops = JoinSet::new();
         loops.spawn(apply_queued(Arc::clone(&node), Arc::clone(&map_queue), carried_tx));
-        let hostname = match stored.name.is_empty() {
-            true => options.hostname,
-            false => stored.name.clone(),
-        };
+        let hostname = if stored.name.is_empty() { options.hostname } else { stored.name.clone() };
         let (volumes, ends) = volumes::Volumes::new(&stored.volumes);
+        let halt = watch::Sender::new(false);
         let agent = Self {
             node,
             dialer: Arc::new(options.dialer),
@@ -197,14 +200,15 @@ where
             hostname,
             description: options.description,
             conditions: options.conditions,
-            contact: ManagerContact::new(options.paths, started),
+            contact,
             last_acknowledged: watch::Sender::new(None),
             orders,
             updates,
             tasks: BTreeMap::new(),
             loops,
             revisions: BTreeMap::new(),
-            managers: ManagerChoice::new(stored.managers.clone()),
+            managers: ManagerChoice::new(stored.managers.clone())
+                .with_stable(options.stable_managers),
             stored,
             connection: Connection::Waiting { until: Millis::ZERO },
             network_maps: 0,
@@ -217,8 +221,9 @@ where
             secrets: watch::Sender::new(SecretsAndConfigs::default()),
             calls: options.calls,
             volumes,
+            halt: halt.subscribe(),
         };
-        Ok((agent, AgentHandle { directives: orders_rx, volumes: ends }))
+        Ok((agent, AgentHandle { directives: orders_rx, volumes: ends, halt }))
     }
 
     /// Adopts running containers, then serves until shutdown. Containers outlive this call.
@@ -238,6 +243,7 @@ where
                 cause = next_event(&mut self.connection) => cause,
                 Ok(()) = self.description.changed() => Wakeup::Described,
                 Ok(()) = self.conditions.changed() => Wakeup::Conditions,
+                Ok(()) = self.halt.changed() => Wakeup::Halt,
                 () = self.volumes.changed(&clock) => Wakeup::Volumes,
                 Some(_) = self.upload_tasks.join_next() => Wakeup::Uploaded,
                 Some(done) = self.checks.join_next() => Wakeup::Checked(done.ok()),
@@ -251,12 +257,13 @@ where
                 Wakeup::Message(None) => self.close_session("closed by the manager"),
                 Wakeup::Described => self.send_description(),
                 Wakeup::Conditions => self.send_heartbeat(),
-                Wakeup::Volumes => {}
+                Wakeup::Volumes | Wakeup::Halt => {}
                 Wakeup::Uploaded => self.uploads.retain(|_, upload| !upload.is_finished()),
                 Wakeup::Checked(done) => done.into_iter().for_each(|done| self.checked(done)),
                 Wakeup::Timer => self.on_timer(),
             }
             while self.loops.try_join_next().is_some() {}
+            self.advance_halt();
             self.report();
             self.follow_volumes();
         }
@@ -418,6 +425,8 @@ where
                 self.compare_clocks(now, response.time);
                 self.volumes.take_leases(&response);
             }
+            Some(In::Probe(probe)) => self.send(Out::Probe(probe)),
+            Some(In::Duplicate(duplicate)) => self.note_duplicate(duplicate),
             Some(In::Volumes(orders)) => self.apply_volume_orders(orders.orders)?,
             None => {}
         }
@@ -442,8 +451,11 @@ where
         let mut batch = Batch::default();
         for update in updates {
             match update {
-                TaskUpdate::Status(id, status) => {
+                TaskUpdate::Status(id, mut status) => {
                     let Some(task) = self.tasks.get_mut(&id) else { continue };
+                    if task.is_halted && status.state == TaskState::Shutdown {
+                        status.message = Some("the node shut down".into());
+                    }
                     task.status = status.clone();
                     task.stored.status = Some((&status).into());
                     batch.put.push((id, task.stored.clone()));

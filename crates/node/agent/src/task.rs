@@ -3,6 +3,7 @@
 //! A slow step is cancelled when the task is no longer wanted. Stopping and removing are retried
 //! until they succeed.
 
+mod files;
 mod volumes;
 
 use std::sync::Arc;
@@ -98,6 +99,13 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             let step =
                 decide_step(wanted, &self.status, &self.observation(), self.node.clock.now());
             let outcome = match step {
+                TaskStep::Wait
+                    if self.status.is_not_listening() && !self.listening.is_watched() =>
+                {
+                    let message = Some("started".into());
+                    self.report(TaskStatus { message, ..self.status.clone() }).await;
+                    StepOutcome::Done
+                }
                 TaskStep::Report(status) => {
                     self.report(status).await;
                     StepOutcome::Done
@@ -191,8 +199,10 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     }
 
     async fn report(&mut self, status: TaskStatus) {
-        let ports = self.network.ports.clone().filter(|_| status.state == TaskState::Running);
+        let ports = self.network.ports.clone().or_else(|| status.ports.clone());
+        let ports = ports.filter(|_| status.state == TaskState::Running);
         let message = self.listening.missed().filter(|_| status.state == TaskState::Running);
+        let message = message.or_else(|| self.failed_check(&status));
         let message = message.map(Into::into).or(status.message);
         let status = TaskStatus { ports, message, ..status };
         tracing::debug!(task.id = %self.identity.id, state = status.state.name(), "task updated");
@@ -207,6 +217,14 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         if is_over && !publishes {
             self.leave().await;
         }
+    }
+
+    /// Describes the health check that made the task fail, if one did.
+    fn failed_check(&self, status: &TaskStatus) -> Option<String> {
+        let is_unhealthy =
+            matches!(self.observed, TaskObservation::Running { health: Health::Unhealthy, .. });
+        let (code, output) = self.node.runtime.last_health_check(&self.id())?;
+        (is_unhealthy && status.has_failed()).then(|| lifecycle::describe_check(code, &output))
     }
 
     /// Detaches a finished task from its networks. The container is kept for its logs.
@@ -311,67 +329,6 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             None if self.node.runtime.find_image(reference).await?.is_some() => Ok(()),
             None => crate::pull(&self.node.runtime, reference, login).await,
         }
-    }
-
-    /// Provides secrets and configs. They are kept only in memory, so after a restart a manager has
-    /// to resend them.
-    async fn provide_files(&mut self) -> StepOutcome {
-        let mut data_files = self.secrets.clone();
-        let mut wanted = self.wanted.clone();
-        let files = loop {
-            let known = data_files.borrow_and_update().clone();
-            match secrets::files(&self.spec.container, &self.scope, &known) {
-                Ok(Some(files)) => break files,
-                Ok(None) => self.report_waiting().await,
-                Err(fault) => {
-                    let step = "cannot expand templates";
-                    let problem = fault.message;
-                    return StepOutcome::Failed(RuntimeError::Failed { step, problem });
-                }
-            }
-            tokio::select! {
-                biased;
-                _ = wanted.wait_for(|wanted| !is_wanted(*wanted)) => return StepOutcome::Cancelled,
-                changed = data_files.changed() => {
-                    if changed.is_err() { return StepOutcome::Cancelled }
-                }
-            }
-        };
-        self.given = files.iter().map(|(version, _)| *version).collect();
-        let files = files.into_iter().map(|(_, file)| file).collect();
-        match self.node.runtime.set_secrets_and_configs(&self.id(), files).await {
-            Ok(()) => StepOutcome::Done,
-            Err(error) => StepOutcome::Failed(error),
-        }
-    }
-
-    async fn report_waiting(&mut self) {
-        let message = "waiting for secrets and configs from a manager";
-        if self.status.message.as_deref() != Some(message) {
-            let status = TaskStatus { message: Some(message.into()), ..self.status.clone() };
-            self.report(status).await;
-        }
-    }
-
-    /// Updates the files whose content may change while the container runs.
-    async fn renew_files(&mut self) {
-        let known = self.secrets.borrow_and_update().clone();
-        let Ok(Some(files)) = secrets::files(&self.spec.container, &self.scope, &known) else {
-            return;
-        };
-        let versions: Vec<u64> = files.iter().map(|(version, _)| *version).collect();
-        let in_place: Vec<bool> = self.spec.container.files().map(|file| file.in_place).collect();
-        let is_new =
-            |number: usize| in_place[number] && self.given.get(number) != versions.get(number);
-        let files = files.into_iter().enumerate().filter(|(number, _)| is_new(*number));
-        let files: Vec<_> = files.map(|(_, (_, file))| file).collect();
-        if !files.is_empty()
-            && let Err(error) = self.node.runtime.set_secrets_and_configs(&self.id(), files).await
-        {
-            tracing::warn!(task.id = %self.identity.id, %error, "cannot refresh secrets");
-            return;
-        }
-        self.given = versions;
     }
 
     async fn start(&mut self) -> StepOutcome {
@@ -501,7 +458,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             TaskObservation::Running { health, .. } => Some(*health),
             _ => None,
         };
-        let awaits_listening = self.awaits_listening();
+        let awaits_listening = self.listening.is_watched();
         let renews = running && self.spec.container.files().any(|file| file.in_place);
         let isolated = self.spec.container.isolation_stop().filter(|_| running);
         tokio::select! {
@@ -556,7 +513,7 @@ async fn health_changed<R: ContainerBackend>(runtime: &R, id: &str, known: Optio
     }
 }
 
-fn is_wanted(wanted: DesiredTask) -> bool {
+pub(crate) fn is_wanted(wanted: DesiredTask) -> bool {
     matches!(wanted, DesiredTask::Desired(desired) if desired <= TaskState::Running)
 }
 

@@ -8,6 +8,8 @@ use nix::ifaddrs::getifaddrs;
 use serde::{Deserialize, Serialize};
 use types::Fault;
 
+use crate::swarm_dir::MemberSettings;
+
 /// The default manager port, the same as Swarm's.
 pub(crate) const PORT: u16 = 2377;
 
@@ -28,6 +30,15 @@ pub(crate) fn interfaces() -> Vec<Interface> {
         Some(Interface { name: entry.interface_name, address })
     })
     .collect()
+}
+
+/// `true` if this host has the address.
+pub(crate) fn is_local(address: IpAddr) -> bool {
+    has(&interfaces(), address)
+}
+
+fn has(interfaces: &[Interface], address: IpAddr) -> bool {
+    address.is_loopback() || interfaces.iter().any(|interface| interface.address == address)
 }
 
 /// Parses `--listen-addr`. Empty means `0.0.0.0:2377`.
@@ -69,6 +80,10 @@ pub(crate) struct DataPathAddress {
 }
 
 impl DataPathAddress {
+    fn is_fixed(&self) -> bool {
+        self.named.parse::<IpAddr>().is_ok()
+    }
+
     /// Returns the current address. The previous one is kept if the host still has it, or if no new
     /// one can be determined. The address family never changes: a host that is getting a new IPv4
     /// address may briefly have only an IPv6 address, which other nodes couldn't reach.
@@ -121,19 +136,93 @@ pub(crate) struct Addresses {
     pub(crate) listen: SocketAddr,
     pub(crate) advertise: SocketAddr,
     pub(crate) path: DataPathAddress,
+    /// See [`MemberSettings::advertise_from`].
+    pub(crate) advertise_from: Option<String>,
 }
 
 /// Resolves all three addresses on this host.
 pub(crate) fn read(listen: &str, advertise: &str, data_path: &str) -> Result<Addresses, Fault> {
     let interfaces = interfaces();
-    let listen = self::listen(listen, &interfaces)?;
+    resolve(self::listen(listen, &interfaces)?, advertise, data_path, &interfaces)
+}
+
+fn resolve(
+    listen: SocketAddr,
+    advertise: &str,
+    data_path: &str,
+    interfaces: &[Interface],
+) -> Result<Addresses, Fault> {
     let text = match advertise.is_empty() && !listen.ip().is_unspecified() {
         true => listen.to_string(),
         false => advertise.to_owned(),
     };
-    let advertise = self::advertise(advertise, listen, &interfaces)?;
-    let path = self::data_path(data_path, (&text, advertise), &interfaces)?;
-    Ok(Addresses { listen, advertise, path })
+    let advertise = self::advertise(advertise, listen, interfaces)?;
+    let path = self::data_path(data_path, (&text, advertise), interfaces)?;
+    let source = self::data_path("", (&text, advertise), interfaces)?;
+    let advertise_from = (source != path && !source.is_fixed()).then_some(source.named);
+    Ok(Addresses { listen, advertise, path, advertise_from })
+}
+
+/// Returns the settings with the host's new address, if it has lost one that Shoal chose or took
+/// from an interface.
+pub(crate) fn follow(known: &MemberSettings, interfaces: &[Interface]) -> Option<MemberSettings> {
+    let old = known.advertise.ip();
+    let is_shared = known.data_path.address == old;
+    let implied = is_shared.then(|| known.data_path.named.clone());
+    let source = DataPathAddress { named: known.advertise_from.clone().or(implied)?, address: old };
+    let new = Some(source.now(interfaces, None)).filter(|new| *new != old)?;
+    let mut moved = known.clone();
+    moved.advertise.set_ip(new);
+    if moved.listen.ip() == old {
+        moved.listen.set_ip(new);
+    }
+    if is_shared && !moved.data_path.is_fixed() {
+        moved.data_path.address = new;
+    }
+    Some(moved)
+}
+
+/// Returns the settings for `swarm set-address`. The listen address and the data path move along,
+/// unless they were set to something else that the host still has.
+pub(crate) fn change(
+    known: &MemberSettings,
+    advertise: &str,
+    data_path: &str,
+    interfaces: &[Interface],
+) -> Result<MemberSettings, Fault> {
+    let rename = |fault: Fault| match fault.field.as_str() {
+        "--advertise-addr" => {
+            Fault::invalid("ADDRESS", fault.message).hint("name an address or an interface")
+        }
+        _ => fault,
+    };
+    let old = known.advertise;
+    let any = SocketAddr::from(([0, 0, 0, 0], old.port()));
+    let mut new = resolve(any, advertise, data_path, interfaces).map_err(rename)?;
+    for (field, address) in
+        [("ADDRESS", new.advertise.ip()), ("--data-path-addr", new.path.address)]
+    {
+        if !has(interfaces, address) {
+            return Err(Fault::invalid(
+                field,
+                format!("this host does not have the address {address}"),
+            ));
+        }
+    }
+    new.listen = known.listen;
+    if new.advertise.port() != old.port() {
+        new.listen.set_port(new.advertise.port());
+    }
+    if !new.listen.ip().is_unspecified() || new.listen.is_ipv4() && new.advertise.is_ipv6() {
+        new.listen.set_ip(new.advertise.ip());
+    }
+    let is_separate = known.data_path.address != old.ip()
+        && has(interfaces, known.data_path.now(interfaces, None));
+    if data_path.is_empty() && is_separate {
+        let source = std::mem::replace(&mut new.path, known.data_path.clone());
+        new.advertise_from = (!source.is_fixed()).then_some(source.named);
+    }
+    Ok(MemberSettings::new(new, known.remotes.clone()))
 }
 
 fn parse(
@@ -268,6 +357,43 @@ mod tests {
         let both = host(&[("eth0", "10.0.0.5"), ("eth0", "10.0.0.7")]);
         assert_eq!(path.now(&both, None).to_string(), "10.0.0.5");
         assert!(data_path("eth1:80", ("", own), &before).is_err());
+    }
+
+    fn settings(advertise: &str, data_path: &str, host: &[Interface]) -> MemberSettings {
+        let addresses = resolve(listen("", host).unwrap(), advertise, data_path, host);
+        MemberSettings::new(addresses.unwrap(), Vec::new())
+    }
+
+    #[test]
+    fn the_advertised_address_only_follows_an_interface() {
+        let before = host(&[("eth0", "10.0.0.5"), ("eth1", "10.1.0.5")]);
+        let after = host(&[("eth0", "10.0.0.6"), ("eth1", "10.1.0.5")]);
+        for (advertise, data_path, expected) in [
+            ("eth0", "", Some("10.0.0.6:2377 10.0.0.6")),
+            ("eth0:99", "10.1.0.5", Some("10.0.0.6:99 10.1.0.5")),
+            ("eth1", "", None),
+            ("10.0.0.5", "", None),
+            ("10.0.0.5", "eth1", None),
+        ] {
+            let known = settings(advertise, data_path, &before);
+            assert!(follow(&known, &before).is_none() && follow(&known, &[]).is_none());
+            let moved = follow(&known, &after);
+            let moved = moved.map(|it| format!("{} {}", it.advertise, it.data_path.address));
+            assert_eq!(moved.as_deref(), expected, "{advertise} {data_path}");
+        }
+    }
+
+    #[test]
+    fn a_new_address_keeps_the_port_and_a_separate_data_path() {
+        let before = host(&[("eth0", "10.0.0.5"), ("eth1", "10.1.0.5")]);
+        let after = host(&[("eth0", "10.0.0.6"), ("eth1", "10.1.0.5")]);
+        for (data_path, expected) in [("", "10.0.0.6"), ("10.1.0.5", "10.1.0.5")] {
+            let known = settings("10.0.0.5:99", data_path, &before);
+            let moved = change(&known, "10.0.0.6", "", &after).unwrap();
+            assert_eq!(moved.advertise.to_string(), "10.0.0.6:99");
+            assert_eq!(moved.data_path.address.to_string(), expected);
+            assert_eq!(change(&known, "10.0.0.7", "", &after).err().unwrap().field, "ADDRESS");
+        }
     }
 
     #[test]

@@ -37,6 +37,11 @@ pub(super) fn check_leave(member: &Member, force: bool) -> Result<(), Fault> {
         0 | 1 => "Removing the last manager erases all current state of the swarm. Use `--force` \
                   to ignore this message. "
             .to_owned(),
+        all if all - 1 > all / 2 => format!(
+            "Removing this node leaves {} managers out of {all}, which keep the quorum if all of \
+             them are up. Demote it first, or use `--force` to suppress this message.",
+            all - 1
+        ),
         all => format!(
             "Removing this node leaves {} managers out of {all}. Without a Raft quorum your swarm \
              will be inaccessible. The only way to restore a swarm that has lost consensus is to \

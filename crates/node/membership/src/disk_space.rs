@@ -1,31 +1,36 @@
-//! Reports when a worker's disk is full. On a manager, the Raft store does that.
+//! Reports when this node's disk is nearly full, and when a worker's is full. On a manager, the
+//! Raft store reports the latter.
 
-use nix::sys::statvfs::statvfs;
 use types::{ConditionCode, NodeCondition};
 
 use crate::Membership;
 
-const CODES: &[ConditionCode] = &[ConditionCode::DiskFull];
 /// With less free space, a node may fail to store its assignments.
 const FLOOR_BYTES: u64 = 32 << 20;
+/// The warning ends this many percentage points below its threshold, so that it does not flap.
+const WARNING_MARGIN: u8 = 2;
 
 impl Membership {
-    /// Sets a node condition while the disk is full.
-    pub(super) fn check_disk_space(&self) {
-        let free = match statvfs(&self.options.data_dir) {
-            Ok(stat) => stat.blocks_available().saturating_mul(stat.fragment_size()),
-            Err(error) => {
-                tracing::warn!(%error, "cannot determine the free disk space");
-                return;
-            }
+    pub(super) fn check_disk_space(&self, is_manager: bool) {
+        let disk = match runtime::DiskUsage::of(&self.options.data_dir) {
+            Ok(disk) => disk,
+            Err(error) => return tracing::debug!(%error, "cannot determine the free disk space"),
         };
-        self.parts.conditions.send_if_modified(|known| {
-            let was_full = known.iter().any(|condition| condition.code == ConditionCode::DiskFull);
-            let message = format!("disk full below {}", self.options.data_dir.display());
-            let found = is_full(free, was_full)
-                .then(|| NodeCondition::new(ConditionCode::DiskFull, message));
-            node_network::set_conditions(known, CODES, found.into_iter().collect())
+        let dir = self.options.data_dir.display();
+        let threshold = self.options.disk_warning_percent;
+        let margin = if self.has_condition(ConditionCode::DiskLow) { WARNING_MARGIN } else { 0 };
+        let low = (threshold < 100 && disk.percent + margin > threshold).then(|| {
+            let message = format!("the disk of {dir} is more than {threshold}% full");
+            NodeCondition::new(ConditionCode::DiskLow, message)
         });
+        self.set_condition(ConditionCode::DiskLow, low);
+        if !is_manager {
+            let full =
+                is_full(disk.free_bytes, self.has_condition(ConditionCode::DiskFull)).then(|| {
+                    NodeCondition::new(ConditionCode::DiskFull, format!("disk full below {dir}"))
+                });
+            self.set_condition(ConditionCode::DiskFull, full);
+        }
     }
 }
 

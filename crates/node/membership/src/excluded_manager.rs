@@ -4,7 +4,9 @@
 
 use std::time::{Duration, Instant};
 
+use agent::NodeDirectives;
 use anyhow::{Context as _, Result};
+use types::ErrorCode;
 
 use super::{Member, Membership};
 use crate::{checks, leader_calls};
@@ -25,15 +27,27 @@ impl ExclusionTimer {
 }
 
 impl Membership {
-    /// Returns `true` if this node runs a manager that is no longer a Raft member.
-    pub(super) async fn is_excluded(&self, managers: &[String]) -> bool {
-        let active = self.active.lock().await;
-        let Some(member) = &active.member else { return false };
-        if member.manager.is_none() {
+    /// Returns `true` if this node runs a manager that is no longer a Raft member. If the managers
+    /// merely list it under an old address, it asks them to change that.
+    pub(super) async fn is_excluded(&self, orders: &NodeDirectives) -> bool {
+        let member = self.status.member_now().filter(|member| member.manager.is_some());
+        let Some(address) = member.map(|member| member.settings.advertise.to_string()) else {
+            return false;
+        };
+        // Without a session, this host could still turn out to be a copy.
+        if !orders.connected || orders.managers.is_empty() || orders.managers.contains(&address) {
             return false;
         }
-        let is_listed = managers.contains(&member.settings.advertise.to_string());
-        !managers.is_empty() && !is_listed
+        let Err(fault) = self.announce_address().await else { return false };
+        // An older leader can't change an address, but it accepts this node as a new member.
+        let is_excluded = matches!(
+            fault.code,
+            ErrorCode::NotFound | ErrorCode::PermissionDenied | ErrorCode::Unimplemented
+        );
+        if !is_excluded {
+            tracing::warn!(%fault, "cannot change this manager's address; retrying");
+        }
+        is_excluded
     }
 
     /// Replaces the running manager with one that joins Raft as a new member.
@@ -49,7 +63,7 @@ impl Membership {
             part.stop().await;
         }
         self.dir.clear_raft(checks::replaced_log()?)?;
-        member.settings.remotes = managers.to_vec();
+        member.settings.set_remotes(managers);
         self.dir.save(&member.settings)?;
         let part = self.open_manager(&member.settings, &member.tls, raft_id).await?;
         member.manager = Some(part);

@@ -51,7 +51,8 @@ impl Membership {
         let parts = self.manager_parts(&settings, &tls, raft_id);
         let reformed = wiring::reform(parts).await;
         let settings = if reformed.is_ok() { settings } else { known };
-        let started = match self.dir.save(&settings) {
+        let saved = self.dir.save(&settings).and_then(|()| self.dir.set_original(None));
+        let started = match saved {
             Ok(()) => self.start_member(settings.clone()).await,
             Err(error) => Err(error),
         };
@@ -72,7 +73,7 @@ impl Membership {
         })
     }
 
-    fn own_tls(&self) -> anyhow::Result<Arc<NodeTls>> {
+    pub(super) fn own_tls(&self) -> anyhow::Result<Arc<NodeTls>> {
         let stored = self.dir.identity().load()?.context("this node's certificate is missing")?;
         Ok(NodeTls::new(&stored.key, &stored.chain_pem, &stored.roots_pem)?)
     }

@@ -43,11 +43,12 @@ impl Membership {
             &self.options.hostname,
         )
         .await?;
-        let managers = issued.managers.clone();
-        let settings = MemberSettings::new(addresses, managers);
+        let mut settings = MemberSettings::new(addresses, remotes);
+        settings.set_remotes(&issued.managers);
         let joined = JoinedNode {
             node: wire::id(&issued.node_id, "node_id")?,
             is_manager: issued.role == NodeRole::Manager as i32,
+            warnings: issued.warnings.clone(),
         };
         active.mark_starting();
         match self.start_joined(settings, key, issued).await {

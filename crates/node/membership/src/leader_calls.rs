@@ -217,6 +217,33 @@ pub(crate) async fn leave_managers(tls: &Arc<NodeTls>, managers: &[String]) -> R
     .map(drop)
 }
 
+/// Asks the leader to change this manager's address.
+pub(crate) async fn set_address(
+    tls: &Arc<NodeTls>,
+    managers: &[String],
+    raft_id: u64,
+    address: &str,
+) -> Result<(), Fault> {
+    call_as_member(tls, managers, |channel| async move {
+        let request = v1::SetAddressRequest { raft_id, address: address.to_owned() };
+        MembershipClient::new(channel).set_address(request).await
+    })
+    .await
+    .map(drop)
+}
+
+/// Tells the leader that this host is a rejected copy, trying each manager once.
+pub(crate) async fn report_copy(tls: &Arc<NodeTls>, managers: &[String], limit: Duration) {
+    for address in managers {
+        let Ok(leader) = leader_at(tls, address, limit).await else { continue };
+        let Ok(channel) = own_channel(&leader, tls) else { continue };
+        let mut client = DispatcherClient::new(channel);
+        let _ = tokio::time::timeout(limit, client.managers(v1::ManagersRequest { is_copy: true }))
+            .await;
+        return;
+    }
+}
+
 /// Looks up a network on the leader.
 pub(crate) async fn find_network(
     tls: &Arc<NodeTls>,
@@ -287,7 +314,9 @@ pub(crate) async fn leader_at(
     limit: Duration,
 ) -> Result<String, String> {
     let requested = async {
-        DispatcherClient::new(own_channel(address, tls)?).managers(v1::ManagersRequest {}).await
+        DispatcherClient::new(own_channel(address, tls)?)
+            .managers(v1::ManagersRequest::default())
+            .await
     };
     let response =
         tokio::time::timeout(limit, requested).await.map_err(|_| "it is not responding")?;

@@ -49,6 +49,7 @@ impl Membership {
         }
         active.error = None;
         active.locked = false;
+        self.set_condition(types::ConditionCode::ShuttingDown, None);
         self.parts.image_sharing.forget_cluster();
         let graces = self.stop_graces();
         // Remove the membership file first.

@@ -8,20 +8,24 @@ mod address;
 mod checks;
 mod cluster_backup;
 mod cluster_link;
+mod copies;
 mod data_path;
 mod disk_space;
 mod excluded_manager;
 mod force_new_cluster;
+mod host_checks;
 mod incoming_calls;
 mod init;
 mod join;
 mod leader_calls;
 mod leave;
+mod readdress;
 mod renewal;
 mod requests;
 mod restore;
 #[cfg(test)]
 mod rpc_access;
+mod shutdown;
 mod status;
 mod swarm_dir;
 mod udp_ports;
@@ -43,7 +47,7 @@ use pki::NodeTls;
 use runtime::ContainerRuntime;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
-use types::{ErrorCode, Fault, NodeCondition, NodeDescription, NodeId};
+use types::{ConditionCode, ErrorCode, Fault, NodeCondition, NodeDescription, NodeId};
 use wiring::{ManagerOptions, RunningManager};
 
 pub use cluster_backup::{fetch_cluster_backup, schedule_cluster_backup};
@@ -54,6 +58,7 @@ pub use status::{MembershipStatus, StatusWatch};
 pub use swarm_dir::SwarmDir;
 
 use incoming_calls::Handlers;
+use readdress::ManagerBinding;
 use renewal::run_renewal;
 use swarm_dir::MemberSettings;
 
@@ -66,6 +71,8 @@ pub struct MembershipOptions {
     pub data_dir: PathBuf,
     pub hostname: String,
     pub raft_timing: store::RaftTiming,
+    /// The node reports a disk that is fuller than this. 100 turns that off.
+    pub disk_warning_percent: u8,
 }
 
 /// The parts of the node that take on more work while it is in a cluster.
@@ -122,6 +129,8 @@ impl Active {
 
 struct Member {
     settings: MemberSettings,
+    /// As it was when the membership started.
+    binding: ManagerBinding,
     tls: Arc<NodeTls>,
     manager: Option<RunningManager>,
     agent: AgentHandle,
@@ -162,7 +171,7 @@ impl Membership {
         let started = match self.dir.load() {
             // Outside a cluster, no cluster state needs to be kept.
             Ok(None) => return self.forget_networks().await,
-            Ok(Some(settings)) => self.start_member(settings).await,
+            Ok(Some(settings)) => self.resume_member(settings).await,
             Err(error) => Err(error),
         };
         match started {
@@ -179,6 +188,18 @@ impl Membership {
                 active.error = Some(checks::explain_failed_start(&self.dir, &error));
             }
         }
+    }
+
+    async fn resume_member(self: &Arc<Self>, settings: MemberSettings) -> Result<Member> {
+        if let Some(original) = self.dir.original() {
+            anyhow::bail!(copies::rejection(&original));
+        }
+        // A locked manager can't check for its original, so it must not take a new address yet.
+        self.own_tls()?;
+        if let Some(original) = self.find_original(&settings).await {
+            anyhow::bail!(self.record_rejection(&original));
+        }
+        self.start_member(self.follow_host(settings)?).await
     }
 
     async fn start_member(self: &Arc<Self>, settings: MemberSettings) -> Result<Member> {
@@ -216,7 +237,14 @@ impl Membership {
         tls: &Arc<NodeTls>,
         raft_id: u64,
     ) -> Result<RunningManager> {
-        RunningManager::start(self.manager_parts(settings, tls, raft_id)).await
+        let mut parts = self.manager_parts(settings, tls, raft_id);
+        // A new manager with a wrong address must fail, but one that has lost it keeps working.
+        if self.dir.has_log() {
+            let binding = ManagerBinding::of(settings);
+            parts.listen = binding.listen;
+            binding.detour.inspect(|local| tls.reach_self_at(settings.advertise, *local));
+        }
+        RunningManager::start(parts).await
     }
 
     fn manager_parts(
@@ -250,6 +278,7 @@ impl Membership {
     ) -> Result<Member> {
         self.report_trusted_cas(&tls);
         let (stop_agent, stopped) = watch::channel(false);
+        let own_port = manager.is_some().then(|| settings.advertise.to_string());
         let options = wiring::AgentOptions {
             node: NodeId(tls.identity().node),
             hostname: self.options.hostname.clone(),
@@ -260,6 +289,7 @@ impl Membership {
             db: Arc::new(TaskDb::open(&self.dir.tasks())?),
             ids: self.parts.ids.fork(),
             managers: settings.remotes.clone(),
+            stable_managers: own_port.into_iter().chain(settings.named_remotes()).collect(),
             description: self.description.subscribe(),
             conditions: self.parts.conditions.subscribe(),
             paths: self.network().path_links(),
@@ -267,6 +297,7 @@ impl Membership {
             images: Some(self.parts.image_sharing.agent_links()),
         };
         let (agent, handle) = wiring::agent(options, stopped)?;
+        handle.halt.send_replace(self.has_condition(ConditionCode::ShuttingDown));
         let managers = handle.directives.borrow().managers.clone();
         self.block_manager_ports(&settings, &managers).await;
         let agent_task = tokio::spawn(agent);
@@ -282,7 +313,9 @@ impl Membership {
                 volumes
             );
         });
-        Ok(Member { settings, tls, manager, agent: handle, agent_task, stop_agent, background })
+        let binding = ManagerBinding::of(&settings);
+        let agent = handle;
+        Ok(Member { settings, binding, tls, manager, agent, agent_task, stop_agent, background })
     }
 
     /// Stops everything that the membership started. Containers keep running.
@@ -303,7 +336,7 @@ impl Membership {
         }
         match (role, member.manager.is_some()) {
             (pki::CertificateRole::Manager, false) => {
-                member.settings.remotes = managers.to_vec();
+                member.settings.set_remotes(managers);
                 self.dir.save(&member.settings)?;
                 self.dir.clear_raft(checks::replaced_log()?)?;
                 let part = self.start_manager(&member.settings, &member.tls).await?;

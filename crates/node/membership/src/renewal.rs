@@ -90,7 +90,7 @@ impl Membership {
     }
 }
 
-/// Clock jumps and a full disk are detected within this time.
+/// Clock jumps are detected within this time.
 const POLL_PERIOD: Duration = Duration::from_secs(10);
 
 /// Renews the certificate before it expires, and whenever the desired role changes.
@@ -143,7 +143,7 @@ pub(super) async fn run_renewal(
             }
             continue;
         }
-        let left = strayed.left(node.is_excluded(&wanted.managers).await, Instant::now());
+        let left = strayed.left(node.is_excluded(&wanted).await, Instant::now());
         let must_rejoin = left == Some(Duration::ZERO);
         if let Err(error) = node.follow_role(&wanted.managers, must_rejoin).await {
             tracing::warn!(error = format!("{error:#}"), "cannot change role; retrying");
@@ -152,9 +152,6 @@ pub(super) async fn run_renewal(
         }
         if must_rejoin {
             strayed = ExclusionTimer::default();
-        }
-        if role == NodeRole::Worker {
-            node.check_disk_space();
         }
         let wait = due.since(now).as_duration().min(left.unwrap_or(POLL_PERIOD).min(POLL_PERIOD));
         tokio::select! {

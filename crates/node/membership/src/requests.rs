@@ -46,8 +46,9 @@ pub struct JoinOptions {
 }
 
 /// The result of joining a cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinedNode {
     pub node: NodeId,
     pub is_manager: bool,
+    pub warnings: Vec<String>,
 }

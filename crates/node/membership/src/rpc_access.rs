@@ -57,7 +57,7 @@ const RPCS: &[(Access, &str, &[&str])] = &[
             "PublishLogs",
         ],
     ),
-    (Access::Managers, "shoal.v1.Membership", &["Join", "Leave"]),
+    (Access::Managers, "shoal.v1.Membership", &["Join", "Leave", "SetAddress"]),
     (
         Access::Managers,
         "shoal.v1.Control",

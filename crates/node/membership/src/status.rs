@@ -17,7 +17,7 @@ use pki::NodeTls;
 use tokio::sync::{MutexGuard, watch};
 use types::{ClusterId, ErrorCode, Fault, NodeId};
 
-use super::{Active, Member, Membership, unlock};
+use super::{Active, Member, Membership, copies, unlock};
 use crate::swarm_dir::MemberSettings;
 
 /// How long a reader waits for a membership that is starting. A manager's store took 7 s to open on
@@ -76,7 +76,9 @@ pub(super) struct PublishedStatus {
 pub(super) struct PublishedMember {
     pub settings: MemberSettings,
     pub tls: Arc<NodeTls>,
-    manager: Option<ClusterApi>,
+    pub manager: Option<ClusterApi>,
+    pub binding: crate::readdress::ManagerBinding,
+    pub halt: watch::Sender<bool>,
     pub orders: watch::Receiver<NodeDirectives>,
 }
 
@@ -91,6 +93,8 @@ impl PublishedStatus {
             tls: Arc::clone(&member.tls),
             manager: member.manager.as_ref().map(|manager| manager.cluster.clone()),
             orders: member.agent.directives.clone(),
+            binding: member.binding,
+            halt: member.agent.halt.clone(),
         };
         let member = active.member.as_ref().map(member);
         let error = active.error.clone();
@@ -193,6 +197,11 @@ impl StatusWatch {
         settled(&self.published).await.member
     }
 
+    /// Like [`Self::member`], without waiting.
+    pub(super) fn member_now(&self) -> Option<PublishedMember> {
+        self.published.borrow().member.clone()
+    }
+
     /// This node's certificate and the managers' addresses; `None` outside a cluster.
     pub(super) async fn contact(&self) -> Option<(Arc<NodeTls>, Vec<String>)> {
         let shown = settled(&self.published).await;
@@ -237,6 +246,7 @@ impl StatusWatch {
             address: member.settings.advertise.ip().to_string(),
             managers,
             error,
+            copy: copies::running_copy(&orders).map(str::to_owned),
         }
     }
 }

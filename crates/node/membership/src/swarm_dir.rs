@@ -16,6 +16,7 @@ use wiring::ManagerKeys;
 use crate::address::{Addresses, DataPathAddress};
 
 const FORMAT: u32 = 1;
+const COPY_MARK: &str = "copy-of";
 
 /// Addresses of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,14 +29,29 @@ pub(crate) struct MemberSettings {
     pub advertise: SocketAddr,
     /// Address of the data path.
     pub data_path: DataPathAddress,
-    /// The manager addresses that were given when joining.
+    /// The managers' addresses when this node joined, and any host names that it joined by.
     pub remotes: Vec<String>,
+    /// The interface that `advertise` follows, or empty for the host's only address. It is only
+    /// written if the data path doesn't imply it, because earlier releases reject unknown fields.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub advertise_from: Option<String>,
 }
 
 impl MemberSettings {
     pub(crate) fn new(addresses: Addresses, remotes: Vec<String>) -> Self {
-        let Addresses { listen, advertise, path: data_path } = addresses;
-        Self { format: FORMAT, listen, advertise, data_path, remotes }
+        let Addresses { listen, advertise, path: data_path, advertise_from } = addresses;
+        Self { format: FORMAT, listen, advertise, data_path, remotes, advertise_from }
+    }
+
+    /// The managers that are known by a host name, which stays valid when their address changes.
+    pub(crate) fn named_remotes(&self) -> impl Iterator<Item = String> {
+        self.remotes.iter().filter(|remote| remote.parse::<SocketAddr>().is_err()).cloned()
+    }
+
+    /// Replaces the managers' addresses, and keeps their names.
+    pub(crate) fn set_remotes(&mut self, managers: &[String]) {
+        let names = self.named_remotes().filter(|name| !managers.contains(name));
+        self.remotes = managers.iter().cloned().chain(names).collect();
     }
 }
 
@@ -111,6 +127,21 @@ impl SwarmDir {
     pub(crate) fn save(&self, settings: &MemberSettings) -> Result<()> {
         let text = serde_json::to_string_pretty(settings).context("settings as JSON")?;
         pki::write_atomic(&self.settings(), text.as_bytes(), 0o600).context("node.json")?;
+        Ok(())
+    }
+
+    /// The address of the node that this host was rejected as a copy of.
+    pub(crate) fn original(&self) -> Option<String> {
+        fs::read_to_string(self.path.join(COPY_MARK)).ok()
+    }
+
+    pub(crate) fn set_original(&self, address: Option<&str>) -> Result<()> {
+        let path = self.path.join(COPY_MARK);
+        match address {
+            Some(address) => pki::write_atomic(&path, address.as_bytes(), 0o600)?,
+            None if path.exists() => fs::remove_file(&path)?,
+            None => {}
+        }
         Ok(())
     }
 

@@ -47,6 +47,13 @@ impl NodeTasks {
     pub(crate) fn start_reporting(&mut self, node: &Arc<Node>) {
         self.reporting.spawn(refresh_description(Arc::clone(node)));
         self.reporting.spawn(Arc::clone(&node.usage).run());
+        self.reporting.spawn(Arc::clone(&node.membership).watch_host());
+        let node = Arc::clone(node);
+        self.reporting.spawn(async move {
+            node.image_sharing
+                .run_eviction(&node.options.data_dir, node.options.disk.image_gc)
+                .await;
+        });
     }
 
     /// Stops everything that the daemon runs for the node. Containers keep running.
@@ -62,7 +69,7 @@ impl NodeTasks {
     }
 }
 
-/// Keeps the images, devices and data path in the node's description up to date.
+/// Keeps the images, devices, volumes and data path in the node's description up to date.
 async fn refresh_description(node: Arc<Node>) {
     loop {
         let images = node.runtime.list_images().await.unwrap_or_default();
@@ -76,9 +83,19 @@ async fn refresh_description(node: Arc<Node>) {
         references.sort();
         references.dedup();
         let devices = node.runtime.devices().await;
-        let description = node.machine.description(&node.options, references, devices);
+        let mut description = node.machine.description(&node.options, references, devices);
+        description.volumes = volume_names(&node);
         node.membership.update_description(description).await;
         // A new encryption key must not wait for the period, because peers are waiting for it.
         let _ = tokio::time::timeout(DESCRIBE_PERIOD, node.network.description_changed()).await;
     }
+}
+
+/// The named volumes whose data is on this node's disk. Returns `None` if they can't all be listed.
+fn volume_names(node: &Node) -> Option<Vec<String>> {
+    let volumes = node.runtime.volumes().list().ok()?.into_iter();
+    let local = volumes.filter(|volume| !volume.anonymous && volume.options.is_empty());
+    let mut names: Vec<String> = local.map(|volume| volume.name).collect();
+    names.sort();
+    (names.len() <= types::limits::DESCRIBED_VOLUMES_MAX).then_some(names)
 }

@@ -39,10 +39,26 @@ pub struct NodeOptions {
     /// Generic resources, such as GPUs.
     pub resources: types::GenericResources,
     pub raft_timing: store::RaftTiming,
+    pub disk: DiskThresholds,
     /// The address of the Prometheus endpoint.
     pub metrics_addr: Option<SocketAddr>,
     /// The commit that this binary was built from.
     pub commit: &'static str,
+}
+
+/// How full the data directory's disk may get, in percent. 100 turns a threshold off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskThresholds {
+    /// Above this, the node removes unused images that it fetched for tasks.
+    pub image_gc: u8,
+    /// Above this, the node reports a problem.
+    pub warning: u8,
+}
+
+impl Default for DiskThresholds {
+    fn default() -> Self {
+        Self { image_gc: 85, warning: 90 }
+    }
 }
 
 /// All parts of a running node.
@@ -153,6 +169,7 @@ impl NodeOptions {
             data_dir: self.data_dir.clone(),
             hostname: self.hostname.clone(),
             raft_timing: self.raft_timing,
+            disk_warning_percent: self.disk.warning,
         }
     }
 }

@@ -60,6 +60,7 @@ impl HostInfo {
             devices,
             named,
             trust: String::new(),
+            volumes: None,
             format_level: types::limits::FORMAT_LEVEL,
         }
     }

@@ -30,6 +30,7 @@ use crate::ManagerKeys;
 
 /// How long the loops may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The keep-alive interval for idle connections, and its timeout.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// The limit on queued connections for each protocol.
@@ -96,7 +97,8 @@ impl RunningManager {
             broker.clone(),
             parts.conditions.subscribe(),
         )?;
-        let certificates = CertificateApi::new(store.clone(), clock, source());
+        let certificates =
+            CertificateApi::new(store.clone(), clock, source(), Arc::clone(&parts.tls));
         let managers = ManagerServices {
             store: store.clone(),
             clock,
@@ -127,6 +129,7 @@ impl RunningManager {
         let reported = parts.conditions.clone();
         tasks.spawn(conditions::run(store.clone(), data_dir, reported, stopped.clone()));
         tasks.spawn(cluster.events().clone().run(store.clone(), stopped.clone()));
+        tasks.spawn(run_until_stopped(stopped.clone(), cluster.clone().run_alerts()));
         open_port(&mut tasks, listener, &parts.tls, managers, stopped)?;
         Ok(Self { cluster, store, stop, tasks })
     }
@@ -143,6 +146,11 @@ impl RunningManager {
     }
 
     async fn stop_all(mut self) {
+        // Handing over is quicker than the election that would follow, and no write is refused.
+        if self.cluster.is_leader() {
+            let _ =
+                tokio::time::timeout(HANDOVER_TIMEOUT, self.store.raft().transfer_leader()).await;
+        }
         self.stop.send_replace(true);
         let all = async { while self.tasks.join_next().await.is_some() {} };
         if tokio::time::timeout(STOP_TIMEOUT, all).await.is_err() {

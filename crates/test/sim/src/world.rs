@@ -254,6 +254,7 @@ impl World {
             db: Arc::clone(&state.db),
             ids,
             managers: (0..self.plan.managers).map(address).collect(),
+            stable_managers: Vec::new(),
             description,
             conditions,
             paths: agent::PathLinks {

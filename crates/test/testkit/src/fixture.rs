@@ -4,6 +4,7 @@
 //! now     12:00:00                          time of day of the decision
 //! limit   2                                 task history limit
 //! node    a ready drain=60s cpu=2 mem=1GiB label.zone=x arch=arm64 role=manager since=90s
+//! node    b ready full                      its disk is full
 //! service web replicas=3 constraint=node.labels.zone==x reserve.cpu=0.5 restart=on-failure …
 //! service web job=5/2 label.shoal.schedule=@daily update.order=start-first rollback.delay=3s …
 //! change  web image=other                   a later revision of the service
@@ -11,6 +12,7 @@
 //! run     web since=11:59:00 ended=…        the last run of a job, with its current template
 //! balance web moves=2 since=11:59:00
 //! task    web.1 @a running desired=shutdown rev=old age=90s ran=5s exit=1
+//! task    web.2 @a failed error=rebooted    or `error=full`, for a full disk
 //! tally   web.1 attempts=2 resume=12:00:05
 //! reason  web scheduler no-suitable-node since=11:59:58 count=2 no suitable node (…)
 //! gone    web                               the service was removed after its tasks were made
@@ -246,6 +248,7 @@ impl Builder {
                 state: TaskState::from_name(state)?,
                 at: self.now - age,
                 exit_code: pairs.get("exit").and_then(|v| v.parse().ok()),
+                error: pairs.get("error").map(|word| task_error(word).into()),
                 // How long it ran, or runs.
                 ran_since: match pairs.get("ran") {
                     Some(length) => self.now - age - seconds(length)?,
@@ -340,6 +343,7 @@ fn node(words: &[&str], now: Timestamp) -> Option<Node> {
         ..Resources::default()
     };
     let architecture = (*pairs.get("arch").unwrap_or(&"x86_64")).to_owned();
+    let conditions = Vec::from_iter(has("full").then(full_disk));
     Some(Node {
         id: node_id(name),
         meta: ObjectMeta::default(),
@@ -354,7 +358,7 @@ fn node(words: &[&str], now: Timestamp) -> Option<Node> {
             devices: pairs.get("device").map(|v| (*v).to_owned()).into_iter().collect(),
             ..NodeDescription::default()
         },
-        status: NodeStatus { state, since: now - since, ..NodeStatus::default() },
+        status: NodeStatus { state, since: now - since, conditions, ..NodeStatus::default() },
         role,
         manager: None,
         number: 1,
@@ -363,6 +367,19 @@ fn node(words: &[&str], now: Timestamp) -> Option<Node> {
             .get("drain")
             .map_or(Some(Timestamp::ZERO), |v| Some(now - seconds(v)?))?,
     })
+}
+
+fn full_disk() -> types::NodeCondition {
+    let code = types::ConditionCode::DiskFull;
+    types::NodeCondition { code, message: "disk full below /data".into(), ports: Vec::new() }
+}
+
+fn task_error(word: &str) -> &str {
+    match word {
+        "rebooted" => types::task_errors::NODE_RESTARTED,
+        "full" => "No space left on device (os error 28)",
+        other => other,
+    }
 }
 
 fn spec(words: &[&str]) -> Option<ServiceSpec> {

@@ -76,12 +76,12 @@ async fn handle_client(
         request
     };
     for _ in 0..FORWARD_ATTEMPTS_MAX {
-        let replaced = cluster.leader().wait_until_replaced();
         let address = match cluster.leader().locate().await {
             LeaderLocation::Local => return Ok(serve(cluster.clone(), call()).await),
             LeaderLocation::NoLeader => break,
             LeaderLocation::Remote(address) => address,
         };
+        let replaced = cluster.leader().wait_until_replaced(&address);
         let channel = cluster.leader().channel(&address)?;
         let requested = channel.oneshot(call().map(tonic::body::Body::new));
         match unless_replaced(requested, replaced).await {

@@ -40,7 +40,7 @@ pub(super) fn node(cluster: &ClusterApi, view: &Snapshot, node: &Node) -> v1::No
         node: Some(node.into()),
         leader: facts.leader,
         reachable: facts.reachable,
-        conditions: facts.conditions.into_iter().map(|c| c.message).collect(),
+        conditions: facts.status_conditions(),
         tasks: facts.tasks,
     }
 }

@@ -1,13 +1,17 @@
 //! Handlers for the cluster's objects, which run on a manager.
 //!
-//! A handler reads the snapshot that it is given, and makes changes through [`manager::Turn`].
+//! A handler reads the snapshot that it is given, and makes changes through
+//! [`manager::ClusterRequest`].
 
+pub(crate) mod alerts;
 pub(crate) mod cluster_backup;
 pub(crate) mod containers;
 pub(crate) mod explain;
+pub(crate) mod history;
 pub(crate) mod logs;
 pub(crate) mod network_check;
 pub(crate) mod networks;
+pub(crate) mod node_disks;
 pub(crate) mod nodes;
 pub(crate) mod objects;
 pub(crate) mod overview;

@@ -5,9 +5,11 @@
 mod container;
 pub mod create;
 mod event;
+mod history;
 mod image;
 mod info;
 mod log;
+mod monitoring;
 mod network;
 mod network_check;
 mod node;
@@ -24,11 +26,13 @@ use serde::{Deserialize, Serialize};
 
 pub use container::{ContainerState, ContainerSummary, HostSummary, add_settings};
 pub use event::{Actor, Event};
+pub use history::{DEPLOY_HEADER, FileRevision, ServiceHistory, ServiceVersion, StackRollback};
 pub use image::{
     Descriptor, Distribution, History, Image, ImageSummary, ProgressLine, RootFs, familiar_name,
 };
 pub use info::{Component, Info, LocalSwarm, Peer, Platform, Plugins, Version};
 pub use log::{log_attributes, log_details};
+pub use monitoring::{AlertRequest, AlertSummary, Problem};
 pub use network::{
     ConfigFrom, Connect, Disconnect, EndpointConfig, FixedAddresses, Ipam, IpamConfig, Network,
     NetworkContainerInfo, NetworkPeer, NetworkRequest, NetworkService, NetworkTask, PeerKeys,

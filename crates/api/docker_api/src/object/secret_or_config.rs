@@ -127,6 +127,7 @@ mod tests {
                 meta: ObjectMeta::default(),
                 spec,
                 content_version: 0,
+                content_changes: 0,
             };
             let object = SecretOrConfigObject::from_record(&object);
             serde_json::to_value(object).unwrap()["Spec"]["Data"].clone()

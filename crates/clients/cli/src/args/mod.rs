@@ -96,6 +96,11 @@ pub(crate) enum Command {
     Ui(ui::Ui),
     /// Explain the state of a service, task or node, and how to fix any problem
     Explain(explain::Explain),
+    /// List the swarm's current problems, and exit with code 1 if there are any
+    Status(crate::commands::status::Status),
+    /// Manage the webhooks that are notified of problems
+    #[command(subcommand)]
+    Alert(crate::commands::alert::Command),
     /// Stream events from this node and, on a manager, from the cluster
     Events(events::Events),
     /// Log in to a registry

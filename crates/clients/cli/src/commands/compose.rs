@@ -139,3 +139,14 @@ pub(super) async fn run(host: &Host, Compose { source, command }: Compose) -> Re
         Command::Config(args) => config::run(at, &args),
     }
 }
+
+/// Builds the images of all services in a project that have a `build` section.
+pub(super) async fn build_images(
+    host: &Host,
+    project: compose::Project,
+    progress: Progress,
+) -> Result<(), CliError> {
+    let context = context::ComposeContext::for_project(host, project, progress);
+    let overrides = crate::build::Overrides::default();
+    context.build(context.buildable().collect(), &overrides).await.map(drop)
+}

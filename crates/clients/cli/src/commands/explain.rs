@@ -11,19 +11,11 @@ use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Explain {
-    /// Type of object to explain
-    #[arg(value_enum, value_name = "KIND")]
-    pub(crate) kind: ExplainTarget,
-    /// Name or ID of the object; a task can be named by its slot, such as web.1
-    #[arg(value_name = "NAME")]
-    pub(crate) name: String,
-}
-
-#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ExplainTarget {
-    Service,
-    Task,
-    Node,
+    /// Name or ID of a service, task or node; a task can be named by its slot, such as web.1
+    ///
+    /// If the name is ambiguous, put service, task or node before it.
+    #[arg(value_name = "[KIND] NAME", required = true, num_args = 1..=2)]
+    pub(crate) words: Vec<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -33,13 +25,17 @@ struct Explanation {
 }
 
 pub(super) async fn run(daemon: &mut Daemon, args: &Explain) -> Result<(), CliError> {
-    let (kind, name) = match args.kind {
-        ExplainTarget::Node if args.name == "self" => {
-            ("node", daemon.get::<Info>("/info").await?.swarm.node_id)
+    let (kind, name) = match args.words.as_slice() {
+        [name] if name == "self" => ("node", name),
+        [name] => ("any", name),
+        [kind, name] if ["service", "task", "node"].contains(&kind.as_str()) => {
+            (kind.as_str(), name)
         }
-        ExplainTarget::Node => ("node", args.name.clone()),
-        ExplainTarget::Service => ("service", args.name.clone()),
-        ExplainTarget::Task => ("task", args.name.clone()),
+        _ => return Err(CliError::usage("KIND", "use service, task or node")),
+    };
+    let name = match (kind, name.as_str()) {
+        ("node", "self") => daemon.get::<Info>("/info").await?.swarm.node_id,
+        _ => name.clone(),
     };
     let path = format!("/shoal/explain/{kind}/{}", percent_encode(&name));
     let Explanation { lines } = daemon.get(&path).await?;

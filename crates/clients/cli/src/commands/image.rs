@@ -131,6 +131,9 @@ pub(crate) struct Ls {
     /// Do not truncate the output
     #[arg(long)]
     pub(crate) no_trunc: bool,
+    /// Accepted for compatibility with Docker; Shoal has no intermediate images
+    #[arg(short, long)]
+    pub(crate) all: bool,
     /// Show registry digests
     #[arg(long)]
     pub(crate) digests: bool,

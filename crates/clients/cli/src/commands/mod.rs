@@ -3,9 +3,11 @@
 //!
 //! When a command is given several names, it tries them all and prints the errors at the end.
 
+pub(crate) mod alert;
 mod batch;
 pub(crate) mod build;
 pub(crate) mod builder;
+mod cluster_disk;
 pub(crate) mod compose;
 pub(crate) mod container;
 pub(crate) mod copy;
@@ -22,9 +24,11 @@ pub(crate) mod node;
 mod pin_image;
 pub(crate) mod secret_and_config;
 pub(crate) mod service;
+mod service_history;
 pub(crate) mod service_logs;
 mod service_stats;
 pub(crate) mod stack;
+pub(crate) mod status;
 pub(crate) mod swarm;
 pub(crate) mod system;
 pub(crate) mod system_disk;
@@ -57,60 +61,51 @@ pub(crate) async fn run(
     command: Command,
 ) -> Result<(), CliError> {
     let host = Host::parse(&options.host)?;
+    let connect = || client::connect(&host);
     match command {
         Command::Daemon(_) => Err(CliError::failed("`shoal daemon` is not a client command")),
         Command::Completion(args) => system::completion(args.shell),
         Command::System(System::DialStdio) => system::dial(&host),
-        Command::System(System::Df(args)) => {
-            system_disk::df(&mut client::connect(&host).await?, &args).await
-        }
-        Command::System(System::Prune(args)) => {
-            system_disk::prune(&mut client::connect(&host).await?, &args).await
-        }
-        Command::System(System::Stop) => {
-            system_disk::stop(&mut client::connect(&host).await?).await
-        }
-        Command::Build(args) => build::run(&mut client::connect(&host).await?, *args).await,
-        Command::Builder(command) => {
-            builder::run(&mut client::connect(&host).await?, command).await
-        }
         Command::Compose(command) => compose::run(&host, *command).await,
-        Command::Ui(args) => ui::run(host, options.host, &args).await,
+        Command::Ui(args) => ui::run(host.clone(), options.host, &args).await,
         Command::Stack(command) => stack::run(&host, command).await,
         Command::Container(command) => container::run(&host, command).await,
         Command::Common(command) => {
             container::run(&host, container::Command::Common(command)).await
         }
         Command::Ps(args) => container::run(&host, container::Command::Ls(args)).await,
-        Command::Import(args) => {
-            image::import::run(&mut client::connect(&host).await?, &args).await
-        }
-        Command::Inspect(args) => inspect::run(&mut client::connect(&host).await?, &args).await,
-        Command::Explain(args) => explain::run(&mut client::connect(&host).await?, &args).await,
-        Command::Events(args) => events::run(&mut client::connect(&host).await?, &args).await,
-        Command::Login(args) => login::run(&mut client::connect(&host).await?, args).await,
-        Command::Push(args) => push(&mut client::connect(&host).await?, &args).await,
-        Command::Search(args) => search(&mut client::connect(&host).await?, &args).await,
         Command::Logout(args) => login::logout(args.registry.as_deref()).await,
         Command::Version(args) => system::version(build, &host, args.format.as_deref()).await,
-        Command::Swarm(command) => swarm::run(&mut client::connect(&host).await?, command).await,
-        Command::Node(command) => node::run(&mut client::connect(&host).await?, command).await,
-        Command::Service(command) => {
-            service::run(&mut client::connect(&host).await?, command).await
+        Command::System(System::Df(args)) => system_disk::df(&mut connect().await?, &args).await,
+        Command::System(System::Prune(args)) => {
+            system_disk::prune(&mut connect().await?, &args).await
         }
+        Command::System(System::Stop) => system_disk::stop(&mut connect().await?).await,
+        Command::Build(args) => build::run(&mut connect().await?, *args).await,
+        Command::Builder(command) => builder::run(&mut connect().await?, command).await,
+        Command::Import(args) => image::import::run(&mut connect().await?, &args).await,
+        Command::Inspect(args) => inspect::run(&mut connect().await?, &args).await,
+        Command::Explain(args) => explain::run(&mut connect().await?, &args).await,
+        Command::Status(args) => status::run(&mut connect().await?, &args).await,
+        Command::Alert(command) => alert::run(&mut connect().await?, command).await,
+        Command::Events(args) => events::run(&mut connect().await?, &args).await,
+        Command::Login(args) => login::run(&mut connect().await?, args).await,
+        Command::Push(args) => push(&mut connect().await?, &args).await,
+        Command::Search(args) => search(&mut connect().await?, &args).await,
+        Command::Swarm(command) => swarm::run(&mut connect().await?, command).await,
+        Command::Node(command) => node::run(&mut connect().await?, command).await,
+        Command::Service(command) => service::run(&mut connect().await?, command).await,
         Command::Secret(command) => {
-            secret_and_config::run(&mut client::connect(&host).await?, "secret", command).await
+            secret_and_config::run(&mut connect().await?, "secret", command).await
         }
         Command::Config(command) => {
-            secret_and_config::run(&mut client::connect(&host).await?, "config", command).await
+            secret_and_config::run(&mut connect().await?, "config", command).await
         }
-        Command::Volume(command) => volume::run(&mut client::connect(&host).await?, command).await,
-        Command::Image(command) => image::run(&mut client::connect(&host).await?, command).await,
-        Command::Network(command) => {
-            network::run(&mut client::connect(&host).await?, command).await
-        }
+        Command::Volume(command) => volume::run(&mut connect().await?, command).await,
+        Command::Image(command) => image::run(&mut connect().await?, command).await,
+        Command::Network(command) => network::run(&mut connect().await?, command).await,
         Command::Info(args) => {
-            system::info(&mut client::connect(&host).await?, build, args.format.as_deref()).await
+            system::info(&mut connect().await?, build, args.format.as_deref()).await
         }
     }
 }

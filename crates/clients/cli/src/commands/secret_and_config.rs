@@ -11,17 +11,19 @@ use serde_json::json;
 
 use super::batch::{self, IfMissing};
 use super::{list_filters, now, print_inspected, print_line};
+use crate::args::service_options::Waiting;
 use crate::args::{Filters, InspectFormat, ListFormat};
 use crate::client::Daemon;
 use crate::error::CliError;
 use crate::flags::values::parse_label;
 use crate::output::{ListLayout, Row, human, row_of};
+use crate::service_progress::wait_with;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
     /// Create a secret or config from a file or standard input
     Create(Create),
-    /// Replace the content, and update the services that use it
+    /// Replace the content, and wait until the services that use it are updated
     Update(Update),
     /// List secrets or configs
     #[command(visible_alias = "list")]
@@ -60,6 +62,8 @@ pub(crate) struct Update {
     /// File to read the content from, or - for standard input
     #[arg(value_name = "FILE")]
     pub(crate) file: String,
+    #[command(flatten)]
+    pub(crate) waiting: Waiting,
 }
 
 #[derive(clap::Args, Debug)]
@@ -135,8 +139,27 @@ async fn update(daemon: &mut Daemon, kind: &str, args: &Update) -> Result<(), Cl
         daemon.get(&format!("/{kind}s/{}", percent_encode(&args.name))).await?;
     let spec = SecretOrConfigRequest { data: Some(content(&args.file)?), ..known.spec };
     let path = format!("/{kind}s/{}/update?version={}", known.id, known.version.index);
+    let since = now();
     daemon.post::<()>(&path, &spec).await?;
-    print_line(&args.name)
+    print_line(&args.name)?;
+    if args.waiting.detach {
+        return Ok(());
+    }
+    // Scripts read the name from standard output, so no progress is printed there.
+    let waiting = Waiting { quiet: true, ..args.waiting };
+    let mut failures = super::Failures::default();
+    for service in daemon.get::<Vec<docker_api::object::Service>>("/services").await? {
+        let spec = &service.spec;
+        let mut files = spec.task.container.files();
+        if !spec.mode.is_job()
+            && files.any(|file| file.id.to_string() == known.id && !file.in_place)
+        {
+            let tracker = crate::wait::ConvergenceTracker::new(since);
+            let waited = wait_with(tracker, daemon, &service.id, &spec.name, &waiting).await;
+            failures.collect(waited);
+        }
+    }
+    failures.finish()
 }
 
 const ALL: ListLayout = ListLayout {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use clap::Subcommand;
 use docker_api::object::{self, Created, Network, SecretOrConfigObject, ServiceStatus};
 use docker_api::percent_encode;
-use http::HeaderValue;
+use http::{HeaderValue, Method};
 use serde_json::{Value as Json, json};
 use types::{ErrorCode, Service, ServiceMode, ServiceSpec};
 
@@ -17,7 +17,8 @@ use super::pin_image::pin;
 use super::swarm::ATTEMPTS_MAX;
 use super::task::{self, PsOptions, without_digest};
 use super::{
-    Failures, legacy_output, print, print_inspected, print_line, service_logs, unknown_filter,
+    Failures, legacy_output, print, print_inspected, print_line, service_history, service_logs,
+    unknown_filter,
 };
 use crate::args::service_options::{Create, Update, Waiting};
 use crate::args::{Filters, InspectFormat, ListFormat};
@@ -28,6 +29,7 @@ use crate::flags::spec;
 use crate::flags::values::parse_scale;
 use crate::output::ports::published_ports;
 use crate::output::{ListLayout, Row, human, pretty, row_of};
+use crate::wait::ConvergenceTracker;
 use crate::{records, service_progress};
 
 #[derive(Subcommand, Debug)]
@@ -45,8 +47,12 @@ pub(crate) enum Command {
     Scale(Scale),
     /// Update a service
     Update(Box<Update>),
-    /// Roll back a service to its previous configuration
-    Rollback(Rollback),
+    /// List the last versions of a service
+    History(service_history::History),
+    /// Undo the last change to a service, or return to an earlier version
+    Rollback(service_history::Rollback),
+    /// Run a job now, whatever its schedule, and wait for its result
+    Run(Run),
     /// Stop all tasks of services, and remember their replica counts
     Stop(Switch),
     /// Start stopped services
@@ -113,12 +119,12 @@ pub(crate) struct Scale {
 }
 
 #[derive(clap::Args, Debug)]
-pub(crate) struct Rollback {
+pub(crate) struct Run {
     #[command(flatten)]
     pub(crate) waiting: Waiting,
-    /// Service name or ID
-    #[arg(value_name = "SERVICE")]
-    pub(crate) service: String,
+    /// Job name or ID
+    #[arg(value_name = "JOB")]
+    pub(crate) job: String,
 }
 
 #[derive(clap::Args, Debug)]
@@ -145,7 +151,11 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Inspect(args) => inspect(daemon, &args).await,
         Command::Scale(args) => scale(daemon, &args).await,
         Command::Update(mut args) => update(daemon, &mut args).await,
-        Command::Rollback(args) => roll_back(daemon, &args.service, &args.waiting).await,
+        Command::History(args) => service_history::history(daemon, &args).await,
+        Command::Rollback(args) => {
+            service_history::roll_back(daemon, &args.service, args.to, &args.waiting).await
+        }
+        Command::Run(args) => run_job(daemon, &args).await,
         Command::Stop(args) => {
             let stop = |spec: &mut ServiceSpec| set_stopped(spec, true);
             switch(daemon, &args, stop).await
@@ -265,14 +275,14 @@ async fn resolve_secret_ids(daemon: &mut Daemon, spec: &mut ServiceSpec) -> Resu
     Ok(())
 }
 
-fn warn(warnings: &[String]) {
+pub(super) fn warn(warnings: &[String]) {
     for warning in warnings {
         eprintln!("{warning}");
     }
 }
 
 /// Waits for the service unless told not to; `shown` names it in the texts.
-async fn wait(
+pub(super) async fn wait(
     daemon: &mut Daemon,
     id: &str,
     shown: &str,
@@ -319,7 +329,7 @@ fn missing(name: &str) -> impl Fn(CliError) -> CliError {
     }
 }
 
-async fn find(daemon: &mut Daemon, name: &str) -> Result<object::Service, CliError> {
+pub(super) async fn find(daemon: &mut Daemon, name: &str) -> Result<object::Service, CliError> {
     daemon.get(&path(name)).await.map_err(missing(name))
 }
 
@@ -414,7 +424,7 @@ async fn update(daemon: &mut Daemon, args: &mut Update) -> Result<(), CliError> 
             let message = "other flags may not be combined with --rollback";
             return Err(CliError::usage("--rollback", message));
         }
-        return roll_back(daemon, &args.service, &args.waiting).await;
+        return service_history::roll_back(daemon, &args.service, None, &args.waiting).await;
     }
     // A spec names networks by id.
     for name in &mut args.network_rm {
@@ -438,16 +448,15 @@ async fn update(daemon: &mut Daemon, args: &mut Update) -> Result<(), CliError> 
     wait(daemon, &id, &args.service, &args.waiting).await
 }
 
-/// No other flags may be given, since their effect would be unclear.
-async fn roll_back(daemon: &mut Daemon, name: &str, waiting: &Waiting) -> Result<(), CliError> {
-    let service = find(daemon, name).await?;
-    let id = &service.id;
-    let version = service.version.index;
-    let path = format!("/services/{id}/update?version={version}&rollback=previous");
-    let response: Created = daemon.post(&path, &*service.spec).await?;
-    warn(&response.warnings.unwrap_or_default());
-    print_line(name)?;
-    wait(daemon, id, name, waiting).await
+async fn run_job(daemon: &mut Daemon, args: &Run) -> Result<(), CliError> {
+    let id = find(daemon, &args.job).await?.id;
+    let tracker = ConvergenceTracker::for_run(super::now());
+    daemon.execute(Method::POST, &format!("/shoal/services/{id}/run")).await?;
+    print_line(&args.job)?;
+    if args.waiting.detach {
+        return Ok(());
+    }
+    service_progress::wait_with(tracker, daemon, &id, &args.job, &args.waiting).await
 }
 
 fn set_stopped(spec: &mut ServiceSpec, stopped: bool) {

@@ -19,6 +19,15 @@ use crate::output::human;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Logs {
+    #[command(flatten)]
+    pub(crate) options: LogOptions,
+    /// Names or IDs of services or tasks
+    #[arg(value_name = "SERVICE|TASK", required = true)]
+    pub(crate) targets: Vec<String>,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct LogOptions {
     /// Keep streaming new log lines
     #[arg(short, long)]
     pub(crate) follow: bool,
@@ -43,15 +52,12 @@ pub(crate) struct Logs {
     /// Show a timestamp on each line
     #[arg(short, long)]
     pub(crate) timestamps: bool,
-    /// Names or IDs of services or tasks
-    #[arg(value_name = "SERVICE|TASK", required = true)]
-    pub(crate) targets: Vec<String>,
 }
 
 pub(super) async fn run(daemon: &mut Daemon, args: &Logs) -> Result<(), CliError> {
-    let mut tail = tail(&args.tail)?;
+    let mut tail = tail(&args.options.tail)?;
     let started = now();
-    let mut since = parse_time("since", &args.since, started)?;
+    let mut since = parse_time("since", &args.options.since, started)?;
     let mut printer = Printer { args, widest: 0, positions: BTreeMap::new(), attempt: 0 };
     let mut lost: Option<Instant> = None;
     let mut was_answered = false;
@@ -70,7 +76,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Logs) -> Result<(), CliError
         let is_passing = error.is_disconnected
             || !matches!(error.code, None | Some(ErrorCode::Invalid | ErrorCode::NotFound));
         let waited = lost.get_or_insert_with(Instant::now).elapsed();
-        if !args.follow || !was_answered || !is_passing || waited > LEADER_WAIT_MAX {
+        if !args.options.follow || !was_answered || !is_passing || waited > LEADER_WAIT_MAX {
             return Err(error);
         }
         tokio::time::sleep(LEADER_POLL).await;
@@ -91,7 +97,7 @@ fn path(args: &Logs, tail: Option<u64>, since: Timestamp) -> String {
     format!(
         "/shoal/logs?stdout=1&stderr=1&timestamps=1&details=1&follow={}&tail={tail}\
          &since={}{}",
-        args.follow,
+        args.options.follow,
         seconds(since.0),
         targets.collect::<String>()
     )
@@ -185,24 +191,25 @@ impl Printer<'_> {
 /// `web.1.hgh62r83yrec@node1    | `, and the time before it when asked for.
 fn line_prefix(line: &LogLine, args: &Logs, widest: &mut usize) -> String {
     let mut text = String::new();
-    if args.timestamps {
+    if args.options.timestamps {
         text.push_str(&base::time::format_rfc3339_ns(line.at_ns));
         text.push(' ');
     }
-    if args.raw {
+    if args.options.raw {
         return text;
     }
-    let mut name = if args.no_resolve || line.task_name.is_empty() {
+    let mut name = if args.options.no_resolve || line.task_name.is_empty() {
         let slot = line.task_name.rsplit('.').next().unwrap_or_default();
         format!("{}.{slot}", line.service)
     } else {
         line.task_name.clone()
     };
-    if !args.no_task_ids {
-        let task = if args.no_trunc { line.task.clone() } else { human::short_id(&line.task) };
+    if !args.options.no_task_ids {
+        let task =
+            if args.options.no_trunc { line.task.clone() } else { human::short_id(&line.task) };
         name = format!("{name}.{task}");
     }
-    let is_unnamed = args.no_resolve || line.node_name.is_empty();
+    let is_unnamed = args.options.no_resolve || line.node_name.is_empty();
     let node = if is_unnamed { &line.node } else { &line.node_name };
     let name = format!("{name}@{node}");
     *widest = (*widest).max(name.chars().count());

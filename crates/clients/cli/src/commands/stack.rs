@@ -3,6 +3,7 @@
 
 mod deploy;
 mod plan;
+mod rollback;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -29,6 +30,10 @@ pub(crate) enum Command {
     Deploy(deploy::Deploy),
     /// Show what a deploy would change
     Diff(deploy::Diff),
+    /// Undo the last deploy of a stack, and wait until it is running
+    Rollback(rollback::Rollback),
+    /// Show the logs of all services in a stack
+    Logs(Logs),
     /// List stacks
     #[command(visible_alias = "list")]
     Ls(ListFormat),
@@ -74,13 +79,35 @@ pub(crate) struct Listing {
     stack: String,
 }
 
+#[derive(clap::Args, Debug)]
+pub(crate) struct Logs {
+    #[command(flatten)]
+    options: super::service_logs::LogOptions,
+    /// Stack name
+    stack: String,
+    /// Only show these services, by their names in the Compose file
+    #[arg(value_name = "SERVICE")]
+    services: Vec<String>,
+}
+
 impl Files {
     fn load(&self) -> Result<Project, CliError> {
         let name = self.stack.as_deref().or(self.project_name.as_deref());
         let mut project = compose_files::load(&self.options.find(&self.compose_file, name)?)?;
         project.drop_unused();
+        // A service that is only built gets the image name that Compose gives it.
+        for name in built_services(&project) {
+            let image = project.image(&name);
+            project.root.entry("services").entry(&name).set("image", image.as_str());
+        }
         Ok(project)
     }
+}
+
+/// The services that have a `build` section.
+fn built_services(project: &Project) -> Vec<String> {
+    let built = project.services().filter(|(_, service)| service["build"].is_present());
+    built.map(|(name, _)| name.to_owned()).collect()
 }
 
 pub(super) async fn run(host: &Host, command: Command) -> Result<(), CliError> {
@@ -90,7 +117,9 @@ pub(super) async fn run(host: &Host, command: Command) -> Result<(), CliError> {
             plan::specs(&project)?;
             print(&project.to_yaml())
         }
-        Command::Deploy(args) => deploy::deploy(&mut connect(host).await?, &args).await,
+        Command::Deploy(args) => deploy::deploy(host, &args).await,
+        Command::Rollback(args) => rollback::run(&mut connect(host).await?, &args).await,
+        Command::Logs(args) => logs(&mut connect(host).await?, args).await,
         Command::Diff(args) => deploy::diff(&mut connect(host).await?, &args).await,
         Command::Ls(format) => ls(&mut connect(host).await?, &format).await,
         Command::Ps(args) => {
@@ -136,6 +165,24 @@ async fn services(daemon: &mut Daemon, stack: &str) -> Result<Vec<object::Servic
     if all.is_empty() { Err(nothing_in(stack)) } else { Ok(all) }
 }
 
+async fn logs(
+    daemon: &mut Daemon,
+    Logs { options, stack, services: names }: Logs,
+) -> Result<(), CliError> {
+    let all = services(daemon, &stack).await?;
+    let mut targets = Vec::new();
+    for name in &names {
+        let full_name = format!("{stack}_{name}");
+        let found = all.iter().find(|it| it.spec.name == full_name || it.spec.name == *name);
+        let missing = || CliError::failed(format!("stack {stack} has no service {name}"));
+        targets.push(found.ok_or_else(missing)?.id.clone());
+    }
+    if names.is_empty() {
+        targets = all.into_iter().map(|service| service.id).collect();
+    }
+    super::service_logs::run(daemon, &super::service_logs::Logs { options, targets }).await
+}
+
 async fn ls(daemon: &mut Daemon, format: &ListFormat) -> Result<(), CliError> {
     let all: Vec<object::Service> =
         daemon.list("/services", &ListFilters::labelled(NAMESPACE)).await?;
@@ -153,6 +200,7 @@ async fn ls(daemon: &mut Daemon, format: &ListFormat) -> Result<(), CliError> {
 async fn remove(daemon: &mut Daemon, stack: &str) -> Result<(), CliError> {
     let board = ProgressBoard::new(Progress::Auto);
     let mut count = 0;
+    let mut stopped = Ok(());
     for kind in ["service", "secret", "config", "network"] {
         let all: Vec<Json> = daemon.list(&format!("/{kind}s"), &stack_filter(stack)).await?;
         for item in &all {
@@ -165,14 +213,14 @@ async fn remove(daemon: &mut Daemon, stack: &str) -> Result<(), CliError> {
         }
         count += all.len();
         if kind == "service" {
-            wait_for_tasks(daemon, &board, &all).await?;
+            stopped = wait_for_tasks(daemon, &board, &all).await;
         }
     }
-    if count == 0 { Err(nothing_in(stack)) } else { Ok(()) }
+    if count == 0 { Err(nothing_in(stack)) } else { stopped }
 }
 
-/// Tasks hold their networks and ports until they have stopped. The wait is limited, since a node
-/// may be down.
+/// Tasks hold their networks and ports until they have stopped. Those on a node that is down stop
+/// when it returns, so they are not waited for.
 async fn wait_for_tasks(
     daemon: &mut Daemon,
     board: &ProgressBoard,
@@ -182,14 +230,32 @@ async fn wait_for_tasks(
     for service in services {
         let line = format!("service {}", plan::name_of(service));
         loop {
-            let tasks: Vec<Json> = daemon.get("/tasks").await?;
-            match tasks.iter().filter(|task| task["ServiceID"] == service["ID"]).count() {
-                0 => break board.done(&line, "Removed"),
-                _ if started.elapsed() > STOP_TIMEOUT => {
-                    break board.failed(&line, "Tasks are still running");
-                }
-                left => board.working(&line, &format!("Waiting for {left} tasks to stop")),
+            let mut tasks: Vec<object::Task> = daemon.get("/tasks").await?;
+            tasks.retain(|task| task.service_id == plan::id_of(service));
+            let mut down: Vec<object::Node> = Vec::new();
+            if !tasks.is_empty() {
+                down = daemon.get("/nodes").await?;
+                down.retain(|node| {
+                    node.status.state == "down" && tasks.iter().any(|it| it.node_id == node.id)
+                });
             }
+            tasks.retain(|task| down.iter().all(|node| node.id != task.node_id));
+            if tasks.is_empty() {
+                for node in down {
+                    let name = node.description.hostname;
+                    board.warn(&format!(
+                        "{line}: node {name} is down, and stops its tasks when it returns"
+                    ));
+                }
+                break board.done(&line, "Removed");
+            }
+            if started.elapsed() > STOP_TIMEOUT {
+                board.failed(&line, "Tasks are still running");
+                let message =
+                    format!("{line} was removed, but {} tasks are still stopping", tasks.len());
+                return Err(CliError::timed_out(message));
+            }
+            board.working(&line, &format!("Waiting for {} tasks to stop", tasks.len()));
             tokio::time::sleep(POLL_PERIOD).await;
         }
     }

@@ -1,5 +1,6 @@
 //! `shoal swarm`. Settings that are not given keep their current value, or get the default.
 
+mod address;
 pub(super) mod backup;
 pub(super) mod backup_schedule;
 mod ca;
@@ -43,9 +44,13 @@ pub(crate) enum Command {
     Backup(backup::Backup),
     /// Restore a swarm from a backup, with this node as the only manager
     Restore(backup::Restore),
-    /// Reconnect this node to a restored swarm at a new address, keeping its containers and volumes
+    /// Change the address at which other nodes reach this one, keeping its containers running
+    SetAddress(address::SetAddress),
+    /// Reconnect this node to a manager that has moved or been restored at a new address
+    ///
+    /// The node keeps its identity, containers and volumes.
     Rejoin {
-        /// Address of the restored manager
+        /// The manager's new address
         #[arg(value_name = "HOST:PORT")]
         address: String,
     },
@@ -137,6 +142,10 @@ pub(crate) struct Settings {
     /// production [default: on]
     #[arg(long, value_name = "MODE", value_parser = ["on", "off"])]
     pub(crate) worker_images: Option<String>,
+    /// Remove a worker that has been down for this long, unless it has the only copy of a volume;
+    /// never turns that off [default: never]
+    #[arg(long, value_name = "DURATION")]
+    pub(crate) remove_down_nodes: Option<String>,
 }
 
 impl Settings {
@@ -148,6 +157,7 @@ impl Settings {
             && self.snapshot_interval.is_none()
             && self.max_snapshots.is_none()
             && self.worker_images.is_none()
+            && self.remove_down_nodes.is_none()
     }
 }
 
@@ -268,6 +278,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Ca(args) => ca::run(daemon, &args).await,
         Command::Backup(args) => backup::backup(daemon, &args).await,
         Command::Restore(args) => backup::restore(daemon, &args).await,
+        Command::SetAddress(args) => address::set(daemon, &args).await,
         Command::Rejoin { address } => backup::rejoin(daemon, &address).await,
         Command::Unknown { remove } => backup::unknown(daemon, remove.as_deref()).await,
     }
@@ -456,6 +467,12 @@ fn apply(spec: &mut ClusterSpec, settings: &Settings) {
     spec.task_history_limit = settings.task_history_limit.unwrap_or(spec.task_history_limit);
     spec.snapshot_interval = settings.snapshot_interval.unwrap_or(spec.snapshot_interval);
     spec.snapshots_kept = settings.max_snapshots.unwrap_or(spec.snapshots_kept);
+    let label = types::labels::REMOVE_DOWN_NODES;
+    match settings.remove_down_nodes.as_deref() {
+        Some("never") => drop(spec.labels.remove(label)),
+        Some(after) => drop(spec.labels.insert(label.to_owned(), after.to_owned())),
+        None => {}
+    }
     if let Some(mode) = &settings.worker_images {
         spec.labels.insert(types::labels::WORKER_IMAGES.to_owned(), mode.clone());
     }

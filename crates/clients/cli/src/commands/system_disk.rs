@@ -20,6 +20,9 @@ pub(crate) struct Df {
     /// Output format: `table`, `json`, a Go template, or `table TEMPLATE`
     #[arg(long, value_name = "TEMPLATE")]
     pub(crate) format: Option<String>,
+    /// Show one line for each node of the swarm
+    #[arg(long)]
+    cluster: bool,
 }
 
 #[derive(clap::Args, Debug)]
@@ -42,6 +45,9 @@ pub(crate) struct SystemPrune {
     /// Also remove unused anonymous volumes
     #[arg(long)]
     volumes: bool,
+    /// Prune every node of the swarm
+    #[arg(long)]
+    cluster: bool,
 }
 
 #[derive(Subcommand, Debug)]
@@ -50,10 +56,11 @@ pub(crate) enum System {
     Df(Df),
     /// Remove stopped containers and unused images, networks and build cache
     Prune(SystemPrune),
-    /// Stop all standalone containers in dependency order before the host shuts down
+    /// Stop this node's containers and tasks in dependency order before the host shuts down
     ///
     /// Each container is stopped before the containers it depends on. Restart policies stay in
-    /// effect, so they start the containers again after the next boot.
+    /// effect, so they start standalone containers again after the next boot. The swarm replaces
+    /// the tasks, and this node gets no new ones until its daemon restarts.
     Stop,
     /// Connect standard input and output to the daemon's socket (for -H ssh://)
     #[command(hide = true)]
@@ -100,8 +107,11 @@ struct ImageUsage {
 }
 
 pub(super) async fn df(daemon: &mut Daemon, args: &Df) -> Result<(), CliError> {
-    let usage: Usage = daemon.get("/system/df").await?;
     let format = ListFormat { format: args.format.clone(), quiet: false };
+    if args.cluster {
+        return super::cluster_disk::df(daemon, &format).await;
+    }
+    let usage: Usage = daemon.get("/system/df").await?;
     let mut rows = vec![images(&usage)];
     let cache = &usage.build_cache_usage;
     if cache.total_count > 0 {
@@ -135,7 +145,18 @@ fn images(usage: &Usage) -> Row {
 }
 
 pub(super) async fn stop(daemon: &mut Daemon) -> Result<(), CliError> {
-    daemon.execute(Method::POST, "/shoal/containers/stop").await
+    match daemon.post::<serde_json::Value>("/shoal/node/stop", &()).await {
+        Ok(stopped) if stopped["InCluster"] == true => {
+            eprintln!("This node gets no new tasks until its daemon restarts.");
+            Ok(())
+        }
+        Ok(_) => Ok(()),
+        // A daemon of an earlier release lacks that route, and only stops standalone containers.
+        Err(error) if error.is_not_found() || error.code == Some(types::ErrorCode::NotAManager) => {
+            daemon.execute(Method::POST, "/shoal/containers/stop").await
+        }
+        Err(error) => Err(error),
+    }
 }
 
 pub(super) async fn prune(daemon: &mut Daemon, args: &SystemPrune) -> Result<(), CliError> {
@@ -148,12 +169,16 @@ pub(super) async fn prune(daemon: &mut Daemon, args: &SystemPrune) -> Result<(),
     }
     let images = if args.common.all { "that no container uses" } else { "without a name" };
     let volumes = if args.volumes { " and anonymous volumes" } else { "" };
+    let place = if args.cluster { " on every node of the swarm" } else { "" };
     let warning = format!(
         "WARNING! This will remove all stopped containers, all networks{volumes} that no service \
-         or container uses, all images {images}, and unused build cache."
+         or container uses, all images {images}, and unused build cache{place}."
     );
     if !args.common.force && !confirm(&warning)? {
         return Ok(());
+    }
+    if args.cluster {
+        return super::cluster_disk::prune(daemon, (args.common.all, args.volumes), &wanted).await;
     }
     // Containers go first, since they keep the other objects in use.
     let mut reclaimed = match container::prune::remove_stopped(daemon, &wanted).await {

@@ -94,6 +94,7 @@ impl From<&NodeDescription> for v1::NodeDescription {
             devices: description.devices.clone(),
             named: names_to_wire(&description.named),
             trust: description.trust.clone(),
+            volumes: description.volumes.clone().map(|names| v1::Names { names }),
             format_level: description.format_level,
         }
     }
@@ -112,6 +113,7 @@ impl From<v1::NodeDescription> for NodeDescription {
             devices: description.devices,
             named: names_from_wire(description.named),
             trust: description.trust,
+            volumes: description.volumes.map(|volumes| volumes.names),
             format_level: description.format_level,
         }
     }

@@ -43,6 +43,7 @@ impl From<&SecretOrConfig> for v1::DataFile {
             meta: Some(object.meta.into()),
             spec: Some((&object.spec).into()),
             content_version: object.content_version,
+            content_changes: object.content_changes,
         }
     }
 }
@@ -57,6 +58,7 @@ impl TryFrom<v1::DataFile> for SecretOrConfig {
             meta: required(object.meta, "data.meta")?.into(),
             spec: required(object.spec, "data.spec")?.into(),
             content_version: object.content_version,
+            content_changes: object.content_changes,
         })
     }
 }

@@ -13,6 +13,9 @@ pub struct Proposal {
     /// The caller who requested the changes. Empty for the cluster's own changes.
     #[prost(string, tag = "6")]
     pub caller: ::prost::alloc::string::String,
+    /// Shared by the requests of one `stack deploy`. Needs format level 4.
+    #[prost(string, tag = "7")]
+    pub deploy: ::prost::alloc::string::String,
 }
 /// Its changes are applied atomically.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -26,7 +29,7 @@ pub struct ChangeSet {
 pub struct Change {
     #[prost(
         oneof = "change::Change",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60"
     )]
     pub change: ::core::option::Option<change::Change>,
 }
@@ -144,6 +147,16 @@ pub mod change {
         SetBackupKey(::prost::alloc::string::String),
         #[prost(message, tag = "55")]
         SetClusterBackup(super::SetClusterBackup),
+        #[prost(message, tag = "56")]
+        RestoreVersion(super::RestoreVersion),
+        #[prost(message, tag = "57")]
+        AddAlert(super::AlertTarget),
+        #[prost(string, tag = "58")]
+        RemoveAlert(::prost::alloc::string::String),
+        #[prost(message, tag = "59")]
+        QueueAlert(super::QueueAlert),
+        #[prost(message, tag = "60")]
+        DequeueAlert(super::DequeueAlert),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -259,6 +272,72 @@ pub struct RollBack {
     pub status: ::core::option::Option<super::super::v1::UpdateStatus>,
     #[prost(bool, tag = "4")]
     pub forget: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreVersion {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub expect: u64,
+    #[prost(uint64, tag = "3")]
+    pub number: u64,
+    #[prost(message, optional, tag = "4")]
+    pub status: ::core::option::Option<super::super::v1::UpdateStatus>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AlertTarget {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// secret
+    #[prost(string, tag = "2")]
+    pub url: ::prost::alloc::string::String,
+    /// 1 JSON, 2 Slack, 3 Discord, 4 ntfy, 5 heartbeat
+    #[prost(uint32, tag = "3")]
+    pub format: u32,
+    #[prost(uint64, tag = "4")]
+    pub period_ms: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AlertMessage {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub cause: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub resolved: bool,
+    #[prost(uint64, tag = "4")]
+    pub created: u64,
+    #[prost(uint64, tag = "5")]
+    pub since: u64,
+    #[prost(message, repeated, tag = "6")]
+    pub problems: ::prost::alloc::vec::Vec<AlertProblem>,
+    #[prost(uint64, tag = "7")]
+    pub omitted: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AlertProblem {
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub object: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub message: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub hint: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QueueAlert {
+    #[prost(string, tag = "1")]
+    pub target: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub message: ::core::option::Option<AlertMessage>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DequeueAlert {
+    #[prost(string, tag = "1")]
+    pub target: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub message: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeepImage {
@@ -472,7 +551,7 @@ pub struct SnapshotHead {
 pub struct SnapshotRecord {
     #[prost(
         oneof = "snapshot_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
     )]
     pub record: ::core::option::Option<snapshot_record::Record>,
 }
@@ -510,6 +589,12 @@ pub mod snapshot_record {
         Image(super::super::super::v1::SharedImage),
         #[prost(message, tag = "15")]
         Volume(super::super::super::v1::Volume),
+        #[prost(message, tag = "16")]
+        Version(super::VersionRecord),
+        #[prost(message, tag = "17")]
+        OldContent(super::super::super::v1::DataFile),
+        #[prost(message, tag = "18")]
+        Alert(super::AlertRecord),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -581,4 +666,44 @@ pub struct RevisionRecord {
 pub struct TaskRecord {
     #[prost(message, optional, tag = "1")]
     pub task: ::core::option::Option<super::super::v1::Task>,
+}
+/// One version of a service. A service's records are in ascending order.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VersionRecord {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub service: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    #[prost(uint64, tag = "3")]
+    pub created: u64,
+    #[prost(string, tag = "4")]
+    pub caller: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub deploy: ::prost::alloc::string::String,
+    /// 1 create, 2 update, 3 rollback, 4 automatic rollback
+    #[prost(uint32, tag = "6")]
+    pub cause: u32,
+    #[prost(message, optional, tag = "7")]
+    pub spec: ::core::option::Option<super::super::v1::ServiceSpec>,
+    #[prost(message, repeated, tag = "8")]
+    pub files: ::prost::alloc::vec::Vec<FileRevision>,
+    /// of the service's previous spec; in its last record
+    #[prost(message, repeated, tag = "9")]
+    pub previous_files: ::prost::alloc::vec::Vec<FileRevision>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FileRevision {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AlertRecord {
+    #[prost(message, optional, tag = "1")]
+    pub target: ::core::option::Option<AlertTarget>,
+    #[prost(message, repeated, tag = "2")]
+    pub open: ::prost::alloc::vec::Vec<AlertMessage>,
+    #[prost(message, repeated, tag = "3")]
+    pub queue: ::prost::alloc::vec::Vec<AlertMessage>,
 }

@@ -535,6 +535,9 @@ pub struct DataFile {
     /// Raft index of the last change of the content; level 3
     #[prost(uint64, tag = "5")]
     pub content_version: u64,
+    /// level 4
+    #[prost(uint64, tag = "6")]
+    pub content_changes: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DataSpec {
@@ -1007,6 +1010,9 @@ pub struct NodeDescription {
     /// of its program; zero before level 3
     #[prost(uint32, tag = "11")]
     pub format_level: u32,
+    /// on its own disk; unset if unknown; level 4
+    #[prost(message, optional, tag = "12")]
+    pub volumes: ::core::option::Option<Names>,
 }
 /// A node's data path endpoint, and the routes that it must not conflict with.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1618,6 +1624,11 @@ pub enum ConditionCode {
     DataPathBehind = 7,
     PeerPath = 8,
     ClearText = 9,
+    /// this and the following codes need format level 4
+    DiskLow = 10,
+    Cloned = 11,
+    AddressLost = 12,
+    ShuttingDown = 13,
 }
 impl ConditionCode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1636,6 +1647,10 @@ impl ConditionCode {
             Self::DataPathBehind => "CONDITION_CODE_DATA_PATH_BEHIND",
             Self::PeerPath => "CONDITION_CODE_PEER_PATH",
             Self::ClearText => "CONDITION_CODE_CLEAR_TEXT",
+            Self::DiskLow => "CONDITION_CODE_DISK_LOW",
+            Self::Cloned => "CONDITION_CODE_CLONED",
+            Self::AddressLost => "CONDITION_CODE_ADDRESS_LOST",
+            Self::ShuttingDown => "CONDITION_CODE_SHUTTING_DOWN",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1651,6 +1666,10 @@ impl ConditionCode {
             "CONDITION_CODE_DATA_PATH_BEHIND" => Some(Self::DataPathBehind),
             "CONDITION_CODE_PEER_PATH" => Some(Self::PeerPath),
             "CONDITION_CODE_CLEAR_TEXT" => Some(Self::ClearText),
+            "CONDITION_CODE_DISK_LOW" => Some(Self::DiskLow),
+            "CONDITION_CODE_CLONED" => Some(Self::Cloned),
+            "CONDITION_CODE_ADDRESS_LOST" => Some(Self::AddressLost),
+            "CONDITION_CODE_SHUTTING_DOWN" => Some(Self::ShuttingDown),
             _ => None,
         }
     }
@@ -4605,7 +4624,12 @@ pub struct DisconnectTaskRequest {
     pub network: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ManagersRequest {}
+pub struct ManagersRequest {
+    /// The caller was rejected as a copy of a connected node, and is still running. The leader tells
+    /// the original.
+    #[prost(bool, tag = "1")]
+    pub is_copy: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ManagersResponse {
     /// empty while there is none
@@ -4617,7 +4641,7 @@ pub struct ManagersResponse {
 /// From the node.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeMessage {
-    #[prost(oneof = "node_message::Message", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "node_message::Message", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     pub message: ::core::option::Option<node_message::Message>,
 }
 /// Nested message and enum types in `NodeMessage`.
@@ -4640,6 +4664,8 @@ pub mod node_message {
         Survivors(super::Survivors),
         #[prost(message, tag = "8")]
         Volumes(super::NodeVolumes),
+        #[prost(message, tag = "9")]
+        Probe(super::Probe),
     }
 }
 /// The network map (names, load balancers and routes) has been applied up to this index.
@@ -4782,7 +4808,7 @@ pub struct TaskReport {
 pub struct ManagerMessage {
     #[prost(
         oneof = "manager_message::Message",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16"
     )]
     pub message: ::core::option::Option<manager_message::Message>,
 }
@@ -4818,7 +4844,28 @@ pub mod manager_message {
         Dismiss(super::Dismiss),
         #[prost(message, tag = "14")]
         Volumes(super::VolumeOrders),
+        #[prost(message, tag = "15")]
+        Probe(super::Probe),
+        #[prost(message, tag = "16")]
+        Duplicate(super::Duplicate),
     }
+}
+/// Sent when a second session opens for a node. The node sends it back, which proves that the first
+/// session is still in use. Needs format level 4.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Probe {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+}
+/// Two hosts have connected with this node's identity.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Duplicate {
+    /// the other host's address
+    #[prost(string, tag = "1")]
+    pub other: ::prost::alloc::string::String,
+    /// the receiver came second, and must not connect again
+    #[prost(bool, tag = "2")]
+    pub rejected: bool,
 }
 /// Secrets and configs of the node's tasks, before the tasks that need them. A node keeps them in
 /// memory only.
@@ -5021,7 +5068,7 @@ pub struct SharedImages {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImageReport {
-    #[prost(oneof = "image_report::Report", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "image_report::Report", tags = "1, 2, 3, 4, 5, 6")]
     pub report: ::core::option::Option<image_report::Report>,
 }
 /// Nested message and enum types in `ImageReport`.
@@ -5041,7 +5088,18 @@ pub mod image_report {
         /// ID of an image that the node deletes, unless this is rejected
         #[prost(string, tag = "5")]
         Pruning(::prost::alloc::string::String),
+        /// rejected as a conflict if a service or a kept version needs it
+        #[prost(message, tag = "6")]
+        Unneeded(super::ImageNames),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImageNames {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// fully qualified, with a tag or a digest
+    #[prost(string, repeated, tag = "2")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// First message on a `shoal-peer` connection. Selects the node to connect to.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5963,6 +6021,9 @@ pub struct IssueResponse {
     pub role: i32,
     #[prost(string, repeated, tag = "6")]
     pub managers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// for the user who joins the node
+    #[prost(string, repeated, tag = "7")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MembershipJoinRequest {
@@ -5981,6 +6042,13 @@ pub struct MembershipJoinResponse {
 pub struct MembershipLeaveRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MembershipLeaveResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetAddressRequest {
+    #[prost(uint64, tag = "1")]
+    pub raft_id: u64,
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+}
 /// Generated client implementations.
 pub mod bootstrap_client {
     #![allow(
@@ -6777,6 +6845,28 @@ pub mod membership_client {
             req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Membership", "Leave"));
             self.inner.unary(req, path, codec).await
         }
+        /// Changes the caller's address, once the leader has reached it there.
+        pub async fn set_address(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetAddressRequest>,
+        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Membership/SetAddress",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Membership", "SetAddress"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -6807,6 +6897,11 @@ pub mod membership_server {
             tonic::Response<super::MembershipLeaveResponse>,
             tonic::Status,
         >;
+        /// Changes the caller's address, once the leader has reached it there.
+        async fn set_address(
+            &self,
+            request: tonic::Request<super::SetAddressRequest>,
+        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
     }
     /// Joining the managers. The caller holds a manager's certificate.
     #[derive(Debug)]
@@ -6960,6 +7055,51 @@ pub mod membership_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LeaveSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Membership/SetAddress" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetAddressSvc<T: Membership>(pub Arc<T>);
+                    impl<
+                        T: Membership,
+                    > tonic::server::UnaryService<super::SetAddressRequest>
+                    for SetAddressSvc<T> {
+                        type Response = super::Empty;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetAddressRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Membership>::set_address(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetAddressSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -1,11 +1,11 @@
-//! The stored form of the changes that help a cluster recover from lost hosts.
+//! The stored form of the changes that help a cluster recover from lost hosts and bad deploys.
 
 use std::sync::Arc;
 
-use state::Change;
+use state::{AlertChange, Change};
 use types::Fault;
 
-use super::{needed, network};
+use super::{alerts, needed, network};
 use crate::store_v1 as form;
 use crate::store_v1::change::Change as Form;
 use crate::{id, id_bytes};
@@ -31,6 +31,15 @@ pub(super) fn change_to_wire(change: &Change) -> Form {
                 backup: backup.as_deref().map(Into::into),
             })
         }
+        Change::RestoreVersion { id, expect, number, status } => {
+            Form::RestoreVersion(form::RestoreVersion {
+                id: id_bytes(id.0),
+                expect: *expect,
+                number: *number,
+                status: Some(status.into()),
+            })
+        }
+        Change::Alert(change) => alerts::change_to_wire(change),
         other => network::change_to_wire(other),
     }
 }
@@ -52,6 +61,22 @@ pub(super) fn change_from_wire(form: Form) -> Result<Change, Fault> {
             expect: f.expect.map(base::Timestamp),
             backup: f.backup.map(|backup| Box::new(backup.into())),
         },
+        Form::RestoreVersion(f) => Change::RestoreVersion {
+            id: id(&f.id, "id")?,
+            expect: f.expect,
+            number: f.number,
+            status: needed(f.status, "status")?,
+        },
+        Form::AddAlert(target) => Change::Alert(AlertChange::Add(target.try_into()?)),
+        Form::RemoveAlert(name) => Change::Alert(AlertChange::Remove(name)),
+        Form::QueueAlert(f) => Change::Alert(AlertChange::Queue {
+            target: f.target,
+            message: Arc::new(needed(f.message, "message")?),
+        }),
+        Form::DequeueAlert(f) => Change::Alert(AlertChange::Dequeue {
+            target: f.target,
+            message: id(&f.message, "message")?,
+        }),
         other => network::change_from_wire(other)?,
     })
 }

@@ -10,8 +10,8 @@ use types::Fault;
 use types::limits::FORMAT_LEVEL;
 
 use super::{
-    FORMAT, StorageFormatError, decode_exact, needed, quarantine_from_wire, quarantine_to_wire,
-    restart_history_from_wire, restart_history_to_wire,
+    FORMAT, StorageFormatError, decode_exact, history, needed, quarantine_from_wire,
+    quarantine_to_wire, restart_history_from_wire, restart_history_to_wire,
 };
 use crate::store_v1 as form;
 use crate::store_v1::snapshot_record::Record;
@@ -84,8 +84,18 @@ pub fn encode_snapshot<E>(
     for (service, slot, tally) in view.tallies() {
         records = put(Record::Tally(restart_history_to_wire(service, slot, Some(tally))))?;
     }
+    for record in history_and_alert_records(view) {
+        records = put(record)?;
+    }
     put(Record::End(form::SnapshotEnd { records }))?;
     Ok(())
+}
+
+fn history_and_alert_records(view: &Snapshot) -> impl Iterator<Item = Record> {
+    let versions = view.histories().flat_map(|(service, kept)| history::to_records(service, kept));
+    let contents = view.old_contents().map(|object| Record::OldContent(object.as_ref().into()));
+    let alerts = view.alerts().map(|alert| Record::Alert(alert.as_ref().into()));
+    versions.map(Record::Version).chain(contents).chain(alerts)
 }
 
 fn head_of(view: &Snapshot) -> form::SnapshotHead {
@@ -151,6 +161,9 @@ fn restore_record(restore: &mut SnapshotBuilder, record: Record) -> Result<(), S
         Record::Guest(endpoint) => restore.external_endpoint(endpoint.try_into()?),
         Record::Image(image) => restore.image(image.try_into()?),
         Record::Volume(volume) => restore.volume(volume.try_into()?),
+        Record::Version(version) => history::restore(restore, version)?,
+        Record::OldContent(object) => restore.old_content(object.try_into()?),
+        Record::Alert(alert) => restore.alert(alert.try_into()?),
         Record::Tally(f) => {
             let (service, slot, tally) = restart_history_from_wire(f)?;
             restore.restart_history(service, slot, tally.ok_or(StorageFormatError::Unknown)?);

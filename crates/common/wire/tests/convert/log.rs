@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use prost::Message;
-use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
+use state::{AlertChange, Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
 use testkit::{fixture, node_id, service_id};
 use types::limits::FORMAT_LEVEL;
 use types::{SlotKey, TaskId};
@@ -136,6 +136,38 @@ fn data_changes() -> Vec<Change> {
     ]
 }
 
+/// Adds a target, queues a message, and undoes both.
+pub(super) fn alert_changes() -> [AlertChange; 4] {
+    let target = types::AlertTarget {
+        name: "ops".into(),
+        url: types::RedactedString("https://hooks.example/secret".into()),
+        format: types::AlertFormat::Discord,
+        period: base::Millis(30_000),
+    };
+    let problem = types::AlertProblem {
+        kind: "node-down".into(),
+        object: "a".into(),
+        message: "m".into(),
+        hint: "h".into(),
+    };
+    let id = TaskId::MAX.0;
+    let message = Arc::new(types::AlertMessage {
+        id,
+        cause: "c".into(),
+        is_resolved: false,
+        created: Timestamp(4),
+        since: Timestamp(2),
+        problems: vec![problem],
+        omitted: 3,
+    });
+    [
+        AlertChange::Add(target),
+        AlertChange::Queue { target: "ops".into(), message },
+        AlertChange::Dequeue { target: "ops".into(), message: id },
+        AlertChange::Remove("ops".into()),
+    ]
+}
+
 /// One change of each kind, for the objects in `view`.
 pub(super) fn every_change(view: &Snapshot) -> Proposal {
     let node = view.node(node_id("a")).unwrap();
@@ -192,6 +224,7 @@ pub(super) fn every_change(view: &Snapshot) -> Proposal {
         Change::UpdateService { id: service.id, expect, spec: Arc::clone(&service.spec) },
         Change::RemoveService(service.id),
         Change::SetUpdateStatus { id: service.id, expect: 5, status: Some(update.clone()) },
+        Change::RestoreVersion { id: service.id, expect, number: 3, status: update.clone() },
         Change::RollBack { id: service.id, expect, status: update, forget: true },
         Change::RunJob(service.id),
         Change::SetJobRun {
@@ -224,9 +257,10 @@ pub(super) fn every_change(view: &Snapshot) -> Proposal {
             tally: Some(types::RestartHistory { attempts: 2, ..types::RestartHistory::default() }),
         },
     ];
-    let changes = [changes, network_changes(service.id, first), data_changes()].concat();
+    let alerts = alert_changes().map(Change::Alert).to_vec();
+    let changes = [changes, network_changes(service.id, first), data_changes(), alerts].concat();
     let atoms = vec![ChangeSet { author: ChangeAuthor::Api, changes }];
-    Proposal { caller: "ann".into(), ..Proposal::new(Timestamp(3), atoms) }
+    Proposal { caller: "ann".into(), deploy: "d".into(), ..Proposal::new(Timestamp(3), atoms) }
 }
 
 #[test]

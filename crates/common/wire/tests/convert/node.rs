@@ -31,6 +31,7 @@ fn a_node_round_trips() {
             images: vec!["a:1".into()],
             trust: "t".into(),
             format_level: 3,
+            volumes: Some(vec!["data".into()]),
             ..NodeDescription::default()
         },
         status: NodeStatus {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use base::{Id, Timestamp};
 use state::{Change, ChangeAuthor, ChangeSet, EntryStamp, Snapshot};
-use testkit::node_id;
+use testkit::{node_id, service_id};
 use types::limits::FORMAT_LEVEL;
 use types::{
     NetworkId, SecretOrConfigKind, SecretOrConfigSpec, ServiceId, TaskId, TaskState, TaskStatus,
@@ -104,7 +104,44 @@ fn state() -> Snapshot {
     );
     let backup = Some(Box::new(log::cluster_backup()));
     apply(&mut view, ChangeAuthor::Api, Change::SetClusterBackup { expect: None, backup });
+    let [add, queue, ..] = log::alert_changes();
+    apply(&mut view, ChangeAuthor::Api, Change::Alert(add));
+    apply(&mut view, ChangeAuthor::Cluster, Change::Alert(queue));
+    replace_secret(&mut view);
     view.restored(9, view.time())
+}
+
+/// Creates a service and gives it a second version, so that its first one keeps the old content.
+fn replace_secret(view: &mut Snapshot) {
+    let id = types::SecretOrConfigId::MAX;
+    let known = Arc::clone(view.data(id).unwrap());
+    let file = types::FileReference {
+        id,
+        name: "key".into(),
+        target: "key".into(),
+        uid: "0".into(),
+        gid: "0".into(),
+        mode: 0o444,
+        in_place: false,
+    };
+    let mut user = types::ServiceSpec::clone(&view.service(service_id("web")).unwrap().spec);
+    user.name = "reader".into();
+    user.task.container.secrets = vec![file];
+    let create = Change::CreateService { id: service_id("reader"), spec: Arc::new(user) };
+    apply(view, ChangeAuthor::Api, create);
+    let content = types::SensitiveBytes(b"newer".to_vec());
+    let spec = Arc::new(SecretOrConfigSpec { content, ..known.spec.clone() });
+    let expect = known.meta.spec_version;
+    apply(view, ChangeAuthor::Api, Change::UpdateSecretOrConfig { id, expect, spec });
+}
+
+#[test]
+fn a_snapshot_keeps_histories_old_contents_and_alerts() {
+    let view = state();
+    let decoded = decode_snapshot(&mut snapshot_bytes(&view).as_slice()).unwrap();
+    assert!(view.old_contents().count() == 1 && view.old_contents().eq(decoded.old_contents()));
+    assert!(view.histories().count() == 2 && view.histories().eq(decoded.histories()));
+    assert!(view.alerts().count() == 1 && view.alerts().eq(decoded.alerts()));
 }
 
 fn external_endpoint() -> types::ExternalEndpoint {

@@ -10,8 +10,8 @@ use futures::StreamExt;
 use interfaces::Clock;
 use state::Snapshot;
 use types::{
-    Availability, Constraint, Node, Service, ServiceMode, ServiceReason, Task, TaskState,
-    UpdateState,
+    Availability, ConditionCode, Constraint, Node, Service, ServiceMode, ServiceReason, Task,
+    TaskState, UpdateState,
 };
 
 use super::logs::{LogItem, LogRequest};
@@ -39,6 +39,8 @@ impl ClusterRequest {
                     .into(),
             );
         }
+        lines.extend(failed_health_check(&self.view, service));
+        lines.extend(shared_host(&self.view, service));
         if service.reasons.iter().any(|reason| reason.code == "task-failing") {
             lines.extend(self.last_log_lines(service).await);
         }
@@ -98,6 +100,31 @@ impl ClusterRequest {
 const LOG_LINES_MAX: u64 = 5;
 const LOG_WAIT: Millis = Millis::from_secs(3);
 
+/// The output of the health check that ended the last failed task, while that still matters.
+fn failed_health_check(view: &Snapshot, service: &Service) -> Option<String> {
+    let is_failing = service.reasons.iter().any(|reason| reason.code == "task-failing")
+        || service
+            .update
+            .as_ref()
+            .is_some_and(|it| it.state.is_paused() || it.is_automatic_rollback());
+    let failed = view.tasks_of_service(service.id).filter(|task| task.status.has_failed());
+    let task = failed.max_by_key(|task| task.status.at).filter(|_| is_failing)?;
+    Some(format!("task {}: {}", find::task_name(view, task), task.status.failed_health_check()?))
+}
+
+/// Points out replicas that one host failure would take down together.
+fn shared_host(view: &Snapshot, service: &Service) -> Option<String> {
+    let mut placed = view.placed(service.id);
+    let (node, count) = placed.next().filter(|(_, count)| *count > 1 && placed.next().is_none())?;
+    let name = &service.spec.name;
+    (orchestrator::rebalance_moves(view, service) > 0).then(|| {
+        format!(
+            "all {count} tasks are on node {}: run `shoal service rebalance {name}` to spread them",
+            view.node_name(node)
+        )
+    })
+}
+
 /// The constraints that no node satisfies individually, which says more than that no node satisfies
 /// them all.
 fn unsatisfiable_constraints(view: &Snapshot, service: &Service) -> Option<String> {
@@ -126,6 +153,7 @@ fn service_lines(
         Some(run) if run.has_ended() => {
             lines.push(format!("{name} is done: {} tasks succeeded", run.completed));
         }
+        None if spec.is_scheduled() => lines.push(format!("{name} has not run yet")),
         _ => lines.push(format!("{name}: {running} of {desired} tasks running")),
     }
     if spec.is_stopped() {
@@ -154,10 +182,11 @@ fn service_lines(
             lines.push(format!("{}{since}", update.message));
         }
         if update.state.is_paused() {
-            lines.push(format!(
-                "run `shoal service update {name}` to resume, or `shoal service rollback {name}` \
-                 to roll back"
-            ));
+            let undo = match service.previous {
+                Some(_) => format!("`shoal service rollback {name}` to roll back"),
+                None => format!("`shoal service history {name}` to find a version to roll back to"),
+            };
+            lines.push(format!("run `shoal service update {name}` to resume, or {undo}"));
         }
         if update.state == UpdateState::Updating {
             let old = view
@@ -207,6 +236,7 @@ fn task_lines(view: &Snapshot, task: &Task) -> Vec<String> {
     } else if let Some(message) = task.status.message.as_deref().filter(|text| text.contains(' ')) {
         lines[0] += &format!(": {message}");
     }
+    lines.extend(task.status.failed_health_check().map(str::to_owned));
     if task.desired == TaskState::Ready {
         lines.push(
             "it is ready, and will start once its delay has passed and the previous task has \
@@ -255,6 +285,7 @@ fn node_lines(view: &Snapshot, node: &Node, now: Timestamp) -> Vec<String> {
              returns will keep running"
                 .to_owned(),
         );
+        lines.extend(removal_lines(view, node));
     }
     lines.extend(status.conditions.iter().map(|condition| condition.message.clone()));
     let left: Vec<&Task> =
@@ -264,6 +295,12 @@ fn node_lines(view: &Snapshot, node: &Node, now: Timestamp) -> Vec<String> {
         count => format!("{count} tasks"),
     };
     match node.spec.availability {
+        Availability::Active if !node.is_schedulable() => {
+            lines.push(format!("it has {tasks} and gets no new ones until it is back"));
+        }
+        Availability::Active if status.has(ConditionCode::DiskFull) => {
+            lines.push(format!("it has {tasks} and only gets new ones that fit nowhere else"));
+        }
         Availability::Active => lines.push(format!("it has {tasks} and accepts new ones")),
         Availability::Pause => {
             lines.push(format!("it is paused: it has {tasks} and accepts no new ones"));
@@ -282,6 +319,18 @@ fn node_lines(view: &Snapshot, node: &Node, now: Timestamp) -> Vec<String> {
         }
     }
     lines
+}
+
+/// Says what removing a node that is down would lose, and whether the policy will do it.
+fn removal_lines(view: &Snapshot, node: &Node) -> Option<String> {
+    match (cluster::removal_time(view, node), cluster::why_node_is_kept(view, node)) {
+        (Some(at), None) => Some(format!("it will be removed at {at} unless it returns")),
+        (Some(_), Some(reason)) => Some(format!("it will not be removed automatically: {reason}")),
+        (None, _) => {
+            let volumes = Some(cluster::sole_volumes(view, node)).filter(|it| !it.is_empty())?;
+            Some(format!("it has the only copy of {}", volumes.join(", ")))
+        }
+    }
 }
 
 /// Describes what a task on a drained node waits for before it leaves.

@@ -19,6 +19,7 @@ pub fn service<'a>(view: &'a Snapshot, text: &str) -> Result<&'a Arc<Service>, F
 
 /// From this length on, a text that begins a node's ID is no coincidence.
 const SHORT_ID_MIN: usize = 6;
+const AMBIGUOUS_NODES_SHOWN: usize = 5;
 
 pub fn node<'a>(view: &'a Snapshot, text: &str) -> Result<&'a Arc<Node>, Fault> {
     if let Some(found) = text.parse().ok().and_then(|id| view.node(id)) {
@@ -29,7 +30,10 @@ pub fn node<'a>(view: &'a Snapshot, text: &str) -> Result<&'a Arc<Node>, Fault> 
     let named: Vec<_> =
         view.nodes().filter(|node| node.hostname() == text || is_short_id(node)).collect();
     if !named.is_empty() {
-        return exactly_one("node", text, named.into_iter());
+        let matches = named.iter().take(AMBIGUOUS_NODES_SHOWN);
+        let matches = matches.map(|node| format!("{} ({})", node.id, node.status.state.name()));
+        let hint = format!("use an ID: {}", matches.collect::<Vec<_>>().join(", "));
+        return exactly_one("node", text, named.into_iter()).map_err(|fault| fault.hint(hint));
     }
     exactly_one("node", text, view.nodes().filter(|node| has_prefix(&node.id, text)))
 }

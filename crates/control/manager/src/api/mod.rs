@@ -2,18 +2,21 @@
 //!
 //! A write only succeeds once it is replicated.
 
+mod alerts;
 mod cluster_backup;
 pub mod containers;
 mod events;
 mod explain;
 pub mod find;
 mod follow_logs;
+mod history;
 mod log_lines;
 mod logs;
 mod network_check;
 mod networks;
 mod node_calls;
 mod nodes;
+mod problems;
 mod secrets_and_configs;
 mod services;
 mod settings;
@@ -25,24 +28,29 @@ use std::sync::Arc;
 
 use base::{Id, IdGenerator, Millis, Timestamp};
 use futures::future::BoxFuture;
-use interfaces::store::Store;
+use interfaces::store::{ProposeError, Store};
 use interfaces::{AnyClock, AnyStore, Clock, Latencies};
 use parking_lot::Mutex;
 use pki::NodeTls;
 use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
 use tokio::sync::watch;
-use types::{Caller, Fault, NodeCondition};
+use types::{Caller, ErrorCode, Fault, NodeCondition, limits};
 
 use crate::dispatcher::DispatcherHandle;
 use crate::leader::{LeaderClient, not_leader, proposal_fault};
 
+pub use ::alerts::{DeliveryStatus, url_origin};
+pub use ::problems::{Problem, ProblemKind};
+pub use cluster::sole_volumes;
 pub use events::{ClusterEvent, ClusterEventLog, EventStream};
+pub use history::{RollbackPreview, version_changes};
 pub use logs::{LogBroker, LogItem, LogRequest, LogStream, TaskLine};
 pub use network_check::{CheckItem, CheckStream, CheckedPath};
 pub use networks::{NetworkPeer, data_path_address, with_prefix};
 pub use nodes::NodeFacts;
-pub use services::{completed, task_counts};
+pub use orchestrator::StackRollbackStep;
 pub use settings::{JoinTokens, cluster_record, new_unlock_key, replace_join_tokens};
+pub use state::{completed, task_counts};
 pub use unknown_tasks::fingerprint;
 
 pub use ::volumes::JobRequest;
@@ -59,6 +67,7 @@ pub struct ClusterApi {
     /// Problems that this manager has detected locally.
     conditions: watch::Receiver<Vec<NodeCondition>>,
     events: ClusterEventLog,
+    deliveries: ::alerts::DeliveryLog,
 }
 
 /// One API request, with its caller and the snapshot it is answered from.
@@ -67,6 +76,8 @@ pub struct ClusterRequest {
     /// The state that the request is answered from.
     pub view: Snapshot,
     pub caller: Caller,
+    /// The client's ID for the deploy that this request belongs to, if any.
+    pub deploy: String,
     legacy_leader: Option<Arc<dyn LegacyLeader>>,
 }
 
@@ -110,7 +121,8 @@ impl ClusterApi {
         let leader = LeaderClient::new(store.clone(), tls)?;
         let ids = Arc::new(Mutex::new(ids));
         let events = ClusterEventLog::default();
-        Ok(Self { store, clock, ids, leader, dispatcher, broker, conditions, events })
+        let deliveries = ::alerts::DeliveryLog::default();
+        Ok(Self { store, clock, ids, leader, dispatcher, broker, conditions, events, deliveries })
     }
 
     /// The cluster's event log. The code that starts the manager must run it.
@@ -175,7 +187,13 @@ impl ClusterApi {
     /// Starts a request by `caller` on this snapshot.
     #[must_use]
     pub fn request(&self, view: Snapshot, caller: Caller) -> ClusterRequest {
-        ClusterRequest { api: self.clone(), view, caller, legacy_leader: None }
+        ClusterRequest {
+            api: self.clone(),
+            view,
+            caller,
+            deploy: String::new(),
+            legacy_leader: None,
+        }
     }
 }
 
@@ -184,6 +202,15 @@ impl ClusterRequest {
     #[must_use]
     pub fn with_legacy_leader(self, older: Arc<dyn LegacyLeader>) -> Self {
         Self { legacy_leader: Some(older), ..self }
+    }
+
+    /// Rejects a feature that some manager could not store.
+    fn require_level(&self, level: u32, feature: &str) -> Result<(), Fault> {
+        if self.view.format_level() >= level {
+            return Ok(());
+        }
+        let message = format!("upgrade all managers before you use {feature}");
+        Err(Fault::new(ErrorCode::FailedPrecondition, message))
     }
 
     /// Proposes a user's change and waits until it is applied. Returns the new object's ID if a
@@ -197,8 +224,13 @@ impl ClusterRequest {
         if self.view.format_level() >= CALLER_LEVEL {
             proposal.caller.clone_from(&self.caller.name);
         }
-        let applied = self.api.store.propose(proposal).await;
-        let applied = applied.map_err(|error| proposal_fault(&error))?;
+        if self.view.format_level() >= limits::HISTORY_LEVEL {
+            proposal.deploy.clone_from(&self.deploy);
+        }
+        let applied = match self.api.store.propose(proposal).await {
+            Err(ProposeError::NotLeader { .. }) => return Err(self.api.leader.redirection().await),
+            result => result.map_err(|error| proposal_fault(&error))?,
+        };
         match applied.results.into_iter().next() {
             Some(Err(rejection)) => Err(rejection.to_fault()),
             _ => Ok(None),

@@ -82,6 +82,16 @@ pub struct NodeFacts {
     pub tasks: u64,
 }
 
+impl NodeFacts {
+    /// The conditions that `node ls` appends to the status. A node whose disk is only nearly full
+    /// works normally, and scripts expect it to be plain `Ready`.
+    #[must_use]
+    pub fn status_conditions(&self) -> Vec<String> {
+        let shown = self.conditions.iter().filter(|item| item.code != ConditionCode::DiskLow);
+        shown.map(|condition| condition.message.clone()).collect()
+    }
+}
+
 /// The status of a node's certificate, in Docker's terms where it has one.
 fn tls_status(view: &Snapshot, node: &Node, now: Timestamp) -> &'static str {
     match node.certificate_expires {

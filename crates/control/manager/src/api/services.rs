@@ -1,15 +1,14 @@
-//! Creates, updates, rolls back and removes services, and counts their tasks.
+//! Creates, updates and removes services, and starts jobs.
 //!
 //! The store rejects an update based on a stale version. Retrying is up to the user.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dispatch::ReachabilityProblems;
 use state::{Change, Snapshot};
 use types::{
-    ErrorCode, Fault, NetworkId, NodeId, PortProtocol, Rebalance, Service, ServiceId, ServiceMode,
-    ServiceSpec, Task, TaskState, UpdateState, UpdateStatus, limits,
+    ErrorCode, Fault, NetworkId, PortProtocol, Rebalance, Service, ServiceId, ServiceMode,
+    ServiceSpec, Task, TaskState, limits,
 };
 
 use super::{ClusterRequest, find};
@@ -40,16 +39,28 @@ impl ClusterRequest {
         self.write(vec![Change::UpdateService { id, expect, spec: Arc::new(spec) }]).await.map(drop)
     }
 
-    /// Returns a service to its spec before the last change by a user.
-    pub async fn roll_back_service(&self, id: ServiceId, expect: u64) -> Result<(), Fault> {
-        let status = UpdateStatus {
-            state: UpdateState::RollbackStarted,
-            started: self.api.now(),
-            completed: base::Timestamp::ZERO,
-            message: "manually requested rollback".to_owned(),
+    /// Starts a run of a job now, whatever its schedule.
+    pub async fn run_job(&self, service: &Service) -> Result<(), Fault> {
+        self.require_level(limits::HISTORY_LEVEL, "`service run`")?;
+        let name = &service.spec.name;
+        let rejection = |message: String, hint: String| {
+            Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint))
         };
-        let change = Change::RollBack { id, expect, status, forget: false };
-        self.write(vec![change]).await.map(drop)
+        if !service.spec.mode.is_job() {
+            let hint = format!("to replace its tasks, run `shoal service restart {name}`");
+            return rejection(format!("service {name} is not a job"), hint);
+        }
+        if service.spec.is_stopped() {
+            let hint = format!("run `shoal service start {name}` first");
+            return rejection(format!("job {name} is stopped"), hint);
+        }
+        // A retry that only waits for its delay may be superseded.
+        let works = |task: &Arc<Task>| task.is_active() && task.desired == TaskState::Running;
+        if self.view.tasks_of_service(service.id).any(works) {
+            let hint = format!("wait for it, or end it with `shoal service stop {name}`");
+            return rejection(format!("job {name} is already running"), hint);
+        }
+        self.write(vec![Change::RunJob(service.id)]).await.map(drop)
     }
 
     /// Moves tasks from crowded nodes to others, and returns how many may move.
@@ -145,74 +156,4 @@ fn check_own_ports(view: &Snapshot, spec: &ServiceSpec) -> Result<(), Fault> {
         }
     }
     Ok(())
-}
-
-/// The number of running tasks, and the desired number.
-pub fn task_counts(view: &Snapshot, service: &Service) -> (u64, u64) {
-    let mut running = 0;
-    let mut active = 0;
-    for task in view.tasks_of_service(service.id) {
-        active += u64::from(task.desired <= TaskState::Running && !task.status.state.is_terminal());
-        running += u64::from(is_running(view, task));
-    }
-    let desired = match service.spec.mode {
-        ServiceMode::Replicated(_) if service.spec.is_stopped() => 0,
-        ServiceMode::Replicated(replicas) => replicas,
-        ServiceMode::ReplicatedJob(job) => job.max_concurrent.min(job.total_completions),
-        ServiceMode::GlobalJob => active.max(completed(view, service)),
-        ServiceMode::Global if service.spec.is_stopped() => active,
-        ServiceMode::Global => nodes_wanted(view, service),
-    };
-    (running, desired)
-}
-
-/// Nodes that a global service is to run on, and those where it still does.
-fn nodes_wanted(view: &Snapshot, service: &Service) -> u64 {
-    let Some(revision) = view.revision(service.id, service.revision) else { return 0 };
-    let active = view.tasks_of_service(service.id).filter(|task| task.is_active());
-    let has: BTreeSet<NodeId> = active.filter_map(|task| task.node).collect();
-    let is_wanted = |node: &&Arc<types::Node>| {
-        has.contains(&node.id) || node.is_schedulable() && revision.allows(node)
-    };
-    view.nodes().filter(is_wanted).count() as u64
-}
-
-/// Tasks of the last run of a job that were successful.
-pub fn completed(view: &Snapshot, service: &Service) -> u64 {
-    let Some(run) = &service.run else { return 0 };
-    let is_done = |task: &&Arc<Task>| {
-        task.revision == run.revision && task.status.state == TaskState::Complete
-    };
-    // Some may have been removed since it ended.
-    let there = view.tasks_of_service(service.id).filter(is_done).count() as u64;
-    there.max(run.completed)
-}
-
-/// A task only counts as running if its node is reachable.
-fn is_running(view: &Snapshot, task: &Task) -> bool {
-    let node = view.node_of(task);
-    task.desired == TaskState::Running
-        && task.status.state == TaskState::Running
-        && node.is_some_and(|node| !node.is_lost())
-}
-
-#[cfg(test)]
-mod tests {
-    use testkit::{fixture, service_id};
-
-    use super::*;
-
-    #[test]
-    fn a_global_service_is_desired_on_every_eligible_node() {
-        let text = "now 12:00:00
-             node a ready label.x=y
-             node b ready label.x=y
-             node c ready label.x=y drain
-             node d ready
-             service web global constraint=node.labels.x==y
-             task web.a @a rejected
-             task web.b @b running";
-        let view = fixture(text).view;
-        assert_eq!(task_counts(&view, view.service(service_id("web")).unwrap()), (1, 2));
-    }
 }

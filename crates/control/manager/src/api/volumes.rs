@@ -48,7 +48,7 @@ fn is_lost(view: &Snapshot, volume: &Volume) -> bool {
 }
 
 impl ClusterApi {
-    fn with_volumes<T>(&self, read: impl FnOnce(VolumeInput<'_>) -> T) -> T {
+    pub(super) fn with_volumes<T>(&self, read: impl FnOnce(VolumeInput<'_>) -> T) -> T {
         let view = self.snapshot();
         let facts = self.dispatcher.volumes.borrow();
         read(VolumeInput {

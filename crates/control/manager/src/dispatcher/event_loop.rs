@@ -2,6 +2,7 @@
 //! never waits for a node.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use base::Millis;
@@ -11,11 +12,12 @@ use interfaces::{ChangeBatch, ChangeCursor, Clock, SessionLink};
 use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot, StateEvent};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use types::{NodeDescription, NodeId, NodeRole, NodeState, TaskId, TaskState};
+use types::{ConditionCode, NodeDescription, NodeId, NodeRole, NodeState, TaskState};
 use wire::v1::manager_message::Message as Out;
 use wire::v1::node_message::Message as In;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
+use super::duplicates::Contender;
 use super::network_check::PendingChecks;
 use super::networks::NetworkSync;
 use super::report_batch::ReportBatch;
@@ -23,8 +25,8 @@ use super::session::{Inventory, Session};
 use super::session_info::SessionPublisher;
 use super::session_reader::read_session;
 use super::suspicion::SuspicionTracker;
-use super::{DispatcherChannels, DispatcherCommand, DispatcherHandle, SubscribedNodes};
-use crate::options::{CHANGE_SETS_PER_PROPOSAL_MAX, ManagerTiming, SUBSCRIPTIONS_MAX};
+use super::{DispatcherChannels, DispatcherCommand, DispatcherHandle};
+use crate::options::{CHANGE_SETS_PER_PROPOSAL_MAX, ManagerTiming};
 
 /// Sessions with the nodes, and the loop that serves them.
 pub struct Dispatcher<S, C> {
@@ -40,6 +42,7 @@ pub struct Dispatcher<S, C> {
     /// Nodes whose clocks count, of `view`.
     pub(super) managers: BTreeSet<NodeId>,
     pub(super) sessions: BTreeMap<NodeId, Session>,
+    pub(super) contenders: BTreeMap<NodeId, Contender>,
     next_session: u64,
     readers: JoinSet<()>,
     liveness: HeartbeatTracker,
@@ -47,7 +50,7 @@ pub struct Dispatcher<S, C> {
     /// Nodes that may need an update.
     pub(super) dirty: BTreeSet<NodeId>,
     pub(super) batch: ReportBatch,
-    subscriptions: BTreeMap<base::Id, BTreeSet<NodeId>>,
+    pub(super) subscriptions: BTreeMap<base::Id, BTreeSet<NodeId>>,
     pub(super) networks: NetworkSync,
     pub(super) silence: SuspicionTracker,
     pub(super) pending_checks: PendingChecks,
@@ -84,6 +87,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             view: Snapshot::default(),
             managers: BTreeSet::new(),
             sessions: BTreeMap::new(),
+            contenders: BTreeMap::new(),
             next_session: 1,
             readers: JoinSet::new(),
             liveness: HeartbeatTracker::default(),
@@ -128,6 +132,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                 WakeCause::Changes(batch) => self.mark(&batch),
                 WakeCause::Timer => self.on_timer().await,
             }
+            self.admit_contenders();
             while self.readers.try_join_next().is_some() {}
         }
     }
@@ -136,7 +141,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let deadline = self.liveness.next_deadline();
         let silence = self.silence.next_deadline();
         let departure = self.networks.draining.next_deadline();
-        [self.flush_at, self.volumes.next_poll, deadline, silence, departure]
+        [self.flush_at, self.volumes.next_poll, deadline, silence, departure, self.next_takeover()]
             .into_iter()
             .flatten()
             .min()
@@ -154,6 +159,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.batch = ReportBatch::default();
         self.dirty.clear();
         self.subscriptions.clear();
+        self.contenders.clear();
         self.silence = SuspicionTracker::default();
         self.pending_checks.clear();
         self.published.clear();
@@ -165,6 +171,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             let now = self.clock.monotonic();
             let grace = down_grace(&self.view);
             for node in self.view.nodes() {
+                self.silence.set_leaving(node.id, node.status.has(ConditionCode::ShuttingDown));
                 if node.is_lost() {
                     self.silence.mark_silent(node.id);
                 } else {
@@ -206,7 +213,9 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         match message {
             DispatcherCommand::Attach { node, address, link } => self.attach(node, address, link),
             DispatcherCommand::FromNode { node, session, message, _share } => {
-                if self.sessions.get(&node).is_some_and(|known| known.number == session) {
+                if let Some(known) = self.sessions.get_mut(&node).filter(|it| it.number == session)
+                {
+                    known.last_received = self.clock.monotonic();
                     self.handle_node_message(node, *message);
                 }
             }
@@ -221,6 +230,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             DispatcherCommand::Unsubscribe { id } => self.unsubscribe(id),
             DispatcherCommand::Check(question) => self.request_check(question),
             DispatcherCommand::Dismiss(node, task) => self.remove_unknown_task(node, task),
+            DispatcherCommand::ReportCopy { node, address } => self.report_copy(node, address),
             DispatcherCommand::Call { call, node, told: reported } => {
                 let _ = reported.send(self.call(call, node));
             }
@@ -241,12 +251,31 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             let _ = link.tx.try_send(out);
             return;
         }
-        if view.node(node).is_none() {
+        let Some(known) = view.node(node) else {
             return; // removed meanwhile: the closed link says it
-        }
+        };
+        // A manager whose host lacks its advertised address reaches itself over loopback.
+        let is_loopback = address.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+        let advertised = known.manager.as_ref().filter(|_| is_loopback);
+        let advertised = advertised.and_then(|manager| manager.address.parse::<SocketAddr>().ok());
+        let address = advertised.map_or(address, |advertised| advertised.ip().to_string());
         self.view = view;
-        let number = self.next_session;
+        self.admit(node, address, link);
+    }
+
+    pub(super) fn next_session_number(&mut self) -> u64 {
         self.next_session += 1;
+        self.next_session - 1
+    }
+
+    /// Replaces the node's session.
+    pub(super) fn open_session(
+        &mut self,
+        node: NodeId,
+        address: String,
+        link: SessionLink<ManagerMessage, NodeMessage>,
+    ) {
+        let number = self.next_session_number();
         self.clocks.forget(node);
         self.cancel_checks(node);
         self.mark_volume_report_stale(node);
@@ -273,6 +302,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             Some(In::Checked(checked)) => self.handle_check_result(node, checked),
             Some(In::Volumes(report)) => self.handle_volume_report(node, report),
             Some(In::Survivors(survivors)) => self.handle_unknown_tasks(node, survivors),
+            Some(In::Probe(reply)) => self.handle_probe_reply(node, reply),
             None => tracing::debug!(node.id = %node, "ignoring a message of an unknown kind"),
         }
     }
@@ -289,6 +319,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.set_status(node, NodeState::Ready, "");
         if let Some(session) = self.sessions.get_mut(&node) {
             session.has_hello = true;
+            session.format_level = hello.format_level;
             self.published.set_session(node, session.number, hello.format_level);
             session.answers_calls = hello.answers_calls;
         }
@@ -402,6 +433,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                 } else {
                     self.liveness.watch(*id, self.clock.monotonic(), down_grace(&self.view));
                     self.silence.watch(*id, self.clock.monotonic());
+                    self.follow_shutdown(&node);
                 }
             }
             // These rarely change, and nodes that don't use the object are sent nothing.
@@ -542,49 +574,6 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             self.flush_soon();
         }
         change_sets
-    }
-
-    fn subscribe(&mut self, wanted: &v1::LogSubscription, tasks: &[TaskId]) -> SubscribedNodes {
-        let view = self.store.snapshot();
-        let mut reached = SubscribedNodes::default();
-        let Ok(id) = wire::id::<base::Id>(&wanted.id, "id") else { return reached };
-        if self.subscriptions.len() >= SUBSCRIPTIONS_MAX {
-            return reached;
-        }
-        let mut by_node: BTreeMap<NodeId, Vec<TaskId>> = BTreeMap::new();
-        for task in tasks.iter().filter_map(|id| view.task(*id)) {
-            if let Some(node) = task.node {
-                by_node.entry(node).or_default().push(task.id);
-            }
-        }
-        for (node, tasks) in by_node {
-            let tasks = tasks.iter().map(|id| wire::id_bytes(id.0)).collect();
-            let message = v1::LogSubscription { tasks, ..wanted.clone() };
-            let session = self.sessions.get(&node).filter(|session| session.has_hello);
-            match session.is_some_and(|session| session.send(Out::Subscribe(message))) {
-                true => reached.nodes.push(node),
-                false => reached.unreachable.push(node),
-            }
-        }
-        self.subscriptions.insert(id, reached.nodes.iter().copied().collect());
-        reached
-    }
-
-    fn call(&self, call: v1::Call, node: NodeId) -> Result<(), &'static str> {
-        let session = self.sessions.get(&node).filter(|session| session.has_hello);
-        let session = session.ok_or("it is not connected to the managers")?;
-        if !session.answers_calls {
-            return Err(
-                "its version of Shoal does not accept requests from other nodes: upgrade it first",
-            );
-        }
-        session.send(Out::Call(call)).then_some(()).ok_or("it is not reading its messages")
-    }
-
-    fn unsubscribe(&mut self, id: base::Id) {
-        for node in self.subscriptions.remove(&id).unwrap_or_default() {
-            self.send(node, Out::Unsubscribe(v1::LogUnsubscribe { id: wire::id_bytes(id) }));
-        }
     }
 }
 

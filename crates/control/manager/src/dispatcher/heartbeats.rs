@@ -83,6 +83,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             ClockVerdict::InSync => {}
             ClockVerdict::Skewed(condition) => conditions.push(condition),
         }
+        conditions.retain(|condition| condition.code.is_known_at(self.view.format_level()));
         conditions.sort();
         conditions
     }

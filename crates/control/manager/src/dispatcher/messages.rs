@@ -163,7 +163,7 @@ fn host_port(port: &PortSpec) -> wire::v1::HostPort {
 }
 
 fn content(view: &Snapshot, id: SecretOrConfigId) -> Option<DataFileItem> {
-    if let Some(object) = view.data(id) {
+    if let Some(object) = view.content(id) {
         return Some(DataFileItem {
             id: id_bytes(id.0),
             version: object.meta.version,

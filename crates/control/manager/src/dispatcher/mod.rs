@@ -3,6 +3,7 @@
 //! A session is a pair of channels, so this code runs over gRPC and in the simulation alike. Only
 //! the leader has sessions, and it closes them when it loses leadership.
 
+mod duplicates;
 mod event_loop;
 mod heartbeats;
 mod messages;
@@ -13,6 +14,7 @@ mod report_limits;
 mod session;
 mod session_info;
 mod session_reader;
+mod subscriptions;
 mod suspicion;
 mod unknown_tasks;
 pub(crate) mod volume_orders;
@@ -60,6 +62,10 @@ pub(crate) enum DispatcherCommand {
     },
     Check(network_check::PendingCheck),
     Dismiss(NodeId, TaskId),
+    ReportCopy {
+        node: NodeId,
+        address: String,
+    },
     Call {
         call: wire::v1::Call,
         node: NodeId,
@@ -185,6 +191,11 @@ impl DispatcherHandle {
     /// Tells a node to remove a task that a restored backup doesn't contain.
     pub(crate) async fn remove_unknown_task(&self, node: NodeId, task: TaskId) {
         let _ = self.inbox.send(DispatcherCommand::Dismiss(node, task)).await;
+    }
+
+    /// Tells a node that a rejected copy of it is still running at `address`.
+    pub(crate) async fn report_copy(&self, node: NodeId, address: String) {
+        let _ = self.inbox.send(DispatcherCommand::ReportCopy { node, address }).await;
     }
 
     /// Ends a subscription on every node.

@@ -184,6 +184,13 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.networks.network_map.set_suspected(&self.networks.view, node, suspected);
     }
 
+    /// The tasks of a node that is shutting down get no new connections while others can.
+    pub(super) fn follow_shutdown(&mut self, node: &types::Node) {
+        if self.silence.set_leaving(node.id, node.status.has(types::ConditionCode::ShuttingDown)) {
+            self.update_suspects();
+        }
+    }
+
     /// Rebuilds the network map and resends it in full.
     pub(super) fn rebuild_network_map(&mut self) {
         let networks = &mut self.networks;

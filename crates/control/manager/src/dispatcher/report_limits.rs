@@ -30,6 +30,7 @@ pub(super) fn description(mut form: v1::NodeDescription) -> Option<v1::NodeDescr
     shorten(&mut form.hostname, HOSTNAME_BYTES_MAX);
     form.images.truncate(limits::REPORTED_IMAGES_MAX);
     form.devices.truncate(limits::REPORTED_DEVICES_MAX);
+    form.volumes.take_if(|volumes| volumes.names.len() > limits::DESCRIBED_VOLUMES_MAX);
     if let Some(path) = &mut form.data_path {
         path.routes.truncate(limits::REPORTED_ROUTES_MAX);
         if path.mtu < MTU_MIN {

@@ -29,6 +29,9 @@ pub(crate) struct Session {
     pub address: String,
     /// The node has sent its hello.
     pub has_hello: bool,
+    /// Zero until the hello has arrived.
+    pub format_level: u32,
+    pub last_received: Millis,
     /// The node opens connections on request.
     pub answers_calls: bool,
     pub inventory: Inventory,
@@ -60,6 +63,8 @@ impl Session {
             number,
             address,
             has_hello: false,
+            format_level: 0,
+            last_received: Millis::ZERO,
             answers_calls: false,
             inventory: Inventory::Awaited,
             is_unsettled: false,

@@ -1,7 +1,7 @@
 //! Suspects nodes that have missed heartbeats, long before they count as down.
 //!
 //! If too many are silent at once, the problem is probably this manager's, so only nodes that are
-//! down are suspected.
+//! down are suspected. A node that is shutting down is treated as a suspect too.
 
 use std::collections::BTreeSet;
 
@@ -9,12 +9,13 @@ use base::Millis;
 use dispatch::HeartbeatTracker;
 use state::Snapshot;
 use types::limits::{SUSPECTS_ONE_IN, SUSPICION_PERIOD};
-use types::{Node, NodeId};
+use types::{ConditionCode, Node, NodeId};
 
 #[derive(Default)]
 pub(super) struct SuspicionTracker {
     deadlines: HeartbeatTracker,
     silent: BTreeSet<NodeId>,
+    leaving: BTreeSet<NodeId>,
 }
 
 impl SuspicionTracker {
@@ -47,7 +48,13 @@ impl SuspicionTracker {
 
     pub(super) fn forget(&mut self, node: NodeId) {
         self.deadlines.forget(node);
+        self.leaving.remove(&node);
         self.silent.remove(&node);
+    }
+
+    /// Notes whether a node is shutting down. Returns `true` if its verdict may have changed.
+    pub(super) fn set_leaving(&mut self, node: NodeId, is_leaving: bool) -> bool {
+        if is_leaving { self.leaving.insert(node) } else { self.leaving.remove(&node) }
     }
 
     pub(super) fn is_silent(&self, node: NodeId) -> bool {
@@ -61,7 +68,8 @@ impl SuspicionTracker {
         let silent = view.nodes().filter(|node| up(node) && self.is_silent(node.id)).count();
         let counts = silent * SUSPECTS_ONE_IN <= all;
         let judge = |node: &std::sync::Arc<Node>| {
-            (node.id, self.is_silent(node.id) && (counts || !up(node)))
+            let is_leaving = node.status.has(ConditionCode::ShuttingDown);
+            (node.id, is_leaving || self.is_silent(node.id) && (counts || !up(node)))
         };
         view.nodes().map(judge).collect()
     }

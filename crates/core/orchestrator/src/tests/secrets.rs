@@ -73,7 +73,12 @@ fn running(in_place: bool) -> (Snapshot, Timestamp) {
     let task: TaskId = view.tasks().next().unwrap().id;
     apply(&mut view, ChangeAuthor::Allocator, Change::AdmitTasks(vec![task]));
     apply(&mut view, ChangeAuthor::Scheduler, Change::AssignTasks(vec![(task, node_id("a"))]));
-    let status = TaskStatus { state: TaskState::Running, at: fixture.now, ..TaskStatus::default() };
+    let status = TaskStatus {
+        state: TaskState::Running,
+        at: fixture.now,
+        ran_since: fixture.now,
+        ..TaskStatus::default()
+    };
     apply(&mut view, ChangeAuthor::Dispatch, Change::ReportTasks(vec![(task, status)]));
     (view, fixture.now)
 }
@@ -99,4 +104,22 @@ fn in_place_updates_replace_no_tasks() {
     let (mut view, now) = running(true);
     change(&mut view, "new", "a");
     assert_text(&decided(&view, now), "");
+}
+
+#[test]
+fn a_rollback_keeps_the_tasks_that_still_have_the_old_content() {
+    let (mut view, now) = running(false);
+    change(&mut view, "new", "a");
+    let id = service_id("web");
+    let expect = view.service(id).unwrap().meta.spec_version;
+    let status = types::UpdateStatus {
+        state: types::UpdateState::RollbackStarted,
+        started: now,
+        completed: Timestamp::ZERO,
+        message: String::new(),
+    };
+    apply(&mut view, ChangeAuthor::Api, Change::RollBack { id, expect, status, forget: false });
+    assert!(!decided(&view, now).contains("create"), "{}", decided(&view, now));
+    change(&mut view, "new", "a");
+    assert!(decided(&view, now).contains("create web.1 ready"), "{}", decided(&view, now));
 }

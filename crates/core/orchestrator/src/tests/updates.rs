@@ -380,3 +380,37 @@ fn an_unschedulable_task_does_not_block_the_others() {
          note updating web 1 slots left",
     );
 }
+
+#[test]
+fn a_reboot_or_a_full_disk_does_not_fail_an_update() {
+    let plan = |error: &str, times: usize| {
+        let ended = format!("task web.1 @a failed desired=shutdown age=9s error={error}\n");
+        decided(&format!(
+            "now 12:00:00
+             node a ready
+             service web replicas=1
+             change web image=nginx:2
+             update web updating since=11:58:00
+             {}task web.1 pending age=1s",
+            ended.repeat(times)
+        ))
+    };
+    assert!(plan("crashed", 1).contains("update web paused"));
+    assert!(!plan("rebooted", 3).contains("paused"));
+    assert!(!plan("full", 2).contains("paused"));
+    // An image that fits on no node ends the update eventually.
+    assert!(plan("full", 3).contains("update web paused"));
+}
+
+#[test]
+fn a_global_task_on_a_full_node_keeps_running_until_there_is_space() {
+    let text = "now 12:00:00
+         node a ready DISK
+         service web global
+         change web image=nginx:2
+         update web updating since=11:58:00
+         task web.a running rev=old";
+    assert!(decided(&text.replace("DISK", "")).contains("shutdown web.a"));
+    let plan = decided(&text.replace("DISK", "full"));
+    assert!(!plan.contains("shutdown") && plan.contains("node a"), "{plan}");
+}

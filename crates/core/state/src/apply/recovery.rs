@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use types::{Attachment, NodeId, ServiceMode, ServiceSpec, Task, TaskSpec, TaskState, limits};
 
-use crate::apply::{EntryStamp, missing, new_meta};
+use crate::apply::{ChangeOrigin, EntryStamp, missing, new_meta};
+use crate::history::NewVersion;
 use crate::{ApplyError, Change, Quarantined, Snapshot, StateEvent};
 
 impl Snapshot {
@@ -80,8 +81,19 @@ impl Snapshot {
         if spec.is_stopped() {
             spec.labels.remove(types::labels::STOPPED);
         }
+        let spec = Arc::new(spec);
+        if task.revision > old.revision {
+            let history = self.history(&old);
+            let new = NewVersion {
+                spec: Arc::clone(&spec),
+                files: self.resolve_files(&spec, &history.files()),
+                cause: types::VersionCause::Update,
+                origin: ChangeOrigin::default(),
+            };
+            self.record_version(stamp, id, &history, &new);
+        }
         self.with_service(stamp, id, events, |service| {
-            service.spec = Arc::new(spec);
+            service.spec = spec;
             if task.revision > old.revision {
                 service.revision = task.revision;
                 service.update = None;

@@ -6,32 +6,15 @@ use std::sync::Arc;
 
 use types::{
     ErrorCode, Fault, FileReference, SecretOrConfig, SecretOrConfigId, SecretOrConfigKind,
-    SecretOrConfigSpec, Service, ServiceId, ServiceSpec, limits,
+    SecretOrConfigSpec, Service, ServiceHistory, ServiceSpec, VersionCause, limits,
 };
 
-use crate::apply::{EntryStamp, check_version, new_meta, touch};
-use crate::{ApplyError, Change, Snapshot, StateEvent};
+use crate::apply::{ChangeOrigin, EntryStamp, check_version, new_meta, touch};
+use crate::history::NewVersion;
+use crate::{ApplyError, Snapshot, StateEvent};
 
 impl Snapshot {
-    pub(crate) fn apply_secret_or_config_change(
-        &mut self,
-        stamp: EntryStamp,
-        change: &Change,
-        events: &mut Vec<StateEvent>,
-    ) -> Result<(), ApplyError> {
-        match change {
-            Change::CreateSecretOrConfig { id, kind, spec } => {
-                self.create_secret_or_config(stamp, *id, *kind, spec, events)
-            }
-            Change::UpdateSecretOrConfig { id, expect, spec } => {
-                self.update_secret_or_config(stamp, *id, *expect, spec, events)
-            }
-            Change::RemoveSecretOrConfig(id) => self.remove_secret_or_config(*id, events),
-            _ => Ok(()),
-        }
-    }
-
-    fn create_secret_or_config(
+    pub(super) fn create_secret_or_config(
         &mut self,
         stamp: EntryStamp,
         id: SecretOrConfigId,
@@ -55,7 +38,7 @@ impl Snapshot {
         let content_version = if self.format_level() < 3 { 0 } else { stamp.index };
         let meta = new_meta(stamp);
         let spec = (**spec).clone();
-        let object = SecretOrConfig { id, kind, meta, spec, content_version };
+        let object = SecretOrConfig { id, kind, meta, spec, content_version, content_changes: 0 };
         self.data.insert(id, Arc::new(object));
         events.push(StateEvent::SecretOrConfig(id));
         Ok(())
@@ -67,7 +50,8 @@ impl Snapshot {
             let max = limits::SECRETS_AND_CONFIGS_MAX;
             return Err(ApplyError::Full { what, max });
         }
-        let all: usize = self.data.values().map(|object| object.spec.content.0.len()).sum();
+        let objects = self.data.values().chain(self.old_contents());
+        let all: usize = objects.map(|object| object.spec.content.0.len()).sum();
         if all + bytes > limits::SECRET_AND_CONFIG_BYTES_MAX {
             let what = "bytes of secrets and configs";
             let max = limits::SECRET_AND_CONFIG_BYTES_MAX;
@@ -76,10 +60,11 @@ impl Snapshot {
         Ok(())
     }
 
-    /// New labels affect no service. New content reaches every service that uses it.
-    fn update_secret_or_config(
+    /// New labels affect no service. New content reaches every service that uses it, and so does
+    /// the same content when it is sent again to a service that was rolled back to an older one.
+    pub(super) fn update_secret_or_config(
         &mut self,
-        stamp: EntryStamp,
+        (stamp, origin): (EntryStamp, ChangeOrigin<'_>),
         id: SecretOrConfigId,
         expect: u64,
         spec: &Arc<SecretOrConfigSpec>,
@@ -102,44 +87,67 @@ impl Snapshot {
             _ if is_new => stamp.index,
             _ => old.content_since(),
         };
-        let mut object =
-            SecretOrConfig { spec: (**spec).clone(), content_version, ..(*old).clone() };
+        let is_versioned = is_new && self.format_level() >= limits::HISTORY_LEVEL;
+        let content_changes = old.content_changes + u64::from(is_versioned);
+        // Read the histories first, because a service that has none yet uses the newest content.
+        let users = self.versioned_users(id);
+        let mut object = SecretOrConfig::clone(&old);
         touch(&mut object.meta, stamp);
+        if is_versioned {
+            let content_version = old.content_since();
+            self.history.keep(SecretOrConfig { content_version, ..object.clone() });
+        }
         object.meta.spec_version = stamp.index;
+        let object =
+            SecretOrConfig { spec: (**spec).clone(), content_version, content_changes, ..object };
+        let revision = object.revision();
         self.data.insert(id, Arc::new(object));
         events.push(StateEvent::SecretOrConfig(id));
-        if is_new {
-            self.restart_dependent_services(stamp, id, events)?;
+        let is_resent = old.spec == **spec;
+        for (service, history) in users {
+            let mut files = history.files();
+            let is_behind = files.insert(id, revision) != Some(revision);
+            if is_new || is_resent && is_behind {
+                let spec = Arc::clone(&service.spec);
+                let new = NewVersion { spec, files, cause: VersionCause::Update, origin };
+                self.roll_out_content(stamp, &service, &history, &new, events)?;
+            }
         }
+        self.history.release([(id, old.revision())].into_iter());
         Ok(())
     }
 
-    /// Replaces the tasks that can't receive new content in place.
-    fn restart_dependent_services(
+    /// The services whose tasks can't receive new content in place.
+    fn versioned_users(&self, id: SecretOrConfigId) -> Vec<(Arc<Service>, Arc<ServiceHistory>)> {
+        let restarts = |file: &FileReference| file.id == id && !file.in_place;
+        let users = self.services().filter(|user| user.spec.task.container.files().any(restarts));
+        users.map(|user| (Arc::clone(user), self.history(user))).collect()
+    }
+
+    /// Starts an update that replaces the service's tasks, with the same spec.
+    fn roll_out_content(
         &mut self,
         stamp: EntryStamp,
-        id: SecretOrConfigId,
+        old: &Service,
+        history: &ServiceHistory,
+        new: &NewVersion<'_>,
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
-        let restarts = |file: &&FileReference| file.id == id && !file.in_place;
-        let users: Vec<(ServiceId, u64, Arc<ServiceSpec>)> = self
-            .services
-            .values()
-            .filter(|service| service.spec.task.container.files().any(|file| restarts(&file)))
-            .map(|service| (service.id, service.revision, Arc::clone(&service.spec)))
-            .collect();
-        for (service, revision, spec) in users {
-            self.add_revision(service, stamp.index, &spec);
-            self.with_service(stamp, service, events, |service| {
-                service.revision = stamp.index;
-                service.update = None;
-            })?;
-            self.release_revision((service, revision));
-        }
+        let is_continued = self.record_version(stamp, old.id, history, new);
+        let can_be_undone = self.format_level() >= limits::HISTORY_LEVEL;
+        self.add_revision(old.id, stamp.index, &old.spec);
+        self.with_service(stamp, old.id, events, |service| {
+            service.revision = stamp.index;
+            service.update = None;
+            if can_be_undone && !is_continued {
+                service.previous = Some(Arc::clone(&old.spec));
+            }
+        })?;
+        self.release_revision((old.id, old.revision));
         Ok(())
     }
 
-    fn remove_secret_or_config(
+    pub(super) fn remove_secret_or_config(
         &mut self,
         id: SecretOrConfigId,
         events: &mut Vec<StateEvent>,
@@ -156,6 +164,7 @@ impl Snapshot {
             return Err(ApplyError::Invalid(Fault::new(ErrorCode::Invalid, message)));
         }
         self.data.remove(&id);
+        self.history.forget_all(id);
         self.data_names.remove(&(object.kind, name.as_str().into()));
         events.push(StateEvent::SecretOrConfig(id));
         Ok(())

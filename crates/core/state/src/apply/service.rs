@@ -5,17 +5,76 @@
 use std::sync::Arc;
 
 use types::{
-    ErrorCode, Fault, JobRun, Rebalance, RestartHistory, Revision, Service, ServiceId,
-    ServiceReason, ServiceSpec, SlotKey, UpdateStatus, limits,
+    ErrorCode, Fault, FileRevisions, JobRun, Rebalance, RestartHistory, Revision, Service,
+    ServiceHistory, ServiceId, ServiceReason, ServiceSpec, SlotKey, UpdateStatus, VersionCause,
+    limits,
 };
 
-use crate::apply::{EntryStamp, check_version, missing, new_meta, touch};
-use crate::{ApplyError, Snapshot, StateEvent};
+use crate::apply::{ChangeOrigin, EntryStamp, check_version, missing, new_meta, touch};
+use crate::history::NewVersion;
+use crate::{ApplyError, Change, RollbackTarget, Snapshot, StateEvent};
 
 impl Snapshot {
-    pub(crate) fn create_service(
+    pub(super) fn apply_service_change(
         &mut self,
         stamp: EntryStamp,
+        origin: ChangeOrigin<'_>,
+        change: &Change,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        let entry = (stamp, origin);
+        match change {
+            Change::CreateService { id, spec } => self.create_service(entry, *id, spec, events),
+            Change::UpdateService { id, expect, spec } => {
+                self.update_service(entry, *id, *expect, spec, events)
+            }
+            Change::RemoveService(id) => self.remove_service(stamp, *id, events),
+            Change::SetUpdateStatus { id, expect, status } => {
+                self.set_update_status(stamp, *id, (*expect, status.as_ref()), events)
+            }
+            Change::RollBack { id, expect, status, forget } => {
+                let target =
+                    if *forget { RollbackTarget::BeforeFailure } else { RollbackTarget::Previous };
+                self.roll_back(entry, (*id, *expect), target, status, events)
+            }
+            Change::RestoreVersion { id, expect, number, status } => {
+                let target = RollbackTarget::Version(*number);
+                self.roll_back(entry, (*id, *expect), target, status, events)
+            }
+            Change::RunJob(id) => self.run_job(stamp, *id, events),
+            Change::SetJobRun { id, run } => self.set_job_run(stamp, *id, run, events),
+            Change::SetRebalance { id, balance } => {
+                self.set_rebalance(stamp, *id, *balance, events)
+            }
+            Change::SetReason { service, decider, reason } => {
+                self.set_reason(stamp, *service, decider, reason.as_ref(), events)
+            }
+            Change::CreateSecretOrConfig { id, kind, spec } => {
+                self.create_secret_or_config(stamp, *id, *kind, spec, events)
+            }
+            Change::UpdateSecretOrConfig { id, expect, spec } => {
+                self.update_secret_or_config(entry, *id, *expect, spec, events)
+            }
+            Change::RemoveSecretOrConfig(id) => self.remove_secret_or_config(*id, events),
+            other => self.apply_task_change(stamp, other, events),
+        }
+    }
+
+    /// Returns a service unless a user has changed it since version `expect`.
+    pub(super) fn service_at_version(
+        &self,
+        id: ServiceId,
+        expect: u64,
+    ) -> Result<Arc<Service>, ApplyError> {
+        let service = self.services.get(&id).ok_or_else(|| missing("service", &id))?;
+        let what = format!("service {}", service.spec.name);
+        check_version(&what, Some(service.meta.spec_version), expect)?;
+        Ok(Arc::clone(service))
+    }
+
+    fn create_service(
+        &mut self,
+        (stamp, origin): (EntryStamp, ChangeOrigin<'_>),
         id: ServiceId,
         spec: &Arc<ServiceSpec>,
         events: &mut Vec<StateEvent>,
@@ -34,6 +93,9 @@ impl Snapshot {
             return Err(ApplyError::NameTaken { name: spec.name.clone() });
         }
         self.names.insert(name, id);
+        let files = self.resolve_files(spec, &FileRevisions::new());
+        let new = NewVersion { spec: Arc::clone(spec), files, cause: VersionCause::Create, origin };
+        self.record_version(stamp, id, &ServiceHistory::default(), &new);
         self.add_revision(id, stamp.index, spec);
         let service = Service {
             id,
@@ -53,17 +115,16 @@ impl Snapshot {
         Ok(())
     }
 
-    pub(crate) fn update_service(
+    fn update_service(
         &mut self,
-        stamp: EntryStamp,
+        (stamp, origin): (EntryStamp, ChangeOrigin<'_>),
         id: ServiceId,
         expect: u64,
         spec: &Arc<ServiceSpec>,
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
         spec.validate(self.format_level()).map_err(ApplyError::Invalid)?;
-        let old = Arc::clone(self.services.get(&id).ok_or_else(|| missing("service", &id))?);
-        check_version(&format!("service {}", old.spec.name), Some(old.meta.spec_version), expect)?;
+        let old = self.service_at_version(id, expect)?;
         if old.spec.name != spec.name {
             return Err(ApplyError::Invalid(Fault {
                 code: ErrorCode::Unimplemented,
@@ -78,8 +139,10 @@ impl Snapshot {
         }
         self.check_service_networking(id, spec)?;
         self.check_file_references(spec)?;
-        self.replace_spec(stamp, &old, spec, events, |s| {
-            s.previous = Some(Arc::clone(&old.spec));
+        // A service that was rolled back to an old content keeps it through unrelated updates.
+        let files = self.resolve_files(spec, &self.history(&old).files());
+        let new = NewVersion { spec: Arc::clone(spec), files, cause: VersionCause::Update, origin };
+        self.replace_spec(stamp, &old, &new, events, |s| {
             // Any change by a user resumes a paused update.
             let paused = |update: &UpdateStatus| update.state.is_paused();
             if s.revision == stamp.index || s.update.as_ref().is_some_and(paused) {
@@ -92,53 +155,22 @@ impl Snapshot {
         })
     }
 
-    /// Checks that the service can return to its spec before the last change by a user: objects
-    /// that the spec refers to may be gone.
-    ///
-    /// # Errors
-    /// Names what is missing.
-    pub fn can_roll_back(&self, service: &Service) -> Result<(), ApplyError> {
-        let name = &service.spec.name;
-        let nothing = || ApplyError::Missing { what: format!("a previous spec of {name}") };
-        let previous = service.previous.as_ref().ok_or_else(nothing)?;
-        self.check_service_networking(service.id, previous)?;
-        self.check_file_references(previous)
-    }
-
-    pub(crate) fn roll_back(
-        &mut self,
-        stamp: EntryStamp,
-        id: ServiceId,
-        expect: u64,
-        (status, forget): (&UpdateStatus, bool),
-        events: &mut Vec<StateEvent>,
-    ) -> Result<(), ApplyError> {
-        let old = Arc::clone(self.services.get(&id).ok_or_else(|| missing("service", &id))?);
-        check_version(&format!("service {}", old.spec.name), Some(old.meta.spec_version), expect)?;
-        self.can_roll_back(&old)?;
-        let Some(spec) = old.previous.clone() else { return Ok(()) };
-        self.replace_spec(stamp, &old, &spec, events, |s| {
-            s.previous = (!forget).then(|| Arc::clone(&old.spec));
-            // A job has no tasks to replace: it runs again.
-            match first_run(stamp, &spec) {
-                Some(run) => s.run = Some(run),
-                None => s.update = Some(status.clone()).filter(|_| !spec.mode.is_job()),
-            }
-        })
-    }
-
     /// Replaces the spec, and adds a revision if the change affects tasks.
-    fn replace_spec(
+    pub(super) fn replace_spec(
         &mut self,
         stamp: EntryStamp,
         old: &Service,
-        spec: &Arc<ServiceSpec>,
+        new: &NewVersion<'_>,
         events: &mut Vec<StateEvent>,
         change: impl FnOnce(&mut Service),
     ) -> Result<(), ApplyError> {
         let id = old.id;
+        let spec = &new.spec;
+        let history = self.history(old);
+        let is_continued = self.record_version(stamp, id, &history, new);
         // A further port of the mesh changes nothing for tasks that have an address there already.
         let changed = old.spec.task != spec.task
+            || history.files() != new.files
             || first_run(stamp, spec).is_some()
             || old.spec.needs_ingress() != spec.needs_ingress()
             || !old.spec.host_ports().eq(spec.host_ports());
@@ -148,6 +180,9 @@ impl Snapshot {
         self.with_service(stamp, id, events, |s| {
             s.spec = Arc::clone(spec);
             s.meta.spec_version = stamp.index;
+            if !is_continued {
+                s.previous = Some(Arc::clone(&old.spec));
+            }
             if changed {
                 s.revision = stamp.index;
             }
@@ -220,10 +255,9 @@ impl Snapshot {
     }
 
     pub(crate) fn add_revision(&mut self, service: ServiceId, number: u64, spec: &ServiceSpec) {
-        self.revisions.insert(
-            (service, number),
-            Arc::new(Revision::from_service_spec(service, number, spec)),
-        );
+        let spec = self.with_old_contents(service, spec);
+        let revision = Revision::from_service_spec(service, number, &spec);
+        self.revisions.insert((service, number), Arc::new(revision));
     }
 
     pub(crate) fn with_service(
@@ -255,6 +289,7 @@ impl Snapshot {
         let slots: Vec<SlotKey> = self.restart_histories_of(id).map(|(slot, _)| slot).collect();
         slots.iter().for_each(|slot| drop(self.tallies.remove(&(id, *slot))));
         self.release_revision((id, service.revision));
+        self.remove_history(id);
         events.push(StateEvent::Service(id));
         Ok(())
     }
@@ -292,7 +327,7 @@ impl Snapshot {
 }
 
 /// A job runs at once unless it has a schedule.
-fn first_run(stamp: EntryStamp, spec: &ServiceSpec) -> Option<JobRun> {
+pub(super) fn first_run(stamp: EntryStamp, spec: &ServiceSpec) -> Option<JobRun> {
     (spec.mode.is_job() && !spec.is_scheduled()).then(|| new_run(stamp))
 }
 

@@ -4,4 +4,6 @@
 
 mod apply;
 mod force_new_cluster;
+mod history;
 mod low_disk;
+mod task_counts;

@@ -101,7 +101,9 @@ where
             match self.tasks.get_mut(id) {
                 Some(task) => {
                     task.stored = stored.clone();
-                    task.wanted.send_replace(desired_task(desired));
+                    if !task.is_halted {
+                        task.wanted.send_replace(desired_task(desired));
+                    }
                     let network = stored.assignment.as_ref().and_then(|a| a.network.as_ref());
                     let Some(now) = connected(network) else { continue };
                     let number = self.network_maps.max(1);

@@ -43,6 +43,19 @@ where
         }
     }
 
+    /// A rejected copy never connects again. If it did, it would take the node over as soon as the
+    /// original restarted.
+    pub(super) fn note_duplicate(&mut self, duplicate: v1::Duplicate) {
+        if duplicate.rejected {
+            self.close_session("another host is connected as this node");
+            self.connection = Connection::Waiting { until: Millis::MAX };
+            self.orders.send_modify(|orders| orders.original = Some(duplicate.other));
+        } else {
+            let now = self.node.clock.monotonic();
+            self.orders.send_modify(|orders| orders.copy = Some((duplicate.other, now)));
+        }
+    }
+
     pub(super) fn apply_directive(&mut self, directive: v1::Directive) -> Result<(), DbError> {
         self.set_heartbeat(directive.heartbeat_ms);
         let learned = self.managers.learn(directive.managers.clone());
@@ -67,8 +80,8 @@ where
                 managers,
                 removed: false,
                 connected: true,
-                leader: orders.leader.clone(),
                 ready: directive.ready.unwrap_or(true),
+                ..orders.clone()
             };
             std::mem::replace(orders, new.clone()) != new
         });

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use base::IdGenerator;
+use base::{IdGenerator, Millis};
 use tokio::sync::{mpsc, watch};
 use types::{NodeCondition, NodeDescription, NodeId, NodeRole};
 
@@ -22,6 +22,9 @@ pub struct AgentOptions<R, N, C, D> {
     pub ids: IdGenerator,
     /// Addresses to try when the node's own record has none.
     pub managers: Vec<String>,
+    /// Addresses that are always tried, because they stay valid when the managers' addresses
+    /// change.
+    pub stable_managers: Vec<String>,
     pub description: watch::Receiver<NodeDescription>,
     /// Faults that this node has detected itself.
     pub conditions: watch::Receiver<Vec<NodeCondition>>,
@@ -59,6 +62,12 @@ pub struct NodeDirectives {
     pub leader: String,
     /// The managers have marked this node as ready, and may assign tasks to it.
     pub ready: bool,
+    /// The managers have rejected this node, because the host at this address has its identity.
+    pub original: Option<String>,
+    /// The address of a rejected copy of this node, and when it was last reported.
+    pub copy: Option<(String, Millis)>,
+    /// All tasks have stopped after [`AgentHandle::halt`] was set.
+    pub is_halted: bool,
 }
 
 /// The daemon's handle to its agent.
@@ -66,4 +75,6 @@ pub struct NodeDirectives {
 pub struct AgentHandle {
     pub directives: watch::Receiver<NodeDirectives>,
     pub volumes: crate::VolumeChannels,
+    /// Set it to stop all tasks for a shutdown of the host. The agent starts none afterwards.
+    pub halt: watch::Sender<bool>,
 }

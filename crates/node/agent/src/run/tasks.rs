@@ -82,6 +82,11 @@ where
         }
     }
 
+    fn initial_status(&self, stored: &StoredTask) -> types::TaskStatus {
+        let status = stored.status.clone().and_then(|status| status.try_into().ok());
+        status.unwrap_or_else(|| assigned(self.node.clock.now()))
+    }
+
     /// Spawns a task's loop.
     pub(super) fn start_task(&mut self, id: TaskId, stored: StoredTask, observed: TaskObservation) {
         let (Some(assignment), Some(revision)) = (&stored.assignment, &stored.revision) else {
@@ -110,8 +115,7 @@ where
         let scope = scope(&identity, revision.service_labels.clone(), &platform);
         let rejected = scope.expand_spec(&mut spec.container).err();
         let spec = Arc::new(spec);
-        let status = stored.status.clone().and_then(|status| status.try_into().ok());
-        let status = status.unwrap_or_else(|| assigned(self.node.clock.now()));
+        let status = self.initial_status(&stored);
         let network = match TaskNetworking::new(&identity, &spec, assignment.network.as_ref()) {
             Ok(network) => network,
             Err(fault) => {
@@ -135,7 +139,7 @@ where
                 status: status.clone(),
                 observed,
                 network,
-                listening: PortReadiness::new(assignment.network.as_ref()),
+                listening: PortReadiness::new(assignment.network.as_ref(), &status),
                 network_map: (number, self.applied_maps.clone()),
                 wanted: wanted.subscribe(),
                 connected: connected.subscribe(),
@@ -149,8 +153,10 @@ where
             }
             .run(),
         );
-        self.tasks
-            .insert(id, LocalTask { stored, status, wanted, connected, mounted, isolation_stop });
+        let is_halted = false;
+        let task =
+            LocalTask { stored, status, wanted, connected, mounted, isolation_stop, is_halted };
+        self.tasks.insert(id, task);
     }
 }
 

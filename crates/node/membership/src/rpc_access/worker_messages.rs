@@ -34,11 +34,13 @@ const MESSAGES: &[(&str, Attack)] = &[
     ("NodeMessage.checked", |scene| checked(scene).boxed_local()),
     ("NodeMessage.survivors", |scene| survivors(scene).boxed_local()),
     ("NodeMessage.volumes", |scene| volumes(scene).boxed_local()),
+    ("NodeMessage.probe", |scene| probe(scene).boxed_local()),
     ("ImageReport.named", |scene| names(scene, Report::Named).boxed_local()),
     ("ImageReport.offered", |scene| names(scene, Report::Offered).boxed_local()),
     ("ImageReport.withdrawn", |scene| withdrawn(scene).boxed_local()),
     ("ImageReport.fetched", |scene| fetched(scene).boxed_local()),
     ("ImageReport.pruning", |scene| pruning(scene).boxed_local()),
+    ("ImageReport.unneeded", |scene| unneeded(scene).boxed_local()),
     ("Renew", |scene| renew(scene).boxed_local()),
     ("Managers", |scene| managers(scene).boxed_local()),
     ("FindNetwork", |scene| find_network(scene).boxed_local()),
@@ -181,6 +183,13 @@ async fn volumes(scene: &mut Scene) {
     scene.attacker.send(FromNode::Volumes(report)).await;
 }
 
+/// Answers to probes that were never sent to this node.
+async fn probe(scene: &mut Scene) {
+    for id in 0..4 {
+        scene.attacker.send(FromNode::Probe(v1::Probe { id })).await;
+    }
+}
+
 async fn names(scene: &mut Scene, report: fn(v1::SharedImage) -> Report) {
     for name in [VICTIMS_IMAGE, MANAGERS_IMAGE, "registry.example/new:1"] {
         let claimed = v1::SharedImage { version: 1 << 40, ..image(name, 'e', ImageOrigin::Built) };
@@ -218,6 +227,15 @@ async fn pruning(scene: &mut Scene) {
     }
 }
 
+async fn unneeded(scene: &mut Scene) {
+    for name in [VICTIMS_IMAGE, MANAGERS_IMAGE] {
+        let id = scene.view().image_named(name).unwrap().id.clone();
+        let image = v1::ImageNames { id, names: vec![name.into()] };
+        // The response only concerns the attacker's own copy.
+        let _ = scene.attacker.report_image(Report::Unneeded(image)).await;
+    }
+}
+
 async fn renew(scene: &mut Scene) {
     let key = pki::NodeKey::generate().unwrap();
     let request = v1::RenewRequest { csr: key.signing_request().unwrap() };
@@ -228,7 +246,7 @@ async fn renew(scene: &mut Scene) {
 }
 
 async fn managers(scene: &mut Scene) {
-    scene.attacker.client().managers(v1::ManagersRequest {}).await.unwrap();
+    scene.attacker.client().managers(v1::ManagersRequest { is_copy: true }).await.unwrap();
 }
 
 async fn find_network(scene: &mut Scene) {

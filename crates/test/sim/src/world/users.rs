@@ -135,7 +135,7 @@ impl World {
         let Some(id) = self.any_service() else { return };
         let view = self.group.committed();
         let Some(service) = view.service(id) else { return };
-        if view.can_roll_back(service).is_ok() {
+        if view.resolve_rollback(service, state::RollbackTarget::Previous).is_ok() {
             let status = UpdateStatus {
                 state: UpdateState::RollbackStarted,
                 started: self.clock.now(),

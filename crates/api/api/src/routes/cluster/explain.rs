@@ -4,9 +4,32 @@ use docker_api::{ApiRequest, ApiResult};
 use manager::ClusterRequest;
 use manager::api::find;
 use serde_json::json;
+use types::{ErrorCode, Fault};
 
 fn lines(lines: &[String]) -> ApiResult {
     Ok(docker_api::json(&json!({ "Lines": lines })))
+}
+
+/// Exact names come before ID prefixes, so a node named `a1` isn't mistaken for a service's ID.
+pub(crate) async fn any(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let view = &cluster.view;
+    let name = &request.parameter;
+    let is_missing = |fault: Option<Fault>| fault.is_some_and(|it| it.code == ErrorCode::NotFound);
+    if view.service_by_name(name).is_some() {
+        service(cluster, request).await
+    } else if view.nodes().any(|node| node.hostname() == name) {
+        node(cluster, request).await
+    } else if find::task_by_name(view, name).is_some() {
+        task(cluster, request).await
+    } else if !is_missing(find::service(view, name).err()) {
+        service(cluster, request).await
+    } else if !is_missing(find::node(view, name).err()) {
+        node(cluster, request).await
+    } else if !is_missing(find::task(view, name).err()) {
+        task(cluster, request).await
+    } else {
+        Err(Fault::new(ErrorCode::NotFound, format!("no service, task or node is named {name}")))
+    }
 }
 
 pub(crate) async fn service(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {

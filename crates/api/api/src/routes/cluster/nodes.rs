@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use docker_api::{ApiRequest, ApiResult};
 use manager::ClusterRequest;
-use manager::api::{cluster_record, find};
+use manager::api::{cluster_record, find, sole_volumes};
 use serde::Deserialize;
 use types::{Availability, ErrorCode, Fault, Labels, Node, NodeRole, NodeSpec};
 
@@ -63,6 +63,15 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
 
 pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let force = request.query.flag("force");
-    cluster.remove_node(find::node(&cluster.view, &request.parameter)?, force).await?;
-    Ok(docker_api::empty())
+    let node = find::node(&cluster.view, &request.parameter)?;
+    cluster.remove_node(node, force).await?;
+    let volumes = sole_volumes(&cluster.view, node).join(", ");
+    let warning = (!volumes.is_empty()).then(|| {
+        format!(
+            "WARNING: {} had the only copy of {volumes}. To use that data again, run `shoal swarm \
+             leave` and `shoal swarm join` on that host.",
+            node.hostname()
+        )
+    });
+    Ok(docker_api::with_warning(docker_api::empty(), warning))
 }

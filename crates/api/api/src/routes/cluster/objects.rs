@@ -83,8 +83,21 @@ fn update_status(status: &types::UpdateStatus) -> UpdateStatus {
     }
 }
 
+/// After a rollback, a task refers to an old content by an ID that clients can't look up.
+fn with_real_ids(view: &Snapshot, spec: &Arc<types::TaskSpec>) -> Arc<types::TaskSpec> {
+    let real = |id| view.content(id).map_or(id, |object| object.id);
+    let mut spec = Arc::clone(spec);
+    if spec.container.files().any(|file| real(file.id) != file.id) {
+        let container = &mut Arc::make_mut(&mut spec).container;
+        for file in container.secrets.iter_mut().chain(&mut container.configs) {
+            file.id = real(file.id);
+        }
+    }
+    spec
+}
+
 pub(super) fn task(view: &Snapshot, task: &Task) -> object::Task {
-    let spec = view.revision(task.service, task.revision).map(|found| Arc::clone(&found.spec));
+    let spec = view.revision(task.service, task.revision).map(|it| with_real_ids(view, &it.spec));
     let is_of_job = view.service(task.service).is_some_and(|service| service.spec.mode.is_job());
     let none = types::ResourceClaims::new();
     let reserved = spec.as_ref().map(|spec| spec.resources.reservations.generic.clone());
@@ -222,7 +235,7 @@ pub(super) fn node(node: &Node, facts: NodeFacts, root: &CertificateInfo) -> obj
             addr: node.status.address.clone(),
         },
         manager_status: manager,
-        conditions: facts.conditions.into_iter().map(|condition| condition.message).collect(),
+        conditions: facts.status_conditions(),
         tls_status: facts.tls_status.to_owned(),
         certificate_expires_at: node.certificate_expires,
         tasks: facts.tasks,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use base::Millis;
 use docker_api::{ApiRequest, ApiResult};
 use manager::ClusterRequest;
-use manager::api::{completed, find, task_counts};
+use manager::api::{completed, find, sole_volumes, task_counts};
 use serde_json::{Value as Json, json};
 use state::Snapshot;
 use types::{
@@ -20,8 +20,9 @@ pub(crate) async fn cluster(cluster: ClusterRequest, _: ApiRequest) -> ApiResult
     let view = &cluster.view;
     let problems = cluster.reachability_problems();
     let services = view.services().map(|item| service(&cluster, item, &problems.reasons(item)));
-    let parts: [(&str, Json); 5] = [
+    let parts: [(&str, Json); 6] = [
         ("Now", cluster.api.now().0.into()),
+        ("Problems", json!(super::alerts::current_problems(&cluster))),
         ("Services", services.collect()),
         ("Nodes", view.nodes().map(|item| node(&cluster, item)).collect()),
         ("Networks", view.networks().map(|item| network(view, item)).collect()),
@@ -65,6 +66,8 @@ fn service(cluster: &ClusterRequest, service: &Service, more: &[ServiceReason]) 
         ServiceMode::Replicated(replicas) => Some(replicas),
         _ => None,
     };
+    let schedule = spec.schedule().filter(|_| !spec.is_stopped());
+    let next_run = schedule.and_then(|schedule| schedule.next_after(cluster.api.now()));
     json!({
         "ID": service.id.to_string(),
         "Name": spec.name,
@@ -75,10 +78,15 @@ fn service(cluster: &ClusterRequest, service: &Service, more: &[ServiceReason]) 
         "Running": running,
         "Desired": desired,
         "Completed": spec.mode.is_job().then(|| completed(view, service)),
+        "LastRun": service.run.as_ref().map(|run| run.started.0),
+        "NextRun": next_run.map(|at| at.0),
         "Stopped": spec.is_stopped(),
         "Update": service.update.as_ref().map_or("", |update| update.state.name()),
         "HasPrevious": service.previous.is_some(),
         "TemplateChanged": service.previous.as_ref().is_some_and(|old| old.task != spec.task),
+        "HasFailedRun": view
+            .tasks_of_service(service.id)
+            .any(|task| task.status.state == TaskState::Failed),
         "Reasons": reasons,
         "Ports": ports.map(|port| port.published).filter(|port| *port > 0).collect::<Json>(),
         "Volumes": volumes.map(|mount| mount.source.as_str()).collect::<Json>(),
@@ -116,6 +124,7 @@ fn node(cluster: &ClusterRequest, node: &Node) -> Json {
         "Memory": described.resources.memory_bytes,
         "Labels": node.spec.labels,
         "Tasks": facts.tasks,
+        "OnlyCopies": if node.is_lost() { sole_volumes(&cluster.view, node) } else { Vec::new() },
         "Certificate": facts.tls_status,
         "Conditions": conditions.collect::<Json>(),
     })
@@ -146,12 +155,14 @@ fn task(cluster: &ClusterRequest, task: &Task) -> Json {
     let message = Some(status.message).filter(|text| text.contains(' '));
     let cause = Some(status.err).filter(|text| !text.is_empty()).or(message);
     let reason = cause.into_iter().chain(cluster.explain_task(task).into_iter().skip(1));
+    let is_unknown = !task.status.state.is_terminal()
+        && cluster.view.node_of(task).is_some_and(|node| node.is_lost());
     json!({
         "ID": task.id.to_string(),
         "Name": find::task_name(&cluster.view, task),
         "Node": task.node.map(|node| node.to_string()),
-        "State": task.status.state.name(),
-        "Active": task.is_active(),
+        "State": if is_unknown { "unknown" } else { task.status.state.name() },
+        "Active": task.is_active() && !is_unknown,
         "Since": task.status.at.0,
         "Why": reason.collect::<Vec<_>>().join("; "),
     })

@@ -130,7 +130,9 @@ async fn compare(
     let object = Arc::clone(resolve(&cluster.view, kind, &request.parameter)?);
     let spec =
         request.json::<SecretOrConfigRequest>().await?.into_spec(Some(&object.spec.content))?;
-    Ok(docker_api::json(&serde_json::json!({ "Equal": spec == object.spec })))
+    // A deploy must send the content again to a service that was rolled back to an older one.
+    let is_equal = spec == object.spec && !cluster.view.has_user_of_old_content(&object);
+    Ok(docker_api::json(&serde_json::json!({ "Equal": is_equal })))
 }
 
 async fn remove(
@@ -154,7 +156,8 @@ mod tests {
         let spec =
             types::SecretOrConfigSpec { name: name.into(), ..types::SecretOrConfigSpec::default() };
         let id = SecretOrConfigId(Id::from_u128(number).unwrap());
-        SecretOrConfig { id, kind, meta: ObjectMeta::default(), spec, content_version: 0 }
+        let meta = ObjectMeta::default();
+        SecretOrConfig { id, kind, meta, spec, content_version: 0, content_changes: 0 }
     }
 
     #[test]

@@ -83,11 +83,16 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
             let previous = service.previous.as_deref().cloned().ok_or_else(|| {
                 let name = &service.spec.name;
                 let message = format!("service {name} does not have a previous spec");
-                Fault::new(ErrorCode::FailedPrecondition, message)
+                let fault = Fault::new(ErrorCode::FailedPrecondition, message);
+                match cluster.view.history(&service).versions.len() {
+                    0 | 1 => fault,
+                    _ => fault.hint(format!("see `shoal service history {name}`, and use --to")),
+                }
             })?;
             if cluster.view.format_level() >= 2 {
+                let warning = cluster.preview_rollback(&service).and_then(|it| it.warning);
                 cluster.roll_back_service(service.id, spec_version).await?;
-                return Ok(docker_api::json(&json!({ "Warnings": Value::Null })));
+                return Ok(docker_api::json(&json!({ "Warnings": warning.map(|it| [it]) })));
             }
             previous
         }
@@ -109,7 +114,12 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     }
     let is_same_image = spec.task.container.image == service.spec.task.container.image;
     let source = worker_image_warning(&cluster.view, &spec.task.container.image);
-    let warnings = warnings(&spec, kept, source.filter(|_| !is_same_image));
+    let mut warnings = warnings(&spec, kept, source.filter(|_| !is_same_image));
+    if spec.is_scheduled() && spec.task.force_update != service.spec.task.force_update {
+        let name = &spec.name;
+        let warning = format!("{name} runs on a schedule: to run it now, use `shoal service run`");
+        warnings.get_or_insert_default().push(warning);
+    }
     cluster.update_service(service.id, spec_version, spec).await?;
     Ok(docker_api::json(&json!({ "Warnings": warnings })))
 }
@@ -131,6 +141,11 @@ pub(crate) async fn rebalance(cluster: ClusterRequest, request: ApiRequest) -> A
     let service = find::service(&cluster.view, &request.parameter)?;
     let moves = cluster.rebalance_service(service).await?;
     Ok(docker_api::json(&json!({ "Moves": moves })))
+}
+
+pub(crate) async fn run(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    cluster.run_job(find::service(&cluster.view, &request.parameter)?).await?;
+    Ok(docker_api::no_content())
 }
 
 pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use docker_api::object::{Descriptor, Distribution, ProgressLine, familiar_name};
 use docker_api::{ApiRequest, ApiResult, Body};
-use http::{HeaderValue, Response};
+use http::Response;
 use interfaces::runtime::ImageRecord;
 use node::Node;
 use serde_json::json;
@@ -35,17 +35,15 @@ pub(super) async fn announce(
 
 /// Adds the warning as a header, for answers whose body has no place for one.
 pub(super) fn with_warning(
-    mut response: Response<Body>,
+    response: Response<Body>,
     warning: Option<ProgressLine>,
 ) -> Response<Body> {
-    if let Some(value) = warning.and_then(|warning| HeaderValue::try_from(warning.status).ok()) {
-        response.headers_mut().insert(docker_api::WARNING_HEADER, value);
-    }
-    response
+    docker_api::with_warning(response, warning.map(|warning| warning.status))
 }
 
 /// Shares the names of a loaded image. Its record also lists those that it had before.
 pub(super) async fn loaded(node: &Node, image: &ImageRecord) -> Option<ProgressLine> {
+    node.image_sharing.keep_image(&image.id).await;
     let is_pulled = node.image_sharing.origin_of_image(image).is_none();
     announce(node, &image.references, (!is_pulled).then_some(ImageOrigin::Loaded)).await
 }

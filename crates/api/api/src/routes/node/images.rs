@@ -301,6 +301,9 @@ pub(crate) async fn pull(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         let names = names.clone();
         async move {
             if let Ok(PullItem::Done(_)) = item {
+                if let Ok(Some(image)) = node.runtime.images().find(&names[0]) {
+                    node.image_sharing.keep_image(&image.id).await;
+                }
                 image_sharing::announce(&node, &names, None).await;
             }
             item

@@ -1,5 +1,5 @@
-//! `/swarm/init`, `/swarm/join`, `/swarm/leave` and `/swarm/unlock`. Each completes even if the
-//! client disconnects.
+//! The routes that change this node's membership: init, join, leave, unlock, a new address and the
+//! host's shutdown. Each completes even if the client disconnects.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use std::time::Duration;
 use docker_api::object::{InitRequest, JoinRequest, SwarmSpec, UnlockKey};
 use docker_api::{ApiRequest, ApiResult};
 use manager::api::cluster_record;
+use serde_json::json;
 use types::{Caller, ClusterSpec, ErrorCode, Fault};
 
 use membership::{InitOptions, JoinOptions};
@@ -112,8 +113,27 @@ pub(crate) async fn join(node: Arc<Node>, mut request: ApiRequest) -> ApiResult 
         data_path_addr: join.data_path_addr,
         availability: join.availability,
     };
-    run_to_completion(async move { node.membership.join(options).await }).await?;
-    Ok(docker_api::empty())
+    let joined = run_to_completion(async move { node.membership.join(options).await }).await?;
+    let warning = joined.warnings.first().map(|warning| format!("WARNING: {warning}"));
+    Ok(docker_api::with_warning(docker_api::empty(), warning))
+}
+
+pub(crate) async fn set_address(node: Arc<Node>, request: ApiRequest) -> ApiResult {
+    let advertise = request.query.get("advertise-addr").to_owned();
+    let data_path = request.query.get("data-path-addr").to_owned();
+    check_addresses(&advertise, &data_path)?;
+    let moved = async move { node.membership.set_address(&advertise, &data_path).await };
+    Ok(docker_api::json(&json!({ "Address": run_to_completion(moved).await?.to_string() })))
+}
+
+/// Stops the standalone containers and then the tasks, even if some of the former fail to stop.
+pub(crate) async fn stop_everything(node: Arc<Node>, _: ApiRequest) -> ApiResult {
+    let is_member = run_to_completion(async move {
+        let containers = node.containers.halt_all().await;
+        let tasks = node.membership.halt_tasks().await;
+        containers.and(tasks)
+    });
+    Ok(docker_api::json(&json!({ "InCluster": is_member.await? })))
 }
 
 pub(crate) async fn leave(node: Arc<Node>, request: ApiRequest) -> ApiResult {

@@ -182,7 +182,9 @@ async fn swarm(node: &Node) -> (LocalSwarm, Vec<String>) {
     };
     let mut peers: Vec<Peer> =
         facts.managers.into_iter().map(|addr| Peer { node_id: String::new(), addr }).collect();
-    let mut warnings = Vec::new();
+    let mut warnings = Vec::from_iter(facts.copy.map(|address| {
+        format!("WARNING: A copy of this node is running at {address}. The swarm has rejected it.")
+    }));
     if let MembershipStatus::Manager(cluster) = node.status.get().await
         && cluster.is_caught_up()
     {

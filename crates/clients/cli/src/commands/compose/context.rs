@@ -90,6 +90,20 @@ impl Container {
     }
 }
 
+impl<'a> ComposeContext<'a> {
+    /// Selects all services of a project that is already loaded.
+    pub(super) fn for_project(host: &'a Host, project: Project, progress: Progress) -> Self {
+        let selected = project.services().map(|(name, _)| name.to_owned()).collect();
+        Self {
+            host,
+            idle: RefCell::default(),
+            project,
+            selected,
+            board: ProgressBoard::new(progress),
+        }
+    }
+}
+
 impl<'a> ProjectLoader<'a> {
     pub(super) fn options(self, names: &[String]) -> Result<LoadOptions, CliError> {
         let Source { file, project_name, options, .. } = self.source;

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use base::Timestamp;
+use compose::Project;
 use docker_api::object::Created;
 use http::Method;
 use serde_json::Value as Json;
@@ -10,7 +11,7 @@ use serde_json::Value as Json;
 use super::plan::{DeployPlan, Ids, PlanOptions, ResourceChange, ServiceChange, id_of, name_of};
 use super::{Files, POLL_PERIOD};
 use crate::args::service_options::Waiting;
-use crate::client::Daemon;
+use crate::client::{Daemon, Host, connect};
 use crate::commands::{now, print_line, terminal};
 use crate::error::CliError;
 use crate::output::board::{Progress, ProgressBoard};
@@ -23,6 +24,9 @@ pub(crate) struct Deploy {
     files: Files,
     #[command(flatten)]
     plan: PlanOptions,
+    /// Build the images of services that have a `build` section first
+    #[arg(long)]
+    build: bool,
     /// Send your registry credentials to the nodes, so that they can pull private images
     #[arg(long)]
     with_registry_auth: bool,
@@ -48,7 +52,7 @@ impl ResourceChange {
 }
 
 pub(super) async fn diff(daemon: &mut Daemon, args: &Diff) -> Result<(), CliError> {
-    let plan = DeployPlan::new(daemon, &args.files.load()?, &args.plan).await?;
+    let plan = DeployPlan::new(daemon, &args.files.load()?, &args.plan, &[]).await?;
     let mut lines = Vec::new();
     for change in &plan.resources {
         lines.push(match change.update {
@@ -84,11 +88,47 @@ fn pruned(plan: &DeployPlan, options: &PlanOptions) -> Vec<String> {
     if options.prune { plan.orphans.clone() } else { Vec::new() }
 }
 
-pub(super) async fn deploy(daemon: &mut Daemon, args: &Deploy) -> Result<(), CliError> {
-    let mut plan = DeployPlan::new(daemon, &args.files.load()?, &args.plan).await?;
-    let board =
-        ProgressBoard::new(if args.waiting.quiet { Progress::Quiet } else { Progress::Auto });
+/// Points to `--build` if an image that the files can build doesn't exist, or if nothing changes.
+async fn warn_of_unbuilt(daemon: &mut Daemon, project: &Project, plan: &DeployPlan) {
+    let built = super::built_services(project);
+    for name in &built {
+        let image = project.image(name);
+        let encoded = docker_api::percent_encode(&image);
+        let is_resolved = plan
+            .services
+            .iter()
+            .any(|change| change.spec.task.container.image.starts_with(&format!("{image}@")));
+        if !is_resolved
+            && daemon.get_raw(&format!("/shoal/images/{encoded}/json")).await.is_err()
+            && daemon.get_raw(&format!("/images/{encoded}/json")).await.is_err()
+        {
+            eprintln!("WARNING: image {image} has not been built: to build it, use --build");
+        }
+    }
+    let is_same = |change: &ServiceChange| change.old.is_some() && change.differences.is_empty();
+    if !built.is_empty() && plan.resources.is_empty() && plan.services.iter().all(is_same) {
+        eprintln!("WARNING: no images were rebuilt: to deploy changed code, use --build");
+    }
+}
+
+pub(super) async fn deploy(host: &Host, args: &Deploy) -> Result<(), CliError> {
+    let daemon = &mut connect(host).await?;
+    let project = args.files.load()?;
+    let progress = if args.waiting.quiet { Progress::Quiet } else { Progress::Auto };
+    let built = if args.build { super::built_services(&project) } else { Vec::new() };
+    if !built.is_empty() {
+        // A mistake in the files, or a daemon that is no manager, should show before a long build.
+        super::plan::specs(&project)?;
+        daemon.list::<Json>("/services", &super::stack_filter(&project.name)).await?;
+        crate::commands::compose::build_images(host, project.clone(), progress).await?;
+    }
+    let mut plan = DeployPlan::new(daemon, &project, &args.plan, &built).await?;
+    if !args.build {
+        warn_of_unbuilt(daemon, &project, &plan).await;
+    }
+    let board = ProgressBoard::new(progress);
     let since = now();
+    daemon.begin_deploy();
     // First, because a renamed service wants its ports again.
     for name in pruned(&plan, &args.plan) {
         let line = format!("service {name}");
@@ -108,7 +148,12 @@ pub(super) async fn deploy(daemon: &mut Daemon, args: &Deploy) -> Result<(), Cli
     for mut change in plan.services {
         change.login.take_if(|_| !args.with_registry_auth);
         let name = change.spec.name.clone();
-        results.push((name, apply(daemon, &board, &plan.ids, change).await?));
+        let is_new = |file: &types::FileReference| {
+            plan.resources.iter().any(|it| it.update.is_some() && name_of(&it.body) == file.name)
+        };
+        let has_new_content = change.spec.task.container.files().any(is_new);
+        let result = apply(daemon, &board, &plan.ids, change, has_new_content).await?;
+        results.push((name, result.to_owned()));
     }
     if args.waiting.detach {
         return Ok(());
@@ -122,6 +167,7 @@ async fn apply(
     board: &ProgressBoard,
     ids: &Ids,
     ServiceChange { mut spec, old, differences, login }: ServiceChange,
+    has_new_content: bool,
 ) -> Result<&'static str, CliError> {
     let line = format!("service {}", spec.name);
     let container = &mut spec.task.container;
@@ -137,8 +183,9 @@ async fn apply(
         None => ("/services/create".to_owned(), CREATE),
         // A login may have been renewed, and no daemon shows the stored one. A job would run again.
         Some(_) if differences.is_empty() && (login.is_none() || spec.mode.is_job()) => {
-            board.done(&line, UNCHANGED);
-            return Ok(UNCHANGED);
+            let result = if has_new_content { UPDATE.1 } else { UNCHANGED };
+            board.done(&line, result);
+            return Ok(result);
         }
         Some(old) => {
             // New content of a secret has changed the service since the plan.
@@ -158,10 +205,10 @@ async fn apply(
     Ok(words.1)
 }
 
-async fn wait(
+pub(super) async fn wait(
     daemon: &mut Daemon,
     board: &ProgressBoard,
-    results: Vec<(String, &str)>,
+    results: Vec<(String, String)>,
     (since, waiting): (Timestamp, &Waiting),
 ) -> Result<(), CliError> {
     let started = Instant::now();

@@ -91,10 +91,13 @@ pub(super) fn specs(project: &Project) -> Result<Vec<(&str, ServiceSpec)>, CliEr
 }
 
 impl DeployPlan {
+    /// The images of the services in `built` are always resolved, or their new builds would not
+    /// run.
     pub(super) async fn new(
         daemon: &mut Daemon,
         project: &Project,
         options: &PlanOptions,
+        built: &[String],
     ) -> Result<Self, CliError> {
         let specs = specs(project)?;
         let mut plan = Self::default();
@@ -118,7 +121,9 @@ impl DeployPlan {
             let known = old_spec.filter(|old| old.labels.get(IMAGE) == Some(image));
             let known = known.map(|old| old.task.container.image.clone());
             let when = options.resolve_image.as_str();
-            let resolves = when == "always" || (when == "changed" && known.is_none());
+            let resolves = built.iter().any(|service| service == name)
+                || when == "always"
+                || (when == "changed" && known.is_none());
             if resolves && !digests.contains_key(image) {
                 digests
                     .insert(image.clone(), pin_image::resolve(daemon, image, login.as_ref()).await);

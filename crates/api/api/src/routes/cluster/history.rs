@@ -1,0 +1,66 @@
+//! A service's version history, and rollbacks of services and stacks to versions in it.
+
+use docker_api::object::{FileRevision, ServiceHistory, ServiceVersion, StackRollback};
+use docker_api::{ApiRequest, ApiResult};
+use manager::ClusterRequest;
+use manager::api::{StackRollbackStep, find, version_changes};
+use types::{Fault, VersionCause};
+
+use crate::server::set_object_name;
+
+pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let service = find::service(&cluster.view, &request.parameter)?;
+    let history = cluster.view.history(service);
+    let versions = history.versions.iter().map(|version| {
+        let next = history.version(version.number + 1);
+        ServiceVersion {
+            number: version.number,
+            created_at: version.created,
+            caller: version.caller.clone(),
+            image: version.spec.task.container.image.clone(),
+            files: files(version),
+            changes: version_changes(&history, version),
+            failed: next.is_some_and(|next| next.cause == VersionCause::AutomaticRollback),
+        }
+    });
+    let undoes = cluster.preview_rollback(service).map(|preview| preview.undoes);
+    let shown = ServiceHistory {
+        versions: versions.collect(),
+        rollback_undoes: undoes.unwrap_or_default(),
+    };
+    Ok(docker_api::json(&shown))
+}
+
+fn files(version: &types::ServiceVersion) -> Vec<FileRevision> {
+    let container = &version.spec.task.container;
+    let secrets = container.secrets.iter().map(|file| ("secret", file));
+    let configs = container.configs.iter().map(|file| ("config", file));
+    let shown = secrets.chain(configs).map(|(kind, file)| FileRevision {
+        kind: kind.to_owned(),
+        name: file.name.clone(),
+        revision: version.files.get(&file.id).copied().filter(|_| !file.in_place),
+    });
+    shown.collect()
+}
+
+pub(crate) async fn restore(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let service = find::service(&cluster.view, &request.parameter)?;
+    set_object_name(&request, &service.spec.name);
+    let number = request.query.number("to")?;
+    let number = number.ok_or_else(|| Fault::invalid("to", "specify a version number"))?;
+    let expect = request.query.number("version")?.unwrap_or(service.meta.spec_version);
+    cluster.restore_version(service, expect, number).await?;
+    Ok(docker_api::no_content())
+}
+
+pub(crate) async fn roll_back_stack(mut cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let steps = cluster.roll_back_stack(&request.parameter).await?.into_iter();
+    Ok(docker_api::list(steps.map(|(id, name, step)| {
+        let (version, changed) = match step {
+            StackRollbackStep::Restore { version } => (Some(version), true),
+            StackRollbackStep::AlreadyAt { version } => (Some(version), false),
+            StackRollbackStep::Created => (None, false),
+        };
+        StackRollback { id: id.to_string(), name, version, changed }
+    })))
+}

@@ -1,0 +1,88 @@
+//! `system df --cluster` and `system prune --cluster`: the leader's routes, which pass a request on
+//! to one node, and that node's handlers.
+
+use std::time::Duration;
+
+use docker_api::{ApiRequest, ApiResult, Body, HttpConnection};
+use http::{Request, StatusCode};
+use manager::ClusterRequest;
+use manager::api::find;
+use serde_json::{Value as Json, json};
+use types::{ErrorCode, Fault};
+
+use crate::routes::node::{builds, containers, disk_usage, images, networks, volumes};
+use crate::routes::node_queries::ANSWER_BYTES_MAX;
+use crate::server::ApiServer;
+
+/// Enough to measure or delete millions of files.
+const NODE_TIMEOUT: Duration = Duration::from_secs(1_800);
+const LIVENESS_POLL: Duration = Duration::from_secs(1);
+
+pub(crate) async fn usage(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    ask_node(&cluster, request, "/shoal/node/df?verbose=false".to_owned()).await
+}
+
+pub(crate) async fn prune(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let name = request.parameter.clone();
+    let request = request.into_request();
+    let path = format!("/shoal/node/prune?{}", request.uri().query().unwrap_or_default());
+    ask_node(&cluster, ApiRequest::new(name, request), path).await
+}
+
+/// Sends the request to the node that it names, and gives up if that node goes down.
+async fn ask_node(cluster: &ClusterRequest, request: ApiRequest, path: String) -> ApiResult {
+    let node = find::node(&cluster.view, &request.parameter)?;
+    let failed = |reason: String| Fault::new(ErrorCode::Unavailable, reason);
+    let (mut head, _) = request.into_request().into_parts();
+    head.uri = path.parse().map_err(|_| Fault::invalid("query", "is not valid"))?;
+    head.headers.remove(http::header::CONTENT_LENGTH);
+    let asked = async {
+        let stream = cluster.api.call_node(node.id).await.map_err(|it| failed(it.to_string()))?;
+        let mut line = HttpConnection::open(stream).await.map_err(|it| failed(it.to_string()))?;
+        let response = line.send(Request::from_parts(head, Body::default())).await;
+        let (head, body) = response.map_err(|it| failed(it.error.to_string()))?.into_parts();
+        let bytes = docker_api::read_body_limited(body, ANSWER_BYTES_MAX).await?;
+        match head.status {
+            StatusCode::NOT_FOUND => Err(failed("it runs an older release".to_owned())),
+            status if !status.is_success() => Err(docker_api::parse_error_response(status, &bytes)),
+            _ => serde_json::from_slice::<Json>(&bytes).map_err(|it| failed(it.to_string())),
+        }
+    };
+    let lost = async {
+        while cluster.api.snapshot().node(node.id).is_some_and(|node| !node.is_lost()) {
+            tokio::time::sleep(LIVENESS_POLL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = lost => Err(failed("it is down".to_owned())),
+        () = tokio::time::sleep(NODE_TIMEOUT) => Err(failed("it did not respond".to_owned())),
+        answer = asked => Ok(docker_api::json(&answer?)),
+    }
+}
+
+/// `/system/df`, with the state of the data directory's disk.
+pub(crate) async fn local_usage(server: ApiServer, request: ApiRequest) -> ApiResult {
+    let internal = |reason: String| Fault::new(ErrorCode::Internal, reason);
+    let disk = runtime::DiskUsage::of(&server.node().options.data_dir);
+    let disk = disk.map_err(|error| internal(format!("cannot measure the disk: {error}")))?;
+    let bytes = docker_api::read_body(disk_usage::disk_usage(server, request).await?.into_body());
+    let mut usage: Json =
+        serde_json::from_slice(&bytes.await?).map_err(|error| internal(error.to_string()))?;
+    usage["Disk"] =
+        json!({ "Used": disk.used_bytes, "Free": disk.free_bytes, "Percent": disk.percent });
+    Ok(docker_api::json(&usage))
+}
+
+/// Takes the parameters of Docker's route for the same `kind` of object.
+pub(crate) async fn prune_locally(server: ApiServer, request: ApiRequest) -> ApiResult {
+    let node = std::sync::Arc::clone(server.node());
+    match request.query.get("kind") {
+        "containers" => containers::control::prune(node, request).await,
+        "networks" => networks::prune(server, request).await,
+        "volumes" => volumes::prune(node, request).await,
+        "images" => images::prune(node, request).await,
+        "build" => builds::prune(server, request).await,
+        _ => Err(Fault::invalid("kind", "use containers, networks, volumes, images or build")),
+    }
+}

@@ -1,0 +1,55 @@
+//! Shoal's own objects for the version history of services.
+
+use base::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::time;
+
+/// The header with which a client marks its requests as one deploy.
+pub const DEPLOY_HEADER: &str = "shoal-deploy";
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ServiceHistory {
+    /// Oldest first. The last one is current.
+    pub versions: Vec<ServiceVersion>,
+    /// The changes that a rollback without a version would undo.
+    pub rollback_undoes: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ServiceVersion {
+    pub number: u64,
+    #[serde(with = "time")]
+    pub created_at: Timestamp,
+    pub caller: String,
+    pub image: String,
+    pub files: Vec<FileRevision>,
+    /// How it differs from the version before, in a few words.
+    pub changes: String,
+    /// Its update failed, and was rolled back automatically.
+    pub failed: bool,
+}
+
+/// A secret or config of a version.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct FileRevision {
+    pub kind: String,
+    pub name: String,
+    /// `None` for a file that is updated in place, and so always has the newest content.
+    pub revision: Option<u64>,
+}
+
+/// What `stack rollback` has done to one service.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct StackRollback {
+    #[serde(rename = "ID")]
+    pub id: String,
+    pub name: String,
+    /// `None` if the last deploy created the service.
+    pub version: Option<u64>,
+    pub changed: bool,
+}

@@ -1,0 +1,49 @@
+//! Shoal's own objects for problems and alerts.
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Problem {
+    /// Such as `node-down`.
+    pub kind: String,
+    /// `cluster`, `node`, `service`, `volume` or `alert`.
+    pub object_type: String,
+    pub object: String,
+    #[serde(rename = "ObjectID")]
+    pub object_id: String,
+    pub message: String,
+    pub hint: String,
+    /// The same for problems that are sent as one alert.
+    pub cause: String,
+}
+
+/// The body of `POST /shoal/alerts/create`.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct AlertRequest {
+    pub name: String,
+    #[serde(rename = "URL")]
+    pub url: String,
+    /// Empty means `json`.
+    pub format: String,
+    /// The delay, or a heartbeat's interval.
+    pub period_ms: Option<u64>,
+}
+
+/// An alert target, without the secret part of its URL.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct AlertSummary {
+    pub name: String,
+    pub origin: String,
+    pub format: String,
+    pub period_ms: u64,
+    /// Alerts that have had no all-clear yet.
+    pub open: u64,
+    /// Messages that the webhook has not accepted yet.
+    pub queued: u64,
+    /// Since the present leader's last successful request.
+    pub last_sent_age_ms: Option<u64>,
+    pub error: String,
+}

@@ -1,0 +1,104 @@
+//! `system df --cluster` and `system prune --cluster`. A node that can't be asked is named at the
+//! end, and doesn't keep the others from being measured or pruned.
+
+use docker_api::object::Node;
+use serde_json::{Value as Json, json};
+
+use super::{Failures, print_line};
+use crate::args::ListFormat;
+use crate::client::{Daemon, ListFilters};
+use crate::error::CliError;
+use crate::output::{ListLayout, Row, human, row_of};
+
+const NODES: ListLayout = ListLayout {
+    table: "{{.Node}}\t{{.DiskUsed}}\t{{.DiskFree}}\t{{.Images}}\t{{.Containers}}\t{{.Volumes}}\t\
+            {{.BuildCache}}\t{{.Reclaimable}}",
+    headers: &[
+        ("Node", "NODE"),
+        ("DiskUsed", "DISK USED"),
+        ("DiskFree", "FREE"),
+        ("Images", "IMAGES"),
+        ("Containers", "CONTAINERS"),
+        ("Volumes", "VOLUMES"),
+        ("BuildCache", "BUILD CACHE"),
+        ("Reclaimable", "UNUSED"),
+    ],
+    id: "Node",
+};
+
+async fn nodes(daemon: &mut Daemon) -> Result<Vec<Node>, CliError> {
+    let mut nodes: Vec<Node> = daemon.get("/nodes").await?;
+    nodes.sort_by(|a, b| human::natural_cmp(&a.description.hostname, &b.description.hostname));
+    Ok(nodes)
+}
+
+fn on_node(node: &Node) -> impl Fn(CliError) -> CliError {
+    move |error| {
+        let message = format!("node {}: {}", node.description.hostname, error.message);
+        CliError { message, ..error }
+    }
+}
+
+pub(super) async fn df(daemon: &mut Daemon, format: &ListFormat) -> Result<(), CliError> {
+    let mut failures = Failures::default();
+    let mut rows = Vec::new();
+    for node in nodes(daemon).await? {
+        let usage = daemon.get_raw(&format!("/shoal/nodes/{}/df", node.id)).await;
+        rows.extend(failures.collect(usage.map_err(on_node(&node))).map(|it| row(&node, &it)));
+    }
+    NODES.print(format, &rows)?;
+    failures.finish()
+}
+
+fn row(node: &Node, usage: &Json) -> Row {
+    let bytes = |kind: &str, field: &str| usage[kind][field].as_u64().unwrap_or(0);
+    let size = |kind: &str| human::size(bytes(kind, "TotalSize"));
+    let unused = ["ImageUsage", "ContainerUsage", "BuildCacheUsage"].into_iter();
+    let unused = unused.fold(0_u64, |sum, kind| sum.saturating_add(bytes(kind, "Reclaimable")));
+    row_of(json!({
+        "Node": node.description.hostname,
+        "DiskUsed": format!("{}%", bytes("Disk", "Percent")),
+        "DiskFree": human::size(bytes("Disk", "Free")),
+        "Images": size("ImageUsage"),
+        "Containers": size("ContainerUsage"),
+        "Volumes": size("VolumeUsage"),
+        "BuildCache": size("BuildCacheUsage"),
+        "Reclaimable": human::size(unused),
+    }))
+}
+
+pub(super) async fn prune(
+    daemon: &mut Daemon,
+    (all, volumes): (bool, bool),
+    filters: &ListFilters,
+) -> Result<(), CliError> {
+    let mut image_filters = filters.clone();
+    image_filters.add("dangling", (!all).to_string());
+    // Containers go first, since they keep the other objects in use.
+    let mut queries =
+        vec![filters.append_to("?kind=containers"), filters.append_to("?kind=networks")];
+    queries.extend(volumes.then(|| filters.append_to("?kind=volumes")));
+    queries.push(image_filters.append_to("?kind=images"));
+    queries.push(filters.append_to(&format!("?kind=build&all={all}")));
+    let mut failures = Failures::default();
+    let mut total = 0_u64;
+    for node in nodes(daemon).await? {
+        let pruned = prune_node(daemon, &node, &queries).await.map_err(on_node(&node));
+        if let Some(bytes) = failures.collect(pruned) {
+            print_line(format!("{}: {} reclaimed", node.description.hostname, human::size(bytes)))?;
+            total = total.saturating_add(bytes);
+        }
+    }
+    print_line(format!("Total reclaimed space: {}", human::size(total)))?;
+    failures.finish()
+}
+
+async fn prune_node(daemon: &mut Daemon, node: &Node, queries: &[String]) -> Result<u64, CliError> {
+    let mut reclaimed = 0_u64;
+    for query in queries {
+        let pruned: Json =
+            daemon.post(&format!("/shoal/nodes/{}/prune{query}", node.id), &()).await?;
+        reclaimed = reclaimed.saturating_add(pruned["SpaceReclaimed"].as_u64().unwrap_or(0));
+    }
+    Ok(reclaimed)
+}

@@ -1,0 +1,121 @@
+//! `service history` and `service rollback`.
+
+use docker_api::object::{Created, FileRevision, ServiceHistory, ServiceVersion};
+use http::Method;
+use serde_json::json;
+
+use super::service::{find, wait, warn};
+use super::{now, print_line};
+use crate::args::ListFormat;
+use crate::args::service_options::Waiting;
+use crate::client::Daemon;
+use crate::error::CliError;
+use crate::output::{ListLayout, Row, human, row_of};
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct History {
+    #[command(flatten)]
+    format: ListFormat,
+    /// Do not truncate the output
+    #[arg(long)]
+    no_trunc: bool,
+    /// Service name or ID
+    #[arg(value_name = "SERVICE")]
+    service: String,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Rollback {
+    #[command(flatten)]
+    pub(crate) waiting: Waiting,
+    /// Return to this version from `shoal service history`, and keep the number of replicas
+    #[arg(long, value_name = "VERSION")]
+    pub(crate) to: Option<u64>,
+    /// Service name or ID
+    #[arg(value_name = "SERVICE")]
+    pub(crate) service: String,
+}
+
+const VERSIONS: ListLayout = ListLayout {
+    table: "{{.Version}}{{if .Current}} *{{end}}\t{{.CreatedSince}}\t{{.Caller}}\t{{.Image}}\t\
+            {{.Files}}\t{{.Changes}}",
+    headers: &[
+        ("Version", "VERSION"),
+        ("Current", ""),
+        ("CreatedAt", "CREATED AT"),
+        ("CreatedSince", "CREATED"),
+        ("Caller", "BY"),
+        ("Image", "IMAGE"),
+        ("Files", "SECRETS AND CONFIGS"),
+        ("Changes", "CHANGES"),
+    ],
+    id: "Version",
+};
+
+/// As many digits of a digest as Docker shows of an image's ID.
+const DIGEST_CHARS: usize = 12;
+
+fn history_path(id: &str) -> String {
+    format!("/shoal/services/{id}/history")
+}
+
+pub(super) async fn history(daemon: &mut Daemon, args: &History) -> Result<(), CliError> {
+    let id = find(daemon, &args.service).await?.id;
+    let ServiceHistory { versions, .. } = daemon.get(&history_path(&id)).await?;
+    let newest_first = versions.iter().rev().enumerate();
+    let rows: Vec<Row> = newest_first.map(|(age, it)| row(it, age == 0, args.no_trunc)).collect();
+    VERSIONS.print(&args.format, &rows)
+}
+
+fn row(version: &ServiceVersion, is_current: bool, in_full: bool) -> Row {
+    let image = match version.image.split_once("@sha256:") {
+        Some((name, digest)) if !in_full => {
+            format!("{name}@{}", digest.get(..DIGEST_CHARS).unwrap_or(digest))
+        }
+        _ => version.image.clone(),
+    };
+    let file = |file: &FileRevision| match file.revision {
+        Some(revision) => format!("{}:{revision}", file.name),
+        None => format!("{}:latest", file.name),
+    };
+    let known = Some(version.created_at).filter(|at| *at > base::Timestamp::ZERO);
+    let outcome = if version.failed { " (failed)" } else { "" };
+    row_of(json!({
+        "Version": version.number,
+        "Current": is_current,
+        "CreatedAt": known.map(|at| at.to_string()).unwrap_or_default(),
+        "CreatedSince": known.map_or_else(|| "unknown".to_owned(), |at| human::ago(now(), at)),
+        "Caller": version.caller,
+        "Image": image,
+        "Files": version.files.iter().map(file).collect::<Vec<_>>().join(", "),
+        "Changes": format!("{}{outcome}", version.changes),
+    }))
+}
+
+/// Returns to version `to`, or undoes the last change as Docker does.
+pub(super) async fn roll_back(
+    daemon: &mut Daemon,
+    name: &str,
+    to: Option<u64>,
+    waiting: &Waiting,
+) -> Result<(), CliError> {
+    let service = find(daemon, name).await?;
+    let id = &service.id;
+    let version = service.version.index;
+    if let Some(to) = to {
+        let path = format!("/shoal/services/{id}/rollback?to={to}&version={version}");
+        daemon.execute(Method::POST, &path).await?;
+    } else {
+        // A daemon of an earlier release has no history.
+        let history: ServiceHistory = daemon.get(&history_path(id)).await.unwrap_or_default();
+        let path = format!("/services/{id}/update?version={version}&rollback=previous");
+        let response: Created = daemon.post(&path, &*service.spec).await?;
+        let warnings = response.warnings.unwrap_or_default();
+        if warnings.is_empty() && !history.rollback_undoes.is_empty() && !waiting.quiet {
+            eprintln!("Undoing the last change: {}", history.rollback_undoes.join(", "));
+        }
+        warn(&warnings);
+    }
+    print_line(name)?;
+    wait(daemon, id, name, waiting).await
+}

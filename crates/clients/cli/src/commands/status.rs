@@ -1,0 +1,58 @@
+//! `shoal status`: lists the cluster's current problems, and exits with 1 if there are any.
+
+use docker_api::object::Problem;
+use serde_json::json;
+
+use super::{print_line, terminal};
+use crate::args::ListFormat;
+use crate::client::Daemon;
+use crate::error::CliError;
+use crate::output::{ListLayout, Row, row_of};
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Status {
+    /// Output format: `table`, `json`, a Go template, or `table TEMPLATE`
+    #[arg(long, value_name = "TEMPLATE")]
+    format: Option<String>,
+    /// Print nothing, and only set the exit code
+    #[arg(short, long, conflicts_with = "format")]
+    quiet: bool,
+}
+
+const PROBLEMS: ListLayout = ListLayout {
+    table: "{{.Kind}}\t{{.Object}}\t{{.Message}}",
+    headers: &[
+        ("Kind", "KIND"),
+        ("ObjectType", "TYPE"),
+        ("Object", "OBJECT"),
+        ("ObjectID", "OBJECT ID"),
+        ("Message", "MESSAGE"),
+        ("Hint", "NEXT STEP"),
+        ("Cause", "CAUSE"),
+    ],
+    id: "Object",
+};
+
+pub(super) async fn run(daemon: &mut Daemon, args: &Status) -> Result<(), CliError> {
+    let problems: Vec<Problem> = daemon.get("/shoal/problems").await?;
+    if args.format.is_some() {
+        let rows: Vec<Row> = problems.iter().map(|problem| row_of(json!(problem))).collect();
+        PROBLEMS.print(&ListFormat { format: args.format.clone(), quiet: false }, &rows)?;
+    } else if !args.quiet {
+        print_line(describe(&problems))?;
+    }
+    terminal::exit_with(i32::from(!problems.is_empty()))
+}
+
+fn describe(problems: &[Problem]) -> String {
+    let heading = match problems.len() {
+        0 => return "No problems.".to_owned(),
+        1 => "1 problem:".to_owned(),
+        count => format!("{count} problems:"),
+    };
+    // Messages quote containers and workers, which must not be able to control the terminal.
+    let plain = |text: &str| text.replace(char::is_control, " ");
+    let lines =
+        problems.iter().map(|it| format!("- {}\n  {}", plain(&it.message), plain(&it.hint)));
+    std::iter::once(heading).chain(lines).collect::<Vec<_>>().join("\n")
+}

@@ -1,0 +1,29 @@
+//! `swarm set-address`.
+
+use crate::client::{Daemon, query};
+use crate::commands::print_line;
+use crate::error::CliError;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct SetAddress {
+    /// Address or interface for overlay traffic [default: ADDRESS, unless it was set separately]
+    #[arg(long, value_name = "ADDRESS")]
+    data_path_addr: Option<String>,
+    /// An address or interface of this host, with an optional port. If you name an interface or
+    /// leave it out, the node follows later changes automatically
+    #[arg(value_name = "ADDRESS")]
+    address: Option<String>,
+}
+
+pub(super) async fn set(daemon: &mut Daemon, args: &SetAddress) -> Result<(), CliError> {
+    let query = query([
+        ("advertise-addr", args.address.as_deref()),
+        ("data-path-addr", args.data_path_addr.as_deref()),
+    ]);
+    let moved: serde_json::Value =
+        daemon.post(&format!("/shoal/swarm/address?{query}"), &()).await?;
+    print_line(format!(
+        "This node's address is now {}.",
+        moved["Address"].as_str().unwrap_or_default()
+    ))
+}

@@ -1,0 +1,121 @@
+//! Runs the notifiers of two managers against a local webhook.
+//!
+//! The managers share one state, as they do through Raft, and the tests move their clock.
+
+#![allow(clippy::unwrap_used)] // test helpers unwrap outside of test functions
+
+mod cluster;
+mod scenes;
+mod webhook;
+
+use problems::ProblemKind;
+
+use self::cluster::Cluster;
+use self::scenes::{Scene, healthy, scene};
+
+#[tokio::test]
+async fn each_kind_of_problem_gives_one_alert_and_one_all_clear() {
+    let mut tests = tokio::task::JoinSet::new();
+    // A manager without a leader can't store an alert. The heartbeat covers that.
+    for kind in ProblemKind::ALL.into_iter().filter(|kind| *kind != ProblemKind::NoLeader) {
+        tests.spawn(async move {
+            let mut cluster = Cluster::start().await;
+            cluster.show(scene(kind));
+            cluster.pass(29).await;
+            assert_eq!(cluster.delivered().await, [""; 0], "{kind:?}");
+            cluster.pass(120).await;
+            let alert = format!("firing {}", kind.name());
+            assert_eq!(cluster.delivered().await, [alert]);
+            cluster.show(healthy());
+            cluster.pass(120).await;
+            assert_eq!(cluster.delivered().await, [format!("resolved {}", kind.name())]);
+        });
+    }
+    tests.join_all().await;
+}
+
+#[test]
+fn each_kind_has_a_prometheus_rule_and_a_row_in_the_manual() {
+    let rules = include_str!("../../../../../deploy/prometheus/rules.yml");
+    let manual = include_str!("../../../../../docs/how-to/set-up-alerts.md");
+    for name in ProblemKind::ALL.map(ProblemKind::name) {
+        assert!(rules.contains(&format!("shoal_problem{{kind=\"{name}\"}}")), "{name}");
+        assert!(manual.contains(&format!("| `{name}` |")), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_dead_node_is_one_message() {
+    let mut cluster = Cluster::start().await;
+    cluster.show(
+        Scene::of(
+            "node a ready
+             node b ready
+             node c down
+             service web replicas=2 max=1
+             task web.1 @a running
+             task web.2 @c running desired=shutdown
+             task web.2 pending
+             service db replicas=1
+             task db.1 @c running desired=shutdown
+             task db.1 pending",
+        )
+        .with_managers(),
+    );
+    cluster.pass(60).await;
+    let kinds = "node-down quorum-at-risk below-replicas below-replicas";
+    assert_eq!(cluster.delivered().await, [format!("firing {kinds}")]);
+    cluster.show(healthy());
+    cluster.pass(60).await;
+    assert_eq!(cluster.delivered().await, [format!("resolved {kinds}")]);
+}
+
+#[tokio::test]
+async fn brief_problems_and_brief_recoveries_send_nothing() {
+    let mut cluster = Cluster::start().await;
+    for (broken, well, expected) in [(20, 5, 0), (20, 5, 0), (40, 5, 1), (40, 5, 0), (1, 60, 1)] {
+        cluster.show(scene(ProblemKind::NodeDown));
+        cluster.pass(broken).await;
+        cluster.show(healthy());
+        cluster.pass(well).await;
+        assert_eq!(cluster.delivered().await.len(), expected, "{broken} s and {well} s");
+    }
+}
+
+#[tokio::test]
+async fn a_change_of_leader_neither_loses_nor_repeats_a_message() {
+    let mut cluster = Cluster::start().await;
+    cluster.show(scene(ProblemKind::NodeDown));
+    cluster.pass(20).await;
+    // The delay doesn't start again, and the message is still queued at the next change.
+    cluster.change_leader();
+    cluster.webhook.set_status(503);
+    cluster.pass(11).await;
+    cluster.webhook.wait_for_rejection().await;
+    cluster.change_leader();
+    cluster.webhook.set_status(200);
+    cluster.pass(60).await;
+    assert_eq!(cluster.delivered().await, ["firing node-down"]);
+    cluster.change_leader();
+    cluster.pass(60).await;
+    assert_eq!(cluster.delivered().await, [""; 0]);
+    cluster.show(healthy());
+    cluster.change_leader();
+    cluster.pass(60).await;
+    assert_eq!(cluster.delivered().await, ["resolved node-down"]);
+}
+
+#[tokio::test]
+async fn messages_wait_in_order_while_the_webhook_fails_or_redirects() {
+    for status in [500, 302] {
+        let mut cluster = Cluster::start().await;
+        cluster.webhook.set_status(status);
+        cluster.show(scene(ProblemKind::JobFailed));
+        cluster.pass(31).await;
+        cluster.show(healthy());
+        cluster.pass(15).await;
+        cluster.webhook.wait_for_rejection().await;
+        cluster.webhook.set_status(204);
+        assert_eq!(cluster.delivered().await, ["firing job-failed", "resolved job-failed"]);
+    }
+}

@@ -1,0 +1,170 @@
+//! A healthy cluster, and one with each kind of problem.
+
+use std::sync::Arc;
+
+use base::{Millis, Timestamp};
+use problems::{LiveFacts, ProblemKind};
+use state::{AlertChange, Change, ChangeAuthor, Snapshot};
+use testkit::{apply, fixture, node_id, service_id};
+use types::{
+    AlertMessage, ConditionCode, ManagerStatus, NodeCondition, ServiceReason, UpdateStatus, Volume,
+    VolumeId,
+};
+
+const NODES: &str = "node a ready\nnode b ready\nnode c ready\n";
+const WEB: &str = "service web replicas=1\ntask web.1 @a running\n";
+
+pub(crate) struct Scene {
+    pub view: Snapshot,
+    pub facts: LiveFacts,
+}
+
+impl Scene {
+    pub(crate) fn of(text: &str) -> Self {
+        Self { view: fixture(&format!("now 12:00:00\n{text}")).view, facts: LiveFacts::default() }
+    }
+
+    fn with(mut self, author: ChangeAuthor, change: Change) -> Self {
+        apply(&mut self.view, author, change);
+        self
+    }
+
+    fn knowing(mut self, change: impl FnOnce(&mut LiveFacts)) -> Self {
+        change(&mut self.facts);
+        self
+    }
+
+    pub(crate) fn with_managers(self) -> Self {
+        (1..).zip(["a", "b", "c"]).fold(self, |scene, (raft_id, name)| {
+            let manager = Some(ManagerStatus { raft_id, address: format!("{name}:2377") });
+            scene.with(ChangeAuthor::Cluster, Change::SetNodeManager { id: node_id(name), manager })
+        })
+    }
+
+    fn with_condition(self, code: ConditionCode) -> Self {
+        let id = node_id("b");
+        let mut status = self.view.node(id).unwrap().status.clone();
+        status.conditions = vec![NodeCondition { code, message: "bad".into(), ports: Vec::new() }];
+        self.with(ChangeAuthor::Dispatch, Change::SetNodeStatus { id, status })
+    }
+
+    /// Adds a volume with a standby and an hourly backup, both of which are up to date.
+    fn with_volume(self, change: impl FnOnce(&mut Volume)) -> Self {
+        let now = self.view.time();
+        let labels =
+            [("shoal.copies", "1"), ("shoal.backup", "/b"), ("shoal.backup-schedule", "@hourly")];
+        let mut volume = Volume {
+            primary: Some(node_id("a")),
+            standby: Some(node_id("b")),
+            standby_is_complete: true,
+            was_replicated: true,
+            labels: labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
+            backup_done: Some(now),
+            ..Volume::new(VolumeId::MAX, "data".into(), now)
+        };
+        change(&mut volume);
+        self.with(ChangeAuthor::Dispatch, Change::SetVolume(Box::new(volume)))
+    }
+}
+
+/// Includes things that look like problems and aren't.
+pub(crate) fn healthy() -> Scene {
+    let text = "node maintenance down drain
+         service stopped replicas=2 label.shoal.stopped=true
+         service once replicas=1 restart=on-failure
+         task once.1 @a complete
+         service retried job=1
+         run retried since=11:00:00
+         task retried.1 @a failed desired=shutdown
+         task retried.1 @a complete desired=complete";
+    Scene::of(&format!("{NODES}{WEB}{text}")).with_managers().with_volume(|_| {})
+}
+
+pub(crate) fn scene(kind: ProblemKind) -> Scene {
+    let nodes_and = |text: &str| Scene::of(&format!("{NODES}{text}"));
+    let now = healthy().view.time();
+    match kind {
+        ProblemKind::NoLeader => healthy().knowing(|facts| facts.is_leaderless = true),
+        ProblemKind::NodeDown => nodes_and("node d down"),
+        ProblemKind::QuorumAtRisk => {
+            healthy().knowing(|facts| facts.unreachable_managers.extend([node_id("b")]))
+        }
+        ProblemKind::UpdatePaused => nodes_and(&format!("{WEB}update web paused since=11:59:00")),
+        ProblemKind::CrashLoop => nodes_and(
+            "service web
+             tally web.1 attempts=3
+             task web.1 @a failed desired=shutdown exit=1
+             task web.1 @a ready desired=ready",
+        ),
+        ProblemKind::BelowReplicas => nodes_and("service web\ntask web.1 pending"),
+        ProblemKind::UpdateRolledBack => rolled_back(now),
+        ProblemKind::JobFailed => {
+            nodes_and("service nightly job=1\nrun nightly since=11:00:00\ntask nightly.1 @a failed")
+        }
+        ProblemKind::PortNotListening => not_listening(),
+        ProblemKind::ServiceUnreachable => healthy().knowing(|facts| {
+            let reason = ServiceReason {
+                decider: "dispatch".into(),
+                code: "port-taken".into(),
+                message: "port 80 is in use on b".into(),
+                count: 1,
+                since: now,
+            };
+            facts.unreachable_services.insert(service_id("web"), vec![reason]);
+        }),
+        ProblemKind::DiskNearlyFull => healthy().with_condition(ConditionCode::DiskLow),
+        ProblemKind::NodeUnhealthy => healthy().with_condition(ConditionCode::Cloned),
+        ProblemKind::StandbyStale => healthy()
+            .knowing(|facts| facts.copy_ages.extend([(VolumeId::MAX, Millis::from_secs(3_600))])),
+        ProblemKind::BackupFailed => {
+            nodes_and("").with_volume(|volume| volume.backups.backup.error = Some("denied".into()))
+        }
+        ProblemKind::BackupOverdue => nodes_and("")
+            .with_volume(|volume| volume.backup_done = Some(now - Millis::from_secs(4 * 3_600))),
+        ProblemKind::CertificateExpiring => {
+            let expires = now + Millis::from_secs(3_600);
+            let change = Change::SetNodeCertificate { id: node_id("b"), expires };
+            healthy().with(ChangeAuthor::Cluster, change)
+        }
+        ProblemKind::AlertUndelivered => undelivered(now),
+    }
+}
+
+fn rolled_back(now: Timestamp) -> Scene {
+    let status = Some(UpdateStatus {
+        state: types::UpdateState::RollbackCompleted,
+        started: now,
+        completed: now,
+        message: format!("rollback completed; {}", UpdateStatus::ROLLED_BACK),
+    });
+    let change = Change::SetUpdateStatus { id: service_id("web"), expect: 0, status };
+    healthy().with(ChangeAuthor::Orchestrator, change)
+}
+
+fn not_listening() -> Scene {
+    let scene = Scene::of(&format!("{NODES}service web\ntask web.1 @a starting"));
+    let task = scene.view.tasks().next().unwrap().id;
+    let status = types::TaskStatus {
+        state: types::TaskState::Running,
+        message: Some(types::task_errors::NOT_LISTENING.into()),
+        ..types::TaskStatus::default()
+    };
+    scene.with(ChangeAuthor::Dispatch, Change::ReportTasks(vec![(task, status)]))
+}
+
+/// Another target has had a message in its queue for an hour.
+fn undelivered(now: Timestamp) -> Scene {
+    let created = now - Millis::from_secs(3_600);
+    let message = Arc::new(AlertMessage {
+        id: VolumeId::MAX.0,
+        cause: "old".into(),
+        is_resolved: false,
+        created,
+        since: created,
+        problems: Vec::new(),
+        omitted: 0,
+    });
+    let queue = Change::Alert(AlertChange::Queue { target: "other".into(), message });
+    let other = crate::cluster::target("other", "http://127.0.0.1:1/");
+    healthy().with(ChangeAuthor::Api, other).with(ChangeAuthor::Cluster, queue)
+}

@@ -1,0 +1,142 @@
+//! Rolls services and stacks back, and describes what a version changed.
+
+use base::Timestamp;
+use orchestrator::{StackRollbackStep, plan_stack_rollback};
+use state::{Change, RollbackTarget};
+use types::{
+    ErrorCode, Fault, Service, ServiceHistory, ServiceId, ServiceVersion, UpdateState,
+    UpdateStatus, VersionCause, describe_runtime_changes, describe_version_changes, labels, limits,
+};
+
+use super::ClusterRequest;
+
+/// The effect of a rollback without a version.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RollbackPreview {
+    /// The changes that it undoes.
+    pub undoes: Vec<String>,
+    /// Set if it keeps the current version, which is probably not what the user wants.
+    pub warning: Option<String>,
+}
+
+impl ClusterRequest {
+    /// Returns a service to its spec before the last change by a user.
+    pub async fn roll_back_service(&self, id: ServiceId, expect: u64) -> Result<(), Fault> {
+        let status = self.rollback_status();
+        self.write(vec![Change::RollBack { id, expect, status, forget: false }]).await.map(drop)
+    }
+
+    /// Returns `None` if the service has no previous spec.
+    #[must_use]
+    pub fn preview_rollback(&self, service: &Service) -> Option<RollbackPreview> {
+        let previous = service.previous.as_deref()?;
+        let history = self.view.history(service);
+        let files = self.view.resolve_files(previous, &history.previous_files);
+        let mut undoes =
+            describe_version_changes((previous, &files), (&service.spec, &history.files()));
+        undoes.extend(describe_runtime_changes(previous, &service.spec));
+        let current = history.current().filter(|current| current.matches(previous, &files));
+        let warning = current.and_then(|current| history.before(current.number)).map(|before| {
+            let name = &service.spec.name;
+            let number = before.number;
+            let undone = match undoes.is_empty() {
+                true => "an update that changed nothing".to_owned(),
+                false => undoes.join(" and "),
+            };
+            format!(
+                "this rollback only undoes {undone}. To return to the previous version, run: shoal \
+                 service rollback --to {number} {name}"
+            )
+        });
+        Some(RollbackPreview { undoes, warning })
+    }
+
+    /// Returns a service to a version in its history. `expect` is the version of the object that
+    /// the user has seen.
+    pub async fn restore_version(
+        &self,
+        service: &Service,
+        expect: u64,
+        number: u64,
+    ) -> Result<(), Fault> {
+        self.require_level(limits::HISTORY_LEVEL, "--to")?;
+        let name = &service.spec.name;
+        if self.view.history(service).current().is_some_and(|current| current.number == number) {
+            let message = format!("service {name} is already at version {number}");
+            let hint = format!("`shoal service history {name}` lists the earlier versions");
+            return Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint));
+        }
+        let status = self.rollback_status();
+        let change = Change::RestoreVersion { id: service.id, expect, number, status };
+        self.write(vec![change]).await.map(drop)
+    }
+
+    /// Undoes a stack's last deploy in all of its services or in none. Returns each affected
+    /// service's ID and name with its step.
+    pub async fn roll_back_stack(
+        &mut self,
+        stack: &str,
+    ) -> Result<Vec<(ServiceId, String, StackRollbackStep)>, Fault> {
+        self.require_level(limits::HISTORY_LEVEL, "`stack rollback`")?;
+        // A further rollback undoes exactly this one.
+        self.deploy = self.api.new_id().to_string();
+        let is_member = |service: &Service| {
+            service.spec.labels.get(labels::STACK).is_some_and(|label| label == stack)
+        };
+        if !self.view.services().any(|service| is_member(service)) {
+            return Err(Fault::new(
+                ErrorCode::NotFound,
+                format!("nothing found in stack: {stack}"),
+            ));
+        }
+        let plan = plan_stack_rollback(&self.view, stack);
+        let mut changes = Vec::new();
+        for (service, step) in &plan {
+            let StackRollbackStep::Restore { version: number } = *step else { continue };
+            let target = RollbackTarget::Version(number);
+            self.view.resolve_rollback(service, target).map_err(|error| {
+                let fault = error.to_fault();
+                let name = &service.spec.name;
+                let message = format!("cannot roll {name} back, so nothing was changed: {fault}");
+                Fault::new(ErrorCode::FailedPrecondition, message)
+            })?;
+            let expect = service.meta.spec_version;
+            let status = self.rollback_status();
+            changes.push(Change::RestoreVersion { id: service.id, expect, number, status });
+        }
+        if plan.iter().all(|(_, step)| *step == StackRollbackStep::Created) {
+            let message = format!("the last deploy of stack {stack} changed no existing service");
+            let hint = "to roll back one service, use `shoal service rollback --to VERSION`";
+            return Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint));
+        }
+        if !changes.is_empty() {
+            self.write(changes).await?;
+        }
+        Ok(plan.into_iter().map(|(it, step)| (it.id, it.spec.name.clone(), step)).collect())
+    }
+
+    fn rollback_status(&self) -> UpdateStatus {
+        UpdateStatus {
+            state: UpdateState::RollbackStarted,
+            started: self.api.now(),
+            completed: Timestamp::ZERO,
+            message: "manually requested rollback".to_owned(),
+        }
+    }
+}
+
+/// Describes how a version came about, in a few words.
+#[must_use]
+pub fn version_changes(history: &ServiceHistory, version: &ServiceVersion) -> String {
+    let earlier = history.versions.iter().filter(|other| other.number < version.number);
+    let mut same = earlier.filter(|other| other.matches(&version.spec, &version.files));
+    let changes = history.before(version.number).map(|before| {
+        describe_version_changes((&before.spec, &before.files), (&version.spec, &version.files))
+    });
+    match (version.cause, same.next_back()) {
+        (VersionCause::Create, _) => "created".to_owned(),
+        (VersionCause::Update, _) => changes.unwrap_or_default().join(", "),
+        (cause, Some(same)) => format!("{} to {}", cause.name(), same.number),
+        (cause, None) => cause.name().to_owned(),
+    }
+}

@@ -1,0 +1,137 @@
+//! Removes workers that stay down, if the cluster's policy asks for that.
+//!
+//! A node stays if it may hold the only copy of a volume, or if that is not known.
+
+use std::collections::BTreeSet;
+
+use base::Timestamp;
+use state::{Change, ChangeAuthor, ChangeSet, Snapshot};
+use types::{MountKind, Node, NodeRole, Volume, VolumePhase};
+
+use crate::MembershipStep;
+
+/// Removes one node that has been down for longer than the policy allows.
+#[must_use]
+pub fn decide_node_removal(view: &Snapshot, now: Timestamp) -> Option<MembershipStep> {
+    let node = view.nodes().find(|node| {
+        removal_time(view, node).is_some_and(|at| at <= now)
+            && why_node_is_kept(view, node).is_none()
+    })?;
+    Some(MembershipStep::Write(ChangeSet::one(ChangeAuthor::Api, Change::RemoveNode(node.id))))
+}
+
+/// When the policy removes the node. `None` if there is no policy or the node is not down.
+#[must_use]
+pub fn removal_time(view: &Snapshot, node: &Node) -> Option<Timestamp> {
+    let after = view.cluster()?.spec.remove_down_nodes_after()?;
+    (node.is_lost() && node.status.since > Timestamp::ZERO).then(|| node.status.since + after)
+}
+
+/// Explains why the policy doesn't remove a node.
+#[must_use]
+pub fn why_node_is_kept(view: &Snapshot, node: &Node) -> Option<String> {
+    if node.spec.role == NodeRole::Manager || node.manager.is_some() {
+        return Some("it is a manager".to_owned());
+    }
+    let volumes = sole_volumes(view, node);
+    if !volumes.is_empty() {
+        return Some(format!("it has the only copy of {}", volumes.join(", ")));
+    }
+    node.description.volumes.is_none().then(|| "it has not reported its volumes".to_owned())
+}
+
+/// The named volumes whose newest data may exist only on this node.
+#[must_use]
+pub fn sole_volumes(view: &Snapshot, node: &Node) -> Vec<String> {
+    let mut names: BTreeSet<&str> =
+        node.description.volumes.iter().flatten().map(String::as_str).collect();
+    // The node may have created a task's volume after its last report.
+    let unfinished = view.tasks_on_node(node.id).filter(|task| !task.status.state.is_terminal());
+    for revision in unfinished.filter_map(|task| view.revision(task.service, task.revision)) {
+        let mounts = revision.spec.container.mounts.iter();
+        let local = mounts.filter(|mount| mount.kind == MountKind::Volume && !mount.is_external());
+        let sources = local.map(|mount| mount.source.as_str());
+        names.extend(sources.filter(|name| !name.is_empty() && !name.contains("{{")));
+    }
+    let holds = |volume: &Volume| [volume.primary, volume.standby].contains(&Some(node.id));
+    names.extend(view.volumes().filter(|volume| holds(volume)).map(|volume| volume.name.as_str()));
+    names.retain(|name| view.volume(name).is_none_or(|volume| !is_elsewhere(view, volume, node)));
+    names.into_iter().map(str::to_owned).collect()
+}
+
+/// `true` if the node's data for this volume also exists on a node that is up.
+fn is_elsewhere(view: &Snapshot, volume: &Volume, node: &Node) -> bool {
+    let primary = volume.primary.filter(|id| *id != node.id).and_then(|id| view.node(id));
+    let has_handed_over = volume.handover.is_some_and(|handover| {
+        handover.from == node.id && handover.kind != types::HandoverKind::Empty
+    });
+    primary.is_some_and(|primary| !primary.is_lost())
+        && volume.phase == VolumePhase::Open
+        && (volume.standby == Some(node.id) || has_handed_over)
+}
+
+#[cfg(test)]
+mod tests {
+    use base::Millis;
+    use testkit::{apply, fixture, node_id};
+    use types::{HandoverKind, VolumeHandover, VolumeId, labels};
+
+    use super::*;
+
+    /// Node `b` has been down for an hour, and has reported these volumes.
+    fn cluster(policy: &str, volumes: Option<&[&str]>) -> (Snapshot, Timestamp) {
+        let testkit::Fixture { mut view, now } =
+            fixture("now 12:00:00\nnode a ready\nnode b down since=3600s");
+        let known = view.cluster().unwrap().clone();
+        let mut spec = Box::new(known.spec.clone());
+        spec.labels.insert(labels::REMOVE_DOWN_NODES.into(), policy.into());
+        let expect = known.meta.spec_version;
+        apply(&mut view, ChangeAuthor::Api, Change::UpdateCluster { expect, spec });
+        let mut description = Box::new(view.node(node_id("b")).unwrap().description.clone());
+        description.volumes =
+            volumes.map(|names| names.iter().map(|name| (*name).into()).collect());
+        let id = node_id("b");
+        apply(&mut view, ChangeAuthor::Dispatch, Change::DescribeNode { id, description });
+        (view, now)
+    }
+
+    #[test]
+    fn a_worker_is_removed_once_it_has_been_down_long_enough() {
+        let (view, now) = cluster("2h", Some(&[]));
+        assert_eq!(decide_node_removal(&view, now), None);
+        let removal = ChangeSet::one(ChangeAuthor::Api, Change::RemoveNode(node_id("b")));
+        let later = now + Millis::from_secs(3_600);
+        assert_eq!(decide_node_removal(&view, later), Some(MembershipStep::Write(removal)));
+    }
+
+    #[test]
+    fn a_node_with_its_own_or_unknown_volumes_stays() {
+        for volumes in [Some(&["data"][..]), None] {
+            let (view, now) = cluster("1m", volumes);
+            assert_eq!(decide_node_removal(&view, now), None);
+        }
+    }
+
+    #[test]
+    fn a_volume_only_holds_its_node_while_no_other_node_has_the_data() {
+        let a = node_id("a");
+        let b = node_id("b");
+        for (primary, standby, handover, is_removed) in [
+            (b, Some(a), None, false),
+            (a, Some(b), None, true),
+            (a, None, Some(HandoverKind::Failover), true),
+            (a, None, Some(HandoverKind::Empty), false),
+            (a, None, None, false),
+        ] {
+            let (mut view, now) = cluster("1m", Some(&["data"]));
+            let volume = Volume {
+                primary: Some(primary),
+                standby,
+                handover: handover.map(|kind| VolumeHandover::new(b, now, kind)),
+                ..Volume::new(VolumeId::MAX, "data".into(), now)
+            };
+            apply(&mut view, ChangeAuthor::Dispatch, Change::SetVolume(Box::new(volume)));
+            assert_eq!(decide_node_removal(&view, now).is_some(), is_removed, "{handover:?}");
+        }
+    }
+}

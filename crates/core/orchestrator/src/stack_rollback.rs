@@ -1,0 +1,74 @@
+//! Works out which versions undo the last deploy of a stack.
+//!
+//! An automatic rollback is not a deploy, so a service that has already returned is left alone.
+
+use std::sync::Arc;
+
+use base::Millis;
+use state::Snapshot;
+use types::{Service, ServiceVersion, VersionCause, labels};
+
+/// Docker's CLI doesn't mark its requests as one deploy. Changes by one caller that are this close
+/// to the last one count as part of it.
+const UNMARKED_DEPLOY_SPAN: Millis = Millis::from_secs(5);
+
+/// What a stack's rollback does to one service that the last deploy changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StackRollbackStep {
+    Restore {
+        version: u64,
+    },
+    /// The service is at that version again already.
+    AlreadyAt {
+        version: u64,
+    },
+    /// The deploy created the service. It is not removed, because that could lose data.
+    Created,
+}
+
+/// Returns a step for each service that the stack's last deploy changed.
+#[must_use]
+pub fn plan_stack_rollback<'a>(
+    view: &'a Snapshot,
+    stack: &str,
+) -> Vec<(&'a Arc<Service>, StackRollbackStep)> {
+    let is_member = |service: &&Arc<Service>| {
+        service.spec.labels.get(labels::STACK).is_some_and(|s| s == stack)
+    };
+    let deployed: Vec<(&Arc<Service>, Arc<ServiceVersion>)> = view
+        .services()
+        .filter(is_member)
+        .filter_map(|service| Some((service, last_requested(view, service)?)))
+        .collect();
+    let Some((_, last)) = deployed.iter().max_by_key(|(_, version)| version.created) else {
+        return Vec::new();
+    };
+    let changed = deployed.iter().filter(|(_, version)| is_same_deploy(version, last));
+    changed.map(|(service, version)| (*service, step(view, service, version))).collect()
+}
+
+fn last_requested(view: &Snapshot, service: &Service) -> Option<Arc<ServiceVersion>> {
+    let history = view.history(service);
+    let is_requested = |version: &&Arc<ServiceVersion>| {
+        version.cause != VersionCause::AutomaticRollback && version.created > base::Timestamp::ZERO
+    };
+    history.versions.iter().rfind(is_requested).cloned()
+}
+
+fn is_same_deploy(version: &ServiceVersion, last: &ServiceVersion) -> bool {
+    version.deploy == last.deploy
+        && (!last.deploy.is_empty()
+            || version.caller == last.caller
+                && last.created.since(version.created) <= UNMARKED_DEPLOY_SPAN)
+}
+
+fn step(view: &Snapshot, service: &Service, deployed: &ServiceVersion) -> StackRollbackStep {
+    let history = view.history(service);
+    match history.before(deployed.number) {
+        None => StackRollbackStep::Created,
+        Some(before) if before.matches(&service.spec, &history.files()) => {
+            StackRollbackStep::AlreadyAt { version: before.number }
+        }
+        Some(before) => StackRollbackStep::Restore { version: before.number },
+    }
+}

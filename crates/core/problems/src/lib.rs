@@ -1,0 +1,180 @@
+//! Derives the cluster's current problems, and decides when they become alerts.
+//!
+//! [`find_problems`] is the only definition of what is wrong. `shoal status`, the dashboard, the
+//! metrics and the alerts all use it, so they cannot disagree.
+
+mod nodes;
+mod notify;
+mod services;
+mod volumes;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base::{Millis, Timestamp};
+use state::Snapshot;
+use types::{NodeId, ServiceId, ServiceReason, VolumeId};
+
+pub use notify::ProblemTimeline;
+
+/// A message that has waited this long is a problem of its own.
+const DELIVERY_PATIENCE: Millis = Millis::from_secs(60);
+
+/// The kinds of problem, from the most important to the least.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ProblemKind {
+    NoLeader,
+    NodeDown,
+    QuorumAtRisk,
+    UpdatePaused,
+    CrashLoop,
+    BelowReplicas,
+    UpdateRolledBack,
+    JobFailed,
+    PortNotListening,
+    ServiceUnreachable,
+    DiskNearlyFull,
+    NodeUnhealthy,
+    StandbyStale,
+    BackupFailed,
+    BackupOverdue,
+    CertificateExpiring,
+    AlertUndelivered,
+}
+
+impl ProblemKind {
+    pub const ALL: [Self; 17] = [
+        Self::NoLeader,
+        Self::NodeDown,
+        Self::QuorumAtRisk,
+        Self::UpdatePaused,
+        Self::CrashLoop,
+        Self::BelowReplicas,
+        Self::UpdateRolledBack,
+        Self::JobFailed,
+        Self::PortNotListening,
+        Self::ServiceUnreachable,
+        Self::DiskNearlyFull,
+        Self::NodeUnhealthy,
+        Self::StandbyStale,
+        Self::BackupFailed,
+        Self::BackupOverdue,
+        Self::CertificateExpiring,
+        Self::AlertUndelivered,
+    ];
+
+    /// The name in the API, the metrics and the alerts. Programs rely on it.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::NoLeader => "no-leader",
+            Self::NodeDown => "node-down",
+            Self::QuorumAtRisk => "quorum-at-risk",
+            Self::UpdatePaused => "update-paused",
+            Self::CrashLoop => "crash-loop",
+            Self::BelowReplicas => "below-replicas",
+            Self::UpdateRolledBack => "update-rolled-back",
+            Self::JobFailed => "job-failed",
+            Self::PortNotListening => "port-not-listening",
+            Self::ServiceUnreachable => "service-unreachable",
+            Self::DiskNearlyFull => "disk-nearly-full",
+            Self::NodeUnhealthy => "node-unhealthy",
+            Self::StandbyStale => "standby-stale",
+            Self::BackupFailed => "backup-failed",
+            Self::BackupOverdue => "backup-overdue",
+            Self::CertificateExpiring => "certificate-expiring",
+            Self::AlertUndelivered => "alert-undelivered",
+        }
+    }
+}
+
+/// The object that has a problem.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Subject {
+    /// `cluster`, `node`, `service`, `volume` or `alert`.
+    pub kind: &'static str,
+    pub name: String,
+    /// The name again if the object has no ID.
+    pub id: String,
+}
+
+impl Subject {
+    fn named(kind: &'static str, name: &str) -> Self {
+        Self { kind, name: name.to_owned(), id: name.to_owned() }
+    }
+
+    fn cluster() -> Self {
+        Self::named("cluster", "cluster")
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Problem {
+    pub kind: ProblemKind,
+    pub subject: Subject,
+    /// A sentence that names the subject.
+    pub message: String,
+    /// The next step for the user.
+    pub hint: String,
+    /// Problems with the same cause are sent as one alert.
+    pub cause: String,
+}
+
+impl Problem {
+    /// Returns a problem that is its own cause.
+    fn new(kind: ProblemKind, subject: Subject, message: String, hint: String) -> Self {
+        let cause = format!("{}/{}/{}", subject.kind, subject.id, kind.name());
+        Self { kind, subject, message, hint, cause }
+    }
+
+    /// Groups the problem with the others of the same subject and topic.
+    fn about(self, topic: &str) -> Self {
+        let cause = format!("{}/{}/{topic}", self.subject.kind, self.subject.id);
+        Self { cause, ..self }
+    }
+
+    /// Groups the problem with that of a node that is down, if there is one.
+    fn caused_by(self, node: Option<NodeId>) -> Self {
+        match node {
+            Some(node) => Self { cause: format!("node/{node}/down"), ..self },
+            None => self,
+        }
+    }
+}
+
+/// What a manager knows beyond the stored state. Most of it is known only to the leader.
+#[derive(Clone, Debug, Default)]
+pub struct LiveFacts {
+    /// This manager can't reach a leader that has a quorum.
+    pub is_leaderless: bool,
+    /// Voting managers that don't respond to the leader.
+    pub unreachable_managers: BTreeSet<NodeId>,
+    /// The age of each standby's copy.
+    pub copy_ages: BTreeMap<VolumeId, Millis>,
+    /// Port conflicts and broken paths between nodes.
+    pub unreachable_services: BTreeMap<ServiceId, Vec<ServiceReason>>,
+    pub ca_expires: Option<Timestamp>,
+}
+
+/// Returns everything that is wrong at `now`, the most important first.
+#[must_use]
+pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Problem> {
+    let mut found = nodes::find(view, facts, now);
+    for service in view.services() {
+        found.extend(services::find(view, facts, service, now));
+    }
+    found.extend(volumes::find(view, facts, now));
+    for alert in view.alerts() {
+        let name = &alert.target.name;
+        let oldest = alert.queue.first().map(|message| message.created);
+        if let Some(since) = oldest.filter(|since| now.since(*since) >= DELIVERY_PATIENCE) {
+            found.push(Problem::new(
+                ProblemKind::AlertUndelivered,
+                Subject::named("alert", name),
+                format!("the webhook of alert {name} has accepted no messages since {since}"),
+                format!("run `shoal alert test {name}` to see the error"),
+            ));
+        }
+    }
+    found.sort();
+    found
+}

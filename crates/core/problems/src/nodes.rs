@@ -1,0 +1,118 @@
+//! The problems of nodes, of the managers' quorum and of certificates.
+
+use base::{Millis, Timestamp};
+use state::Snapshot;
+use types::{ConditionCode, Node, NodeCondition};
+
+use crate::{LiveFacts, Problem, ProblemKind, Subject};
+
+/// A node renews its certificate with a fifth of its lifetime left at the latest. With a tenth
+/// left, the renewal has been failing for a while.
+const CERTIFICATE_SHARE: u64 = 10;
+const CERTIFICATE_WARNING_MAX: Millis = Millis::from_secs(7 * 86_400);
+const CA_WARNING: Millis = Millis::from_secs(90 * 86_400);
+
+pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Problem> {
+    let mut found = Vec::from_iter(quorum(view, facts));
+    for node in view.nodes() {
+        if !node.is_lost() {
+            found.extend(node.status.conditions.iter().filter_map(|item| condition(node, item)));
+            found.extend(certificate(view, node, now));
+        } else if !node.is_drained() {
+            // A drained node is down for maintenance.
+            found.push(down(node));
+        }
+    }
+    if let Some(expires) = facts.ca_expires.filter(|expires| *expires < now + CA_WARNING) {
+        found.push(Problem::new(
+            ProblemKind::CertificateExpiring,
+            Subject::cluster(),
+            format!("the cluster's CA certificate expires at {expires}"),
+            "run `shoal swarm ca --rotate`".to_owned(),
+        ));
+    }
+    found
+}
+
+fn subject(node: &Node) -> Subject {
+    Subject { kind: "node", name: node.hostname().to_owned(), id: node.id.to_string() }
+}
+
+fn down(node: &Node) -> Problem {
+    let name = node.hostname();
+    let message = format!("node {name} has been down since {}", node.status.since);
+    let hint = format!("bring the host back, or see what it holds with `shoal explain {name}`");
+    Problem::new(ProblemKind::NodeDown, subject(node), message, hint).caused_by(Some(node.id))
+}
+
+fn quorum(view: &Snapshot, facts: &LiveFacts) -> Option<Problem> {
+    if facts.is_leaderless {
+        return Some(Problem::new(
+            ProblemKind::NoLeader,
+            Subject::cluster(),
+            "this manager cannot reach a leader, so everything else may be out of date".to_owned(),
+            "make sure that more than half of the managers are up and can reach each other".into(),
+        ));
+    }
+    let managers = || view.nodes().filter(|node| node.manager.is_some());
+    let is_missing = |node: &Node| node.is_lost() || facts.unreachable_managers.contains(&node.id);
+    let missing: Vec<&Node> = managers().map(|node| &**node).filter(|n| is_missing(n)).collect();
+    let first = missing.first()?;
+    let total = managers().count();
+    let left = total - missing.len();
+    if left > total / 2 + 1 {
+        return None;
+    }
+    let names: Vec<&str> = missing.iter().map(|node| node.hostname()).collect();
+    let problem = Problem::new(
+        ProblemKind::QuorumAtRisk,
+        Subject::cluster(),
+        format!(
+            "only {left} of {total} managers are reachable, so one more failure would lose the \
+             quorum"
+        ),
+        format!("bring back or replace {}", names.join(", ")),
+    );
+    Some(problem.caused_by(Some(first.id)))
+}
+
+fn condition(node: &Node, condition: &NodeCondition) -> Option<Problem> {
+    let name = node.hostname();
+    let message = format!("node {name}: {}", condition.message);
+    let explain = || format!("run `shoal explain {name}`, and check that node's daemon log");
+    let (kind, hint) = match condition.code {
+        // The services whose ports are taken report that, and a shutdown is deliberate.
+        ConditionCode::PortTaken | ConditionCode::ShuttingDown => return None,
+        ConditionCode::DiskLow if node.status.has(ConditionCode::DiskFull) => return None,
+        ConditionCode::DiskLow | ConditionCode::DiskFull => {
+            let hint = "see what uses the space with `shoal system df --cluster`".to_owned();
+            let problem = Problem::new(ProblemKind::DiskNearlyFull, subject(node), message, hint);
+            return Some(problem);
+        }
+        ConditionCode::Cloned => (
+            ProblemKind::NodeUnhealthy,
+            "turn the copy off, or run `shoal swarm leave --force` on it".to_owned(),
+        ),
+        ConditionCode::AddressLost => {
+            (ProblemKind::NodeUnhealthy, "run `shoal swarm set-address` on that node".to_owned())
+        }
+        ConditionCode::PeerPath => (ProblemKind::NodeUnhealthy, "run `shoal network check`".into()),
+        _ => (ProblemKind::NodeUnhealthy, explain()),
+    };
+    let problem = Problem::new(kind, subject(node), message, hint);
+    Some(problem.about(&format!("condition-{}", condition.code as i32)))
+}
+
+fn certificate(view: &Snapshot, node: &Node, now: Timestamp) -> Option<Problem> {
+    let lifetime = view.cluster()?.spec.certificate_expiry;
+    let warning = Millis(lifetime.0 / CERTIFICATE_SHARE).min(CERTIFICATE_WARNING_MAX);
+    let expires = node.certificate_expires;
+    (expires > Timestamp::ZERO && expires < now + warning).then(|| {
+        Problem::new(
+            ProblemKind::CertificateExpiring,
+            subject(node),
+            format!("the certificate of node {} expires at {expires}", node.hostname()),
+            "check that node's clock, and its daemon log for failed renewals".to_owned(),
+        )
+    })
+}

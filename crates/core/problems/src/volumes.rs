@@ -1,0 +1,105 @@
+//! The problems of standbys, and of the backups of volumes and of the cluster.
+
+use base::{Millis, Timestamp};
+use state::Snapshot;
+use types::{NodeId, Schedule, Volume, VolumePhase};
+
+use crate::{LiveFacts, Problem, ProblemKind, Subject};
+
+/// How late a backup may be, and how late while one is being written.
+const BACKUP_GRACE: Millis = Millis::from_secs(3_600);
+const RUNNING_BACKUP_GRACE: Millis = Millis::from_secs(86_400);
+/// A backup that is overdue because it fails is one alert.
+const BACKUP: &str = "backup";
+
+pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Problem> {
+    let mut found = Vec::from_iter(cluster_backup(view, now));
+    for volume in view.volumes().filter(|volume| volume.primary.is_some()) {
+        found.extend(standby(view, facts, volume));
+        found.extend(volume_backup(view, volume, now));
+    }
+    found
+}
+
+fn if_lost(view: &Snapshot, node: Option<NodeId>) -> Option<NodeId> {
+    node.filter(|id| view.node(*id).is_some_and(|node| node.is_lost()))
+}
+
+fn standby(view: &Snapshot, facts: &LiveFacts, volume: &Volume) -> Option<Problem> {
+    let policy = volume.policy();
+    if !policy.is_replicated || volume.phase != VolumePhase::Open {
+        return None;
+    }
+    let name = &volume.name;
+    let mut down = if_lost(view, volume.primary).or_else(|| if_lost(view, volume.standby));
+    let limit = Millis(policy.max_loss.0 + policy.sync_period().0);
+    let message = match volume.standby {
+        Some(standby) if down == Some(standby) => {
+            format!("the standby of volume {name}, {}, is down", view.node_name(standby))
+        }
+        Some(_) if volume.standby_is_complete => {
+            let age = facts.copy_ages.get(&volume.id).filter(|age| **age > limit)?;
+            format!("the standby's copy of volume {name} is {} s old", age.0 / 1_000)
+        }
+        // The first copy of a new volume takes as long as it takes.
+        Some(_) if !volume.was_replicated => return None,
+        _ => {
+            let lost = view.nodes().find(|node| node.is_lost()).map(|node| node.id);
+            down = down.or(lost.filter(|_| volume.was_replicated));
+            format!("volume {name} has no complete copy on another node")
+        }
+    };
+    let subject = Subject::named("volume", name);
+    let hint = "run `shoal volume ls --cluster`".to_owned();
+    Some(Problem::new(ProblemKind::StandbyStale, subject, message, hint).caused_by(down))
+}
+
+/// Returns when the backup after `last` was due, if that is more than `grace` ago.
+fn missed(
+    schedule: &Schedule,
+    last: Timestamp,
+    grace: Millis,
+    now: Timestamp,
+) -> Option<Timestamp> {
+    schedule.next_after(last).filter(|due| *due + grace < now)
+}
+
+fn volume_backup(view: &Snapshot, volume: &Volume, now: Timestamp) -> Option<Problem> {
+    let policy = volume.policy().backup?;
+    let name = &volume.name;
+    let state = &volume.backups;
+    let (kind, message) = match (&state.backup.error, &state.verify.error) {
+        (Some(error), _) => {
+            (ProblemKind::BackupFailed, format!("the backup of volume {name} failed: {error}"))
+        }
+        (None, Some(error)) => (
+            ProblemKind::BackupFailed,
+            format!("the backup of volume {name} could not be verified: {error}"),
+        ),
+        (None, None) => {
+            let grace = if volume.job.is_some() { RUNNING_BACKUP_GRACE } else { BACKUP_GRACE };
+            let last = volume.backup_done.unwrap_or(volume.backup_tried);
+            let due = missed(&policy.schedule, last, grace, now)?;
+            (ProblemKind::BackupOverdue, format!("the backup of volume {name} was due at {due}"))
+        }
+    };
+    let hint = format!("run `shoal volume ls --cluster`, then `shoal volume backup {name}`");
+    let problem = Problem::new(kind, Subject::named("volume", name), message, hint).about(BACKUP);
+    let is_overdue = kind == ProblemKind::BackupOverdue;
+    Some(problem.caused_by(if_lost(view, volume.primary).filter(|_| is_overdue)))
+}
+
+fn cluster_backup(view: &Snapshot, now: Timestamp) -> Option<Problem> {
+    let backup = view.cluster()?.backup.as_ref()?;
+    let (kind, message) = match &backup.attempts.error {
+        Some(error) => (ProblemKind::BackupFailed, format!("the cluster backup failed: {error}")),
+        None => {
+            let schedule = Schedule::parse(&backup.schedule, &backup.time_zone).ok()?;
+            let last = backup.done.unwrap_or(backup.configured);
+            let due = missed(&schedule, last, BACKUP_GRACE, now)?;
+            (ProblemKind::BackupOverdue, format!("the cluster backup was due at {due}"))
+        }
+    };
+    let hint = "run `shoal swarm backup --status`".to_owned();
+    Some(Problem::new(kind, Subject::cluster(), message, hint).about(BACKUP))
+}

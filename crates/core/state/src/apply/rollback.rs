@@ -1,0 +1,109 @@
+//! Rolls a service back to its previous spec, or to a version in its history.
+
+use std::sync::Arc;
+
+use types::{
+    ErrorCode, Fault, FileRevisions, Service, ServiceId, ServiceSpec, UpdateStatus, VersionCause,
+    limits,
+};
+
+use super::service::first_run;
+use crate::apply::{ChangeOrigin, EntryStamp};
+use crate::history::NewVersion;
+use crate::{ApplyError, Snapshot, StateEvent};
+
+/// Where a rollback leads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RollbackTarget {
+    /// The spec before the last change by a user, as in Docker.
+    Previous,
+    /// The spec before the update that has failed.
+    BeforeFailure,
+    Version(u64),
+}
+
+impl Snapshot {
+    /// Returns the spec and files that a rollback would restore.
+    ///
+    /// # Errors
+    /// Names what is missing, such as a network or a secret that the spec refers to.
+    pub fn resolve_rollback(
+        &self,
+        service: &Service,
+        target: RollbackTarget,
+    ) -> Result<(Arc<ServiceSpec>, FileRevisions), ApplyError> {
+        let name = &service.spec.name;
+        let history = self.history(service);
+        let number = match target {
+            RollbackTarget::Previous => None,
+            RollbackTarget::BeforeFailure => self.version_before_scaled_update(service),
+            RollbackTarget::Version(number) => Some(number),
+        };
+        let (spec, files) = match number {
+            None => {
+                let nothing = || ApplyError::Missing { what: format!("a previous spec of {name}") };
+                (service.previous.clone().ok_or_else(nothing)?, &history.previous_files)
+            }
+            Some(number) => {
+                let version = history.version(number).ok_or_else(|| no_version(name, number))?;
+                (Arc::new(version.spec.restored_over(&service.spec)), &version.files)
+            }
+        };
+        if number.is_some() {
+            // An old spec is combined with the current scale, which may not suit it.
+            spec.validate(self.format_level()).map_err(ApplyError::Invalid)?;
+            self.check_scaling(service, &spec).map_err(ApplyError::Invalid)?;
+        }
+        self.check_service_networking(service.id, &spec)?;
+        self.check_file_references(&spec)?;
+        let files = self.resolve_files(&spec, files);
+        Ok((spec, files))
+    }
+
+    /// If the service was scaled during an update, its previous spec is the failing one too.
+    /// Returns the version before that update.
+    fn version_before_scaled_update(&self, service: &Service) -> Option<u64> {
+        if self.format_level() < limits::HISTORY_LEVEL {
+            return None;
+        }
+        let history = self.history(service);
+        let current = history.current()?;
+        let is_scaled = current.matches(service.previous.as_ref()?, &history.previous_files)
+            && current.spec.task.force_update == service.spec.task.force_update;
+        let before = history.before(current.number)?;
+        (is_scaled && current.cause == VersionCause::Update).then_some(before.number)
+    }
+
+    pub(crate) fn roll_back(
+        &mut self,
+        (stamp, origin): (EntryStamp, ChangeOrigin<'_>),
+        (id, expect): (ServiceId, u64),
+        target: RollbackTarget,
+        status: &UpdateStatus,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        let old = self.service_at_version(id, expect)?;
+        let (spec, files) = self.resolve_rollback(&old, target)?;
+        let is_automatic = target == RollbackTarget::BeforeFailure;
+        let cause =
+            if is_automatic { VersionCause::AutomaticRollback } else { VersionCause::Rollback };
+        let new = NewVersion { spec: Arc::clone(&spec), files, cause, origin };
+        self.replace_spec(stamp, &old, &new, events, |s| {
+            // Nobody wants to return to the spec that has failed.
+            if is_automatic {
+                s.previous = None;
+            }
+            // A job has no tasks to replace: it runs again.
+            match first_run(stamp, &spec) {
+                Some(run) => s.run = Some(run),
+                None => s.update = Some(status.clone()).filter(|_| !spec.mode.is_job()),
+            }
+        })
+    }
+}
+
+fn no_version(service: &str, number: u64) -> ApplyError {
+    let message = format!("service {service} has no version {number}");
+    let hint = format!("`shoal service history {service}` lists the versions that are kept");
+    ApplyError::Invalid(Fault::new(ErrorCode::Invalid, message).hint(hint))
+}

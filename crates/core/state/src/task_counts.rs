@@ -1,0 +1,59 @@
+//! Counts a service's running, desired and completed tasks.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use types::{NodeId, Service, ServiceMode, Task, TaskState};
+
+use crate::Snapshot;
+
+/// The number of running tasks, and the desired number.
+#[must_use]
+pub fn task_counts(view: &Snapshot, service: &Service) -> (u64, u64) {
+    let mut running = 0;
+    let mut active = 0;
+    for task in view.tasks_of_service(service.id) {
+        active += u64::from(task.desired <= TaskState::Running && !task.status.state.is_terminal());
+        running += u64::from(is_running(view, task));
+    }
+    let desired = match service.spec.mode {
+        ServiceMode::Replicated(_) if service.spec.is_stopped() => 0,
+        ServiceMode::Replicated(replicas) => replicas,
+        ServiceMode::ReplicatedJob(job) => job.max_concurrent.min(job.total_completions),
+        ServiceMode::GlobalJob => active.max(completed(view, service)),
+        ServiceMode::Global if service.spec.is_stopped() => active,
+        ServiceMode::Global => nodes_wanted(view, service),
+    };
+    (running, desired)
+}
+
+/// Nodes that a global service is to run on, and those where it still does.
+fn nodes_wanted(view: &Snapshot, service: &Service) -> u64 {
+    let Some(revision) = view.revision(service.id, service.revision) else { return 0 };
+    let active = view.tasks_of_service(service.id).filter(|task| task.is_active());
+    let has: BTreeSet<NodeId> = active.filter_map(|task| task.node).collect();
+    let is_wanted = |node: &&Arc<types::Node>| {
+        has.contains(&node.id) || node.is_schedulable() && revision.allows(node)
+    };
+    view.nodes().filter(is_wanted).count() as u64
+}
+
+/// Tasks of the last run of a job that were successful.
+#[must_use]
+pub fn completed(view: &Snapshot, service: &Service) -> u64 {
+    let Some(run) = &service.run else { return 0 };
+    let is_done = |task: &&Arc<Task>| {
+        task.revision == run.revision && task.status.state == TaskState::Complete
+    };
+    // Some may have been removed since it ended.
+    let there = view.tasks_of_service(service.id).filter(is_done).count() as u64;
+    there.max(run.completed)
+}
+
+/// A task only counts as running if its node is reachable.
+fn is_running(view: &Snapshot, task: &Task) -> bool {
+    let node = view.node_of(task);
+    task.desired == TaskState::Running
+        && task.status.state == TaskState::Running
+        && node.is_some_and(|node| !node.is_lost())
+}

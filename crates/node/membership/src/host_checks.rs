@@ -1,0 +1,75 @@
+//! Watches the host for changes that concern the cluster: its disk, its addresses, and copies of
+//! it.
+//!
+//! It runs as long as the daemon, because some of its findings stop or restart the membership.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use types::{ConditionCode, NodeCondition};
+
+use crate::{Membership, address, copies};
+
+const CHECK_PERIOD: Duration = Duration::from_secs(2);
+
+impl Membership {
+    /// Runs until it is dropped.
+    pub async fn watch_host(self: Arc<Self>) {
+        let checks = async {
+            loop {
+                sleep(CHECK_PERIOD).await;
+                self.check_host().await;
+            }
+        };
+        let notices = async {
+            sleep(CHECK_PERIOD).await;
+            loop {
+                self.report_copy().await;
+                sleep(copies::NOTICE_PERIOD).await;
+            }
+        };
+        tokio::join!(checks, notices);
+    }
+
+    async fn check_host(self: &Arc<Self>) {
+        let Some(member) = self.status.member_now() else { return };
+        let orders = member.orders.borrow().clone();
+        if let Some(original) = &orders.original {
+            return self.withdraw_copy(original).await;
+        }
+        self.check_disk_space(member.manager.is_some());
+        let copy = copies::running_copy(&orders).map(|address| {
+            let message = format!("a copy of this node is running at {address}");
+            NodeCondition::new(ConditionCode::Cloned, message)
+        });
+        if self.set_condition(ConditionCode::Cloned, copy.clone())
+            && let Some(copy) = copy
+        {
+            tracing::warn!("{}, and has been rejected", copy.message);
+        }
+        self.check_address().await;
+        self.follow_address().await;
+        let lost = self.network().address().filter(|used| !address::is_local(*used)).map(|used| {
+            let message = format!("the host does not have its address {used}");
+            NodeCondition::new(ConditionCode::AddressLost, message)
+        });
+        if self.set_condition(ConditionCode::AddressLost, lost.clone())
+            && let Some(lost) = lost
+        {
+            tracing::warn!("{}: run `shoal swarm set-address`", lost.message);
+        }
+    }
+
+    /// Sets or clears one of this node's conditions. Returns `true` if that changed it.
+    pub(super) fn set_condition(&self, code: ConditionCode, found: Option<NodeCondition>) -> bool {
+        let found = Vec::from_iter(found);
+        self.parts
+            .conditions
+            .send_if_modified(|it| node_network::set_conditions(it, &[code], found))
+    }
+
+    pub(super) fn has_condition(&self, code: ConditionCode) -> bool {
+        self.parts.conditions.borrow().iter().any(|condition| condition.code == code)
+    }
+}

@@ -1,0 +1,163 @@
+//! Changes this node's address: automatically if Shoal chose it, or on `swarm set-address`.
+//!
+//! The new address is saved and the membership restarts, while containers keep running. A manager
+//! then asks the leader to change its address in Raft, and repeats that until it has happened.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+
+use anyhow::Result;
+use interfaces::store::Store as _;
+use types::{ErrorCode, Fault};
+
+use crate::status::MembershipChange;
+use crate::swarm_dir::MemberSettings;
+use crate::{
+    JOIN_TIMEOUT, Membership, address, copies, internal, leader_calls, stop_member, unlock,
+};
+
+/// Where a manager listens and reaches itself, given the addresses that its host has now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ManagerBinding {
+    pub listen: SocketAddr,
+    /// A local address to use in place of an advertised one that the host doesn't have.
+    pub detour: Option<SocketAddr>,
+}
+
+impl ManagerBinding {
+    pub(crate) fn of(settings: &MemberSettings) -> Self {
+        let wanted = settings.listen;
+        let loopback = match wanted {
+            SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::LOCALHOST, wanted.port())),
+            SocketAddr::V6(_) => SocketAddr::from((Ipv6Addr::LOCALHOST, wanted.port())),
+        };
+        let is_any = wanted.ip().is_unspecified();
+        let listen = if is_any || address::is_local(wanted.ip()) { wanted } else { loopback };
+        let local = if is_any { loopback } else { listen };
+        let is_direct = address::is_local(settings.advertise.ip()) && listen == wanted;
+        Self { listen, detour: (!is_direct).then_some(local) }
+    }
+}
+
+impl Membership {
+    /// Replaces an address that Shoal chose and that the host has lost.
+    pub(super) fn follow_host(&self, settings: MemberSettings) -> Result<MemberSettings> {
+        let Some(moved) = address::follow(&settings, &address::interfaces()) else {
+            return Ok(settings);
+        };
+        let from = settings.advertise;
+        tracing::warn!(%from, to = %moved.advertise, "this node has a new address");
+        self.dir.save(&moved)?;
+        Ok(moved)
+    }
+
+    /// Restarts a running membership if the host's addresses have changed under it.
+    pub(super) async fn check_address(self: &Arc<Self>) {
+        let Some(member) = self.status.member_now() else { return };
+        let binding = ManagerBinding::of(&member.settings);
+        // Only a lone manager is of any use without its address.
+        let must_rebind = member.manager.is_some_and(|cluster| {
+            let managers = cluster.snapshot().nodes().filter(|node| node.manager.is_some()).count();
+            binding != member.binding && (managers == 1 || binding.detour.is_none())
+        });
+        if !must_rebind && address::follow(&member.settings, &address::interfaces()).is_none() {
+            return;
+        }
+        let mut active = self.change().await;
+        let Some(settings) = active.member.as_ref().map(|member| member.settings.clone()) else {
+            return;
+        };
+        let restarted = async { self.restart(&mut active, self.follow_host(settings)?).await };
+        if let Err(error) = restarted.await {
+            tracing::error!(error = format!("{error:#}"), "cannot change this node's address");
+        }
+    }
+
+    async fn restart(
+        self: &Arc<Self>,
+        active: &mut MembershipChange<'_>,
+        settings: MemberSettings,
+    ) -> Result<()> {
+        active.mark_starting();
+        if let Some(member) = active.member.take() {
+            stop_member(member).await;
+        }
+        let started = self.start_member(settings).await;
+        active.error = started.as_ref().err().map(|error| format!("{error:#}"));
+        active.member = Some(started?);
+        Ok(())
+    }
+
+    /// `swarm set-address`. An empty `advertise` lets Shoal choose, and follow the host from then
+    /// on. Returns the new address once the managers use it.
+    pub async fn set_address(
+        self: &Arc<Self>,
+        advertise: &str,
+        data_path: &str,
+    ) -> Result<SocketAddr, Fault> {
+        let mut active = self.change().await;
+        if active.locked {
+            return Err(unlock::fault());
+        }
+        let known = self.dir.load().map_err(|error| internal(&error))?;
+        let known = known.ok_or_else(interfaces::membership::not_a_member)?;
+        let settings = address::change(&known, advertise, data_path, &address::interfaces())?;
+        if active.member.is_none()
+            && let Some(original) = self.find_original(&known).await
+        {
+            return Err(Fault::new(ErrorCode::FailedPrecondition, copies::rejection(&original)));
+        }
+        let address = settings.advertise;
+        let started = async {
+            self.dir.set_original(None)?;
+            self.dir.save(&settings)?;
+            self.restart(&mut active, settings).await
+        };
+        let started = started.await.map_err(|error| internal(&error));
+        drop(active);
+        let result = match started {
+            Ok(()) => self.wait_until_moved().await,
+            Err(fault) => Err(fault),
+        };
+        let is_rejected = result.as_ref().is_err_and(|fault| fault.code != ErrorCode::TimedOut);
+        if is_rejected && address::is_local(known.advertise.ip()) {
+            // The other managers still use the old address, which works.
+            let mut active = self.change().await;
+            self.dir.save(&known).map_err(|error| internal(&error))?;
+            self.restart(&mut active, known).await.map_err(|error| internal(&error))?;
+        }
+        result.map(|()| address)
+    }
+
+    async fn wait_until_moved(&self) -> Result<(), Fault> {
+        let member = self.status.member_now().ok_or_else(interfaces::membership::not_a_member)?;
+        let mut orders = member.orders;
+        let answered = orders.wait_for(|it| it.connected && it.ready || it.original.is_some());
+        let Ok(Ok(answer)) =
+            tokio::time::timeout(JOIN_TIMEOUT, answered).await.map(|it| it.map(|it| it.clone()))
+        else {
+            let message = "the new address is saved, but this node cannot reach a leader from it";
+            let hint =
+                "it keeps trying. If the managers have moved too, run `shoal swarm rejoin ADDRESS`";
+            return Err(Fault::new(ErrorCode::TimedOut, message).hint(hint));
+        };
+        if let Some(original) = &answer.original {
+            return Err(Fault::new(ErrorCode::FailedPrecondition, copies::rejection(original)));
+        }
+        self.announce_address().await
+    }
+
+    /// Asks the leader to use this manager's address. It does nothing on a worker.
+    pub(super) async fn announce_address(&self) -> Result<(), Fault> {
+        let active = self.active.lock().await;
+        let Some(member) = &active.member else { return Ok(()) };
+        let Some(manager) = &member.manager else { return Ok(()) };
+        let raft_id = manager.store().raft_id();
+        let tls = Arc::clone(&member.tls);
+        let address = member.settings.advertise.to_string();
+        let orders = member.agent.directives.borrow().clone();
+        drop(active);
+        let managers = [vec![orders.leader], orders.managers].concat();
+        leader_calls::set_address(&tls, &managers, raft_id, &address).await
+    }
+}

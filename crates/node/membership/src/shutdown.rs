@@ -1,0 +1,54 @@
+//! Stops this node's tasks in order when its host shuts down.
+
+use std::time::Duration;
+
+use interfaces::runtime::{ContainerBackend as _, ContainerState};
+use types::{ConditionCode, ErrorCode, Fault, NodeCondition, limits};
+
+use crate::Membership;
+
+/// Time for the load balancers of all nodes to stop sending new connections here.
+const WITHDRAWAL_TIME: Duration = Duration::from_secs(1);
+/// Less than the five minutes that the systemd unit allows. Tasks that are left then get their stop
+/// signal together, whatever they depend on.
+const ORDERED_STOP_MAX: Duration = Duration::from_secs(240);
+
+impl Membership {
+    /// Stops all tasks, each before those that it depends on. The node gets no new ones until its
+    /// daemon restarts. Returns `false` if it is not in a cluster.
+    pub async fn halt_tasks(&self) -> Result<bool, Fault> {
+        let member = self.status.member().await;
+        if let Some(member) = &member {
+            let condition = NodeCondition::new(ConditionCode::ShuttingDown, "shutting down");
+            self.set_condition(ConditionCode::ShuttingDown, Some(condition));
+            let mut orders = member.orders.clone();
+            if orders.borrow().connected {
+                tokio::time::sleep(WITHDRAWAL_TIME).await;
+            }
+            member.halt.send_replace(true);
+            let _ =
+                tokio::time::timeout(ORDERED_STOP_MAX, orders.wait_for(|it| it.is_halted)).await;
+        }
+        // A locked or failed member has no agent, but its tasks are running.
+        self.stop_task_containers().await?;
+        Ok(member.is_some())
+    }
+
+    /// Stops the containers of all tasks at once, and keeps them for their logs.
+    pub(super) async fn stop_task_containers(&self) -> Result<(), Fault> {
+        let runtime = &self.parts.runtime;
+        let failed =
+            |error| Fault::new(ErrorCode::Internal, format!("cannot stop a task: {error}"));
+        let mut running = runtime.observe().await.map_err(failed)?;
+        running.retain(|container| matches!(container.state, ContainerState::Running { .. }));
+        // A running agent has the database open, and has already used the tasks' own periods.
+        let has_graces = !running.is_empty() && self.status.member_now().is_none();
+        let graces = if has_graces { self.stop_graces() } else { Default::default() };
+        let stops = running.iter().map(|container| {
+            let grace = graces.get(&container.id).copied();
+            runtime.stop(&container.id, grace.unwrap_or(limits::STOP_GRACE_DEFAULT))
+        });
+        let results = futures::future::join_all(stops).await;
+        results.into_iter().try_for_each(|result| result.map(drop)).map_err(failed)
+    }
+}

@@ -1,0 +1,149 @@
+# Prometheus alerting rules for Shoal. docs/how-to/monitor.md explains how to load them.
+#
+# They expect one scrape job per cluster, with a name that starts with "shoal".
+groups:
+  # Only the leader reports problems. Dropping the instance label keeps an alert firing when the
+  # leader changes.
+  - name: shoal-problems
+    rules:
+      - alert: ShoalNoLeader
+        expr: max by (job, instance) (shoal_problem{kind="no-leader"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach a leader"
+      - alert: ShoalNodeDown
+        expr: max by (job, object) (shoal_problem{kind="node-down"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Node {{ $labels.object }} is down"
+      - alert: ShoalQuorumAtRisk
+        expr: max by (job, object) (shoal_problem{kind="quorum-at-risk"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "One more failed manager would lose the quorum"
+      - alert: ShoalUpdatePaused
+        expr: max by (job, object) (shoal_problem{kind="update-paused"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The update of {{ $labels.object }} has paused"
+      - alert: ShoalCrashLoop
+        expr: max by (job, object) (shoal_problem{kind="crash-loop"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Service {{ $labels.object }} keeps failing"
+      - alert: ShoalBelowReplicas
+        expr: max by (job, object) (shoal_problem{kind="below-replicas"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Service {{ $labels.object }} has too few tasks running"
+      - alert: ShoalUpdateRolledBack
+        expr: max by (job, object) (shoal_problem{kind="update-rolled-back"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The update of {{ $labels.object }} was rolled back"
+      - alert: ShoalJobFailed
+        expr: max by (job, object) (shoal_problem{kind="job-failed"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "Job {{ $labels.object }} failed"
+      - alert: ShoalPortNotListening
+        expr: max by (job, object) (shoal_problem{kind="port-not-listening"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "Service {{ $labels.object }} does not listen on a published port"
+      - alert: ShoalServiceUnreachable
+        expr: max by (job, object) (shoal_problem{kind="service-unreachable"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "Service {{ $labels.object }} cannot be reached through every node"
+      - alert: ShoalDiskNearlyFull
+        expr: max by (job, object) (shoal_problem{kind="disk-nearly-full"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.object }} is nearly full"
+      - alert: ShoalNodeUnhealthy
+        expr: max by (job, object) (shoal_problem{kind="node-unhealthy"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.object }} reports a problem"
+      - alert: ShoalStandbyStale
+        expr: max by (job, object) (shoal_problem{kind="standby-stale"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "Volume {{ $labels.object }} has no recent copy"
+      - alert: ShoalBackupFailed
+        expr: max by (job, object) (shoal_problem{kind="backup-failed"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup of {{ $labels.object }} failed"
+      - alert: ShoalBackupOverdue
+        expr: max by (job, object) (shoal_problem{kind="backup-overdue"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup of {{ $labels.object }} is overdue"
+      - alert: ShoalCertificateExpiring
+        expr: max by (job, object) (shoal_problem{kind="certificate-expiring"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.object }} expires soon"
+      - alert: ShoalAlertUndelivered
+        expr: max by (job, object) (shoal_problem{kind="alert-undelivered"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The webhook of alert {{ $labels.object }} accepts no messages"
+
+  - name: shoal-nodes
+    rules:
+      - alert: ShoalNodeSilent
+        expr: up{job=~"shoal.*"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped"
+      - alert: ShoalLeaderSilent
+        expr: count by (job) (up{job=~"shoal.*"}) unless count by (job) (swarm_manager_leader == 1)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No manager of {{ $labels.job }} reports that it leads"
+      - alert: ShoalClearText
+        expr: increase(shoal_encryption_clear_text_packets_total[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} dropped unencrypted packets for an encrypted network"
+      - alert: ShoalForeignPackets
+        expr: increase(shoal_encryption_foreign_packets_total[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} dropped packets from a node outside the network"
+      - alert: ShoalNoHandshake
+        expr: |
+          time() - shoal_tunnel_peer_last_handshake_timestamp_seconds > 300
+            and on (instance, peer_id, generation) shoal_tunnel_peer_in_use == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "No tunnel from {{ $labels.instance }} to {{ $labels.peer }}"
+      - alert: ShoalTunnelDown
+        expr: shoal_tunnel_up == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "WireGuard is down on {{ $labels.instance }}"
