@@ -88,7 +88,7 @@ async function changes(page) {
   await see(page, 'availability active → drain');
   shoal('-H', `unix://${sockets[1]}`, 'swarm', 'leave');
   await go(page, '');
-  await see(page, 'Node h2 is down');
+  await see(page, 'Node h2 has been down');
   await inspect(page, 'node-down');
   await button(page, 'Remove h2').click();
   await confirm(page, 'node rm h2', /was removed/);
@@ -112,7 +112,7 @@ deployShop();
 shoal('service update -d shop_checkout --label-add', 'note=<img src=x>');
 breakCheckout();
 await drive(async ({ page, browser, address, server }) => {
-  await see(page, 'keeps exiting');
+  await see(page, /paused|keeps failing/);
   for (const steps of [looks, terminal, deploy, changes, guard]) await steps(page, address);
   const stranger = await browser.newPage();
   await stranger.goto(new URL('/#key=wrong', address).href);

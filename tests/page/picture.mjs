@@ -15,7 +15,7 @@ await drive(async ({ page }) => {
     if (second === 345) breakCheckout();
   }
   await button(page, 'Hour').click();
-  await see(page, 'keeps exiting');
+  await see(page, /paused|keeps failing/);
   await settled(page);
   await page.screenshot({ path: `${root}docs/dashboard.png`, caret: 'initial' });
 }, ['unshare', '--mount', 'sh', '-c', mounted, 'sh', sockets[0].replace(/[^/]*$/, '')]);

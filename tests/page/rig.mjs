@@ -55,7 +55,7 @@ export async function go(page, path) {
 export const screens = (service) => Object.entries({
   overview: '', node: `nodes/${shoal('node inspect -f {{.ID}} h3')}`,
   ...Object.fromEntries(['nodes', 'networks', 'volumes', 'secrets', 'deploy'].map((name) => [name, name])),
-  ...Object.fromEntries(['tasks', 'logs', 'shell', 'events', 'change', 'settings'].map((tab) => [tab, `services/${service}/${tab}`])),
+  ...Object.fromEntries(['tasks', 'logs', 'shell', 'events', 'change', 'versions', 'settings'].map((tab) => [tab, `services/${service}/${tab}`])),
 });
 
 /** Keeps a picture; axe must find nothing, and nothing may stick out at the side. */

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { checkRedraw } from './redraw.mjs';
-import { breakCheckout, button, confirm, deployShop, drive, inspect, link, screenshot, see, shoal, until } from './rig.mjs';
+import { breakCheckout, button, confirm, deployShop, drive, go, inspect, link, screenshot, see, shoal, until } from './rig.mjs';
 
 deployShop();
 await drive(async ({ page, address }) => {
@@ -17,7 +17,7 @@ await drive(async ({ page, address }) => {
   assert.equal(await page.evaluate(checkRedraw), undefined);
 
   breakCheckout();
-  await see(alerts, /shop_checkout\.\d keeps exiting.*3/);
+  await see(alerts, /exit.*3/);
   await inspect(page, 'overview');
   await alerts.getByRole('link', { name: /shop_checkout/ }).click();
   await see(page.getByRole('row').filter({ hasText: 'failed' }), /exit.*3/);
@@ -46,9 +46,17 @@ await drive(async ({ page, address }) => {
   await until('the end of the shell', () => !shoal(`exec ${task} ps`).includes('sleep 777'));
 
   await button(alerts, 'Roll back shop_checkout').click();
-  await see(page.getByRole('dialog').locator('ins'), 'db-next');
+  const dialog = page.getByRole('dialog');
+  await see(dialog, 'Env.DATABASE');
+  assert.doesNotMatch(await dialog.innerText(), /db-next/);
+  await button(dialog.locator('ins'), 'Show Env.DATABASE').click();
+  await see(dialog.locator('ins'), 'db-next');
   await inspect(page, 'rollback');
   await confirm(page, 'service rollback shop_checkout', /Rolled back shop_checkout/);
   assert.deepEqual(JSON.parse(shoal('service inspect shop_checkout'))[0].Spec.TaskTemplate.ContainerSpec.Env, ['DATABASE=db']);
   await alerts.getByRole('link', { name: /shop_checkout/ }).waitFor({ state: 'detached' });
+
+  await go(page, 'services/shop_checkout/versions');
+  await see(page.getByRole('row').filter({ hasText: 'current' }), /rollback/);
+  await inspect(page, 'versions');
 });

@@ -16,7 +16,7 @@ export async function openSession() {
 export async function request(path, { body, signal } = {}) {
   const headers = { 'shoal-token': session.token, 'content-type': 'application/json' };
   const answer = await fetch(path, { method: body ? 'POST' : 'GET', headers, body: JSON.stringify(body), signal }).catch(() => {
-    throw new Error('`shoal ui` is not responding: start it again');
+    throw new Error(signal?.aborted ? 'the request timed out' : '`shoal ui` is not responding: start it again');
   });
   if (!answer.ok) throw new Error((await answer.json()).message);
   return answer;

@@ -11,8 +11,8 @@ import { overview } from './overview.js';
 import { networks, secrets, volumes } from './resources.js';
 import { search } from './search.js';
 import { serviceScreen } from './service.js';
-import { invalidate, load, mount, redraw } from './store.js';
-import { heading, prose, warning } from './widgets.js';
+import { invalidate, load, mount, redraw, staleAge } from './store.js';
+import { heading, prose, staleWarning, warning } from './widgets.js';
 
 /** @type {Map<string, (cluster: Cluster, ...parts: string[]) => Child>} */
 const SCREENS = new Map(Object.entries({ '': overview, services: serviceScreen, nodes, networks, volumes, secrets, deploy }));
@@ -29,7 +29,15 @@ function route() {
 }
 
 /** @param {Cluster} cluster */
-function prepare({ Services, Nodes, Networks, Files }) {
+function prepare(cluster) {
+  // The leader may still run an earlier release.
+  cluster.Problems ??= [{
+    Kind: 'node-unhealthy', ObjectType: 'cluster', Object: '', ObjectID: '', Cause: '',
+    Message: 'the leader runs an older release, which does not report problems', Hint: 'upgrade all managers',
+  }];
+  const { Services, Nodes, Networks, Files, Problems } = cluster;
+  const troubled = new Set(Problems.map((problem) => problem.ObjectID));
+  for (const service of Services) service.HasProblem = troubled.has(service.ID);
   Services.sort((a, b) => Number(!a.Stack) - Number(!b.Stack) || compare(a.Stack, b.Stack) || byName(a, b));
   for (const list of [Nodes, Networks, Files]) list.sort(byName);
 }
@@ -48,14 +56,16 @@ const header = (section, cluster) =>
     search(cluster), h('button.theme', { 'aria-label': 'Switch between light and dark', onclick: toggleTheme }));
 
 /** @param {Remote<Cluster>} cluster @param {string[]} path */
-function content({ value, error, headers }, [section, ...parts]) {
+function content(cluster, [section, ...parts]) {
+  const { value, error, headers } = cluster;
   if (!value) return error ? heading('No connection', prose(error)) : h('p.note', { 'aria-busy': 'true' }, 'Loading…');
   followEvents();
   const isLeaderless = headers?.get('shoal-leader') === 'none';
+  const isStale = staleAge(cluster) !== undefined;
   return [
-    warning(error && `This is the last known state: ${error}`),
+    staleWarning(cluster),
     warning(isLeaderless && 'The swarm has no leader, so this view may be out of date and changes will fail. Bring a majority of the managers back online.'),
-    section === '' && (error || isLeaderless)
+    section === '' && (isStale || isLeaderless)
       ? overview(value, 'The cluster is not responding')
       : SCREENS.get(section)?.(value, ...(section ? parts : [])) ?? heading('Page not found', 'Choose a page from the menu.'),
   ];
@@ -70,9 +80,10 @@ function created(main) {
 
 function draw() {
   const [cluster, path] = [load('/shoal/overview', { prepare }), route()];
+  const isOutdated = staleAge(cluster) !== undefined || cluster.headers?.get('shoal-leader') === 'none';
   render(/** @type {Element} */ (document.getElementById('app')), [
     header(path[0], cluster.value),
-    h('main', { key: path.slice(0, 2).join('/'), tabindex: -1, created }, content(cluster, path)),
+    h('main', { key: path.slice(0, 2).join('/'), class: isOutdated && 'stale', tabindex: -1, created }, content(cluster, path)),
     changeViews(),
   ]);
   document.title = `${document.querySelector('h1')?.textContent ?? 'Shoal'} – ${session.title}`;
@@ -81,6 +92,7 @@ function draw() {
 root.dataset.theme = localStorage.theme ?? '';
 await openSession();
 addEventListener('resize', redraw);
+document.addEventListener('visibilitychange', redraw);
 addEventListener('hashchange', async () => {
   hasNavigated = true;
   await openSession();

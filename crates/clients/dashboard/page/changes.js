@@ -4,7 +4,7 @@ import { messageOf, request, sleep } from './api.js';
 import { h } from './dom.js';
 import { lastChange } from './spec.js';
 import { invalidate, update } from './store.js';
-import { bound, command, commandLine } from './widgets.js';
+import { bound, command, commandLine, pairs, warning } from './widgets.js';
 
 /**
  * @typedef {object} Change
@@ -56,6 +56,21 @@ export const rollBack = (service) => ({
   effect: () => [h('p', {}, 'This reverts the last update:'), h('div.panel', {}, lastChange(service))],
 });
 
+/** @type {(service: Service, version: Version) => Change} */
+export const restore = ({ Name }, { Number, Image, Files }) => ({
+  verb: 'Roll back', name: `${Name} to version ${Number}`, result: `Rolled back ${Name} to version ${Number}.`,
+  words: () => ['service', 'rollback', '--to', String(Number), Name],
+  effect: () => [
+    h('p', {}, 'The service keeps its number of replicas, and returns to the settings of that version.'),
+    pairs([['Image', Image], ...Files.map(({ Kind, Name: file, Revision }) =>
+      /** @type {[string, Child]} */ ([`${Kind} ${file}`, Revision ? `revision ${Revision}` : 'the newest content']))]),
+  ],
+});
+
+/** @param {Service} service */
+export const runJob = ({ Name }) =>
+  simple('Run', Name, ['service', 'run', Name], 'The job will run now. Its schedule stays the same.', 'has completed');
+
 /** @param {Service} service */
 export const restart = ({ Name }) =>
   simple('Restart', Name, ['service', 'restart', Name], 'Its tasks will be replaced in a rolling update.', 'was restarted');
@@ -69,16 +84,19 @@ export const remove = (kind, name, effect, next) =>
   ({ ...simple('Remove', name, [kind, 'rm', name], `${effect} This cannot be undone.`, 'was removed'), next });
 
 /** @param {Cluster} cluster @param {ClusterNode} node */
-export function nodeChanges(cluster, { ID, Name, Role }) {
+export function nodeChanges(cluster, { ID, Name, Role, OnlyCopies = [] }) {
   // A machine that has joined again has its name twice.
   const target = cluster.Nodes.some((other) => other.Name === Name && other.ID !== ID) ? ID : Name;
   const set = ['node', 'update', '--availability'];
+  const removal = remove('node', target, 'If the machine comes back, it will have to join the swarm again.', '#/nodes');
+  const loss = OnlyCopies.length > 0 &&
+    `${Name} has the only copy of ${OnlyCopies.length > 1 ? 'the volumes' : 'the volume'} ${OnlyCopies.join(', ')}. The swarm cannot use that data again unless the machine rejoins.`;
   return {
     drain: simple('Drain', Name, [...set, 'drain', target],
       'Its tasks will move to other nodes, and it will accept no new ones. Its volumes are kept.', 'is set to drain; its page shows the remaining tasks'),
     activate: simple('Activate', Name, [...set, 'active', target], 'It will accept new tasks again.', 'is active'),
     retire: Role === 'worker'
-      ? remove('node', target, 'If the machine comes back, it will have to join the swarm again.', '#/nodes')
+      ? { ...removal, effect: () => [warning(loss), removal.effect()] }
       : simple('Demote', Name, ['node', 'demote', target], 'It will no longer count toward the manager quorum.', 'is now a worker'),
   };
 }

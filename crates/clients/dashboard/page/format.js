@@ -34,3 +34,7 @@ export const quoted = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word
 
 /** The address of a screen. @param {string[]} parts */
 export const href = (...parts) => `#/${parts.map(encodeURIComponent).join('/')}`;
+
+/** Shows the daemon's timestamps in local time. @param {string} text */
+export const localTimes = (text) =>
+  text.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, (time) => (Date.parse(time) ? moment(Date.parse(time)) : time));

@@ -13,13 +13,13 @@ import { filterField, heading, panel, school, serviceState } from './widgets.js'
 /** @param {Cluster} cluster */
 export function overview(cluster, trouble = '') {
   const usage = loadUsage();
-  const alerts = findAlerts(cluster, usage.value);
+  const alerts = findAlerts(cluster);
   const tasks = cluster.Services.reduce((sum, service) => sum + service.Running, 0);
   const title = alerts.length ? `${count(alerts.length, 'problem')} need${alerts.length > 1 ? '' : 's'} attention` : 'No problems found';
   return [
     heading(trouble || title, `${count(cluster.Services.length, 'service')} with ${count(tasks, 'running task')} on ${count(cluster.Nodes.length, 'node')}`,
       h('a.button', { href: '#/deploy' }, 'Deploy a Compose file')),
-    alertList(alerts), charts(usage), services(cluster, usage.value), nodeList(cluster, usage.value),
+    alertList(cluster, alerts), charts(usage), services(cluster, usage.value), nodeList(cluster, usage.value),
   ];
 }
 
@@ -50,5 +50,5 @@ function services(cluster, usage) {
 /** @type {(stack: string, members: Service[]) => Child} */
 const banner = (stack, members) => [
   h('b', {}, stack || 'Not in a stack'), h('small', {}, count(members.length, 'service')),
-  stack && changeButton(remove('stack', stack, 'All services, networks, secrets and configs in this stack will be removed. Volumes are kept.'), 'quiet'),
+  stack && changeButton(remove('stack', stack, 'All services, networks, secrets and configs in this stack will be removed. Secrets cannot be read back, and the version history is lost. Volumes are kept.'), 'quiet'),
 ];

@@ -7,6 +7,8 @@ import { load } from './store.js';
 import { table } from './table.js';
 import { heading, loaded, nodeLink, serviceLinks, tag, withoutNodes } from './widgets.js';
 
+const CONTENT_LOSS = 'Its content will be deleted, and services cannot be rolled back to a version that used it.';
+
 /** @type {Column<Named>} */
 const NAME = { head: 'Name', cell: ({ Name }) => h('span.name', {}, Name) };
 
@@ -16,7 +18,7 @@ const users = (cluster, list, key) => cluster.Services.filter((service) => servi
 /** @type {(names: string[], kind: string, name: string) => Child} */
 const usersOrRemoval = (names, kind, name) => names.length
   ? serviceLinks(names)
-  : [h('span.soft', {}, 'no service'), changeButton(remove(kind, name, `No service uses this ${kind}.`), 'quiet')];
+  : [h('span.soft', {}, 'no service'), changeButton(remove(kind, name, `No service uses this ${kind}. ${kind === 'network' ? '' : CONTENT_LOSS}`), 'quiet')];
 
 /** The search leads to a list of the one object that was found. @type {<T extends Named>(rows: T[], name?: string) => T[]} */
 const only = (rows, name) => (name ? rows.filter((row) => row.Name === name) : rows);
@@ -61,12 +63,15 @@ export function volumeTable(cluster, node = '') {
   const columns = [
     NAME,
     { head: 'Node', cell: ({ Node }) => nodeLink(cluster, Node) },
-    { head: 'State', class: 'narrow', cell: ({ InUse }) => (InUse ? tag('in use') : tag('unused', 'idle')) },
-    { head: 'Created', class: 'soft wide', cell: ({ Created }) => ago(cluster.Now - Created) },
+    { head: 'State', class: 'narrow', cell: ({ InUse, Created }) => (!Created ? tag('node down', 'bad') : InUse ? tag('in use') : tag('unused', 'idle')) },
+    { head: 'Created', class: 'soft wide', cell: ({ Created }) => (Created ? ago(cluster.Now - Created) : '–') },
     { head: 'Used by', class: 'wide', cell: ({ Name }) => serviceLinks(users(cluster, 'Volumes', Name)) },
   ];
+  // A node that is down can't list its volumes, but the managers remember those that only it has.
+  const unreachable = cluster.Nodes.filter(({ ID }) => !node || ID === node).flatMap(({ ID, OnlyCopies = [] }) =>
+    OnlyCopies.map((Name) => ({ Name, Node: ID, ID: `down ${ID}${Name}`, Created: 0, InUse: false })));
   return loaded(load(`/shoal/overview/volumes?node=${node}`, { periodic: true, prepare }), ({ rows, Missing }) =>
-    [table('Volumes', columns, rows, 'No volumes.'), withoutNodes(Missing)]);
+    [table('Volumes', columns, [...rows, ...unreachable].sort(byName), 'No volumes.'), withoutNodes(Missing)]);
 }
 
 /** @param {Cluster} cluster */

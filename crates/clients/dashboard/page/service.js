@@ -1,6 +1,6 @@
 // One service.
 
-import { changeButton, remove, restart, rollBack, scale, start } from './changes.js';
+import { changeButton, remove, restart, rollBack, runJob, scale, start } from './changes.js';
 import { charts, loadUsage } from './charts.js';
 import { h } from './dom.js';
 import { eventTable } from './events.js';
@@ -9,6 +9,7 @@ import { logs } from './logs.js';
 import { shell } from './shell.js';
 import { lastChange, settings } from './spec.js';
 import { explanation, taskPanel } from './tasks.js';
+import { versions } from './versions.js';
 import { command, heading, panel, school, serviceState } from './widgets.js';
 
 /** @param {Cluster} cluster @param {string} name */
@@ -25,6 +26,7 @@ export function serviceScreen(cluster, name, tab = 'tasks', task = '') {
     ['logs', 'Logs', () => logs(service, task)],
     ['shell', 'Shell', () => shell(service, task)],
     ['events', 'Events', () => panel('Events', command(['events', '--filter', `service=${name}`]), eventTable(isOwn))],
+    ['versions', 'Versions', () => versions(cluster, service)],
     ['change', 'Last deploy', () => panel('Changes in the last deploy', null, lastChange(service))],
     ['settings', 'Settings', () => panel('Settings', command(['service', 'inspect', name]), settings(service))],
   ];
@@ -32,9 +34,9 @@ export function serviceScreen(cluster, name, tab = 'tasks', task = '') {
   return [
     heading(name, [serviceState(service), ' ', school(service), ` ${service.Mode} · ${service.Image}`],
       service.Replicas !== null && changeButton(scale(service)),
-      changeButton(service.Stopped ? start(service) : restart(service)),
+      changeButton(service.Stopped ? start(service) : service.Completed === null ? restart(service) : runJob(service)),
       service.HasPrevious && changeButton(rollBack(service)),
-      changeButton(remove('service', name, 'Its tasks will stop and their logs will be deleted. Named volumes are kept.', '#/'), 'danger')),
+      changeButton(remove('service', name, 'Its tasks will stop, and their logs and its version history will be deleted. Named volumes are kept.', '#/'), 'danger')),
     h('nav.tabs', { 'aria-label': 'Service' }, tabs.map(([id, label]) =>
       h('a', { href: href('services', name, id), 'aria-current': id === current[0] && 'page' }, label))),
     current[2](),

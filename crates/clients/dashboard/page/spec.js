@@ -2,7 +2,7 @@
 
 import { h } from './dom.js';
 import { bytes, number, quoted } from './format.js';
-import { load } from './store.js';
+import { load, update, use } from './store.js';
 import { table } from './table.js';
 import { loaded, note, pairs } from './widgets.js';
 
@@ -24,8 +24,18 @@ function fields(value, path = '') {
   return [[name, typeof value === 'number' && value > 0 && name.endsWith('Bytes') ? bytes(value) : String(value) || "''"]];
 }
 
+/** Environment variables often hold passwords, so each value is hidden until it is asked for. @param {string} name @param {string} [value] */
+function shown(name, value = '') {
+  if (!name.startsWith('Env.')) return value;
+  const state = use(`value of ${name} ${location.hash}`, { isVisible: false });
+  const verb = state.isVisible ? 'Hide' : 'Show';
+  const onclick = () => update(state, { isVisible: !state.isVisible });
+  return [state.isVisible ? value : '••••••', ' ', h('button.quiet', { type: 'button', onclick, 'aria-label': `${verb} ${name}` }, verb)];
+}
+
 /** @param {Service} service */
-export const settings = ({ ID }) => loaded(load(`/services/${ID}`), ({ Spec }) => pairs(fields(Spec)));
+export const settings = ({ ID }) =>
+  loaded(load(`/services/${ID}`), ({ Spec }) => pairs(fields(Spec).map(([name, value]) => [name, shown(name, value)])));
 
 /** @param {Service} service */
 export const lastChange = (service) => loaded(load(`/services/${service.ID}`), ({ Spec, PreviousSpec }) => {
@@ -35,8 +45,8 @@ export const lastChange = (service) => loaded(load(`/services/${service.ID}`), (
   /** @type {Column<{ ID: string }>[]} */
   const columns = [
     { head: 'Field', cell: ({ ID }) => ID },
-    { head: 'Before', cell: ({ ID }) => (before.has(ID) ? h('del', {}, before.get(ID)) : '–') },
-    { head: 'Now', cell: ({ ID }) => (after.has(ID) ? h('ins', {}, after.get(ID)) : '–') },
+    { head: 'Before', cell: ({ ID }) => (before.has(ID) ? h('del', {}, shown(ID, before.get(ID))) : '–') },
+    { head: 'Now', cell: ({ ID }) => (after.has(ID) ? h('ins', {}, shown(ID, after.get(ID))) : '–') },
   ];
-  return table('Changed fields', columns, names.map((ID) => ({ ID })), 'No fields changed.');
+  return table('Changed fields', columns, names.map((ID) => ({ ID })), 'No settings changed. The content of a secret or config may have: see Versions.');
 });

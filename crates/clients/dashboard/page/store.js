@@ -4,6 +4,11 @@ import { messageOf, request, sleep } from './api.js';
 
 /** @type {Map<string, { state: any, stop: AbortController, frame: number }>} */
 const entries = new Map();
+/** A request that takes this long may never be answered, so what is on the screen counts as stale. */
+const ANSWER_PATIENCE_MS = 3000;
+const REQUEST_TIMEOUT_MS = 30_000;
+/** Older than any answer that is refreshed normally, as after a hidden tab or a sleeping laptop. */
+const AGE_MAX_MS = 45_000;
 let draw = () => {};
 let frame = 0;
 let isScheduled = false;
@@ -52,6 +57,13 @@ export function use(key, initial, start) {
   return entry.state;
 }
 
+/** Returns the age of an answer in milliseconds if it is too old to pass for current. @param {Remote<unknown>} remote */
+export function staleAge({ loadedAt, waitingSince, error }) {
+  const now = Date.now();
+  const isOverdue = (waitingSince !== undefined && now - waitingSince > ANSWER_PATIENCE_MS) || now - (loadedAt ?? now) > AGE_MAX_MS;
+  return loadedAt !== undefined && (error || isOverdue) ? now - loadedAt : undefined;
+}
+
 /** Says that the cluster has changed. */
 export function invalidate() {
   generation += 1;
@@ -65,14 +77,18 @@ export const load = (path, { periodic, prepare } = {}) =>
   use(path, /** @type {Remote<any>} */ ({}), async (remote, signal) => {
     while (!signal.aborted) {
       const [begun, seen] = [performance.now(), generation];
+      remote.waitingSince = Date.now();
+      const showsAge = setInterval(() => staleAge(remote) && redraw(), 1000);
       try {
-        const answer = await request(path);
+        const answer = await request(path, { signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) });
         const value = await answer.json();
         prepare?.(value);
-        update(remote, { value, headers: answer.headers, error: undefined });
+        update(remote, { value, headers: answer.headers, error: undefined, loadedAt: Date.now() });
       } catch (error) {
         update(remote, { error: messageOf(error) });
       }
+      clearInterval(showsAge);
+      remote.waitingSince = undefined;
       // The leader of a busy cluster works for this page a quarter of its time at most.
       await sleep(Math.min(3 * (performance.now() - begun), 30_000));
       const isDue = () => performance.now() - begun > (remote.error ? 2000 : 10_000) || (!periodic && seen !== generation);

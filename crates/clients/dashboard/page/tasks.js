@@ -1,10 +1,10 @@
 // Tasks, and the daemon's explanations.
 
 import { h } from './dom.js';
-import { ago, byName, href, moment } from './format.js';
-import { load, use } from './store.js';
+import { ago, byName, count, href, localTimes, moment } from './format.js';
+import { load, update, use } from './store.js';
 import { table } from './table.js';
-import { command, filterField, loaded, nodeLink, panel, prose, tag } from './widgets.js';
+import { command, filterField, loaded, nodeLink, note, panel, prose, tag } from './widgets.js';
 
 /** @param {Task} task */
 const hasFailed = ({ State }) => State === 'failed' || State === 'rejected';
@@ -17,6 +17,12 @@ function sort(tasks, isOfService) {
   const sound = new Set(tasks.filter((task) => task.Active && task.State === 'running').map((task) => task.Name));
   const rank = (/** @type {Task} */ task) => (!sound.has(task.Name) && (task.Active || (isOfService && hasFailed(task))) ? 0 : task.Active ? 1 : 2);
   tasks.sort((a, b) => rank(a) - rank(b) || byName(a, b) || b.Since - a.Since);
+  // The last result of a slot that doesn't run is not history yet.
+  const seen = new Set(sound);
+  for (const task of tasks.filter(({ Active }) => !Active)) {
+    task.IsHistory = !isOfService || seen.has(task.Name) || task.State === 'shutdown';
+    seen.add(task.Name);
+  }
 }
 
 /** @type {(scope: string) => Remote<Task[]>} */
@@ -24,7 +30,7 @@ export const loadTasks = (scope) => load(`/shoal/overview/tasks?${scope}`, { pre
 
 /** @param {Cluster} cluster @param {string} scope */
 export function taskPanel(cluster, scope) {
-  const filter = use(`task filter ${scope}`, { query: '' });
+  const filter = use(`task filter ${scope}`, { query: '', showsFinished: false });
   const query = filter.query.toLowerCase();
   /** @type {(task: Task, tab: string, label: string) => Child} */
   const link = ({ ID, Name }, tab, label) =>
@@ -36,19 +42,28 @@ export function taskPanel(cluster, scope) {
     { head: 'Node', class: 'narrow wide', cell: ({ Node }) => nodeLink(cluster, Node) },
     { head: 'Since', class: 'narrow soft wide', cell: ({ Since }) => h('span', { title: moment(Since) }, ago(cluster.Now - Since)) },
     { head: 'Reason', class: 'text', cell: ({ Why }) => Why },
-    { head: 'Open', class: 'narrow links', cell: (task) => [task.Node && link(task, 'logs', 'Log'), task.State === 'running' && link(task, 'shell', 'Shell')] },
+    { head: 'Open', class: 'narrow links', cell: (task) => [task.Node && !['rejected', 'unknown'].includes(task.State) && link(task, 'logs', 'Log'), task.State === 'running' && link(task, 'shell', 'Shell')] },
   ];
   const matches = (/** @type {Task} */ { Name, State, Why }) => `${Name} ${State} ${Why}`.toLowerCase().includes(query);
-  return panel('Tasks', filterField('Filter tasks', filter),
-    loaded(loadTasks(scope), (tasks) => table('Tasks', columns, query ? tasks.filter(matches) : tasks, 'No tasks.')));
+  /** @param {Task[]} tasks */
+  function rows(tasks) {
+    if (query) return table('Tasks', columns, tasks.filter(matches), 'No task matches the filter.');
+    const current = tasks.filter((task) => !task.IsHistory);
+    const folded = tasks.length - current.length;
+    const onclick = () => update(filter, { showsFinished: !filter.showsFinished });
+    return [
+      table('Tasks', columns, filter.showsFinished ? tasks : current, 'No current tasks.'),
+      folded > 0 && note(h('button.quiet', { onclick, 'aria-expanded': String(filter.showsFinished) },
+        `${filter.showsFinished ? 'Hide' : 'Show'} ${count(folded, 'finished task')}`)),
+    ];
+  }
+  return panel('Tasks', filterField('Filter tasks', filter), loaded(loadTasks(scope), rows));
 }
 
 /** @param {string} kind @param {Named} object */
 export function explanation(kind, { ID, Name }) {
   /** @type {Remote<{ Lines: string[] }>} */
   const answer = load(`/shoal/explain/${kind}/${ID}`);
-  const localTimes = (/** @type {string} */ line) =>
-    line.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, (time) => (Date.parse(time) ? moment(Date.parse(time)) : time));
   return panel('Explanation', command(['explain', kind, Name]), loaded(answer, ({ Lines }) =>
     h('div.explanation', {}, Lines.map((line) => (line.startsWith('  ') ? h('pre', {}, line.slice(2)) : h('p', {}, prose(localTimes(line))))))));
 }

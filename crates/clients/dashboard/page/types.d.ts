@@ -1,25 +1,31 @@
-// The daemon's answers, as api/src/routes/cluster/overview.rs and survey.rs write them.
+// The daemon's answers, as api/src/routes/cluster/overview.rs and node_queries.rs write them.
 
-interface Cluster { Now: number; Services: Service[]; Nodes: ClusterNode[]; Networks: Network[]; Files: DataFile[] }
+interface Cluster { Now: number; Problems: Problem[]; Services: Service[]; Nodes: ClusterNode[]; Networks: Network[]; Files: DataFile[] }
+interface Problem { Kind: string; ObjectType: string; Object: string; ObjectID: string; Message: string; Hint: string; Cause: string }
 interface Named { ID: string; Name: string }
 interface Reason { Code: string; Message: string; Count: number }
 
 interface Service extends Named {
   Stack: string; Image: string; Mode: string; Update: string;
   Replicas: number | null; Running: number; Desired: number; Completed: number | null;
-  Stopped: boolean; HasPrevious: boolean; TemplateChanged: boolean;
+  Stopped: boolean; HasPrevious: boolean; TemplateChanged: boolean; HasFailedRun: boolean; HasProblem?: boolean;
+  LastRun: number | null; NextRun: number | null;
   Reasons: Reason[]; Ports: number[]; Volumes: string[]; Files: string[];
 }
 
 interface ClusterNode extends Named {
   Role: string; Reachable: boolean | null; State: string; Message: string; Since: number; Availability: string;
   Address: string; Version: string; Cores: number; Memory: number; Labels: Record<string, string>;
-  Tasks: number; Certificate: string; Conditions: { Code: number; Message: string }[];
+  Tasks: number; OnlyCopies?: string[]; Certificate: string; Conditions: { Code: number; Message: string }[];
 }
 
 interface Network extends Named { Driver: string; Ingress: boolean; Encrypted: boolean; Subnets: string[]; Services: string[] }
 interface DataFile extends Named { Kind: string; Updated: number }
-interface Task extends Named { Node: string | null; State: string; Active: boolean; Since: number; Why: string }
+interface Task extends Named { Node: string | null; State: string; Active: boolean; Since: number; Why: string; IsHistory?: boolean }
+interface Version {
+  Number: number; CreatedAt: string; Caller: string; Image: string; Changes: string; Failed: boolean;
+  Files: { Kind: string; Name: string; Revision: number | null }[];
+}
 interface Volumes { Nodes: Record<string, { Name: string; Created: number; InUse: boolean }[]>; Missing: string[] }
 
 type Load = [cores: number, memory: number, connections: number, traffic: number];
@@ -38,6 +44,6 @@ interface ClusterEvent {
 
 interface VNode { tag: string; props: Record<string, any>; children: Child[] }
 type Child = VNode | string | number | false | null | undefined | Child[];
-interface Remote<T> { value?: T; error?: string; headers?: Headers }
+interface Remote<T> { value?: T; error?: string; headers?: Headers; loadedAt?: number; waitingSince?: number }
 interface Column<T> { head: string; cell: (row: T) => Child; class?: string }
 interface Run { output: string; code: number | null }

@@ -2,8 +2,8 @@
 
 import { session } from './api.js';
 import { h } from './dom.js';
-import { href, number, quoted } from './format.js';
-import { update } from './store.js';
+import { href, moment, number, quoted } from './format.js';
+import { staleAge, update } from './store.js';
 
 /** @type {(title: string, note: Child, ...actions: Child[]) => VNode} */
 export const heading = (title, note, ...actions) =>
@@ -26,9 +26,16 @@ export const withoutNodes = (nodes) =>
 /** The daemon puts commands in backticks. @param {string} text */
 export const prose = (text) => text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? h('code', {}, part) : part));
 
+/** Says how old an answer is, unless it is current. @param {Remote<unknown>} remote */
+export function staleWarning(remote) {
+  const age = staleAge(remote);
+  if (age === undefined) return warning(remote.error);
+  return warning(`This is the last known state, from ${number(Math.round(age / 1000))} s ago: ${remote.error ?? 'waiting for the cluster to respond'}`);
+}
+
 /** @type {<T>(remote: Remote<T>, view: (value: T) => Child) => Child} */
-export const loaded = ({ value, error }, view) =>
-  [warning(error), value ? view(value) : !error && h('p.note', { 'aria-busy': 'true' }, 'Loading…')];
+export const loaded = (remote, view) =>
+  [staleWarning(remote), remote.value ? view(remote.value) : !remote.error && h('p.note', { 'aria-busy': 'true' }, 'Loading…')];
 
 /** @param {string[]} words */
 export const commandLine = (words) => `${session.prefix} ${words.map(quoted).join(' ')}`;
@@ -62,7 +69,8 @@ export function nodeLink(cluster, id) {
 }
 
 /** A fish for each task: green swims, grey waits, red is upside down. @param {Service} service */
-export function school({ Running, Desired, Completed, Reasons }) {
+export function school({ Running, Desired, Completed, Reasons, LastRun, NextRun }) {
+  if (NextRun && !Running) return `${LastRun ? `last run ${moment(LastRun)}` : 'not run yet'}, next ${moment(NextRun)}`;
   if (Completed !== null) return `${Running} running, ${Completed} done`;
   const absent = Math.max(Desired - Running, 0);
   const failing = Math.min(Reasons.find((reason) => reason.Code === 'task-failing')?.Count ?? 0, absent);
@@ -74,14 +82,15 @@ export function school({ Running, Desired, Completed, Reasons }) {
 }
 
 /** @param {Service} service */
-export function serviceState({ Stopped, Reasons, Update, Running, Desired, Completed }) {
+export function serviceState({ Stopped, Reasons, Update, Running, Desired, Completed, HasProblem }) {
   if (Stopped) return tag('stopped', 'idle');
   if (Reasons.some((reason) => reason.Code === 'task-failing')) return tag('failing', 'bad');
   if (Update.endsWith('paused')) return tag('paused', 'bad');
   if (Reasons.length) return tag(Running < Desired ? 'waiting' : 'impaired', 'warn');
   if (Update === 'updating') return tag('updating', 'warn');
   if (Update === 'rollback_started') return tag('rolling back', 'warn');
-  if (Completed !== null) return tag('job', 'idle');
+  if (Completed !== null) return HasProblem ? tag('failed', 'bad') : tag('job', 'idle');
   if (Running < Desired) return tag('starting', 'warn');
+  if (HasProblem) return tag('impaired', 'warn');
   return Desired ? tag('running') : tag('no tasks', 'idle');
 }

@@ -128,9 +128,12 @@ impl Site {
         let target = uri.path_and_query().map_or("", |target| target.as_str());
         match (method.as_str(), &uri.path().split('/').skip(1).collect::<Vec<_>>()[..]) {
             ("GET", ["events"] | ["shoal", "logs"]) => self.daemon.follow(target).await,
-            ("GET", ["shoal", "overview" | "usage" | "explain", ..] | ["services", _]) => {
-                compressed(self.daemon.send(target, None).await?, &headers)
-            }
+            (
+                "GET",
+                ["shoal", "overview" | "usage" | "explain", ..]
+                | ["shoal", "services", _, "history"]
+                | ["services", _],
+            ) => compressed(self.daemon.send(target, None).await?, &headers),
             ("POST", ["commands"]) => {
                 let requested = request.json().await?;
                 Ok(docker_api::json(&self.commands.lock().start(&self.options.program, requested)?))
