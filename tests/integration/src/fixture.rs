@@ -105,6 +105,22 @@ impl Task {
 }
 
 impl Host {
+    /// Runs a command whose arguments are separated by spaces, and returns its output.
+    ///
+    /// # Errors
+    /// Fails with the command's output if the command fails.
+    pub fn run(&self, command: &str) -> Result<String> {
+        self.attempt(command)?.ok()
+    }
+
+    /// Like [`Host::run`], for a command that may fail.
+    ///
+    /// # Errors
+    /// Fails if it cannot be run or does not end in time.
+    pub fn attempt(&self, command: &str) -> Result<crate::CommandOutput> {
+        self.shoal(&command.split_whitespace().collect::<Vec<_>>())
+    }
+
     /// Joins the cluster of `manager` in a role.
     ///
     /// # Errors

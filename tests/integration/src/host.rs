@@ -120,7 +120,10 @@ impl Host {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/run/netns/{}", self.namespace));
         command.args(self.prefix.lock().iter());
-        command.arg(shoal).args(["daemon", "--hostname", &self.name, "--log-level", LOG_LEVEL]);
+        command.arg(shoal).args(["daemon", "--hostname", &self.name]);
+        if !self.options.lock().iter().any(|option| option == "--log-level") {
+            command.args(["--log-level", LOG_LEVEL]);
+        }
         command.arg("--data-dir").arg(self.data_dir()).arg("--run-dir").arg(self.run_dir());
         command.args(self.options.lock().iter());
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);

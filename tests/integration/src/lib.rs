@@ -22,6 +22,7 @@ mod registry;
 mod s3;
 mod traffic;
 mod wait;
+mod webhook;
 
 pub use bad_clients::{BadClients, ClientTarget, client_hello};
 pub use capture::{Capture, FrameCounts};
@@ -43,3 +44,4 @@ pub use traffic::{
     whoami_with_marker,
 };
 pub use wait::{LONG, SHORT, wait_for, wait_until};
+pub use webhook::Webhook;

@@ -7,10 +7,10 @@ use std::process::Command;
 use integration::{Host, IMAGE, LONG, Lab, wait_until};
 
 /// A small file system under a host's data directory, which is removed with the test.
-struct SmallDisk<'a>(&'a Host);
+pub(crate) struct SmallDisk<'a>(&'a Host);
 
 impl<'a> SmallDisk<'a> {
-    fn below(host: &'a Host, megabytes: u32) -> Self {
+    pub(crate) fn below(host: &'a Host, megabytes: u32) -> Self {
         fs::create_dir_all(host.data_dir()).unwrap();
         let size = format!("size={megabytes}m");
         let path = host.data_dir();

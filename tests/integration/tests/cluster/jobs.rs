@@ -7,7 +7,7 @@ use integration::{Host, IMAGE, LONG, containers, joined, wait_until, watched};
 
 const BUSYBOX: &str = "/bin/busybox";
 
-fn create(host: &Host, options: &str, script: &str) {
+pub(crate) fn create(host: &Host, options: &str, script: &str) {
     let mount = format!("type=bind,source={BUSYBOX},target={BUSYBOX},readonly");
     let begin = ["service", "create", "-d", "--mount", &mount, "--entrypoint", BUSYBOX];
     let program = [IMAGE, "sh", "-c", script];
@@ -91,4 +91,24 @@ fn an_at_most_once_task_never_runs_twice_even_if_its_node_is_cut_off() {
         samples.iter().map(|sample| sample.tasks.values().map(|t| t.len()).sum::<usize>());
     assert_eq!(at_once.max(), Some(1));
     assert!(containers(cut).unwrap().is_empty());
+}
+
+#[test]
+fn a_scheduled_job_runs_on_request_and_its_failure_is_a_problem() {
+    let lab = joined(1, 0).unwrap();
+    let manager = lab.host(1);
+    let flag = lab.folder().join("works");
+    let options = format!(
+        "--name nightly --mode replicated-job --schedule @yearly --restart-condition none \
+         --mount type=bind,source={},target=/lab,readonly",
+        lab.folder().display()
+    );
+    create(manager, &options, "echo ran; test -e /lab/works");
+    manager.attempt("service run nightly").unwrap().failure().unwrap();
+    let status = manager.attempt("status --format {{.Kind}}").unwrap();
+    assert_eq!((status.code, status.out.trim()), (1, "job-failed"));
+    std::fs::write(flag, "").unwrap();
+    manager.run("service run nightly").unwrap();
+    assert_eq!(manager.run("status").unwrap().trim(), "No problems.");
+    assert_eq!(manager.run("service logs --raw nightly").unwrap().matches("ran").count(), 2);
 }

@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod alerts;
 mod all_killed;
 mod api_robustness;
 mod autolock;
@@ -15,12 +16,15 @@ mod command_line;
 mod compose;
 mod conditions;
 mod damaged_files;
+mod deploy_cycles;
 mod disk_full;
 mod dns;
 mod docker;
 mod encryption;
 mod harness;
+mod host_changes;
 mod hostile;
+mod image_eviction;
 mod jobs;
 mod leader;
 mod leader_hangs;
@@ -55,6 +59,7 @@ mod storm;
 mod task_containers;
 mod tls;
 mod unknown_image;
+mod versions;
 mod volume_backups;
 mod volume_data;
 mod volume_failover;

@@ -1,0 +1,46 @@
+//! Tests alerts from real managers to a webhook, across a change of leader.
+
+use anyhow::ensure;
+use integration::{IMAGE, LONG, Webhook, joined, wait_until};
+use serde_json::Value;
+
+#[test]
+fn a_dead_leader_is_one_alert_and_one_all_clear() {
+    let mut lab = joined(3, 0).unwrap();
+    lab.add_client().unwrap();
+    let webhook = Webhook::serve(lab.client()).unwrap();
+    let name = lab.host(1).leader().unwrap();
+    let leader = lab.hosts().iter().find(|host| host.name() == name).unwrap();
+    let other = lab.hosts().iter().find(|host| host.name() != name).unwrap();
+    let pinned = format!("--constraint node.hostname=={name} --restart-delay 0s");
+    other.run(&format!("service create -d --name db {pinned} {IMAGE}")).unwrap();
+    other.wait_for_running("db", 1, LONG).unwrap();
+    other.run(&format!("alert add ops --after 8s --url {}", webhook.url("/secret"))).unwrap();
+    other.run(&format!("alert add alive --heartbeat 1s --url {}", webhook.url("/beat"))).unwrap();
+    assert!(!other.run("alert ls --format json").unwrap().contains("secret"));
+    other.run("alert test ops").unwrap();
+    assert_eq!(other.run("status").unwrap().trim(), "No problems.");
+
+    let messages = || -> Vec<Value> {
+        let bodies = webhook.received("/secret").into_iter().skip(1);
+        bodies.map(|body| serde_json::from_str(&body).unwrap()).collect()
+    };
+    leader.kill().unwrap();
+    let beats = webhook.received("/beat").len();
+    wait_until("the alert", LONG, || Ok(!messages().is_empty())).unwrap();
+    assert!(webhook.received("/beat").len() > beats + 1);
+    wait_until("the problems", LONG, || {
+        let status = other.attempt("status --format {{.Kind}}")?;
+        ensure!(status.out == "node-down\nquorum-at-risk\nbelow-replicas\n", "{status:?}");
+        Ok(status.code == 1)
+    })
+    .unwrap();
+    leader.start().unwrap();
+    wait_until("the all-clear", LONG, || Ok(messages().len() > 1)).unwrap();
+    other.run("status").unwrap();
+    let [alert, clear] = &messages()[..] else { panic!("{:#?}", messages()) };
+    assert_eq!([&alert["status"], &clear["status"]], ["firing", "resolved"]);
+    assert_eq!(alert["cause"], clear["cause"]);
+    assert!(alert.to_string().contains(&name), "{alert}");
+    assert!(lab.hosts().iter().all(|host| !host.log().contains("/secret")));
+}
