@@ -52,3 +52,15 @@ pub async fn blocking<T: Send + 'static>(
 fn is_no_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn managers_recognize_the_error_for_a_full_disk() {
+        let error = RuntimeError::NoSpace { path: "/data".into() }.to_string();
+        let status = types::TaskStatus { error: Some(error.into()), ..Default::default() };
+        assert!(status.is_out_of_disk_space());
+    }
+}

@@ -113,6 +113,16 @@ mod tests {
     }
 
     #[test]
+    fn only_shares_and_memory_are_external() {
+        for (kind, is_external) in
+            [("nfs", true), ("tmpfs", true), ("none", false), ("ext4", false)]
+        {
+            let options = [("type".to_owned(), kind.to_owned())].into();
+            assert_eq!(types::is_external_volume(&options), is_external, "{kind}");
+        }
+    }
+
+    #[test]
     fn a_volume_only_holds_its_node_while_no_other_node_has_the_data() {
         let a = node_id("a");
         let b = node_id("b");

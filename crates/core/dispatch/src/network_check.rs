@@ -216,7 +216,13 @@ impl Diagnoser<'_> {
 
     /// Reports packets from hosts outside the cluster, unless an unreachable peer explains them.
     fn unknown_senders(&self, check: &NetworkCheck) -> Option<String> {
-        let seen = joined(&check.unknown_senders);
+        // A node that has just moved sends from its new address before the others know it.
+        let is_node = |address: &IpAddr| {
+            self.view.nodes().any(|node| data_path_address(self.view, node.id) == Some(*address))
+        };
+        let mut unknown = check.unknown_senders.clone();
+        unknown.retain(|address| !is_node(address));
+        let seen = joined(&unknown);
         let explained = check.paths.iter().any(|path| path.answered == 0);
         (!seen.is_empty() && !explained).then(|| {
             format!("dropping packets for this network from {seen}, which is not a node's address")

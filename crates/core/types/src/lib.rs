@@ -123,6 +123,7 @@ pub use volume_job::{
     AttemptHistory, BackupState, EmptyStart, JobFindings, JobOutcome, PruneResult, RepositoryId,
     VerifyContainer, VerifyMount, VolumeAction, VolumeJob,
 };
+pub use volume_mounts::is_external_volume;
 pub use volume_policy::{BackupPolicy, BackupRetention, VolumePolicy};
 
 /// An object's creation time, last change and versions.

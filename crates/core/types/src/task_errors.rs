@@ -10,8 +10,8 @@ pub const TASK_LOST: &str = "the node no longer has this task: its record of it 
 pub const NOT_LISTENING: &str = "started, but it did not listen on all of its published ports";
 /// The start of the message of a task that failed its health check. The check's output follows.
 pub const HEALTH_CHECK_FAILED: &str = "the last health check";
-/// The C library's text for `ENOSPC`.
-const NO_SPACE: &str = "No space left on device";
+/// The runtime's and the C library's texts for a full disk.
+const NO_SPACE: [&str; 2] = ["no space left in ", "No space left on device"];
 
 impl TaskStatus {
     /// `true` if the task ended with its node, which says nothing about the service or about the
@@ -24,7 +24,7 @@ impl TaskStatus {
 
     #[must_use]
     pub fn is_out_of_disk_space(&self) -> bool {
-        self.error.as_deref().is_some_and(|error| error.contains(NO_SPACE))
+        self.error.as_deref().is_some_and(|error| NO_SPACE.iter().any(|it| error.contains(it)))
     }
 
     #[must_use]

@@ -15,12 +15,20 @@ impl Mount {
         self.volume.as_ref().map_or(&NONE, |options| &options.labels)
     }
 
-    /// `true` if the volume's data is mounted from elsewhere, such as an NFS server.
+    /// `true` if the volume's data is not on the node's own disks.
     #[must_use]
     pub fn is_external(&self) -> bool {
         let driver = self.volume.as_ref().and_then(|options| options.driver.as_ref());
-        driver.is_some_and(|driver| !driver.options.is_empty())
+        driver.is_some_and(|driver| is_external_volume(&driver.options))
     }
+}
+
+/// `true` if these driver options mount a network share or memory. A bound directory or a block
+/// device may be the only copy of its data.
+#[must_use]
+pub fn is_external_volume(options: &Labels) -> bool {
+    let kinds = ["nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs", "tmpfs", "ramfs"];
+    options.get("type").is_some_and(|kind| kinds.contains(&kind.as_str()))
 }
 
 impl ServiceSpec {

@@ -110,7 +110,9 @@ fn has_better_alternative(
         let best = best.and_then(|best| input.view.node(best));
         best.is_some_and(|best| group.drawbacks(input.view, best) < drawbacks)
     };
+    // A standby that reboots is back sooner than a new one could be filled.
     drawbacks != (false, false)
+        && !standby.status.has(types::ConditionCode::ShuttingDown)
         && input.is_responsive(standby.id)
         && has_better()
         && memory.timers.elapsed(input, volume.id, Wait::BetterStandby) >= BETTER_STANDBY_DELAY

@@ -94,7 +94,8 @@ async fn refresh_description(node: Arc<Node>) {
 /// The named volumes whose data is on this node's disk. Returns `None` if they can't all be listed.
 fn volume_names(node: &Node) -> Option<Vec<String>> {
     let volumes = node.runtime.volumes().list().ok()?.into_iter();
-    let local = volumes.filter(|volume| !volume.anonymous && volume.options.is_empty());
+    let local =
+        volumes.filter(|volume| !volume.anonymous && !types::is_external_volume(&volume.options));
     let mut names: Vec<String> = local.map(|volume| volume.name).collect();
     names.sort();
     (names.len() <= types::limits::DESCRIBED_VOLUMES_MAX).then_some(names)
