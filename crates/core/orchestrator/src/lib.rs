@@ -33,7 +33,7 @@ use state::{Decider, DecisionContext, Plan, Snapshot, StateEvent};
 use types::ServiceId;
 
 pub use drain_and_rebalance::rebalance_moves;
-pub use stack_rollback::{StackRollbackStep, plan_stack_rollback};
+pub use stack_rollback::{StackRollbackError, StackRollbackStep, plan_stack_rollback};
 
 /// The decider for the tasks of each service.
 #[derive(Debug)]

@@ -26,25 +26,46 @@ pub enum StackRollbackStep {
     Created,
 }
 
+/// Why a stack's last deploy can't be undone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StackRollbackError {
+    /// The deploy only created, scaled or removed services.
+    NoVersions,
+    /// This service was updated or rolled back after the deploy.
+    ChangedSince(String),
+}
+
 /// Returns a step for each service that the stack's last deploy changed.
-#[must_use]
+///
+/// # Errors
+/// Fails if there is nothing to undo, or if undoing it would also undo something else.
 pub fn plan_stack_rollback<'a>(
     view: &'a Snapshot,
     stack: &str,
-) -> Vec<(&'a Arc<Service>, StackRollbackStep)> {
+) -> Result<Vec<(&'a Arc<Service>, StackRollbackStep)>, StackRollbackError> {
     let is_member = |service: &&Arc<Service>| {
         service.spec.labels.get(labels::STACK).is_some_and(|s| s == stack)
     };
-    let deployed: Vec<(&Arc<Service>, Arc<ServiceVersion>)> = view
-        .services()
-        .filter(is_member)
-        .filter_map(|service| Some((service, last_requested(view, service)?)))
-        .collect();
-    let Some((_, last)) = deployed.iter().max_by_key(|(_, version)| version.created) else {
-        return Vec::new();
-    };
+    let members = || view.services().filter(is_member);
+    let deployed: Vec<(&Arc<Service>, Arc<ServiceVersion>)> =
+        members().filter_map(|service| Some((service, last_requested(view, service)?))).collect();
+    let newest = deployed.iter().max_by_key(|(_, version)| version.created);
+    let (service, last) = newest.ok_or(StackRollbackError::NoVersions)?;
+    let histories: Vec<_> = members().map(|service| view.history(service)).collect();
+    let mut marks = histories.iter().filter_map(|history| history.unversioned_deploy.as_ref());
+    if marks.any(|mark| mark.id != last.deploy && mark.time >= last.created) {
+        return Err(StackRollbackError::NoVersions);
+    }
+    let mut versions = histories.iter().flat_map(|history| &history.versions);
+    if last.deploy.is_empty() && versions.any(|version| !version.deploy.is_empty()) {
+        return Err(StackRollbackError::ChangedSince(service.spec.name.clone()));
+    }
     let changed = deployed.iter().filter(|(_, version)| is_same_deploy(version, last));
-    changed.map(|(service, version)| (*service, step(view, service, version))).collect()
+    let steps: Vec<_> = changed.map(|(it, version)| (*it, step(view, it, version))).collect();
+    match steps.iter().all(|(_, step)| *step == StackRollbackStep::Created) {
+        true => Err(StackRollbackError::NoVersions),
+        false => Ok(steps),
+    }
 }
 
 fn last_requested(view: &Snapshot, service: &Service) -> Option<Arc<ServiceVersion>> {

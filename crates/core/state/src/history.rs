@@ -10,8 +10,8 @@ use std::sync::Arc;
 use base::{IdGenerator, Timestamp};
 use imbl::OrdMap;
 use types::{
-    FileRevisions, SecretOrConfig, SecretOrConfigId, Service, ServiceHistory, ServiceId,
-    ServiceSpec, ServiceVersion, VersionCause, limits,
+    DeployMark, FileRevisions, SecretOrConfig, SecretOrConfigId, Service, ServiceHistory,
+    ServiceId, ServiceSpec, ServiceVersion, VersionCause, limits,
 };
 
 use crate::Snapshot;
@@ -101,7 +101,7 @@ impl Snapshot {
             })
         };
         let versions = (1..).zip(older.chain([&service.spec])).map(version).collect();
-        Arc::new(ServiceHistory { versions, previous_files: FileRevisions::new() })
+        Arc::new(ServiceHistory { versions, ..ServiceHistory::default() })
     }
 
     /// The stored histories, for snapshots.
@@ -204,6 +204,8 @@ impl Snapshot {
                 spec: Arc::clone(&new.spec),
                 files: new.files.clone(),
             }));
+        } else if !deploy.is_empty() {
+            history.unversioned_deploy = Some(DeployMark { id: deploy.into(), time: stamp.time });
         }
         let surplus = history.versions.len().saturating_sub(limits::SERVICE_VERSIONS_MAX);
         history.versions.drain(..surplus);
@@ -211,6 +213,20 @@ impl Snapshot {
         self.history.services.insert(id, Arc::new(history));
         self.history.release(before.file_revisions().filter(|key| !kept.contains(key)));
         is_continued
+    }
+
+    /// Notes in the rest of a stack that a deploy is about to remove one of its services.
+    pub(crate) fn record_pruning(&mut self, time: Timestamp, deploy: &str, id: ServiceId) {
+        let stack = |service: &Service| service.spec.labels.get(types::labels::STACK).cloned();
+        let pruned = self.service(id).filter(|_| !deploy.is_empty()).and_then(|it| stack(it));
+        let Some(pruned) = pruned else { return };
+        let members = self.services().filter(|other| stack(other).as_ref() == Some(&pruned));
+        for member in members.map(|member| member.id).collect::<Vec<_>>() {
+            if let Some(history) = self.history.services.get_mut(&member) {
+                let mark = DeployMark { id: deploy.to_owned(), time };
+                Arc::make_mut(history).unversioned_deploy = Some(mark);
+            }
+        }
     }
 
     pub(crate) fn remove_history(&mut self, id: ServiceId) {

@@ -109,16 +109,18 @@ impl SnapshotBuilder {
         self.state.history.keep(object);
     }
 
-    /// Adds a service's next version. The last call decides the files of its previous spec.
+    /// Adds a service's next version. The last call decides the other parts of its history.
     pub fn service_version(
         &mut self,
         service: ServiceId,
         version: types::ServiceVersion,
         previous_files: types::FileRevisions,
+        unversioned_deploy: Option<types::DeployMark>,
     ) {
         let history = Arc::make_mut(self.state.history.services.entry(service).or_default());
         history.versions.push(Arc::new(version));
         history.previous_files = previous_files;
+        history.unversioned_deploy = unversioned_deploy;
     }
 
     pub fn alert(&mut self, alert: types::Alert) {

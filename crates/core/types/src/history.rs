@@ -21,6 +21,16 @@ pub struct ServiceHistory {
     pub versions: Vec<Arc<ServiceVersion>>,
     /// The files that belong to [`crate::Service::previous`].
     pub previous_files: FileRevisions,
+    /// The last deploy that scaled this service or removed another one of its stack. Such a deploy
+    /// has no version, and a stack's rollback must not mistake an older one for the last.
+    pub unversioned_deploy: Option<DeployMark>,
+}
+
+/// The ID and the time of a `stack deploy`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeployMark {
+    pub id: String,
+    pub time: Timestamp,
 }
 
 #[derive(Clone, Debug, PartialEq)]

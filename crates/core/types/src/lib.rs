@@ -75,7 +75,7 @@ pub use encryption::{
 pub use external_endpoint::{ExternalEndpoint, is_valid_endpoint_name};
 pub use fault::{ErrorCode, Fault};
 pub use generic_resources::GenericResources;
-pub use history::{FileRevisions, ServiceHistory, ServiceVersion, VersionCause};
+pub use history::{DeployMark, FileRevisions, ServiceHistory, ServiceVersion, VersionCause};
 pub use ids::{ClusterId, NetworkId, NodeId, SecretOrConfigId, ServiceId, TaskId, VolumeId};
 pub use image_name::ImageName;
 pub use local_network::{LocalNetwork, local_option};

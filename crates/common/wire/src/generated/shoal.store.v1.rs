@@ -690,6 +690,16 @@ pub struct VersionRecord {
     /// of the service's previous spec; in its last record
     #[prost(message, repeated, tag = "9")]
     pub previous_files: ::prost::alloc::vec::Vec<FileRevision>,
+    /// in its last record
+    #[prost(message, optional, tag = "10")]
+    pub unversioned_deploy: ::core::option::Option<DeployMark>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeployMark {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub time: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FileRevision {

@@ -29,6 +29,9 @@ pub(super) fn to_records(
             true => files_to_wire(&history.previous_files),
             false => Vec::new(),
         },
+        unversioned_deploy: (history.unversioned_deploy.as_ref())
+            .filter(|_| Some(version.number) == current)
+            .map(|mark| form::DeployMark { id: mark.id.clone(), time: mark.time.0 }),
     })
 }
 
@@ -47,7 +50,9 @@ pub(super) fn restore(
         files: files_from_wire(&record.files)?,
     };
     let previous_files = files_from_wire(&record.previous_files)?;
-    builder.service_version(id(&record.service, "service")?, version, previous_files);
+    let mark = record.unversioned_deploy;
+    let mark = mark.map(|mark| types::DeployMark { id: mark.id, time: Timestamp(mark.time) });
+    builder.service_version(id(&record.service, "service")?, version, previous_files, mark);
     Ok(())
 }
 

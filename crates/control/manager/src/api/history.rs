@@ -1,7 +1,7 @@
 //! Rolls services and stacks back, and describes what a version changed.
 
 use base::Timestamp;
-use orchestrator::{StackRollbackStep, plan_stack_rollback};
+use orchestrator::{StackRollbackError, StackRollbackStep, plan_stack_rollback};
 use state::{Change, RollbackTarget};
 use types::{
     ErrorCode, Fault, Service, ServiceHistory, ServiceId, ServiceVersion, UpdateState,
@@ -89,7 +89,17 @@ impl ClusterRequest {
                 format!("nothing found in stack: {stack}"),
             ));
         }
-        let plan = plan_stack_rollback(&self.view, stack);
+        let plan = plan_stack_rollback(&self.view, stack).map_err(|error| {
+            let reason = match error {
+                StackRollbackError::NoVersions => {
+                    "it only created, scaled or removed services".into()
+                }
+                StackRollbackError::ChangedSince(name) => format!("{name} has changed since"),
+            };
+            let message = format!("cannot undo the last deploy of stack {stack}: {reason}");
+            let hint = "deploy the earlier files, or use `shoal service rollback --to VERSION`";
+            Fault::new(ErrorCode::FailedPrecondition, message).hint(hint)
+        })?;
         let mut changes = Vec::new();
         for (service, step) in &plan {
             let StackRollbackStep::Restore { version: number } = *step else { continue };
@@ -103,11 +113,6 @@ impl ClusterRequest {
             let expect = service.meta.spec_version;
             let status = self.rollback_status();
             changes.push(Change::RestoreVersion { id: service.id, expect, number, status });
-        }
-        if plan.iter().all(|(_, step)| *step == StackRollbackStep::Created) {
-            let message = format!("the last deploy of stack {stack} changed no existing service");
-            let hint = "to roll back one service, use `shoal service rollback --to VERSION`";
-            return Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint));
         }
         if !changes.is_empty() {
             self.write(changes).await?;

@@ -28,7 +28,10 @@ impl Snapshot {
             Change::UpdateService { id, expect, spec } => {
                 self.update_service(entry, *id, *expect, spec, events)
             }
-            Change::RemoveService(id) => self.remove_service(stamp, *id, events),
+            Change::RemoveService(id) => {
+                self.record_pruning(stamp.time, origin.deploy, *id);
+                self.remove_service(stamp, *id, events)
+            }
             Change::SetUpdateStatus { id, expect, status } => {
                 self.set_update_status(stamp, *id, (*expect, status.as_ref()), events)
             }
