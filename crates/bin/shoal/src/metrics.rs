@@ -118,6 +118,8 @@ fn add_problems(facts: &mut ManagerMetrics, cluster: &ClusterApi) {
     if !cluster.is_leader() {
         let is_leaderless = cluster.leader().address().is_none();
         facts.problem_counts.insert(ProblemKind::NoLeader.name(), is_leaderless.into());
+        let problem = (ProblemKind::NoLeader.name(), "cluster", "cluster".to_owned());
+        facts.problems.extend(is_leaderless.then_some((problem, 1)));
         return;
     }
     let view = &cluster.snapshot();

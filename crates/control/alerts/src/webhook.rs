@@ -49,7 +49,7 @@ pub async fn send_test(
         kind: "test".to_owned(),
         object: target.name.clone(),
         message: format!("this is a test of the Shoal alert {}", target.name),
-        hint: "nothing, because the alert works".to_owned(),
+        hint: "no action is needed".to_owned(),
     };
     let message = AlertMessage {
         id,

@@ -117,19 +117,21 @@ pub struct Problem {
     pub hint: String,
     /// Problems with the same cause are sent as one alert.
     pub cause: String,
+    /// Its cause if no node were to blame. It stays the same when a node goes down.
+    pub own_cause: String,
 }
 
 impl Problem {
     /// Returns a problem that is its own cause.
     fn new(kind: ProblemKind, subject: Subject, message: String, hint: String) -> Self {
         let cause = format!("{}/{}/{}", subject.kind, subject.id, kind.name());
-        Self { kind, subject, message, hint, cause }
+        Self { kind, subject, message, hint, own_cause: cause.clone(), cause }
     }
 
     /// Groups the problem with the others of the same subject and topic.
     fn about(self, topic: &str) -> Self {
         let cause = format!("{}/{}/{topic}", self.subject.kind, self.subject.id);
-        Self { cause, ..self }
+        Self { own_cause: cause.clone(), cause, ..self }
     }
 
     /// Groups the problem with that of a node that is down, if there is one.

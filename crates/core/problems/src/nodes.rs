@@ -57,7 +57,7 @@ fn quorum(view: &Snapshot, facts: &LiveFacts) -> Option<Problem> {
     let managers = || view.nodes().filter(|node| node.manager.is_some());
     let is_missing = |node: &Node| node.is_lost() || facts.unreachable_managers.contains(&node.id);
     let missing: Vec<&Node> = managers().map(|node| &**node).filter(|n| is_missing(n)).collect();
-    let first = missing.first()?;
+    let last = missing.iter().max_by_key(|node| (!node.is_lost(), node.status.since))?;
     let total = managers().count();
     let left = total - missing.len();
     if left > total / 2 + 1 {
@@ -73,7 +73,7 @@ fn quorum(view: &Snapshot, facts: &LiveFacts) -> Option<Problem> {
         ),
         format!("bring back or replace {}", names.join(", ")),
     );
-    Some(problem.caused_by(Some(first.id)))
+    Some(problem.caused_by(Some(last.id)))
 }
 
 fn condition(node: &Node, condition: &NodeCondition) -> Option<Problem> {

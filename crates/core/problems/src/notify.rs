@@ -8,32 +8,37 @@ use std::collections::BTreeMap;
 use base::{IdGenerator, Millis, Timestamp};
 use types::{Alert, AlertFormat, AlertMessage, AlertProblem, limits};
 
-use crate::Problem;
+use crate::{Problem, ProblemKind};
 
 /// How long a problem must be gone before the all-clear, unless the target's delay is shorter.
 const CLEAR_DELAY: Millis = Millis::from_secs(10);
 /// A new leader sends no all-clear until the nodes have had time to report to it.
 const LEADER_SETTLE_TIME: Millis = Millis::from_secs(10);
+/// An election and the time that a silent node has before it is down.
+const DOWN_WAIT: Millis = Millis::from_secs(25);
 const PROBLEMS_PER_MESSAGE_MAX: usize = 10;
 const TEXT_BYTES_MAX: usize = 300;
 
-/// When each cause was seen. Durations use the monotonic clock.
+/// When each problem was seen. Durations use the monotonic clock.
 #[derive(Debug, Default)]
 pub struct ProblemTimeline {
-    present: BTreeMap<String, PresentCause>,
-    /// When each cause that has recently gone was first missing.
-    gone: BTreeMap<String, Millis>,
+    /// By the problems' own cause. It includes those that have recently gone.
+    sightings: BTreeMap<String, Sighting>,
     leads_since: Option<Millis>,
     monotonic: Millis,
     now: Timestamp,
 }
 
 #[derive(Debug)]
-struct PresentCause {
+struct Sighting {
     first_seen: Millis,
     since: Timestamp,
+    gone_since: Option<Millis>,
     problems: Vec<Problem>,
 }
+
+/// The problems that belong in one message, each with its sighting.
+type Group<'a> = Vec<(&'a Problem, &'a Sighting)>;
 
 impl ProblemTimeline {
     /// Records the problems at one moment.
@@ -46,17 +51,19 @@ impl ProblemTimeline {
         self.monotonic = monotonic;
         self.now = now;
         self.leads_since = is_leader.then(|| self.leads_since.unwrap_or(monotonic));
-        let mut before = std::mem::take(&mut self.present);
+        let mut before = std::mem::take(&mut self.sightings);
         for problem in problems {
-            let cause = self.present.entry(problem.cause.clone()).or_insert_with(|| {
-                let known = before.remove(&problem.cause).map(|it| (it.first_seen, it.since));
-                let (first_seen, since) = known.unwrap_or((monotonic, now));
-                PresentCause { first_seen, since, problems: Vec::new() }
+            let sighting = self.sightings.entry(problem.own_cause.clone()).or_insert_with(|| {
+                let known = before.remove(&problem.own_cause).filter(|it| it.gone_since.is_none());
+                let (first_seen, since) =
+                    known.map_or((monotonic, now), |it| (it.first_seen, it.since));
+                Sighting { first_seen, since, gone_since: None, problems: Vec::new() }
             });
-            cause.problems.push(problem);
+            sighting.problems.push(problem);
         }
-        self.gone.extend(before.into_keys().map(|cause| (cause, monotonic)));
-        self.gone.retain(|_, at| monotonic.0 < at.0 + CLEAR_DELAY.0);
+        before
+            .retain(|_, it| monotonic.0 < it.gone_since.get_or_insert(monotonic).0 + CLEAR_DELAY.0);
+        self.sightings.append(&mut before);
     }
 
     /// Returns the messages that the leader should queue for a target now.
@@ -66,13 +73,16 @@ impl ProblemTimeline {
         if alert.target.format == AlertFormat::Heartbeat {
             return Vec::new();
         }
-        let has_lasted = |since: Millis, time: Millis| self.monotonic.0 >= since.0 + time.0;
-        let delay = alert.target.period;
+        let mut groups = self.groups(alert);
+        let is_present = |cause: &str| {
+            // A node that is down reports nothing, which doesn't mean that it has recovered.
+            let node = cause.strip_prefix("node/").and_then(|rest| rest.split_once('/'));
+            let down = node.map(|(id, _)| format!("node/{id}/{}", ProblemKind::NodeDown.name()));
+            groups.contains_key(cause) || down.is_some_and(|it| self.sightings.contains_key(&it))
+        };
         let mut messages = Vec::new();
         for (cause, open) in &alert.open {
-            let is_clear = !self.present.contains_key(cause)
-                && self.gone.get(cause).is_none_or(|at| has_lasted(*at, delay.min(CLEAR_DELAY)));
-            if is_clear && has_lasted(leads_since, LEADER_SETTLE_TIME) {
+            if !is_present(cause) && self.has_lasted(leads_since, LEADER_SETTLE_TIME) {
                 let id = ids.generate();
                 let created = self.now;
                 messages.push(AlertMessage { id, is_resolved: true, created, ..(**open).clone() });
@@ -80,23 +90,73 @@ impl ProblemTimeline {
         }
         // A target can't be told that it is unreachable.
         let own = format!("alert/{}/", alert.target.name);
-        let due = self.present.iter().filter(|(cause, present)| {
-            has_lasted(present.first_seen, delay)
-                && !alert.open.contains_key(*cause)
+        groups.retain(|cause, group| {
+            group.retain(|(_, sighting)| sighting.gone_since.is_none());
+            group.sort_by_key(|(problem, _)| *problem);
+            !alert.open.contains_key(*cause)
                 && !cause.starts_with(&own)
+                && self.is_due(group, alert)
         });
         let room = limits::ALERTS_OPEN_MAX.saturating_sub(alert.open.len());
-        messages.extend(due.take(room).map(|(cause, present)| AlertMessage {
+        messages.extend(groups.into_iter().take(room).map(|(cause, group)| AlertMessage {
             id: ids.generate(),
-            cause: cause.clone(),
+            cause: cause.to_owned(),
             is_resolved: false,
             created: self.now,
-            since: present.since,
-            problems: present.problems.iter().take(PROBLEMS_PER_MESSAGE_MAX).map(record).collect(),
-            omitted: present.problems.len().saturating_sub(PROBLEMS_PER_MESSAGE_MAX) as u64,
+            since: group.iter().map(|(_, sighting)| sighting.since).min().unwrap_or(self.now),
+            problems: group.iter().take(PROBLEMS_PER_MESSAGE_MAX).map(|it| record(it.0)).collect(),
+            omitted: group.len().saturating_sub(PROBLEMS_PER_MESSAGE_MAX) as u64,
         }));
         messages.truncate(limits::ALERTS_QUEUED_MAX.saturating_sub(alert.queue.len()));
         messages
+    }
+
+    fn has_lasted(&self, since: Millis, time: Millis) -> bool {
+        self.monotonic.0 >= since.0 + time.0
+    }
+
+    /// A manager is unreachable before it counts as down. Its message waits for that, so that it
+    /// can list everything that the node took with it.
+    fn is_due(&self, group: &Group<'_>, alert: &Alert) -> bool {
+        let delay = alert.target.period;
+        group.iter().any(|(problem, sighting)| match problem.kind {
+            ProblemKind::QuorumAtRisk => self.has_lasted(sighting.first_seen, delay.max(DOWN_WAIT)),
+            _ => self.has_lasted(sighting.first_seen, delay),
+        })
+    }
+
+    /// Sorts the problems by the message of this target that covers them, or that should.
+    ///
+    /// A problem stays with the message that has announced it. One that appears after its node's
+    /// message was sent gets a message of its own.
+    fn groups<'a>(&'a self, alert: &'a Alert) -> BTreeMap<&'a str, Group<'a>> {
+        let of_nodes = alert.open.values().filter(|open| open.cause.ends_with("/down"));
+        let announced: BTreeMap<(&str, &str), &str> = of_nodes
+            .flat_map(|open| {
+                open.problems.iter().map(|it| ((&*it.kind, &*it.object), open.cause.as_str()))
+            })
+            .collect();
+        let patience = alert.target.period.min(CLEAR_DELAY);
+        let is_recent =
+            |it: &&Sighting| it.gone_since.is_none_or(|at| !self.has_lasted(at, patience));
+        let mut groups: BTreeMap<&str, Group<'_>> = BTreeMap::new();
+        for sighting in self.sightings.values().filter(is_recent) {
+            for problem in &sighting.problems {
+                let is_apart = alert.open.contains_key(&problem.own_cause)
+                    || alert.open.get(&problem.cause).is_some_and(|open| open.omitted == 0);
+                let unannounced = if is_apart { &problem.own_cause } else { &problem.cause };
+                // Two nodes can have the same name.
+                let key = (problem.kind.name(), problem.subject.name.as_str());
+                let known = announced.get(&key).filter(|cause| {
+                    problem.kind != ProblemKind::NodeDown || **cause == problem.cause
+                });
+                groups
+                    .entry(known.copied().unwrap_or(unannounced))
+                    .or_default()
+                    .push((problem, sighting));
+            }
+        }
+        groups
     }
 }
 

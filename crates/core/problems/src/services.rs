@@ -180,15 +180,17 @@ impl ServiceCheck<'_> {
     /// A job has failed until the same slot succeeds, so its retries and later runs raise no
     /// further alerts.
     fn failed_job(&self) -> Option<Problem> {
-        let has_result = |task: &&&Arc<Task>| {
-            task.status.state == TaskState::Complete
-                || task.status.has_failed() && !task.was_interrupted()
+        let is_retried = self.service.spec.task.restart.condition != RestartCondition::None;
+        let is_failure = |task: &Task| {
+            if task.was_interrupted() { !is_retried } else { task.status.has_failed() }
         };
+        let has_result =
+            |task: &&&Arc<Task>| task.status.state == TaskState::Complete || is_failure(task);
         let is_gone =
             |key: &SlotKey| matches!(key, SlotKey::Node(id) if self.view.node(*id).is_none());
         let slots = self.slots.iter().filter(|(key, _)| !is_gone(key));
         let mut results = slots.filter_map(|(_, tasks)| tasks.iter().rfind(has_result));
-        let failed = results.find(|task| task.status.has_failed())?;
+        let failed = results.find(|task| is_failure(task))?;
         // The successful tasks of a finished run may have been deleted.
         let run = self.service.run.as_ref()?;
         if run.has_ended() && run.revision >= failed.revision && !self.service.spec.mode.is_global()

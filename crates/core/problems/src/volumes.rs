@@ -44,7 +44,8 @@ fn standby(view: &Snapshot, facts: &LiveFacts, volume: &Volume) -> Option<Proble
         // The first copy of a new volume takes as long as it takes.
         Some(_) if !volume.was_replicated => return None,
         _ => {
-            let lost = view.nodes().find(|node| node.is_lost()).map(|node| node.id);
+            let lost = view.nodes().filter(|node| node.is_lost());
+            let lost = lost.max_by_key(|node| node.status.since).map(|node| node.id);
             down = down.or(lost.filter(|_| volume.was_replicated));
             format!("volume {name} has no complete copy on another node")
         }

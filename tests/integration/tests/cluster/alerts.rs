@@ -15,7 +15,7 @@ fn a_dead_leader_is_one_alert_and_one_all_clear() {
     let pinned = format!("--constraint node.hostname=={name} --restart-delay 0s");
     other.run(&format!("service create -d --name db {pinned} {IMAGE}")).unwrap();
     other.wait_for_running("db", 1, LONG).unwrap();
-    other.run(&format!("alert add ops --after 8s --url {}", webhook.url("/secret"))).unwrap();
+    other.run(&format!("alert add ops --after 3s --url {}", webhook.url("/secret"))).unwrap();
     other.run(&format!("alert add alive --heartbeat 1s --url {}", webhook.url("/beat"))).unwrap();
     assert!(!other.run("alert ls --format json").unwrap().contains("secret"));
     other.run("alert test ops").unwrap();
@@ -41,6 +41,7 @@ fn a_dead_leader_is_one_alert_and_one_all_clear() {
     let [alert, clear] = &messages()[..] else { panic!("{:#?}", messages()) };
     assert_eq!([&alert["status"], &clear["status"]], ["firing", "resolved"]);
     assert_eq!(alert["cause"], clear["cause"]);
-    assert!(alert.to_string().contains(&name), "{alert}");
+    assert_eq!(alert["problems"][0]["object"], name);
+    assert_eq!(alert["problems"].as_array().unwrap().len(), 3, "{alert}");
     assert!(lab.hosts().iter().all(|host| !host.log().contains("/secret")));
 }

@@ -71,6 +71,41 @@ async fn a_dead_node_is_one_message() {
 }
 
 #[tokio::test]
+async fn a_node_that_dies_neither_clears_older_problems_nor_hides_newer_ones() {
+    let mut cluster = Cluster::start().await;
+    let web = "service web replicas=2\ntask web.1 pending";
+    let before = format!("node b ready\n{web}\ntask web.2 @b running");
+    cluster.show(Scene::of(&before).with_condition(types::ConditionCode::DiskLow));
+    cluster.pass(60).await;
+    assert_eq!(cluster.delivered().await, ["firing disk-nearly-full", "firing below-replicas"]);
+    let dead = format!("node b down\n{web}\ntask web.2 @b running");
+    cluster.show(Scene::of(&dead));
+    cluster.pass(60).await;
+    assert_eq!(cluster.delivered().await, ["firing node-down"]);
+    cluster.show(Scene::of(&format!("{dead}\nservice db\ntask db.1 @b running")));
+    cluster.pass(60).await;
+    assert_eq!(cluster.delivered().await, ["firing below-replicas"]);
+    cluster.show(healthy());
+    cluster.pass(60).await;
+    assert_eq!(cluster.delivered().await.len(), 4);
+}
+
+#[tokio::test]
+async fn an_interrupted_job_has_only_failed_if_it_is_not_retried() {
+    let mut cluster = Cluster::start().await;
+    for (restart, expected) in [("on-failure", &[][..]), ("none", &["firing job-failed"])] {
+        cluster.show(Scene::of(&format!(
+            "node a ready
+             service nightly job=1 restart={restart}
+             run nightly since=11:00:00
+             task nightly.1 @a failed error=rebooted"
+        )));
+        cluster.pass(60).await;
+        assert_eq!(cluster.delivered().await, expected);
+    }
+}
+
+#[tokio::test]
 async fn brief_problems_and_brief_recoveries_send_nothing() {
     let mut cluster = Cluster::start().await;
     for (broken, well, expected) in [(20, 5, 0), (20, 5, 0), (40, 5, 1), (40, 5, 0), (1, 60, 1)] {

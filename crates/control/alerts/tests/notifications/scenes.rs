@@ -41,7 +41,7 @@ impl Scene {
         })
     }
 
-    fn with_condition(self, code: ConditionCode) -> Self {
+    pub(crate) fn with_condition(self, code: ConditionCode) -> Self {
         let id = node_id("b");
         let mut status = self.view.node(id).unwrap().status.clone();
         status.conditions = vec![NodeCondition { code, message: "bad".into(), ports: Vec::new() }];
