@@ -80,6 +80,10 @@ pub(crate) struct DataPathAddress {
 }
 
 impl DataPathAddress {
+    pub(crate) fn is_at(&self, address: IpAddr) -> bool {
+        self.address == address
+    }
+
     fn is_fixed(&self) -> bool {
         self.named.parse::<IpAddr>().is_ok()
     }

@@ -38,8 +38,9 @@ pub(super) fn check_leave(member: &Member, force: bool) -> Result<(), Fault> {
                   to ignore this message. "
             .to_owned(),
         all if all - 1 > all / 2 => format!(
-            "Removing this node leaves {} managers out of {all}, which keep the quorum if all of \
-             them are up. Demote it first, or use `--force` to suppress this message.",
+            "Removing this node leaves {} managers out of {all}. They keep the quorum only \
+             while enough of them are up. Demote it first, or use `--force` to suppress \
+             this message.",
             all - 1
         ),
         all => format!(

@@ -30,7 +30,7 @@ impl Membership {
     /// Sets the source address of VXLAN packets and describes the data path, before the agent
     /// starts.
     pub(super) async fn start_data_path(&self, settings: &MemberSettings) {
-        let address = settings.data_path.now(&interfaces(), None);
+        let address = settings.data_path.now(&self.data_path_interfaces(settings), None);
         if let Err(error) = self.network().set_address(Some(address)).await {
             tracing::warn!(error = %chain(&error), "the data path has no address yet");
         }
@@ -40,6 +40,13 @@ impl Membership {
             known.data_path = path;
             changed
         });
+    }
+
+    fn data_path_interfaces(&self, settings: &MemberSettings) -> Vec<crate::address::Interface> {
+        match settings.data_path.is_at(settings.advertise.ip()) {
+            true => self.followed_interfaces(settings),
+            false => interfaces(),
+        }
     }
 
     /// Returns `None` if this node is not in a cluster.
@@ -52,7 +59,7 @@ impl Membership {
         let settings = self.member_settings().await;
         let before = self.network().address();
         let (Some(settings), Some(before)) = (settings, before) else { return };
-        let address = settings.data_path.now(&interfaces(), Some(before));
+        let address = settings.data_path.now(&self.data_path_interfaces(&settings), Some(before));
         if address == before {
             return;
         }

@@ -12,6 +12,7 @@ use types::{ConditionCode, NodeCondition};
 use crate::{Membership, address, copies};
 
 const CHECK_PERIOD: Duration = Duration::from_secs(2);
+const RETRY_PERIOD: Duration = Duration::from_secs(10);
 
 impl Membership {
     /// Runs until it is dropped.
@@ -19,6 +20,11 @@ impl Membership {
         let checks = async {
             loop {
                 sleep(CHECK_PERIOD).await;
+                let mut is_stopped = self.check_address().await;
+                while is_stopped {
+                    sleep(RETRY_PERIOD).await;
+                    is_stopped = self.retry_restart().await;
+                }
                 self.check_host().await;
             }
         };
@@ -32,7 +38,7 @@ impl Membership {
         tokio::join!(checks, notices);
     }
 
-    async fn check_host(self: &Arc<Self>) {
+    async fn check_host(&self) {
         let Some(member) = self.status.member_now() else { return };
         let orders = member.orders.borrow().clone();
         if let Some(original) = &orders.original {
@@ -48,7 +54,6 @@ impl Membership {
         {
             tracing::warn!("{}, and has been rejected", copy.message);
         }
-        self.check_address().await;
         self.follow_address().await;
         let lost = self.network().address().filter(|used| !address::is_local(*used)).map(|used| {
             let message = format!("the host does not have its address {used}");

@@ -40,9 +40,31 @@ impl ManagerBinding {
 }
 
 impl Membership {
+    /// The addresses that this node may move to by itself. While its interface is without one, it
+    /// must not take that of a VPN or a bridge.
+    pub(super) fn followed_interfaces(&self, settings: &MemberSettings) -> Vec<address::Interface> {
+        let mut all = address::interfaces();
+        let recorded = self.dir.interface();
+        match all.iter().find(|interface| interface.address == settings.advertise.ip()) {
+            Some(own) if recorded.as_ref() != Some(&own.name) => {
+                if let Err(error) = self.dir.set_interface(&own.name) {
+                    tracing::debug!(%error, "cannot record this node's interface");
+                }
+            }
+            Some(_) => {}
+            None => {
+                let exists = |name: &String| nix::net::if_::if_nametoindex(name.as_str()).is_ok();
+                if let Some(name) = recorded.filter(exists) {
+                    all.retain(|interface| interface.name == name);
+                }
+            }
+        }
+        all
+    }
+
     /// Replaces an address that Shoal chose and that the host has lost.
     pub(super) fn follow_host(&self, settings: MemberSettings) -> Result<MemberSettings> {
-        let Some(moved) = address::follow(&settings, &address::interfaces()) else {
+        let Some(moved) = address::follow(&settings, &self.followed_interfaces(&settings)) else {
             return Ok(settings);
         };
         let from = settings.advertise;
@@ -51,26 +73,38 @@ impl Membership {
         Ok(moved)
     }
 
-    /// Restarts a running membership if the host's addresses have changed under it.
-    pub(super) async fn check_address(self: &Arc<Self>) {
-        let Some(member) = self.status.member_now() else { return };
+    /// Restarts a running membership if the host's addresses have changed under it. Returns `true`
+    /// if that has left it stopped.
+    pub(super) async fn check_address(self: &Arc<Self>) -> bool {
+        let Some(member) = self.status.member_now() else { return false };
         let binding = ManagerBinding::of(&member.settings);
         // Only a lone manager is of any use without its address.
         let must_rebind = member.manager.is_some_and(|cluster| {
             let managers = cluster.snapshot().nodes().filter(|node| node.manager.is_some()).count();
             binding != member.binding && (managers == 1 || binding.detour.is_none())
         });
-        if !must_rebind && address::follow(&member.settings, &address::interfaces()).is_none() {
-            return;
+        let interfaces = self.followed_interfaces(&member.settings);
+        if !must_rebind && address::follow(&member.settings, &interfaces).is_none() {
+            return false;
         }
         let mut active = self.change().await;
         let Some(settings) = active.member.as_ref().map(|member| member.settings.clone()) else {
-            return;
+            return false;
         };
         let restarted = async { self.restart(&mut active, self.follow_host(settings)?).await };
         if let Err(error) = restarted.await {
             tracing::error!(error = format!("{error:#}"), "cannot change this node's address");
         }
+        active.member.is_none()
+    }
+
+    /// Tries again after a failed restart, unless a command has dealt with it. Returns `true` if
+    /// the membership is still stopped.
+    pub(super) async fn retry_restart(self: &Arc<Self>) -> bool {
+        let mut active = self.change().await;
+        let (None, Ok(Some(settings))) = (&active.member, self.dir.load()) else { return false };
+        let restarted = async { self.restart(&mut active, self.follow_host(settings)?).await };
+        restarted.await.is_err()
     }
 
     async fn restart(

@@ -17,6 +17,7 @@ use crate::address::{Addresses, DataPathAddress};
 
 const FORMAT: u32 = 1;
 const COPY_MARK: &str = "copy-of";
+const INTERFACE_FILE: &str = "interface";
 
 /// Addresses of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -143,6 +144,15 @@ impl SwarmDir {
             None => {}
         }
         Ok(())
+    }
+
+    /// The interface that last had this node's address.
+    pub(crate) fn interface(&self) -> Option<String> {
+        fs::read_to_string(self.path.join(INTERFACE_FILE)).ok()
+    }
+
+    pub(crate) fn set_interface(&self, name: &str) -> Result<()> {
+        Ok(pki::write_atomic(&self.path.join(INTERFACE_FILE), name.as_bytes(), 0o600)?)
     }
 
     /// `true` if this node has a Raft log, whether or not its manager can start.

@@ -27,11 +27,21 @@ fn wait_for_output(host: &Host, command: &str, text: &str) {
 fn a_lone_manager_follows_its_interface_and_keeps_its_tasks() {
     let lab = booted(1).unwrap();
     let host = lab.host(1);
-    host.run("swarm init --advertise-addr eth0").unwrap();
+    host.run("swarm init").unwrap();
     load_image(&lab).unwrap();
     host.run(&format!("service create -d --name web {IMAGE}")).unwrap();
     host.wait_for_running("web", 1, LONG).unwrap();
     let before = containers(host).unwrap();
+    // A VPN has the host's only address while the real interface waits for its lease.
+    let ip = |line: &str| host.inside("ip", &line.split(' ').collect::<Vec<_>>())?.ok();
+    wait_until("the interface to be recorded", LONG, || {
+        Ok(host.data_dir().join("swarm/interface").exists())
+    })
+    .unwrap();
+    ip("link add vpn0 up type bridge").unwrap();
+    ip("addr add 100.64.0.1/32 dev vpn0").unwrap();
+    ip("-4 addr flush dev eth0").unwrap();
+    wait_for_output(host, "node ls", "does not have its address 10.254.0.1");
     move_to(host, "10.254.0.77");
     wait_for_output(host, "swarm join-token worker", "10.254.0.77:2377");
     wait_for_output(host, "node inspect -f {{.ManagerStatus.Addr}} self", "10.254.0.77:2377");

@@ -143,7 +143,7 @@ pub(crate) struct Settings {
     #[arg(long, value_name = "MODE", value_parser = ["on", "off"])]
     pub(crate) worker_images: Option<String>,
     /// Remove a worker that has been down for this long, unless it has the only copy of a volume;
-    /// never turns that off [default: never]
+    /// use `never` to turn this off [default: never]
     #[arg(long, value_name = "DURATION")]
     pub(crate) remove_down_nodes: Option<String>,
 }
