@@ -119,7 +119,32 @@ pub(crate) async fn observe(
         let error = shown.error().to_owned();
         tasks.push(TaskView { task: shown.task, spec: shown.spec, name, error });
     }
-    Ok((records::service(shown)?, tasks))
+    let service = records::service(shown)?;
+    if service.spec.mode.is_global() {
+        drop_stranded(daemon, &service, &mut tasks).await?;
+    }
+    Ok((service, tasks))
+}
+
+/// Leaves out the tasks of a global service that no update waits for: those on nodes that are down,
+/// and outdated ones on paused nodes.
+async fn drop_stranded(
+    daemon: &mut Daemon,
+    service: &Service,
+    tasks: &mut Vec<TaskView>,
+) -> Result<(), CliError> {
+    let nodes: Vec<object::Node> = daemon.get("/nodes").await?;
+    let nodes: BTreeMap<&str, &object::Node> = nodes.iter().map(|it| (&*it.id, it)).collect();
+    tasks.retain(|seen| {
+        let node = seen.task.node.and_then(|id| nodes.get(id.to_string().as_str()));
+        let is_outdated = seen.task.revision != service.revision;
+        let is_stranded = |node: &&object::Node| {
+            node.status.state == "down"
+                || is_outdated && node.spec.availability == types::Availability::Pause
+        };
+        seen.task.status.state.is_terminal() || !node.is_some_and(is_stranded)
+    });
+    Ok(())
 }
 
 /// Where progress is drawn: bars on a terminal, lines elsewhere, nothing when quiet.

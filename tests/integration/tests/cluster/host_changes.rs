@@ -130,6 +130,7 @@ fn dead_nodes_hold_up_no_command_and_are_removed_unless_they_have_data() {
     with_data.cut().unwrap();
     manager.wait_for_nodes(1, LONG).unwrap();
 
+    manager.run("service update --env-add A=1 --update-monitor 1s web").unwrap();
     let removed = manager.attempt("stack rm shop").unwrap();
     assert!(removed.code == 0 && removed.err.contains(empty.name()), "{removed:?}");
     manager.run("swarm update --remove-down-nodes 10s").unwrap();

@@ -139,27 +139,40 @@ async fn update(daemon: &mut Daemon, kind: &str, args: &Update) -> Result<(), Cl
         daemon.get(&format!("/{kind}s/{}", percent_encode(&args.name))).await?;
     let spec = SecretOrConfigRequest { data: Some(content(&args.file)?), ..known.spec };
     let path = format!("/{kind}s/{}/update?version={}", known.id, known.version.index);
+    let mut users: Vec<docker_api::object::Service> = Vec::new();
+    if !args.waiting.detach {
+        users = daemon.get("/services").await?;
+    }
+    users.retain(|service| {
+        let mut files = service.spec.task.container.files();
+        !service.spec.mode.is_job() && files.any(|it| it.id.to_string() == known.id && !it.in_place)
+    });
+    let mut versions = Vec::new();
+    for service in &users {
+        versions.push(current_version(daemon, &service.id).await);
+    }
     let since = now();
     daemon.post::<()>(&path, &spec).await?;
     print_line(&args.name)?;
-    if args.waiting.detach {
-        return Ok(());
-    }
     // Scripts read the name from standard output, so no progress is printed there.
     let waiting = Waiting { quiet: true, ..args.waiting };
     let mut failures = super::Failures::default();
-    for service in daemon.get::<Vec<docker_api::object::Service>>("/services").await? {
-        let spec = &service.spec;
-        let mut files = spec.task.container.files();
-        if !spec.mode.is_job()
-            && files.any(|file| file.id.to_string() == known.id && !file.in_place)
-        {
+    for (service, before) in users.iter().zip(versions) {
+        // A service that the update has not changed may have problems of its own.
+        if current_version(daemon, &service.id).await != before {
             let tracker = crate::wait::ConvergenceTracker::new(since);
-            let waited = wait_with(tracker, daemon, &service.id, &spec.name, &waiting).await;
-            failures.collect(waited);
+            let name = &service.spec.name;
+            failures.collect(wait_with(tracker, daemon, &service.id, name, &waiting).await);
         }
     }
     failures.finish()
+}
+
+/// Returns `None` if the daemon keeps no history.
+async fn current_version(daemon: &mut Daemon, service: &str) -> Option<u64> {
+    let history = daemon.get(&format!("/shoal/services/{service}/history")).await;
+    let docker_api::object::ServiceHistory { versions, .. } = history.ok()?;
+    versions.last().map(|version| version.number)
 }
 
 const ALL: ListLayout = ListLayout {
