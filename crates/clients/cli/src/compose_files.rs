@@ -61,7 +61,8 @@ impl ProjectOptions {
         let dir = dir.unwrap_or_default();
         let profiles = self.profile.clone();
         let services = Vec::new();
-        Ok(LoadOptions { files, dir, name, environment, env_files, profiles, services })
+        let is_stack = false;
+        Ok(LoadOptions { files, dir, name, environment, env_files, profiles, services, is_stack })
     }
 }
 
@@ -91,6 +92,10 @@ pub(crate) fn load(options: &LoadOptions) -> Result<Project, CliError> {
     let project = compose::load(options, &read_file)?;
     project.warnings.iter().for_each(|warning| eprintln!("WARNING: {warning}"));
     Ok(project)
+}
+
+pub(crate) fn warn_of_fields(project: &Project, target: DeployTarget) {
+    project.field_warnings(target).iter().for_each(|warning| eprintln!("WARNING: {warning}"));
 }
 
 /// Fails with all these errors at once, one per line.

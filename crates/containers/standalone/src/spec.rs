@@ -106,9 +106,11 @@ fn healthcheck(config: &ContainerCreateConfig) -> Option<Healthcheck> {
 }
 
 pub(crate) fn dns(host: &HostConfig) -> DnsConfig {
+    let or_root = |domain: &String| if domain.is_empty() { ".".to_owned() } else { domain.clone() };
     DnsConfig {
         nameservers: host.dns.to_vec(),
-        search: host.dns_search.to_vec(),
+        // As in Docker, an empty domain means that there is none.
+        search: host.dns_search.iter().map(or_root).collect(),
         options: host.dns_options.to_vec(),
     }
 }

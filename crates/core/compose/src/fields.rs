@@ -92,7 +92,9 @@ pub enum FieldEffect {
     Translated,
     /// It has nothing to act on here, as `deploy.placement` on one host: one file serves both.
     Unused,
-    /// Carries the reason and a workaround.
+    /// It is harmless to leave out, so it only gives a warning with this text.
+    Ignored(&'static str),
+    /// Leaving it out would be unsafe or change the result. Carries the reason and a workaround.
     Unsupported(&'static str),
 }
 

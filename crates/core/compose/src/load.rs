@@ -33,6 +33,8 @@ pub struct LoadOptions {
     pub profiles: Vec<String>,
     /// Services that a command names: their profiles are active too.
     pub services: Vec<String>,
+    /// The project is for a stack, in which a `container_name` is an alias that replicas can share.
+    pub is_stack: bool,
 }
 
 /// Reads a project.
@@ -64,6 +66,9 @@ pub fn load(options: &LoadOptions, read: ReadFile<'_>) -> Result<Project, Compos
         loader.add_variables(service, &project.environment)?;
     }
     validate::validate_project(&project)?;
+    if !options.is_stack {
+        validate::validate_container_names(&project)?;
+    }
     Ok(project)
 }
 

@@ -178,6 +178,24 @@ impl Project {
         });
         all
     }
+
+    /// Lists the fields that have no effect on the target, or not the usual one.
+    #[must_use]
+    pub fn field_warnings(&self, target: DeployTarget) -> Vec<ComposeError> {
+        let mut all = Vec::new();
+        fields::visit(&self.root, &PROJECT, "", &mut |path, field, parent| {
+            let value = &parent[field.name];
+            let text = match field.effect(target) {
+                FieldEffect::Ignored(advice) => format!("{path} is ignored: {advice}"),
+                _ if field.name == "container_name" && target == DeployTarget::Stack => {
+                    format!("{path} becomes a network alias, because tasks are named automatically")
+                }
+                _ => return,
+            };
+            all.extend(value.is_set().then(|| value.error(text)));
+        });
+        all
+    }
 }
 
 /// Kind, name and place of each top-level resource that a service names.

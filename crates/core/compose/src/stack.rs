@@ -2,6 +2,8 @@
 //!
 //! Names and labels match those of `docker stack deploy`, so both tools can manage the same stack.
 
+use std::collections::BTreeSet;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value as Json, json};
@@ -75,6 +77,10 @@ fn container(
             return Err(entrypoint.error("`command` is required when the entrypoint is empty"));
         }
         spec["Command"] = spec["Args"].take();
+    }
+    if service["dns_search"].texts().any(str::is_empty) {
+        let domains = service["dns_search"].texts().map(|it| if it.is_empty() { "." } else { it });
+        spec["DNSConfig"]["Search"] = domains.collect();
     }
     spec["Labels"][NAMESPACE] = json!(project.name);
     let mut variables = translate::variables(&service["environment"]);
@@ -229,12 +235,21 @@ fn networks(project: &Project, name: &str) -> Result<Json, ComposeError> {
         attachment["Target"] = json!(network);
         attachment["Addresses"] = addresses.into_iter().flatten().collect();
         if types::NetworkId::from_predefined_name(network).is_none() {
-            let aliases = settings["aliases"].texts().filter(|alias| *alias != name);
-            attachment["Aliases"] = aliases.chain([name]).collect();
+            let mut seen = BTreeSet::from([name]);
+            let aliases = settings["aliases"].texts().chain(other_names(project, name));
+            attachment["Aliases"] = aliases.filter(|it| seen.insert(it)).chain([name]).collect();
         }
         attachment
     };
     Ok(translate::by_priority(service).into_iter().map(item).collect())
+}
+
+/// A service's `container_name`, and the names that other services give it in their `links`.
+fn other_names<'a>(project: &'a Project, name: &'a str) -> impl Iterator<Item = &'a str> {
+    let container = project.root["services"][name]["container_name"].text();
+    let links = project.services().flat_map(|(_, other)| other["links"].texts());
+    let aliases = links.filter_map(move |link| link.strip_prefix(name)?.strip_prefix(':'));
+    std::iter::once(container).chain(aliases).filter(|alias| !alias.is_empty())
 }
 
 fn rollout(config: &YamlNode) -> Json {

@@ -33,19 +33,11 @@ pub(crate) fn validate_shape(root: &YamlNode) -> Result<(), ComposeError> {
 }
 
 pub(crate) fn validate_project(project: &Project) -> Result<(), ComposeError> {
-    let mut container_names = BTreeMap::new();
     for (name, service) in project.services() {
         let checked =
             validate_service(service).and_then(|()| validate_references(project, service));
         checked
             .map_err(|error| error.location.error(format!("service {name}: {}", error.message)))?;
-        let container = &service["container_name"];
-        if container.is_set()
-            && let Some(other) = container_names.insert(container.text(), name)
-        {
-            return Err(container
-                .error(format!("services {other} and {name} have the same container_name")));
-        }
     }
     for kind in RESOURCES {
         project.root[kind]
@@ -53,6 +45,25 @@ pub(crate) fn validate_project(project: &Project) -> Result<(), ComposeError> {
             .try_for_each(|(name, item)| validate_resource(kind, name, item))?;
     }
     project.start_order().map(drop)
+}
+
+/// Checks that each `container_name` names only one container.
+pub(crate) fn validate_container_names(project: &Project) -> Result<(), ComposeError> {
+    let mut names = BTreeMap::new();
+    for (name, service) in project.services().filter(|(_, it)| it["container_name"].is_set()) {
+        let counts = [&service["scale"], &service["deploy"]["replicas"]];
+        if let Some(count) = counts.into_iter().find(|count| count.int() > 1) {
+            let text =
+                format!("service {name}: several replicas cannot share one `container_name`");
+            return Err(count.error(text));
+        }
+        let container = &service["container_name"];
+        if let Some(other) = names.insert(container.text(), name) {
+            let text = format!("services {other} and {name} have the same container_name");
+            return Err(container.error(text));
+        }
+    }
+    Ok(())
 }
 
 fn validate_service(service: &YamlNode) -> Result<(), ComposeError> {
@@ -84,9 +95,6 @@ fn validate_service(service: &YamlNode) -> Result<(), ComposeError> {
     for count in [&service["scale"], &service["deploy"]["replicas"]] {
         if count.int() < 0 {
             return Err(count.error("the number of replicas cannot be negative"));
-        }
-        if count.int() > 1 && service["container_name"].is_set() {
-            return Err(count.error("several replicas cannot share one `container_name`"));
         }
     }
     let test = &service["healthcheck"]["test"];

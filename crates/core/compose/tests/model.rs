@@ -347,13 +347,13 @@ fn translated(project: &Project, target: DeployTarget) -> Value {
 }
 
 #[test]
-fn each_service_field_has_an_effect_or_is_rejected() {
+fn each_service_field_has_an_effect_or_is_reported() {
     let file = format!("{CASES}/every-field/compose.yaml");
     let mut project = load(&options(&[&file], ""), |bytes| bytes).unwrap();
     let web = project.root["services"]["web"].clone();
     // The loader and the commands obey these, and tests of their own show it.
     let elsewhere = |target| match target {
-        DeployTarget::Stack => "env_file label_file image",
+        DeployTarget::Stack => "env_file label_file image links",
         DeployTarget::Containers => {
             "env_file label_file image attach build develop configs container_name links platform \
              pull_policy pre_start post_start pre_stop"
@@ -370,14 +370,32 @@ fn each_service_field_has_an_effect_or_is_rejected() {
             let plain = translated(&project, target);
             *project.root.entry("services").entry("web").entry(field.name) =
                 web[field.name].clone();
-            let is_refused = project
-                .unsupported_fields(target)
-                .iter()
-                .any(|item| item.location == web[field.name].location);
+            let reported = [project.unsupported_fields(target), project.field_warnings(target)];
+            let is_reported =
+                reported.iter().flatten().any(|item| item.location == web[field.name].location);
             let is_named = field.effect(target) == compose::fields::FieldEffect::Unused
                 || elsewhere(target).split(' ').any(|name| name == field.name);
             let has_effect = ![plain, Value::Null].contains(&translated(&project, target));
-            assert!(has_effect || is_refused || is_named, "{target:?}: {}", field.name);
+            assert!(has_effect || is_reported || is_named, "{target:?}: {}", field.name);
         }
     }
+}
+
+#[test]
+fn container_names_and_links_become_aliases_in_a_stack() {
+    let text = "services:
+      db: {image: db, container_name: shop-db, deploy: {replicas: 2}, dns_search: ''}
+      web: {image: web, links: ['db:store', 'db:shop-db', db], domainname: example.com}";
+    let read = |path: &str| Ok((path == "/p/c.yml").then(|| text.into()));
+    let error = compose::load(&options(&["/p/c.yml"], ""), &read).unwrap_err();
+    assert!(error.message.contains("cannot share one `container_name`"), "{error}");
+
+    let stack = LoadOptions { is_stack: true, ..options(&["/p/c.yml"], "") };
+    let project = compose::load(&stack, &read).unwrap();
+    assert!(project.unsupported_fields(DeployTarget::Stack).is_empty());
+    let warnings = project.field_warnings(DeployTarget::Stack);
+    assert_eq!(warnings.iter().map(|it| it.location.line).collect::<Vec<_>>(), [2, 3]);
+    let task = &compose::stack::service_request(&project, "db", &read).unwrap()["TaskTemplate"];
+    assert_eq!(task["Networks"][0]["Aliases"], serde_json::json!(["shop-db", "store", "db"]));
+    assert_eq!(task["ContainerSpec"]["DNSConfig"]["Search"][0], ".");
 }

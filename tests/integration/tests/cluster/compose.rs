@@ -275,7 +275,7 @@ fn public_examples_come_up_with_all_three_commands() {
         let config =
             format!("compose --project-directory {} config --format json", example.display());
         let model = site.run(Tool::Shoal, &config).json().unwrap();
-        let Some(mut model) = with_stand_ins(model, &site.dir) else { continue };
+        let Some(model) = with_stand_ins(model, &site.dir) else { continue };
         let services = model["services"].as_object().unwrap().len();
         eprintln!("{}: {services} services", model["name"]);
         site.write("compose.yml", &format!("{model:#}"));
@@ -286,11 +286,6 @@ fn public_examples_come_up_with_all_three_commands() {
             assert_eq!((site.shoal("compose ps -q"), ids.lines().count()), (ids, services));
             site.compose(second, "down -v");
         }
-        // Most examples have this one field that a stack refuses.
-        for service in model["services"].as_object_mut().unwrap().values_mut() {
-            service.as_object_mut().unwrap().remove("container_name");
-        }
-        site.write("compose.yml", &format!("{model:#}"));
         site.shoal("stack deploy");
         assert_eq!(site.shoal("stack diff"), "No changes.");
         site.shoal(&format!("stack rm {}", model["name"].as_str().unwrap()));

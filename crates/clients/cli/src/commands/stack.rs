@@ -93,8 +93,10 @@ pub(crate) struct Logs {
 impl Files {
     fn load(&self) -> Result<Project, CliError> {
         let name = self.stack.as_deref().or(self.project_name.as_deref());
-        let mut project = compose_files::load(&self.options.find(&self.compose_file, name)?)?;
+        let options = self.options.find(&self.compose_file, name)?;
+        let mut project = compose_files::load(&compose::LoadOptions { is_stack: true, ..options })?;
         project.drop_unused();
+        compose_files::warn_of_fields(&project, compose::DeployTarget::Stack);
         // A service that is only built gets the image name that Compose gives it.
         for name in built_services(&project) {
             let image = project.image(&name);

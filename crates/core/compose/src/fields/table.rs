@@ -6,7 +6,7 @@
 //!
 //! The rows must stay in the order of Compose's JSON, because its hashes depend on it.
 
-use super::FieldEffect::{self, Copied, Translated, Unsupported, Unused};
+use super::FieldEffect::{self, Copied, Ignored, Translated, Unsupported, Unused};
 use super::FieldForm::{
     self, Bytes, Context, Duration, Flag, Float, Int, IntOr, List, Main, Map, Mode, Object, Path,
     Short, Target, Text, Word,
@@ -31,10 +31,8 @@ pub const PROJECT: FieldForm = Object(&[
 
 pub const SERVICE: FieldForm = Object(&[
     row("profiles", TEXTS).merge(Unique(by_text)),
-    row("annotations", LABELS).to(
-        Copied("HostConfig.Annotations"),
-        Unsupported("not supported for stack services: use `labels`"),
-    ),
+    row("annotations", LABELS)
+        .to(Copied("HostConfig.Annotations"), Ignored("tasks have no annotations: use `labels`")),
     row("attach", Flag).output(IfGiven).to(Translated, Unused),
     row("build", Main("context", &BUILD)).to(Translated, Unused),
     row("develop", Object(&[row("watch", List(&WATCH))])).to(Translated, Unused),
@@ -47,7 +45,7 @@ pub const SERVICE: FieldForm = Object(&[
         .to(Copied("HostConfig.CapDrop"), Copied("CapabilityDrop")),
     row("cgroup_parent", Text).to(
         Copied("HostConfig.CgroupParent"),
-        Unsupported("set cgroup_parent in each node's configuration instead"),
+        Ignored("set cgroup_parent in each node's configuration instead"),
     ),
     row("cgroup", Word(&["host", "private"])).to(Copied("HostConfig.CgroupnsMode"), ONE_HOST),
     row("cpu_count", Int).both(WINDOWS),
@@ -61,10 +59,7 @@ pub const SERVICE: FieldForm = Object(&[
     row("cpu_shares", Int).both(Copied("HostConfig.CpuShares")),
     row("command", COMMAND).merge(Replace).output(Always).to(Copied("Cmd"), Copied("Args")),
     row("configs", FILES).merge(Unique(|one| by_target(one, ""))),
-    row("container_name", Text).to(
-        Translated,
-        Unsupported("tasks are named automatically: use `aliases` under `networks`"),
-    ),
+    row("container_name", Text),
     row("credential_spec", CREDENTIALS).both(WINDOWS),
     row("depends_on", Short(short_syntax::depends_on, &Map(&DEPENDENCY))),
     row("deploy", DEPLOY),
@@ -83,7 +78,7 @@ pub const SERVICE: FieldForm = Object(&[
         .merge(Unique(by_text))
         .to(Copied("HostConfig.DnsSearch"), Copied("DNSConfig.Search")),
     row("domainname", Text)
-        .to(Copied("Domainname"), Unsupported("put the fully qualified name in `hostname`")),
+        .to(Copied("Domainname"), Ignored("put the fully qualified name in `hostname`")),
     row("entrypoint", COMMAND)
         .merge(Replace)
         .output(Always)
@@ -96,7 +91,7 @@ pub const SERVICE: FieldForm = Object(&[
     row("expose", TEXTS).merge(Unique(by_text)).to(Translated, Unused),
     row("extends", Main("service", &Object(&[row("service", Text), row("file", Path)])))
         .output(Never),
-    row("external_links", TEXTS).merge(Unique(by_text)).to(Translated, LINKS),
+    row("external_links", TEXTS).merge(Unique(by_text)).to(Translated, EXTERNAL_LINKS),
     row("extra_hosts", HOSTS).merge(Unique(by_text)).output(Sorted),
     row("group_add", TEXTS)
         .merge(Unique(by_text))
@@ -110,18 +105,18 @@ pub const SERVICE: FieldForm = Object(&[
     row("isolation", Text).to(Copied("HostConfig.Isolation"), Copied("Isolation")),
     row("labels", LABELS).both(Copied("Labels")),
     row("label_file", PATHS),
-    row("links", TEXTS).merge(Unique(by_text)).to(Translated, LINKS),
+    row("links", TEXTS).merge(Unique(by_text)),
     row("logging", LOGGING).merge(IfSame("driver")),
     row("mem_limit", Bytes).to(Copied("HostConfig.Memory"), Translated),
     row("mem_reservation", Bytes).to(Copied("HostConfig.MemoryReservation"), Translated),
     row("memswap_limit", Bytes).to(Copied("HostConfig.MemorySwap"), Translated),
     row("mem_swappiness", Bytes).to(Copied("HostConfig.MemorySwappiness"), Translated),
-    row("mac_address", Text).to(Translated, ADDRESS),
+    row("mac_address", Text).to(Translated, Ignored("tasks get their MAC addresses automatically")),
     row("models", Short(short_syntax::pairs, &Map(&MODEL_USE))).both(PLUGIN),
     row("network_mode", Text),
     row("networks", Short(short_syntax::pairs, &Map(&ENDPOINT))),
     row("oom_kill_disable", Flag)
-        .to(Copied("HostConfig.OomKillDisable"), Unsupported("use `oom_score_adj`")),
+        .to(Copied("HostConfig.OomKillDisable"), Ignored("use `oom_score_adj`")),
     row("oom_score_adj", Int).to(Copied("HostConfig.OomScoreAdj"), Copied("OomScoreAdj")),
     row("pid", Text).both(Copied("HostConfig.PidMode")),
     row("pids_limit", Int).to(Copied("HostConfig.PidsLimit"), Translated),
@@ -150,10 +145,8 @@ pub const SERVICE: FieldForm = Object(&[
     row("ulimits", ULIMITS),
     row("use_api_socket", Flag).both(SOCKET),
     row("user", Text).both(Copied("User")),
-    row("userns_mode", Text).to(
-        Copied("HostConfig.UsernsMode"),
-        Unsupported("user namespace remapping is not supported: remove this field"),
-    ),
+    row("userns_mode", Text)
+        .to(Copied("HostConfig.UsernsMode"), Ignored("tasks always use the host's user namespace")),
     row("uts", Text).both(Copied("HostConfig.UTSMode")),
     row("volumes", List(&Short(short_syntax::volume, &MOUNT)))
         .merge(Unique(|one| by_target(one, ""))),
@@ -505,8 +498,8 @@ const HOOKS: FieldEffect =
     Unsupported("tasks have no lifecycle hooks: put the command in the `entrypoint`");
 const LIMITS: FieldEffect =
     Unsupported("not supported for stack services: use `deploy.resources.limits`");
-const LINKS: FieldEffect =
-    Unsupported("services find each other by name: use `networks` and `aliases`");
+const EXTERNAL_LINKS: FieldEffect =
+    Ignored("to reach another stack, share an external network with it");
 const ONE_HOST: FieldEffect =
     Unsupported("not supported for stack services: remove it, or use `shoal compose up`");
 const PLUGIN: FieldEffect =
@@ -516,4 +509,4 @@ const REFRESH: FieldEffect = Unsupported("use `pull_policy: always`");
 const SECRET_DRIVER: FieldEffect =
     Unsupported("plugins are not supported: use `file` or `environment`");
 const SOCKET: FieldEffect = Unsupported("mount /var/run/docker.sock under `volumes`");
-const WINDOWS: FieldEffect = Unsupported("only supported on Windows: remove it");
+const WINDOWS: FieldEffect = Ignored("it only applies on Windows");

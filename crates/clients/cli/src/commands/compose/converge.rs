@@ -68,6 +68,7 @@ impl ComposeContext<'_> {
             request.and(container::inline_files(&used, service)).and(self.count(name, policy)).err()
         };
         let unknown = policy.scale.iter().filter_map(|(name, _)| used.service(name).err());
+        crate::compose_files::warn_of_fields(&used, DeployTarget::Containers);
         reject_unsupported(
             &used,
             DeployTarget::Containers,
