@@ -28,6 +28,10 @@ pub mod local_option {
     pub const BRIDGE_NAME: &str = "com.docker.network.bridge.name";
     pub const MASQUERADE: &str = "com.docker.network.bridge.enable_ip_masquerade";
     pub const ENABLE_ICC: &str = "com.docker.network.bridge.enable_icc";
+    pub const HOST_BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";
+    pub const ENABLE_IPV6: &str = "com.docker.network.enable_ipv6";
+    pub const GATEWAY_MODE: &str = "com.docker.network.bridge.gateway_mode_ipv4";
+    pub const DEFAULT_BRIDGE: &str = "com.docker.network.bridge.default_bridge";
     pub const PARENT: &str = "parent";
     pub const MACVLAN_MODE: &str = "macvlan_mode";
     pub const IPVLAN_MODE: &str = "ipvlan_mode";
@@ -81,6 +85,12 @@ impl LocalNetwork {
     #[must_use]
     pub fn allows_icc(&self) -> bool {
         self.is_enabled(local_option::ENABLE_ICC)
+    }
+
+    /// The host address for published ports that don't name one.
+    #[must_use]
+    pub fn host_binding(&self) -> Option<IpAddr> {
+        self.option(local_option::HOST_BINDING)?.parse().ok()
     }
 
     /// The parent interface on the host.

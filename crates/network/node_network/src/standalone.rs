@@ -92,8 +92,8 @@ impl NodeNetwork {
             .map_err(|error| Fault::invalid("--add-host", error.to_string()))?;
         self.ensure_local(networks_of(&plan).collect()).await?;
         let before = self.standalone(id);
-        let request =
-            StandaloneNetworking { id: id.clone(), container: plan, ports: wanted.ports.clone() };
+        let ports = self.ports_to_publish(wanted, &plan);
+        let request = StandaloneNetworking { id: id.clone(), container: plan, ports };
         let (container, host) =
             tokio::join!(self.path.attach_standalone(request), host_resolvers());
         let container = container?;
@@ -115,6 +115,21 @@ impl NodeNetwork {
         let netns = self.path.netns(id);
         let host_ports = datapath::chosen_ports(&container);
         Ok(NetworkSandbox { netns, hosts, resolv_conf: Some(resolv_conf), host_ports })
+    }
+
+    /// Gives the ports that name no host address the default of the container's network, if any.
+    fn ports_to_publish(
+        &self,
+        wanted: &StandaloneNetwork,
+        container: &LocalContainer,
+    ) -> Vec<datapath::PortRequest> {
+        let default =
+            networks_of(container).find_map(|id| self.local_networks.get(id)?.host_binding());
+        let mut ports = wanted.ports.clone();
+        for port in &mut ports {
+            port.host = port.host.filter(|host| !host.is_unspecified()).or(default).or(port.host);
+        }
+        ports
     }
 
     /// Reserves the container's ports, starts its resolver, and publishes its names.
@@ -158,7 +173,10 @@ impl NodeNetwork {
     ) -> Result<(), Fault> {
         let Some(mut container) = before else { return self.detach_standalone(&wanted.id).await };
         container.links.retain(|end| end.network.is_some());
-        let ports = if container.host_ports.is_empty() { Vec::new() } else { wanted.ports.clone() };
+        let ports = match container.host_ports.is_empty() {
+            true => Vec::new(),
+            false => self.ports_to_publish(wanted, &container),
+        };
         self.path
             .attach_standalone(StandaloneNetworking { id: wanted.id.clone(), container, ports })
             .await?;

@@ -20,6 +20,7 @@ mod deploy_cycles;
 mod disk_full;
 mod dns;
 mod docker;
+mod docker_habits;
 mod encryption;
 mod harness;
 mod host_changes;

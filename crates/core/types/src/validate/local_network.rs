@@ -6,13 +6,15 @@ use std::net::IpAddr;
 use super::network::{
     is_interface_name, operator_fields_error, validate_config_from, validate_mtu, validate_pools,
 };
-use super::{validate_labels, validate_name};
+use super::validate_labels;
 use crate::local_option as option;
 use crate::{ErrorCode, Fault, IpFamily, NetworkDriver, NetworkId, NetworkSpec, Subnet};
 
+const NAME_BYTES_MAX: usize = 255;
+
 /// Rejects an invalid local network, without looking at the node's other networks.
 pub fn validate_local_network_spec(spec: &NetworkSpec) -> Result<(), Fault> {
-    validate_name("name", &spec.name)?;
+    validate_local_name(&spec.name)?;
     if NetworkId::from_predefined_name(&spec.name).is_some() {
         let name = &spec.name;
         let message =
@@ -27,6 +29,20 @@ pub fn validate_local_network_spec(spec: &NetworkSpec) -> Result<(), Fault> {
         return validate_config_from(spec);
     }
     validate_complete(spec)
+}
+
+/// Unlike a cluster network, a local one needs no name that is valid in DNS.
+fn validate_local_name(name: &str) -> Result<(), Fault> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_. ".contains(c);
+    if name.len() > NAME_BYTES_MAX {
+        let message = format!("name must be {NAME_BYTES_MAX} characters or fewer");
+        return Err(Fault::invalid("name", message));
+    }
+    if !name.chars().all(is_allowed) || name.trim() != name || name.trim_matches('.').is_empty() {
+        let message = "name must consist of letters, digits, -, _, dots and inner spaces";
+        return Err(Fault::invalid("name", message));
+    }
+    Ok(())
 }
 
 /// Combines a `--config-from` network with its config-only network. Fails if the result is invalid.
@@ -99,7 +115,7 @@ fn validate_complete(spec: &NetworkSpec) -> Result<(), Fault> {
     if !spec.ipv4 && !spec.ipv6 {
         return Err(Fault::invalid("--ipv4", "IPv4 or IPv6 must be enabled"));
     }
-    validate_options(spec)?;
+    validate_options(&without_local_options(spec)?)?;
     validate_pools(spec)?;
     for family in IpFamily::ALL {
         if spec.pools_of(family).count() > 1 {
@@ -108,6 +124,33 @@ fn validate_complete(spec: &NetworkSpec) -> Result<(), Fault> {
         }
     }
     validate_aux_addresses(spec)
+}
+
+/// Validates and removes the options that only a local bridge has. Like Docker, it keeps keys outside
+/// Docker's namespace as notes.
+fn without_local_options(spec: &NetworkSpec) -> Result<NetworkSpec, Fault> {
+    let mut rest = spec.clone();
+    // A config-only network may be meant for another driver, whose options must not pass as notes.
+    if spec.driver != NetworkDriver::Bridge || spec.config_only {
+        return Ok(rest);
+    }
+    for (key, value) in &spec.options {
+        let (is_valid, expected) = match key.as_str() {
+            option::HOST_BINDING => (value.parse::<IpAddr>().is_ok(), "must be an IP address"),
+            option::ENABLE_IPV6 => (spec.ipv6 || value != "true", "use --ipv6 instead"),
+            option::GATEWAY_MODE => (value == "nat", "only nat is supported"),
+            option::DEFAULT_BRIDGE => (value == "false", "the default network is always `bridge`"),
+            // These belong to other drivers, and the user expects them to have an effect.
+            option::PARENT | "encrypted" => continue,
+            other if other.starts_with("com.docker.network.") => continue,
+            _ => (true, ""),
+        };
+        if !is_valid {
+            return Err(Fault::invalid("--opt", format!("{key}={value}: {expected}")));
+        }
+        rest.options.remove(key);
+    }
+    Ok(rest)
 }
 
 fn known_options(driver: NetworkDriver) -> &'static [&'static str] {
@@ -193,6 +236,8 @@ mod tests {
         for (driver, options) in [
             (Bridge, &[(option::BRIDGE_NAME, "br7"), (option::ENABLE_ICC, "false")][..]),
             (Bridge, &[(NetworkSpec::MTU, "1400"), (option::MASQUERADE, "true")]),
+            (Bridge, &[(option::HOST_BINDING, "127.0.0.1"), ("note", "mine")]),
+            (Bridge, &[(option::ENABLE_IPV6, "false"), (option::GATEWAY_MODE, "nat")]),
             (Macvlan, &[(option::PARENT, "eth0.7"), (option::MACVLAN_MODE, "passthru")]),
             (Ipvlan, &[(option::PARENT, "eth0"), (option::IPVLAN_MODE, "l3s")]),
         ] {
@@ -202,6 +247,9 @@ mod tests {
             (Bridge, (option::PARENT, "eth0"), "unknown option parent: bridge networks support"),
             (Bridge, (option::ENABLE_ICC, "yes"), "true, false"),
             (Bridge, (option::BRIDGE_NAME, "much-too-long-a-name"), "interface"),
+            (Bridge, (option::HOST_BINDING, "localhost"), "an IP address"),
+            (Bridge, (option::GATEWAY_MODE, "isolated"), "only nat"),
+            (Macvlan, ("parnet", "eth0"), "unknown option"),
             (Bridge, (NetworkSpec::MTU, "9"), "between"),
             (Macvlan, (option::MACVLAN_MODE, "source"), "bridge, private, vepa, passthru"),
             (Ipvlan, (option::IPVLAN_MODE, "l4"), "l2, l3, l3s"),
@@ -210,6 +258,16 @@ mod tests {
             let fault = validate_local_network_spec(&spec(driver, &[option])).unwrap_err();
             assert_eq!(fault.field, "--opt");
             assert!(fault.message.contains(part), "{}", fault.message);
+        }
+    }
+
+    #[test]
+    fn a_name_need_not_be_valid_in_dns() {
+        for name in ["shop.internal", "_ci-", "two words", &"a".repeat(255)] {
+            assert_eq!(validate_local_name(name), Ok(()), "{name}");
+        }
+        for name in ["", " a", "..", "a/b", "a\n", &"a".repeat(256)] {
+            assert!(validate_local_name(name).is_err(), "{name}");
         }
     }
 
