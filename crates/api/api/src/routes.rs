@@ -54,6 +54,7 @@ fn node_routes(table: RouteTable) -> RouteTable {
         .on(POST, "/swarm/leave", Here, Admin, membership::leave)
         .on(POST, "/swarm/unlock", Here, Admin, membership::unlock)
         .on(GET, "/networks", Both, View, (networks::list, shared::list))
+        .on(GET, "/networks/", Both, View, (networks::list, shared::list))
         .on(POST, "/networks/create", Both, Deploy, (networks::create, shared::create))
         .on(POST, "/networks/prune", Both, Admin, (networks::prune, shared::prune))
         .on(POST, "/networks/{}/connect", Here, Deploy, networks::connect)

@@ -7,7 +7,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::net::IpAddr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use interfaces::runtime::ContainerConfig;
 
@@ -26,7 +26,24 @@ pub(crate) fn write_all(dir: &Path, config: &ContainerConfig, domain: &str) -> i
     });
     write_in_place(&dir.join("resolv.conf"), &resolvers)?;
     write_in_place(&dir.join("hostname"), &format!("{}\n", spec.hostname))?;
+    link_hostname(dir, &config.id)?;
     write_hosts(dir, netns, &config.hosts, &spec.hostname, domain)
+}
+
+/// The path from which `/etc/hostname` is mounted. Tools in a container find its ID by looking for
+/// `/containers/ID/hostname` in their mount table.
+pub(crate) fn hostname_source(dir: &Path, id: &str) -> PathBuf {
+    dir.join("containers").join(types::container_id_for_name(id)).join("hostname")
+}
+
+/// Makes [`hostname_source`] a hard link to the container's `hostname`.
+pub(crate) fn link_hostname(dir: &Path, id: &str) -> io::Result<()> {
+    let link = hostname_source(dir, id);
+    link.parent().map_or(Ok(()), fs::create_dir_all)?;
+    match fs::remove_file(&link) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => fs::hard_link(dir.join("hostname"), link),
+    }
 }
 
 /// Writes `hosts`. On the host's network it starts with the host's entries, as in Docker (moby,

@@ -349,7 +349,11 @@ fn exec_spec(mut config: OciConfig, wanted: &ExecConfig) -> Result<OciConfig, Ru
     let process = &mut config.process;
     process.args.clone_from(&wanted.args);
     let term = wanted.tty.then(|| "TERM=xterm".to_owned());
-    let own = std::mem::take(&mut process.env);
+    let mut own = std::mem::take(&mut process.env);
+    if process.terminal {
+        // The container's terminal says nothing about this command's.
+        own.retain(|entry| entry != "TERM=xterm");
+    }
     // HOME must be the home directory of the exec's user.
     let own = own.into_iter().filter(|entry| wanted.user.is_empty() || !entry.starts_with("HOME="));
     process.env = merge_environment(term.into_iter().chain(own).chain(wanted.env.iter().cloned()));

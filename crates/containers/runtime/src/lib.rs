@@ -159,14 +159,23 @@ impl ImageUsers for ContainerTable {
         self.all().iter().flat_map(|container| container.record.layers.clone()).collect()
     }
 
-    fn container_using(&self, image_id: &str) -> Option<String> {
+    fn container_using(&self, image_id: &str) -> Option<images::ImageUser> {
         let all = self.all();
-        let user = all.iter().find(|container| container.record.image_id == image_id);
-        user.map(|container| container.name())
+        let users = all.iter().filter(|container| container.record.image_id == image_id);
+        let users = users.map(|container| images::ImageUser {
+            name: container.name(),
+            is_running: matches!(container.phase(), Phase::Starting | Phase::Running { .. }),
+        });
+        users.max_by_key(|user| user.is_running)
     }
 }
 
 impl ContainerRuntime {
+    #[must_use]
+    pub fn options(&self) -> &RuntimeOptions {
+        &self.inner.options
+    }
+
     /// Opens the directories, and adopts the containers that an earlier daemon left running. A
     /// container whose shim has vanished, or that ran before a reboot, becomes `Lost`, and its
     /// processes are killed. This must be called inside a tokio runtime.

@@ -64,7 +64,8 @@ struct DockerManifest {
     config: String,
     #[serde(default)]
     repo_tags: Option<Vec<String>>,
-    layers: Vec<String>,
+    /// Go writes `null` for an image without layers.
+    layers: Option<Vec<String>>,
 }
 
 fn docker_images(index: &ArchiveIndex) -> Result<Vec<ArchivedImage>, RuntimeError> {
@@ -75,7 +76,7 @@ fn docker_images(index: &ArchiveIndex) -> Result<Vec<ArchivedImage>, RuntimeErro
             let tags = manifest.repo_tags.unwrap_or_default();
             Ok(ArchivedImage {
                 config: index.document(&manifest.config)?,
-                layers: manifest.layers.into_iter().map(|layer| (layer, None)).collect(),
+                layers: manifest.layers.into_iter().flatten().map(|layer| (layer, None)).collect(),
                 references: tags
                     .iter()
                     .map(|t| normalize_reference(t))

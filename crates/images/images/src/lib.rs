@@ -64,8 +64,15 @@ pub trait ImageUsers: Debug + Send + Sync {
     /// Returns the layers that containers need, even if their image has been removed.
     fn layers_in_use(&self) -> BTreeSet<String>;
 
-    /// Returns the name of a container that was created from the image.
-    fn container_using(&self, image_id: &str) -> Option<String>;
+    /// Returns a container that was created from the image, preferably a running one.
+    fn container_using(&self, image_id: &str) -> Option<ImageUser>;
+}
+
+/// A container that uses an image.
+#[derive(Clone, Debug)]
+pub struct ImageUser {
+    pub name: String,
+    pub is_running: bool,
 }
 
 /// The images of one node. Clones share the same store.

@@ -167,7 +167,7 @@ impl DiskStore {
         &self,
         text: &str,
         force: bool,
-        in_use: impl Fn(&str) -> Option<String>,
+        in_use: impl Fn(&str) -> Option<crate::ImageUser>,
     ) -> Result<Vec<String>, RuntimeError> {
         let _change = self.lock_changes();
         let missing =
@@ -179,33 +179,40 @@ impl DiskStore {
                 name.filter(|name| name.tagged().is_some_and(|t| image.references.contains(&t)))
             }
         };
+        // Scripts look for Docker's words.
+        let conflict = |verb: &str, reason: String| {
+            invalid(
+                "image",
+                format!("conflict: unable to delete {text} ({verb} be forced) - {reason}"),
+            )
+        };
+        let user = in_use(&image.id);
+        let running = user.as_ref().filter(|user| user.is_running);
         let mut lines = Vec::new();
-        match by_name {
-            Some(name) => image.untag(&name, &mut lines),
-            None if image.references.len() > 1 && !force => {
-                return Err(invalid(
-                    "image",
-                    format!(
-                        "{text} has several names ({}); remove them, or use --force",
-                        image.references.join(", ")
-                    ),
-                ));
+        match (by_name, running) {
+            (Some(name), _) => image.untag(&name, &mut lines),
+            (None, Some(user)) => {
+                let reason = format!("image is being used by running container {}", user.name);
+                return Err(conflict("cannot", reason));
             }
-            None => image.untag_all(&mut lines),
+            (None, None) if image.references.len() > 1 && !force => {
+                let names = image.references.join(", ");
+                let reason = format!("image is referenced in multiple repositories: {names}");
+                return Err(conflict("must", reason));
+            }
+            (None, None) => image.untag_all(&mut lines),
         }
-        if !image.references.is_empty() {
+        if let Some(user) = user.as_ref().filter(|_| image.references.is_empty() && !force) {
+            let id = image.id.trim_start_matches("sha256:");
+            let reason = format!("container {} is using its referenced image {id:.12}", user.name);
+            return Err(conflict("must", reason));
+        }
+        // A running container's image only loses its name, so that tools can still inspect it.
+        if !image.references.is_empty() || running.is_some() {
             let mut known = self.known();
             self.write(std::slice::from_ref(&image), &[], &known.layers)?;
             known.images.insert(image.id.clone(), image);
             return Ok(lines);
-        }
-        if let Some(container) = in_use(&image.id).filter(|_| !force) {
-            return Err(invalid(
-                "image",
-                format!(
-                    "{text} is used by container {container}; remove the container, or use --force"
-                ),
-            ));
         }
         let mut known = self.known();
         self.write(&[], std::slice::from_ref(&image.id), &known.layers)?;

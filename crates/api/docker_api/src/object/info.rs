@@ -45,6 +45,9 @@ pub struct Info {
     pub cpus: u64,
     pub mem_total: u64,
     pub index_server_address: String,
+    pub registry_config: serde_json::Value,
+    #[serde(rename = "CDISpecDirs")]
+    pub cdi_spec_dirs: Vec<String>,
     pub docker_root_dir: String,
     pub name: String,
     pub labels: Vec<String>,

@@ -249,10 +249,14 @@ pub(crate) fn all_mounts(
             };
         }
     }
+    let source = |name: &str| match name {
+        "hostname" => crate::etc_files::hostname_source(dir, &config.id),
+        _ => dir.join(name),
+    };
     let file = |name: &str| OciMount {
         destination: Path::new("/etc").join(name),
         kind: "bind".into(),
-        source: dir.join(name).display().to_string(),
+        source: source(name).display().to_string(),
         // As in Docker, these files are read-only if the root is.
         options: split_options(if spec.read_only { "bind,rprivate,ro" } else { "bind,rprivate" }),
     };

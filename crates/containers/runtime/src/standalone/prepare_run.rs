@@ -66,7 +66,8 @@ pub(super) fn prepare_run(
     join_namespaces(namespaces, &mut launch, &mut spec);
     remove_shim_files(last, run)?;
     match network {
-        Some(network) => share_host_files(&network.dir, dir),
+        Some(network) => share_host_files(&network.dir, dir)
+            .and_then(|()| etc_files::link_hostname(dir, &container.id)),
         None => etc_files::write_all(dir, container, &config.domainname),
     }
     .map_err(&step)?;

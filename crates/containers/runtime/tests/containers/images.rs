@@ -115,7 +115,7 @@ async fn layers_are_shared_hidden_and_collected() {
     assert!(output.starts_with("three\ntwo\n"), "{output}");
 
     let error = host.runtime.remove_image("x/y:1", false).await.unwrap_err();
-    assert!(error.to_string().contains("used by container a"), "{error}");
+    assert!(error.to_string().contains("container a.1 is using"), "{error}");
     let lines = host.runtime.remove_image("x/y:1", true).await.unwrap();
     assert_eq!(lines[0], "Untagged: x/y:1");
     assert!(lines[1].starts_with("Deleted: sha256:"), "{lines:?}");

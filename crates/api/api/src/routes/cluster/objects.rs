@@ -144,7 +144,9 @@ pub(super) fn desired_of(task: &Task, is_of_job: bool) -> TaskState {
 
 fn task_status(view: &Snapshot, task: &Task) -> object::TaskStatus {
     let status = &task.status;
-    let started = status.pid != 0 || status.exit_code.is_some();
+    // A starting task has a container, which may be waiting for its first health check.
+    let started =
+        status.pid != 0 || status.exit_code.is_some() || status.state == types::TaskState::Starting;
     let container = started.then(|| ContainerStatus {
         container_id: container_id(task.id),
         pid: status.pid,

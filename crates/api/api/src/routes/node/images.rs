@@ -121,7 +121,10 @@ pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     }
     images.retain_mut(|image| {
         let wanted = filters.values("reference");
-        let is_named = |name: &String| wanted.iter().any(|wanted| matches(wanted, name));
+        let is_named = |name: &String| {
+            let full = ImageName::parse(name).map(|name| name.to_string()).unwrap_or_default();
+            wanted.iter().any(|wanted| matches(wanted, name) || matches(wanted, &full))
+        };
         if !wanted.is_empty() {
             // As Docker's: the other names of the image are not shown.
             image.repo_tags.retain(is_named);
@@ -134,7 +137,15 @@ pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> ApiResult {
             && filters.labels("label", &image.labels)
             && until.is_none_or(|until| image.created * 1_000 < until.0)
     });
-    Ok(docker_api::json(&images))
+    let with_virtual_size = |image: &ImageSummary| {
+        let mut shown = json!(image);
+        shown["VirtualSize"] = json!(image.size);
+        shown
+    };
+    Ok(match request.version() < (1, 44) {
+        true => docker_api::json(&images.iter().map(with_virtual_size).collect::<Value>()),
+        false => docker_api::json(&images),
+    })
 }
 
 /// Returns `true` if a pattern matches an image's whole name or the part before its tag. `*`
@@ -250,11 +261,12 @@ pub(super) fn check_platform(node: &Node, request: &ApiRequest) -> Result<(), Fa
     }
 }
 
-/// Written `linux/amd64`, or as Docker's command writes it in JSON; without a variant any is meant.
+/// Written `linux/amd64` or `amd64`, or as Docker's command writes it in JSON; without a variant any is meant.
 pub(super) fn is_platform(text: &str, architecture: &str) -> bool {
     let output: Value = serde_json::from_str(text).unwrap_or_default();
     let (os, wanted) = match (output["os"].as_str(), output["architecture"].as_str()) {
         (Some(os), Some(wanted)) => (os, wanted),
+        _ if !matches!(text, "" | "linux") && !text.contains('/') => ("linux", text),
         _ => {
             let mut parts = text.split('/');
             (parts.next().unwrap_or_default(), parts.next().unwrap_or(architecture))
@@ -419,6 +431,10 @@ pub(crate) async fn tag(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let repository = request.query.get("repo");
     let tag = request.query.get("tag");
     let name = if tag.is_empty() { repository.to_owned() } else { format!("{repository}:{tag}") };
+    if repository == "sha256" || name.starts_with("sha256:") {
+        let message = "refusing to create an ambiguous tag using digest algorithm as name";
+        return Err(Fault::new(ErrorCode::Invalid, message));
+    }
     let whole_name = parse_name(&name)?.to_string();
     node.runtime
         .images()
@@ -546,6 +562,9 @@ mod tests {
             ("linux/amd64", true),
             ("linux/x86_64", true),
             ("linux", true),
+            ("amd64", true),
+            ("arm64", false),
+            ("windows", false),
             (r#"{"architecture":"amd64","os":"linux"}"#, true),
             ("linux/arm64", false),
             (r#"{"architecture":"arm64","os":"linux"}"#, false),

@@ -71,6 +71,7 @@ pub(crate) async fn version(node: Arc<Node>, _: ApiRequest) -> ApiResult {
     let engine = details(&[
         ("ApiVersion", &api),
         ("Arch", &arch),
+        ("Experimental", "false"),
         ("GitCommit", commit),
         ("KernelVersion", &kernel),
         ("MinAPIVersion", &oldest),
@@ -113,6 +114,7 @@ pub(crate) async fn info(node: Arc<Node>, _: ApiRequest) -> ApiResult {
     let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
     let (swarm, warnings) = swarm(&node).await;
     let labels = node.options.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let cdi_dirs = node.runtime.options().cdi_dirs.iter();
     Ok(docker_api::json(&Info {
         id: node.options.id.clone(),
         containers: containers.len() as u64,
@@ -144,6 +146,8 @@ pub(crate) async fn info(node: Arc<Node>, _: ApiRequest) -> ApiResult {
         cpus: machine.cpus,
         mem_total: machine.memory_bytes,
         index_server_address: "https://index.docker.io/v1/".into(),
+        registry_config: registry_config(node.runtime.options()),
+        cdi_spec_dirs: cdi_dirs.map(|dir| dir.display().to_string()).collect(),
         docker_root_dir: node.options.data_dir.display().to_string(),
         name: node.options.hostname.clone(),
         labels,
@@ -157,6 +161,24 @@ pub(crate) async fn info(node: Arc<Node>, _: ApiRequest) -> ApiResult {
         metrics_address: node.options.metrics_addr.map(|at| at.to_string()).unwrap_or_default(),
         ..Info::default()
     }))
+}
+
+/// Go clients read this without checking for null.
+fn registry_config(options: &runtime::RuntimeOptions) -> serde_json::Value {
+    let (subnets, hosts): (Vec<&str>, Vec<&str>) =
+        options.insecure_registries.iter().map(String::as_str).partition(|it| it.contains('/'));
+    let index = |name: &str, is_hub: bool| {
+        let mirrors = if is_hub { &options.registry_mirrors[..] } else { &[] };
+        json!({ "Name": name, "Mirrors": mirrors, "Secure": is_hub, "Official": is_hub })
+    };
+    let mut indexes = json!({ "docker.io": index("docker.io", true) });
+    hosts.into_iter().for_each(|host| indexes[host] = index(host, false));
+    let subnets = [&["::1/128", "127.0.0.0/8"], &subnets[..]].concat();
+    json!({
+        "IndexConfigs": indexes,
+        "InsecureRegistryCIDRs": subnets,
+        "Mirrors": options.registry_mirrors,
+    })
 }
 
 pub(crate) fn is_running(state: &ContainerState) -> bool {
