@@ -121,14 +121,7 @@ fn with_flag_values(command: clap::Command) -> clap::Command {
 
 /// Returns a hint that names Shoal's counterpart of a Docker command.
 fn docker_command_hint(command: &str) -> Option<&'static str> {
-    Some(match command {
-        "images" => "use `shoal image ls`",
-        "pull" => "use `shoal image pull NAME`",
-        "load" | "save" | "tag" | "history" => "it is a subcommand of `shoal image`",
-        "rmi" => "use `shoal image rm NAME`",
-        "buildx" => "use `shoal build` or `shoal builder`",
-        _ => return None,
-    })
+    (command == "buildx").then_some("use `shoal build` or `shoal builder`")
 }
 
 /// The definitions of all commands.
@@ -220,11 +213,8 @@ mod tests {
     #[test]
     fn docker_commands_point_to_their_counterparts() {
         let build = BuildInfo { version: "0", commit: "0" };
-        for line in ["pull nginx", "images", "buildx build"] {
-            let words = ["shoal"].into_iter().chain(line.split_whitespace());
-            let error = command(build).try_get_matches_from(words).unwrap_err();
-            let wrong = error.get(ContextKind::InvalidSubcommand).unwrap().to_string();
-            assert!(docker_command_hint(&wrong).is_some(), "{line}: {wrong}");
-        }
+        let error = command(build).try_get_matches_from(["shoal", "buildx", "build"]).unwrap_err();
+        let wrong = error.get(ContextKind::InvalidSubcommand).unwrap().to_string();
+        assert!(docker_command_hint(&wrong).is_some(), "{wrong}");
     }
 }

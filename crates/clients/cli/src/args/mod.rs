@@ -92,6 +92,20 @@ pub(crate) enum Command {
     Common(container::Common),
     /// Create an image from a tar archive of a filesystem
     Import(image::import::Import),
+    /// List the images on this node
+    Images(image::Ls),
+    /// Pull an image from a registry to this node
+    Pull(image::Pull),
+    /// Remove images from this node
+    Rmi(image::Rm),
+    /// Add a name and tag to an image
+    Tag(image::Tag),
+    /// Save images to a tar archive
+    Save(image::Save),
+    /// Load images from a tar archive in Docker or OCI format
+    Load(image::Load),
+    /// Show the history of an image's layers
+    History(image::History),
     /// Open the cluster dashboard in your browser
     Ui(ui::Ui),
     /// Explain the state of a service, task or node, and how to fix any problem
@@ -119,7 +133,7 @@ pub(crate) enum Command {
     Version(system::VersionArgs),
     /// Print a shell completion script
     Completion(system::Completion),
-    /// Manage this node's disk usage, and prepare it for shutdown
+    /// Show this node's state and disk usage, and prepare it for shutdown
     #[command(subcommand)]
     System(system_disk::System),
 }
@@ -215,6 +229,24 @@ mod tests {
             let pruning = Line::try_parse_from(line.split(' ')).unwrap().pruning;
             let found: Vec<_> = pruning.filters().map(|(a, b)| format!("{a}={b}")).collect();
             assert_eq!((pruning.is_forced(), found.join(" ")), (forced, filters.into()), "{line}");
+        }
+    }
+
+    #[test]
+    fn dockers_short_commands_are_accepted() {
+        for line in [
+            "images -q app",
+            "pull -q app",
+            "rmi -f app",
+            "tag app other",
+            "save -o app.tar app",
+            "load -i app.tar",
+            "history app",
+            "system info",
+            "system events --since 1h",
+        ] {
+            let words = ["shoal"].into_iter().chain(line.split(' '));
+            Args::try_parse_from(words).unwrap_or_else(|error| panic!("{line}: {error}"));
         }
     }
 

@@ -62,6 +62,7 @@ pub(crate) async fn run(
 ) -> Result<(), CliError> {
     let host = Host::parse(&options.host)?;
     let connect = || client::connect(&host);
+    let on_image = async |command| image::run(&mut connect().await?, command).await;
     match command {
         Command::Daemon(_) => Err(CliError::failed("`shoal daemon` is not a client command")),
         Command::Completion(args) => system::completion(args.shell),
@@ -88,7 +89,9 @@ pub(crate) async fn run(
         Command::Explain(args) => explain::run(&mut connect().await?, &args).await,
         Command::Status(args) => status::run(&mut connect().await?, &args).await,
         Command::Alert(command) => alert::run(&mut connect().await?, command).await,
-        Command::Events(args) => events::run(&mut connect().await?, &args).await,
+        Command::Events(args) | Command::System(System::Events(args)) => {
+            events::run(&mut connect().await?, &args).await
+        }
         Command::Login(args) => login::run(&mut connect().await?, args).await,
         Command::Push(args) => push(&mut connect().await?, &args).await,
         Command::Search(args) => search(&mut connect().await?, &args).await,
@@ -102,9 +105,16 @@ pub(crate) async fn run(
             secret_and_config::run(&mut connect().await?, "config", command).await
         }
         Command::Volume(command) => volume::run(&mut connect().await?, command).await,
-        Command::Image(command) => image::run(&mut connect().await?, command).await,
+        Command::Image(command) => on_image(command).await,
+        Command::Images(args) => on_image(image::Command::Ls(args)).await,
+        Command::Pull(args) => on_image(image::Command::Pull(args)).await,
+        Command::Rmi(args) => on_image(image::Command::Rm(args)).await,
+        Command::Tag(args) => on_image(image::Command::Tag(args)).await,
+        Command::Save(args) => on_image(image::Command::Save(args)).await,
+        Command::Load(args) => on_image(image::Command::Load(args)).await,
+        Command::History(args) => on_image(image::Command::History(args)).await,
         Command::Network(command) => network::run(&mut connect().await?, command).await,
-        Command::Info(args) => {
+        Command::Info(args) | Command::System(System::Info(args)) => {
             system::info(&mut connect().await?, build, args.format.as_deref()).await
         }
     }

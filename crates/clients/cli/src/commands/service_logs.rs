@@ -247,8 +247,10 @@ pub(super) fn parse_time(name: &str, text: &str, now: Timestamp) -> Result<Times
     if text.is_empty() {
         return Ok(Timestamp::ZERO);
     }
-    if let Ok(seconds) = text.parse::<u64>() {
-        return Ok(Timestamp(seconds.saturating_mul(1_000)));
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
+    if let (Ok(seconds), Ok(_)) = (whole.parse::<u64>(), fraction.parse::<u64>()) {
+        let millis = format!("{fraction:0<3.3}").parse().unwrap_or(0);
+        return Ok(Timestamp(seconds.saturating_mul(1_000).saturating_add(millis)));
     }
     if let Ok(length) = parse_duration(text) {
         return Ok(now - length);
@@ -259,14 +261,15 @@ pub(super) fn parse_time(name: &str, text: &str, now: Timestamp) -> Result<Times
     })
 }
 
-/// Parses `2026-01-31`, optionally followed by `T12:00[:00]` and `Z` or an offset. The default zone
+/// Parses `2026-01-31`, optionally followed by `T12[:00[:00]]` and `Z` or an offset. The default zone
 /// is UTC. Unlike in RFC 3339, leading zeros are optional. Fractions of a second are ignored.
 fn parse_date(text: &str) -> Option<Timestamp> {
-    let (date, time) = text.split_once('T').unwrap_or((text, "00:00"));
+    let only_date = (text.strip_suffix('Z').unwrap_or(text), "00:00");
+    let (date, time) = text.split_once('T').unwrap_or(only_date);
     let (time, offset_minutes) = split_zone(time)?;
     let time = time.split_once('.').map_or(time, |(whole, _)| whole);
-    let format = if time.matches(':').count() == 1 { "%F %H:%M" } else { "%F %T" };
-    let local = DateTime::strptime(format, format!("{date} {time}")).ok()?;
+    let omitted = ":00".repeat(2_usize.saturating_sub(time.matches(':').count()));
+    let local = DateTime::strptime("%F %T", format!("{date} {time}{omitted}")).ok()?;
     let seconds = local.duration_since(DateTime::constant(1970, 1, 1, 0, 0, 0, 0)).as_secs();
     let seconds = seconds.checked_sub(offset_minutes * 60)?;
     Some(Timestamp(u64::try_from(seconds).ok()? * 1_000))
@@ -347,6 +350,10 @@ mod tests {
             ("", 0),
             ("10s", 990_000),
             ("60", 60_000),
+            ("60.5", 60_500),
+            ("60.123456789", 60_123),
+            ("1970-01-02Z", 86_400_000),
+            ("1970-01-01T10", 36_000_000),
             ("1970-01-02", 86_400_000),
             ("2026-11-22T18:59:59Z", 1_795_373_999_000),
             ("2026-11-22T19:59:59.5+01:00", 1_795_373_999_000),

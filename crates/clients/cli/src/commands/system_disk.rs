@@ -54,6 +54,10 @@ pub(crate) struct SystemPrune {
 pub(crate) enum System {
     /// Show disk usage
     Df(Df),
+    /// Stream events from this node and, on a manager, from the cluster
+    Events(super::events::Events),
+    /// Show information about this node and its swarm
+    Info(super::system::InfoArgs),
     /// Remove stopped containers and unused images, networks and build cache
     Prune(SystemPrune),
     /// Stop this node's containers and tasks in dependency order before the host shuts down
