@@ -127,7 +127,7 @@ pub(crate) async fn observe(
 }
 
 /// Leaves out the tasks of a global service that no update waits for: those on nodes that are down,
-/// and outdated ones on paused nodes.
+/// and outdated ones on nodes that accept no tasks.
 async fn drop_stranded(
     daemon: &mut Daemon,
     service: &Service,
@@ -135,12 +135,13 @@ async fn drop_stranded(
 ) -> Result<(), CliError> {
     let nodes: Vec<object::Node> = daemon.get("/nodes").await?;
     let nodes: BTreeMap<&str, &object::Node> = nodes.iter().map(|it| (&*it.id, it)).collect();
+    let is_over = service.update.as_ref().is_some_and(|it| it.completed > base::Timestamp::ZERO);
     tasks.retain(|seen| {
         let node = seen.task.node.and_then(|id| nodes.get(id.to_string().as_str()));
         let is_outdated = seen.task.revision != service.revision;
         let is_stranded = |node: &&object::Node| {
             node.status.state == "down"
-                || is_outdated && node.spec.availability == types::Availability::Pause
+                || is_outdated && (is_over || node.spec.availability == types::Availability::Pause)
         };
         seen.task.status.state.is_terminal() || !node.is_some_and(is_stranded)
     });

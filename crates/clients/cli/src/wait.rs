@@ -190,8 +190,9 @@ impl ConvergenceTracker {
             return None;
         }
         let is_idle = self.expects_run && !tasks.iter().any(|seen| seen.task.is_active());
-        reason(service, tasks, self.since)
-            .or_else(|| is_idle.then(|| "no node can run the job".to_owned()))
+        reason(service, tasks, self.since).or_else(|| {
+            is_idle.then(|| "the job has not completed, and no node runs it".to_owned())
+        })
     }
 }
 

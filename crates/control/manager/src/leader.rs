@@ -80,12 +80,16 @@ pub async fn unless_replaced<T>(
     call: impl Future<Output = T>,
     replaced: impl Future<Output = ()>,
 ) -> Option<T> {
+    let mut call = std::pin::pin!(call);
     tokio::select! {
         biased;
-        response = call => Some(response),
-        () = replaced => None,
+        response = &mut call => Some(response),
+        () = replaced => tokio::time::timeout(HANDOVER_GRACE, call).await.ok(),
     }
 }
+
+/// A leader that hands over is still there, and answers the requests that it has.
+const HANDOVER_GRACE: std::time::Duration = std::time::Duration::from_millis(250);
 
 /// The connections from this manager to the leader. Clones share them.
 #[derive(Clone)]

@@ -261,8 +261,8 @@ pub(super) fn parse_time(name: &str, text: &str, now: Timestamp) -> Result<Times
     })
 }
 
-/// Parses `2026-01-31`, optionally followed by `T12[:00[:00]]` and `Z` or an offset. The default zone
-/// is UTC. Unlike in RFC 3339, leading zeros are optional. Fractions of a second are ignored.
+/// Parses `2026-01-31`, optionally followed by `T12[:00[:00]]` and `Z` or an offset. The default
+/// zone is UTC. Unlike in RFC 3339, leading zeros are optional. Fractions of a second are ignored.
 fn parse_date(text: &str) -> Option<Timestamp> {
     let only_date = (text.strip_suffix('Z').unwrap_or(text), "00:00");
     let (date, time) = text.split_once('T').unwrap_or(only_date);

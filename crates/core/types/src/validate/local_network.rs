@@ -126,8 +126,8 @@ fn validate_complete(spec: &NetworkSpec) -> Result<(), Fault> {
     validate_aux_addresses(spec)
 }
 
-/// Validates and removes the options that only a local bridge has. Like Docker, it keeps keys outside
-/// Docker's namespace as notes.
+/// Validates and removes the options that only a local bridge has. Like Docker, it keeps keys
+/// outside Docker's namespace as notes.
 fn without_local_options(spec: &NetworkSpec) -> Result<NetworkSpec, Fault> {
     let mut rest = spec.clone();
     // A config-only network may be meant for another driver, whose options must not pass as notes.

@@ -261,7 +261,8 @@ pub(super) fn check_platform(node: &Node, request: &ApiRequest) -> Result<(), Fa
     }
 }
 
-/// Written `linux/amd64` or `amd64`, or as Docker's command writes it in JSON; without a variant any is meant.
+/// Written `linux/amd64` or `amd64`, or as Docker's command writes it in JSON; without a variant
+/// any is meant.
 pub(super) fn is_platform(text: &str, architecture: &str) -> bool {
     let output: Value = serde_json::from_str(text).unwrap_or_default();
     let (os, wanted) = match (output["os"].as_str(), output["architecture"].as_str()) {
