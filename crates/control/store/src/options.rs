@@ -128,6 +128,9 @@ impl StoreTuning {
             // The state is in memory, so a restarted leader must be re-elected to learn what is
             // committed.
             enable_leader_restore: Some(false),
+            // A manager that is restored from an older disk has lost entries either way. Without
+            // this, the leader would never send them again.
+            allow_log_reversion: Some(true),
             ..Config::default()
         };
         config.validate()

@@ -68,6 +68,33 @@ fn a_manager_that_lost_its_given_address_votes_again_after_one_command() {
 }
 
 #[test]
+fn a_manager_that_returns_with_an_older_disk_catches_up() {
+    let lab = joined(3, 0).unwrap();
+    let [first, second, restored] = lab.hosts() else { unreachable!() };
+    let swarm = restored.data_dir().join("swarm");
+    let older = lab.folder().join("older");
+    restored.stop().unwrap();
+    assert!(Command::new("cp").arg("-a").args([&swarm, &older]).status().unwrap().success());
+    restored.start().unwrap();
+    let label = |host: &Host, value: u32| {
+        let command = format!("node update --label-add value={value} self");
+        wait_until("a write", LONG, || host.run(&command).map(|_| true)).unwrap();
+    };
+    // With the second manager gone, each write needs the restored one.
+    second.stop().unwrap();
+    (1..5).for_each(|value| label(first, value));
+    second.start().unwrap();
+    wait_for_output(first, "status", "No problems.");
+    restored.kill().unwrap();
+    std::fs::rename(&swarm, lab.folder().join("newer")).unwrap();
+    std::fs::rename(older, swarm).unwrap();
+    restored.start().unwrap();
+    second.stop().unwrap();
+    label(restored, 5);
+    assert!(!first.log().contains("panicked"));
+}
+
+#[test]
 fn a_clone_is_rejected_and_stays_out_when_the_original_restarts() {
     let lab = booted(3).unwrap();
     let [manager, original, clone] = lab.hosts() else { unreachable!() };
