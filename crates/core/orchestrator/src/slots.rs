@@ -44,12 +44,14 @@ impl<'a> SlotView<'a> {
         running.or_else(|| self.surplus().filter(|task| may_run(task)).last())
     }
 
-    /// Tasks that were told to stop and have not reported that they did.
+    /// Tasks that were told to stop and have not reported that they did. A task that was never
+    /// assigned will not report anything.
     pub(crate) fn stopping(&self) -> impl Iterator<Item = &'a Arc<Task>> {
         self.tasks
             .iter()
             .copied()
             .filter(|t| t.desired > TaskState::Running && !t.status.state.is_terminal())
+            .filter(|t| t.status.state >= TaskState::Assigned)
     }
 
     /// The current task's container runs, or may run by now.

@@ -414,3 +414,20 @@ fn a_global_task_on_a_full_node_keeps_running_until_there_is_space() {
     let plan = decided(&text.replace("DISK", "full"));
     assert!(!plan.contains("shutdown") && plan.contains("node a"), "{plan}");
 }
+
+#[test]
+fn a_global_task_does_not_wait_for_a_predecessor_that_was_never_assigned() {
+    let text = "now 12:00:00
+         node a ready
+         service web global
+         change web image=nginx:2
+         update web updating since=11:59:58
+         task web.a STATE desired=shutdown rev=old age=2s
+         task web.a ready desired=ready age=1s";
+    let starts = |state: &str| {
+        let fixture = testkit::fixture(&text.replace("STATE", state));
+        let plan = super::plan(&fixture.view, fixture.now);
+        format!("{plan:?}").contains("SetDesiredState { desired: Running")
+    };
+    assert!(starts("pending") && !starts("running"));
+}
