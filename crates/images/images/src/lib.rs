@@ -36,6 +36,7 @@ mod pull_order;
 mod push;
 mod reference;
 mod save;
+mod spare_space;
 mod store;
 mod tar;
 mod transfer;

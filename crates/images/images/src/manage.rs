@@ -99,9 +99,13 @@ impl ImageStore {
                 if references.is_empty() {
                     removed = self.remove_image(&image.id, false).await;
                 }
-                if let Ok(removed) = removed {
-                    lines.extend(removed);
-                    bytes += image.size_bytes;
+                match removed {
+                    Ok(removed) => {
+                        lines.extend(removed);
+                        bytes += image.size_bytes;
+                    }
+                    Err(RuntimeError::Invalid { .. } | RuntimeError::ImageMissing { .. }) => {}
+                    Err(error) => return Err(error),
                 }
             }
             request_gc(&self.inner);

@@ -90,6 +90,7 @@ impl DiskStore {
             next_id: AtomicU64::new(0),
         };
         store.discard_unrecorded()?;
+        crate::spare_space::hold(data_dir);
         Ok(store)
     }
 
@@ -137,6 +138,7 @@ impl DiskStore {
     pub(crate) fn add_image(&self, image: StoredImage) -> Result<StoredImage, RuntimeError> {
         self.sync_files()?;
         let _change = self.lock_changes();
+        crate::spare_space::hold(&self.data_dir);
         let mut known = self.known();
         let mut changed = vec![known.merge(image)];
         let id = changed[0].id.clone();
@@ -170,6 +172,7 @@ impl DiskStore {
         in_use: impl Fn(&str) -> Option<crate::ImageUser>,
     ) -> Result<Vec<String>, RuntimeError> {
         let _change = self.lock_changes();
+        crate::spare_space::release_if_full(&self.data_dir);
         let missing =
             || RuntimeError::ImageMissing { reference: text.to_owned(), detail: String::new() };
         let mut image = self.find(text)?.ok_or_else(missing)?;

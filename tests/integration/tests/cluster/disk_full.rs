@@ -63,6 +63,18 @@ fn a_single_manager_on_a_full_disk_rejects_writes_and_serves_reads() {
 }
 
 #[test]
+fn an_image_can_be_pruned_from_a_full_disk() {
+    let lab = Lab::new(1).unwrap();
+    let host = lab.host(1);
+    let disk = SmallDisk::below(host, 64);
+    host.start().unwrap();
+    integration::load_image(&lab).unwrap();
+    disk.fill();
+    host.run("image prune --all --force").unwrap();
+    assert_eq!(host.run("image ls -q").unwrap(), "");
+}
+
+#[test]
 fn one_of_three_managers_on_a_full_disk_does_not_stop_the_cluster() {
     let lab = Lab::new(3).unwrap();
     let first = lab.host(1);
