@@ -64,13 +64,14 @@ fn quorum(view: &Snapshot, facts: &LiveFacts) -> Option<Problem> {
         return None;
     }
     let names: Vec<&str> = missing.iter().map(|node| node.hostname()).collect();
+    let effect = match left > total / 2 {
+        true => "so one more failure would lose the quorum",
+        false => "which is not a quorum",
+    };
     let problem = Problem::new(
         ProblemKind::QuorumAtRisk,
         Subject::cluster(),
-        format!(
-            "only {left} of {total} managers are reachable, so one more failure would lose the \
-             quorum"
-        ),
+        format!("the cluster is down to {left} of {total} managers, {effect}"),
         format!("bring back or replace {}", names.join(", ")),
     );
     Some(problem.caused_by(Some(last.id)))

@@ -120,7 +120,7 @@ impl ServiceCheck<'_> {
         let reason = reason.map(|reason| format!(": {}", reason.message)).or_else(|| {
             let waiting =
                 self.current_tasks().find(|task| task.status.state < TaskState::Running)?;
-            Some(format!(": a task is still {}", waiting.status.state.name()))
+            Some(format!(": a task has not started yet ({})", waiting.status.state.name()))
         });
         let reason = reason.unwrap_or_default();
         let message =

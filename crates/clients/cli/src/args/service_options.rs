@@ -352,7 +352,7 @@ pub(crate) enum RestartCondition {
 /// Options for waiting until a service has converged.
 #[derive(clap::Args, Debug, Clone, Default)]
 pub(crate) struct Waiting {
-    /// Return immediately, without waiting for the service to converge
+    /// Return immediately, without waiting for the change to take effect
     #[arg(short, long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", default_value = "false", action = ArgAction::Set)]
     #[arg(hide_default_value = true)]

@@ -50,7 +50,8 @@ pub(crate) struct Add {
     /// How long a problem must last before it is sent [default: 30s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     after: Option<Millis>,
-    /// Request the URL at this interval instead, so that a monitor notices when the cluster is gone
+    /// Send no problems, but request the URL at this interval, so that an outside monitor notices
+    /// when the cluster is gone
     #[arg(long, value_name = "INTERVAL", value_parser = parse_duration)]
     #[arg(conflicts_with_all = ["format", "after"])]
     heartbeat: Option<Millis>,
