@@ -103,9 +103,10 @@ impl<'a> Project<'a> {
         let inside = || self.run(Tool::Shoal, "exec shop-web-1 ls /src").out;
         self.write("src/skipped.tmp", "");
         // Keep rewriting the file, because there is no signal that the command has started
-        // watching.
+        // watching. Docker's plugin only syncs after half a second without changes.
         let copied = wait_until("the file to come", SHORT, || {
             self.write("src/page", "new");
+            std::thread::sleep(std::time::Duration::from_millis(700));
             Ok(inside() == "page\n")
         });
         fs::remove_file(self.dir.join("src/page")).unwrap();
