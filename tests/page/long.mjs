@@ -86,10 +86,13 @@ async function changes(page) {
   await confirm(page, 'node update --availability drain h2', /set to drain/);
   assert.equal(shoal('node inspect -f {{.Spec.Availability}} h2'), 'drain');
   await see(page, 'availability active → drain');
+  // A drained node that is down is not a problem.
+  shoal('node update --availability active h2');
   shoal('-H', `unix://${sockets[1]}`, 'swarm', 'leave');
   await go(page, '');
   await see(page, 'Node h2 has been down');
   await inspect(page, 'node-down');
+  await link(page, 'h2').click();
   await button(page, 'Remove h2').click();
   await confirm(page, 'node rm h2', /was removed/);
 }
