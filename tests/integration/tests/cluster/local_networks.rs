@@ -47,7 +47,8 @@ fn a_node_has_local_networks_even_outside_a_cluster() {
         &["network", "create", "-d", "macvlan", "-o", "parent=eth9", "x"],
         "no such interface",
     );
-    refused(host, &["network", "create", "-o", "colour=red", "x"], "unknown option colour");
+    let unknown = ["network", "create", "-o", "com.docker.network.colour=red", "x"];
+    refused(host, &unknown, "unknown option com.docker.network.colour");
     refused(host, &["network", "create", "-d", "overlay", "x"], "not a swarm manager");
     refused(host, &["network", "rm", "bridge"], "pre-defined network and cannot be removed");
     let macvlan = ["network", "create", "-d", "macvlan", "-o", "parent=eth0"];
