@@ -92,7 +92,7 @@ async function changes(page) {
   await go(page, '');
   await see(page, 'Node h2 has been down');
   await inspect(page, 'node-down');
-  await link(page, 'h2').click();
+  await link(page, 'View details').click();
   await button(page, 'Remove h2').click();
   await confirm(page, 'node rm h2', /was removed/);
 }
