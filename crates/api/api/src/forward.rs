@@ -9,12 +9,14 @@ use std::time::Duration;
 
 use docker_api::object::DEPLOY_HEADER;
 use docker_api::{ApiResult, Body, ErrorOrigin, error_response};
-use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
 use manager::leader::{
     FORWARD_ATTEMPTS_MAX, ForwardOutcome, LeaderLocation, leader_unreachable, replaced_meanwhile,
     unless_replaced,
 };
 use manager::{ClusterApi, Freshness, not_leader};
+use tokio::time::Instant;
+use tonic::codegen::Body as _;
 use types::limits::DEPLOY_ID_BYTES_MAX;
 use types::{ErrorCode, Fault};
 
@@ -25,11 +27,12 @@ use crate::router::{RouteMatch, RouteScope};
 /// Marks the response of a manager that has not carried out a request because it doesn't lead.
 pub(crate) const NOT_LEADER_HEADER: &str = "shoal-not-leader";
 /// The routes that make a single change, so that a rejected request has had no effect.
-const REPEATABLE_ROOTS: [&str; 4] = ["/services", "/secrets", "/configs", "/nodes"];
+const REPEATABLE_ROOTS: [&str; 6] =
+    ["/services", "/secrets", "/configs", "/nodes", "/networks/create", "/swarm/update"];
 const REPEATABLE_BYTES_MAX: u64 = 2 << 20;
-const WRITE_ATTEMPTS_MAX: usize = 4;
+/// How long a rejected write is repeated. A busy follower can take seconds to learn of a new leader.
+const WRITE_RETRY_MAX: Duration = Duration::from_secs(10);
 const WRITE_RETRY_PAUSE: Duration = Duration::from_millis(50);
-const LAST_ANSWER_WAIT: Duration = Duration::from_millis(500);
 
 /// Handles a client's request on a manager, forwarding it to the leader if necessary.
 pub(crate) async fn handle(
@@ -108,25 +111,32 @@ fn deploy_of(request: &Request<Body>) -> Result<String, Fault> {
 async fn write(cluster: &ClusterApi, found: &RouteMatch<'_>, request: Request<Body>) -> ApiResult {
     let pattern = found.route.pattern;
     let is_one_change = REPEATABLE_ROOTS.iter().any(|root| pattern.starts_with(root));
-    let length = match request.headers().get(header::CONTENT_LENGTH) {
-        Some(length) => length.to_str().ok().and_then(|length| length.parse::<u64>().ok()),
-        None => (request.method() == Method::DELETE).then_some(0),
-    };
+    let length = request.body().size_hint().exact();
     if !is_one_change || length.is_none_or(|length| length > REPEATABLE_BYTES_MAX) {
         return write_once(cluster, found, request).await;
     }
     let (head, body) = request.into_parts();
     let bytes = docker_api::read_body(body).await?;
     let copy = || Request::from_parts(head.clone(), docker_api::full(bytes.clone()));
-    for _ in 1..WRITE_ATTEMPTS_MAX {
-        match write_once(cluster, found, copy()).await {
-            Ok(response) if response.headers().contains_key(NOT_LEADER_HEADER) => {}
-            Err(fault) if is_redirection(&fault) => {}
-            result => return result,
+    repeat_while_redirected(|| write_once(cluster, found, copy())).await
+}
+
+async fn repeat_while_redirected<F>(attempt: impl Fn() -> F) -> ApiResult
+where
+    F: Future<Output = ApiResult>,
+{
+    let deadline = Instant::now() + WRITE_RETRY_MAX;
+    loop {
+        let result = attempt().await;
+        let is_redirected = match &result {
+            Ok(response) => response.headers().contains_key(NOT_LEADER_HEADER),
+            Err(fault) => is_redirection(fault),
+        };
+        if !is_redirected || Instant::now() >= deadline {
+            return result;
         }
         tokio::time::sleep(WRITE_RETRY_PAUSE).await;
     }
-    write_once(cluster, found, copy()).await
 }
 
 /// `true` if the request was not carried out, because another manager leads.
@@ -144,11 +154,7 @@ async fn write_once(
         LeaderLocation::NoLeader => return Err(not_leader(None)),
         LeaderLocation::Remote(address) => address,
     };
-    let replaced = async {
-        cluster.leader().wait_until_replaced(&address).await;
-        // A leader that hands over in an orderly way still answers what it has accepted.
-        tokio::time::sleep(LAST_ANSWER_WAIT).await;
-    };
+    let replaced = cluster.leader().wait_until_replaced(&address);
     match unless_replaced(cluster.leader().forward(&address, request), replaced).await {
         Some(ForwardOutcome::Answered(response)) => Ok(response),
         Some(ForwardOutcome::LegacyLeader(request))
@@ -180,4 +186,32 @@ fn clone_request(request: &Request<Body>) -> Request<Body> {
 /// `true` if the manager that was asked no longer leads.
 fn is_no_leader(response: &Response<Body>) -> bool {
     response.status() == StatusCode::SERVICE_UNAVAILABLE
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_is_repeated_until_a_slow_follower_learns_of_the_new_leader() {
+        let learned = Instant::now() + Duration::from_secs(3);
+        let attempt = || async move {
+            match Instant::now() >= learned {
+                true => Ok(Response::new(Body::default())),
+                false => Err(not_leader(Some("10.0.0.2:2377"))),
+            }
+        };
+        assert!(repeat_while_redirected(attempt).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_redirections_are_repeated_and_not_forever() {
+        let started = Instant::now();
+        assert!(repeat_while_redirected(|| async { Err(replaced_meanwhile()) }).await.is_err());
+        assert_eq!(started.elapsed(), Duration::ZERO);
+
+        let redirected = || async { Err(not_leader(Some("10.0.0.2:2377"))) };
+        assert!(repeat_while_redirected(redirected).await.is_err());
+        assert_eq!(started.elapsed(), WRITE_RETRY_MAX);
+    }
 }

@@ -89,7 +89,7 @@ pub async fn unless_replaced<T>(
 }
 
 /// A leader that hands over is still there, and answers the requests that it has.
-const HANDOVER_GRACE: std::time::Duration = std::time::Duration::from_millis(250);
+const HANDOVER_GRACE: Duration = Duration::from_millis(750);
 
 /// The connections from this manager to the leader. Clones share them.
 #[derive(Clone)]
