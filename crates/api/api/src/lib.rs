@@ -12,6 +12,7 @@ mod router;
 mod routes;
 mod server;
 mod socket;
+mod websocket;
 
 pub use connections::TlsPort;
 pub use server::ApiServer;

@@ -215,6 +215,7 @@ fn container_routes(table: RouteTable) -> RouteTable {
         .on(POST, "/containers/{}/kill", Container, Deploy, (control::kill, remote::forward))
         .on(POST, "/containers/{}/stop", Container, Deploy, (control::stop, remote::forward))
         .on(POST, "/containers/{}/attach", Container, Deploy, (attach::streams, remote::forward))
+        .on(GET, "/containers/{}/attach/ws", Here, Deploy, attach::websocket)
         .on(
             POST,
             "/containers/{}/resize",

@@ -21,6 +21,7 @@ mod response;
 mod serve;
 mod unread_body;
 
+pub use client::Transport;
 pub use client::{HttpConnection, SendError};
 pub use decode::{JsonError, decode_json, decode_value};
 pub use error::{ErrorOrigin, error_response, parse_error_response};

@@ -72,7 +72,13 @@ impl ApiRequest {
     /// The connection, when the client wants to write on it after the answer.
     #[must_use]
     pub fn hijack(&mut self) -> Option<Hijack> {
-        Hijack::from_request(&mut self.request)
+        Hijack::from_request(&mut self.request, false)
+    }
+
+    /// Like [`Self::hijack`], but a client that has input needn't ask for an upgrade.
+    #[must_use]
+    pub fn hijack_for_input(&mut self, has_input: bool) -> Option<Hijack> {
+        Hijack::from_request(&mut self.request, has_input)
     }
 
     /// The request itself, to be passed on.

@@ -20,6 +20,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
 
 use crate::client::Transport;
+use crate::hijack::Takeover;
 use crate::limits::{FIRST_BYTES_TIMEOUT, IDLE_MAX, KEEP_ALIVE};
 use crate::response::Body;
 use crate::unread_body::UnreadBody;
@@ -56,7 +57,9 @@ async fn serve_connection(mut stream: Box<dyn Transport>, answer: Handler) -> io
     let (head, is_http2) =
         timeout(FIRST_BYTES_TIMEOUT, sniff_protocol(&mut stream)).await.map_err(late)??;
     let stream = TokioIo::new(PeekedStream { head, stream });
+    let (takeovers, mut requested) = tokio::sync::mpsc::channel::<Takeover>(1);
     let service = service_fn(move |request: Request<Incoming>| {
+        let takeovers = takeovers.clone();
         // HTTP/2 can close a single stream, so it needs no draining.
         let rest = (request.version() != Version::HTTP_2).then(UnreadBody::default);
         let responded = answer(match &rest {
@@ -64,7 +67,11 @@ async fn serve_connection(mut stream: Box<dyn Transport>, answer: Handler) -> io
             None => request.map(|body| body.map_err(Into::into).boxed_unsync()),
         });
         async move {
-            let response = responded.await;
+            let mut response = responded.await;
+            if let Some(takeover) = response.extensions_mut().remove::<Takeover>() {
+                let _ = takeovers.send(takeover).await;
+                return std::future::pending().await;
+            }
             if let Some(rest) = rest.filter(|_| response.status().as_u16() >= 200) {
                 rest.drain().await;
             }
@@ -79,12 +86,22 @@ async fn serve_connection(mut stream: Box<dyn Transport>, answer: Handler) -> io
             .serve_connection(stream, service)
             .await
     } else {
-        http1::Builder::new()
+        let mut connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(IDLE_MAX)
             .serve_connection(stream, service)
-            .with_upgrades()
-            .await
+            .with_upgrades();
+        tokio::select! {
+            biased;
+            Some(takeover) = requested.recv() => {
+                if let Some(parts) = connection.into_parts() {
+                    let stream = PeekedStream { head: parts.read_buf, stream: parts.io.into_inner() };
+                    takeover.hand_over(Box::new(stream));
+                }
+                Ok(())
+            }
+            served = &mut connection => served,
+        }
     };
     served.map_err(io::Error::other)
 }

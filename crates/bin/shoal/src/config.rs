@@ -2,13 +2,19 @@
 //!
 //! Flags override the file. An unknown field in the file is an error that names the field.
 
-use std::net::SocketAddr;
+mod defaults;
+pub(crate) mod docker;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use cli::{DaemonArgs, Encryption, LogFormat};
 use datapath::EncryptionMode;
+use ipnet::{Ipv4Net, Ipv6Net};
 use serde::Deserialize;
+use types::daemon::{AddressPool, ContainerDefaults, NetworkDefaults};
 
 const FILE_DEFAULT: &str = "/etc/shoal/shoal.toml";
 /// The CDI specification's directories for installed and for generated files.
@@ -26,7 +32,7 @@ struct ConfigFile {
     log_level: Option<String>,
     log_format: Option<String>,
     /// Engine labels of this node, for constraints.
-    labels: Option<std::collections::BTreeMap<String, String>>,
+    labels: Option<BTreeMap<String, String>>,
     /// Such as `gpu=UUID` or `ssd=4`; docker's `node-generic-resources`.
     node_generic_resources: Option<Vec<String>>,
     /// Registries that are spoken to without TLS.
@@ -58,6 +64,31 @@ struct ConfigFile {
     tlscacert: Option<PathBuf>,
     tlscert: Option<PathBuf>,
     tlskey: Option<PathBuf>,
+    /// `true` if Docker's socket path should lead to this daemon while it is unused.
+    docker_socket: Option<bool>,
+    /// The subnet that connects the host to the routing mesh.
+    mesh_subnet: Option<Ipv4Net>,
+    // The remaining settings mean the same as in Docker's `daemon.json`.
+    bip: Option<Ipv4Net>,
+    fixed_cidr: Option<Ipv4Net>,
+    ipv6: Option<bool>,
+    fixed_cidr_v6: Option<Ipv6Net>,
+    icc: Option<bool>,
+    mtu: Option<u32>,
+    ip: Option<std::net::Ipv4Addr>,
+    default_address_pools: Option<Vec<AddressPool>>,
+    default_network_opts: Option<defaults::NetworkOptions>,
+    host_gateway_ip: Option<IpAddr>,
+    dns: Option<Vec<IpAddr>>,
+    dns_search: Option<Vec<String>>,
+    dns_opts: Option<Vec<String>>,
+    log_driver: Option<String>,
+    log_opts: Option<BTreeMap<String, String>>,
+    default_ulimits: Option<BTreeMap<String, defaults::Limit>>,
+    default_shm_size: Option<String>,
+    default_cgroupns_mode: Option<String>,
+    default_ipc_mode: Option<String>,
+    init: Option<bool>,
 }
 
 /// The configuration file, with the flags applied.
@@ -83,32 +114,28 @@ pub(crate) struct DaemonConfig {
     pub metrics_addr: Option<SocketAddr>,
     /// Where clients are served over TLS.
     pub api: Option<(SocketAddr, pki::ClientTlsFiles)>,
+    pub docker_socket: bool,
+    pub networks: NetworkDefaults,
+    pub containers: ContainerDefaults,
 }
 
 impl DaemonConfig {
     /// Reads the file and lays the arguments over it.
     pub(crate) fn load(args: &DaemonArgs) -> Result<Self> {
-        let file = read_file(args.config.as_deref())?;
+        Self::new(args, read_file(args.config.as_deref())?)
+    }
+
+    fn new(args: &DaemonArgs, file: ConfigFile) -> Result<Self> {
+        let networks = defaults::for_networks(&file)?;
+        let containers = defaults::for_containers(&file)?;
         let log_format = match (args.log_format, file.log_format.as_deref()) {
             (Some(format), _) => format,
             (None, None | Some("text")) => LogFormat::Text,
             (None, Some("json")) => LogFormat::Json,
             (None, Some(other)) => bail!("log_format: `{other}` is not valid: use text or json"),
         };
-        let raft_timing = match file.raft_timing.as_deref() {
-            None | Some("lan") => store::RaftTiming::LAN,
-            Some("wan") => store::RaftTiming::WAN,
-            Some(other) => bail!("raft_timing: `{other}` is not valid: use lan or wan"),
-        };
-        let encryption = match (args.encryption, file.encryption.as_deref()) {
-            (Some(Encryption::Auto), _) | (None, None | Some("auto")) => EncryptionMode::Auto,
-            (Some(Encryption::UserSpace), _) | (None, Some("user-space")) => {
-                EncryptionMode::UserSpace
-            }
-            (None, Some(other)) => {
-                bail!("encryption: `{other}` is not valid: use auto or user-space")
-            }
-        };
+        let raft_timing = parse_raft_timing(file.raft_timing.as_deref())?;
+        let encryption = parse_encryption(args.encryption, file.encryption.as_deref())?;
         let hostname = match args.hostname.clone().or(file.hostname) {
             Some(hostname) => hostname,
             None => host_name()?,
@@ -129,7 +156,12 @@ impl DaemonConfig {
             |path: PathBuf| std::path::absolute(&path).context("--data-dir or --run-dir");
         let data_dir = args.data_dir.clone().or(file.data_dir);
         let run_dir = args.run_dir.clone().or(file.run_dir);
+        // A daemon with another run directory is usually not the host's only one.
+        let is_usual = run_dir.as_deref().is_none_or(|dir| dir == Path::new(RUN_DIR_DEFAULT));
         Ok(Self {
+            docker_socket: file.docker_socket.unwrap_or(is_usual),
+            networks,
+            containers,
             data_dir: absolute(data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into()))?,
             run_dir: absolute(run_dir.unwrap_or_else(|| RUN_DIR_DEFAULT.into()))?,
             hostname,
@@ -154,6 +186,24 @@ impl DaemonConfig {
             metrics_addr: metrics_addr(args.metrics_addr.as_deref(), file.metrics_addr.as_deref())?,
             api,
         })
+    }
+}
+
+fn parse_raft_timing(text: Option<&str>) -> Result<store::RaftTiming> {
+    match text {
+        None | Some("lan") => Ok(store::RaftTiming::LAN),
+        Some("wan") => Ok(store::RaftTiming::WAN),
+        Some(other) => bail!("raft_timing: `{other}` is not valid: use lan or wan"),
+    }
+}
+
+fn parse_encryption(argument: Option<Encryption>, file: Option<&str>) -> Result<EncryptionMode> {
+    match (argument, file) {
+        (Some(Encryption::Auto), _) | (None, None | Some("auto")) => Ok(EncryptionMode::Auto),
+        (Some(Encryption::UserSpace), _) | (None, Some("user-space")) => {
+            Ok(EncryptionMode::UserSpace)
+        }
+        (None, Some(other)) => bail!("encryption: `{other}` is not valid: use auto or user-space"),
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Containers keep running when the daemon exits.
 
+use std::io::Write as _;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
@@ -16,6 +17,7 @@ use tracing_subscriber::EnvFilter;
 
 use crate::BUILD;
 use crate::config::DaemonConfig;
+use crate::docker_socket::DockerSocketLink;
 use crate::instance::{Instance, id_source};
 
 /// The most tokio worker threads. The Raft log has a thread of its own.
@@ -26,7 +28,15 @@ const BLOCKING_WORK_LIMIT: std::time::Duration = std::time::Duration::from_secs(
 
 /// Runs the daemon until it is told to stop.
 pub(crate) fn main(args: &DaemonArgs) -> Result<()> {
+    if let Some(path) = &args.convert {
+        let text = crate::config::docker::convert_file(path, args)?;
+        return Ok(std::io::stdout().write_all(text.as_bytes())?);
+    }
     let config = DaemonConfig::load(args)?;
+    if args.validate {
+        log_filter(&config)?;
+        return Ok(writeln!(std::io::stdout(), "configuration OK")?);
+    }
     log_to_stderr(&config)?;
     rustls::crypto::ring::default_provider()
         .install_default()
@@ -68,6 +78,7 @@ async fn run(mut config: DaemonConfig, kept: api::InheritedSocket) -> Result<()>
     let socket_path = config.run_dir.join(runtime::API_SOCKET);
     let listener = api::bind(&socket_path, kept)?;
     let is_kept = api::store_with_systemd(&listener);
+    let link = config.docker_socket.then(|| DockerSocketLink::create(&socket_path)).flatten();
     let remote_exec = config.remote_exec;
     let builds = config.builds;
     let ids = SharedIds::new(id_source()?);
@@ -99,6 +110,7 @@ async fn run(mut config: DaemonConfig, kept: api::InheritedSocket) -> Result<()>
     node.membership.release_all().await;
     if !is_kept {
         let _ = std::fs::remove_file(&socket_path);
+        link.into_iter().for_each(DockerSocketLink::remove);
     }
     drop(instance);
     Ok(())
@@ -114,6 +126,7 @@ fn runtime_options(config: &DaemonConfig, instance: &Instance) -> Result<runtime
         insecure_registries: config.insecure_registries.clone(),
         registry_mirrors: config.registry_mirrors.clone(),
         cdi_dirs: config.cdi_spec_dirs.clone(),
+        defaults: config.containers.clone(),
     })
 }
 
@@ -125,6 +138,7 @@ fn network_options(config: &DaemonConfig, instance: &Instance) -> node_network::
         instance: instance.id.clone(),
         encryption: config.encryption,
         build: format!("{}-{}", BUILD.version, BUILD.commit),
+        defaults: config.networks.clone(),
     }
 }
 
@@ -165,9 +179,13 @@ async fn report_ready_and_wait_for_stop() -> Result<()> {
     Ok(())
 }
 
+fn log_filter(config: &DaemonConfig) -> Result<EnvFilter> {
+    EnvFilter::try_new(crate::log_filter::directives(&config.log_level))
+        .with_context(|| format!("--log-level: `{}`", config.log_level))
+}
+
 fn log_to_stderr(config: &DaemonConfig) -> Result<()> {
-    let filter = EnvFilter::try_new(crate::log_filter::directives(&config.log_level))
-        .with_context(|| format!("--log-level: `{}`", config.log_level))?;
+    let filter = log_filter(config)?;
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     match config.log_format {
         LogFormat::Text => log.with_ansi(false).init(),

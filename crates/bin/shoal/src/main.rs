@@ -8,6 +8,8 @@ mod config;
 #[cfg(feature = "daemon")]
 mod daemon;
 #[cfg(feature = "daemon")]
+mod docker_socket;
+#[cfg(feature = "daemon")]
 mod instance;
 #[cfg(feature = "daemon")]
 mod log_filter;

@@ -50,7 +50,11 @@ impl ContainerBackend for ContainerRuntime {
         // GC must not remove the layers before the container holds them.
         let kept = self.inner.images.pause_gc().await;
         let inner = Arc::clone(&self.inner);
-        let config = config.clone();
+        let mut config = config.clone();
+        let defaults = &self.options().defaults;
+        let ulimits = defaults.missing_ulimits(&config.spec.ulimits);
+        config.spec.ulimits.extend(ulimits);
+        config.spec.init = config.spec.init.or(defaults.init.then_some(true));
         blocking("cannot create the container", move || {
             let _kept = kept;
             create::create(&inner, &config)

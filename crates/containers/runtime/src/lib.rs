@@ -50,6 +50,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+pub use crate::spec::docker_paths::has_substitute;
+pub use crate::spec::mounts::default_propagation;
 use futures::future::BoxFuture;
 pub use images::DiskUsage;
 pub use images::{ImageOffer, NewImage, OfferedLayer, PushItem};
@@ -109,6 +111,7 @@ pub struct RuntimeOptions {
     pub registry_mirrors: Vec<String>,
     /// The directories with CDI files. Later ones take precedence.
     pub cdi_dirs: Vec<PathBuf>,
+    pub defaults: types::daemon::ContainerDefaults,
 }
 
 impl RuntimeOptions {

@@ -20,6 +20,7 @@
 pub mod cgroup;
 pub mod executor;
 pub mod files;
+mod hard_links;
 pub mod launch;
 pub mod logfile;
 pub mod oci;

@@ -20,6 +20,7 @@ use safefs::Root;
 use safefs::{Cursor, Mounts, Step, TreeError, Walk, names};
 
 use crate::executor::os_text;
+use crate::hard_links::HardLinks;
 use crate::launch::{ImageMount, SharedSource, VolumeSetup};
 use crate::process::ProcessIdentity;
 use crate::sys;
@@ -130,7 +131,16 @@ fn fill(root: &Root, volume: &VolumeSetup) -> io::Result<()> {
     let lock = File::open(holder)?;
     lock.lock()?;
     ignore_missing(fs::remove_file(holder.join(OLD_MARK)))?;
-    let into: OwnedFd = File::open(&volume.path)?.into();
+    let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY;
+    let into = match Root::open(&volume.path)?.open_at(&Path::new(".").join(&volume.subpath), flags)
+    {
+        Ok(into) => into,
+        // A subpath that is a file needs no filling, and mounting reports one that is missing.
+        Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR)) => {
+            return Ok(());
+        }
+        Err(error) => return Err(error),
+    };
     safefs::remove_at(&into, COPYING.as_ref())?;
     match open_dir(&into, COPIED) {
         Ok(copied) => return move_into_place(&copied, &into),
@@ -141,7 +151,6 @@ fn fill(root: &Root, volume: &VolumeSetup) -> io::Result<()> {
     if !names(&into)?.is_empty() {
         return Ok(());
     }
-    let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY;
     let from = match root.open_at(&volume.target, flags) {
         Ok(from) => from,
         // The image has nothing there, or a file.
@@ -215,6 +224,7 @@ fn move_into_place(copied: &OwnedFd, into: &OwnedFd) -> io::Result<()> {
 fn copy_below(from: &OwnedFd, into: &OwnedFd) -> io::Result<()> {
     let mut source = Walk::new(from, Mounts::Enter)?;
     let mut target = Cursor::new(into, Mounts::Refuse)?;
+    let mut links = HardLinks::default();
     while let Some(step) = source.step()? {
         let name = match step {
             Step::Entry(name) => {
@@ -225,8 +235,8 @@ fn copy_below(from: &OwnedFd, into: &OwnedFd) -> io::Result<()> {
                     if !(source.enter(&name)? && target.enter(&name)?) {
                         return Err(replaced(&name));
                     }
-                } else {
-                    copy_entry(&fd, &like, target.dir(), &name)?;
+                } else if !links.link(&like, target.dir(), &name)? {
+                    links.remember(&like, copy_entry(&fd, &like, target.dir(), &name)?);
                 }
                 name
             }
@@ -246,9 +256,14 @@ fn copy_below(from: &OwnedFd, into: &OwnedFd) -> io::Result<()> {
     Ok(())
 }
 
-/// Copies anything but a directory.
-fn copy_entry(from: &OwnedFd, like: &FileStat, into: &OwnedFd, name: &OsStr) -> io::Result<()> {
-    match safefs::kind(like) {
+/// Copies anything but a directory, and returns the copy.
+fn copy_entry(
+    from: &OwnedFd,
+    like: &FileStat,
+    into: &OwnedFd,
+    name: &OsStr,
+) -> io::Result<OwnedFd> {
+    let copy = match safefs::kind(like) {
         SFlag::S_IFREG => {
             let mut original = safefs::open_regular(from, OFlag::empty())?;
             let mut copy = safefs::create_file(into, name)?;
@@ -256,13 +271,14 @@ fn copy_entry(from: &OwnedFd, like: &FileStat, into: &OwnedFd, name: &OsStr) -> 
             let copy = OwnedFd::from(copy);
             copy_metadata(&copy, like)?;
             // Set these after the owner, because changing the owner clears file capabilities.
-            sys::copy_xattrs(&original.into(), &copy)
+            sys::copy_xattrs(&original.into(), &copy)?;
+            return Ok(copy);
         }
-        SFlag::S_IFLNK => {
-            copy_metadata(&safefs::create_symlink(into, name, &readlinkat(from, "")?)?, like)
-        }
-        kind => copy_metadata(&safefs::create_node(into, name, kind, like.st_rdev)?, like),
-    }
+        SFlag::S_IFLNK => safefs::create_symlink(into, name, &readlinkat(from, "")?)?,
+        kind => safefs::create_node(into, name, kind, like.st_rdev)?,
+    };
+    copy_metadata(&copy, like)?;
+    Ok(copy)
 }
 
 fn replaced(name: &OsStr) -> io::Error {

@@ -25,6 +25,7 @@ impl Supervisor {
         name: &str,
         mut request: CreateRequest,
     ) -> Result<(String, Vec<String>), Fault> {
+        request::apply_daemon_defaults(&mut request.host, &self.runtime().options().defaults);
         let mut warnings = request::check(&mut request, &self.runtime().host_features())?;
         let id = self.0.ids.generate().to_string();
         let mut settings = self.resolve(&id, request).await?;
@@ -63,8 +64,16 @@ impl Supervisor {
         for name in [&host.pid_mode, &host.ipc_mode].into_iter().filter_map(|m| container_in(m)) {
             find(self.runtime(), name).map_err(|fault| invalid(fault.message))?;
         }
-        let mounts = mounts::resolve(&config, &host, self.mounts_from(&host.volumes_from)?)?;
+        let mut mounts = mounts::resolve(&config, &host, self.mounts_from(&host.volumes_from)?)?;
         host.mounts.iter().try_for_each(check_bind_source)?;
+        for point in mounts.iter_mut().filter(|point| point.mount.kind == MountKind::Bind) {
+            let data_dir = &self.runtime().options().data_dir;
+            let default = runtime::default_propagation(&point.mount.source, data_dir);
+            let options = point.mount.bind.get_or_insert_default();
+            if options.propagation.is_empty() && default != "rprivate" {
+                default.clone_into(&mut options.propagation);
+            }
+        }
         let mut settings = ContainerSettings {
             image_id: image.id,
             config,
@@ -166,6 +175,14 @@ impl Supervisor {
             let other = find(self.runtime(), name).map_err(|reason| {
                 invalid(format!("could not get container for {name}: {reason}"))
             })?;
+            if self.get(&other.id).is_some_and(|other| other.settings().host.network_mode == "host")
+            {
+                return Err(invalid(
+                    "conflicting options: host type networking can't be used with links. This \
+                     would result in undefined behavior"
+                        .to_owned(),
+                ));
+            }
             settings.links.push(ContainerLink { container: other.id, alias: alias.to_owned() });
         }
         Ok(())
@@ -221,7 +238,8 @@ impl Supervisor {
 /// Unlike `-v`, `--mount` creates a missing directory only on request.
 fn check_bind_source(mount: &types::Mount) -> Result<(), Fault> {
     let is_made = mount.bind.as_ref().is_some_and(|bind| bind.create_mountpoint);
-    if mount.kind != MountKind::Bind || is_made || Path::new(&mount.source).exists() {
+    let exists = Path::new(&mount.source).exists() || runtime::has_substitute(&mount.source);
+    if mount.kind != MountKind::Bind || is_made || exists {
         return Ok(());
     }
     Err(mounts::invalid_mount(mount, &format!("bind source path does not exist: {}", mount.source)))

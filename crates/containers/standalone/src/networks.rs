@@ -5,7 +5,7 @@
 
 use docker_api::object::create::EndpointSettings;
 use interfaces::network::NetworkSandbox;
-use node_network::{EndpointInfo, KnownNetwork, StandaloneNetwork};
+use node_network::{EndpointInfo, KnownNetwork, NamespaceReset, StandaloneNetwork};
 use types::{ErrorCode, Fault, container_id_for_name};
 
 use crate::errors::{self, check_rules, failed};
@@ -127,7 +127,7 @@ impl Supervisor {
         container: &StandaloneContainer,
         settings: &mut ContainerSettings,
     ) -> Result<(), Fault> {
-        let hosts = self.attach_network(container, settings).await?.hosts;
+        let hosts = self.attach_network(container, settings, NamespaceReset::Keep).await?.hosts;
         self.runtime().set_hosts(&container.id, &hosts).await.map_err(errors::from_runtime)
     }
 
@@ -136,8 +136,9 @@ impl Supervisor {
         &self,
         container: &StandaloneContainer,
         settings: &mut ContainerSettings,
+        reset: NamespaceReset,
     ) -> Result<NetworkSandbox, Fault> {
-        let wanted = self.network_config(&container.id, settings)?;
+        let wanted = StandaloneNetwork { reset, ..self.network_config(&container.id, settings)? };
         let setup = self.networks().attach_standalone(&wanted).await?;
         container.publish(|now| now.attached = true);
         let all = self.endpoint_facts(container);
@@ -147,6 +148,22 @@ impl Supervisor {
             }
         }
         Ok(setup)
+    }
+
+    /// Decides how a new run gets rid of what the previous one did to its network.
+    pub(crate) fn reset_for_run(&self, container: &StandaloneContainer) -> NamespaceReset {
+        if !container.snapshot().attached {
+            return NamespaceReset::Keep;
+        }
+        let others: Vec<_> = self.0.containers.lock().values().cloned().collect();
+        let is_shared = others.iter().any(|other| {
+            let settings = other.settings();
+            let owner = settings.network_of().map(|name| crate::find(self.runtime(), name));
+            // If the name no longer resolves, it may have been this container's before a rename.
+            owner.is_some_and(|owner| owner.ok().is_none_or(|owner| owner.id == container.id))
+                && self.has_process(&other.id)
+        });
+        if is_shared { NamespaceReset::Clear } else { NamespaceReset::Replace }
     }
 
     pub(crate) async fn release_network(&self, container: &StandaloneContainer) {
@@ -195,6 +212,8 @@ impl Supervisor {
             ports,
             hosts: settings.host.extra_hosts.to_vec(),
             dns: spec::dns(&settings.host),
+            may_nest: settings.host.privileged,
+            reset: NamespaceReset::Keep,
         })
     }
 

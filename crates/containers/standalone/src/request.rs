@@ -9,12 +9,14 @@ pub(crate) mod mounts;
 pub mod ports;
 pub(crate) mod resources;
 
+use std::mem::take;
+
 use base::Millis;
 use docker_api::object::create::{ContainerCreateConfig, CreateRequest, HostConfig, RestartPolicy};
 use runtime::HostFeatures;
 use types::{Capability, Fault, REMOTE_LOG_DRIVERS, TaskSpec, limits};
 
-pub use defaults::{image_config, merge_config};
+pub use defaults::{apply_daemon_defaults, image_config, merge_config};
 
 use crate::errors::{check_rules, invalid};
 use crate::settings::container_in;
@@ -28,10 +30,11 @@ pub fn check(request: &mut CreateRequest, features: &HostFeatures) -> Result<Vec
     let CreateRequest { config, host, endpoints } = request;
     check_config(config)?;
     check_unsupported(host)?;
+    let mut warnings = discard_unused(host);
     check_modes(host)?;
     check_network_mode(config, host)?;
     check_restart_policy(&host.restart_policy)?;
-    let mut warnings = resources::check(host, features)?;
+    warnings.extend(resources::check(host, features)?);
     defaults::fill_host(host, features);
     check_host(host)?;
     check_logs(host)?;
@@ -45,6 +48,18 @@ pub fn check(request: &mut CreateRequest, features: &HostFeatures) -> Result<Vec
         warnings.push("Published ports are discarded when using host network mode".to_owned());
     }
     Ok(warnings)
+}
+
+/// Checks that a container can be created with the daemon's defaults.
+///
+/// # Errors
+/// Describes the first default that is wrong.
+pub fn check_defaults(defaults: &types::daemon::ContainerDefaults) -> Result<(), Fault> {
+    let mut host = HostConfig::default();
+    apply_daemon_defaults(&mut host, defaults);
+    check_modes(&host)?;
+    check_logs(&host)?;
+    check_as_task(&host)
 }
 
 /// Docker's clients send a negative number for no limit.
@@ -111,26 +126,34 @@ fn check_config(config: &ContainerCreateConfig) -> Result<(), Fault> {
     }
 }
 
-/// Rejects fields that Shoal does not support.
+/// Rejects fields that Shoal does not support, and that a container can't do without.
 pub(crate) fn check_unsupported(host: &HostConfig) -> Result<(), Fault> {
-    let windows = "is only supported on Windows";
     let realtime = "real-time scheduling is not supported";
-    let kernel_memory = "kernel memory limits are no longer supported: use Memory";
     let has_options = host.device_requests.iter().any(|item| !item.options.is_empty());
     let fields = [
-        ("CpuCount", host.cpu_count != 0, windows),
-        ("CpuPercent", host.cpu_percent != 0, windows),
-        ("IOMaximumIOps", host.io_maximum_iops != 0, windows),
-        ("IOMaximumBandwidth", host.io_maximum_bandwidth != 0, windows),
         ("CpuRealtimePeriod", host.cpu_realtime_period != 0, realtime),
         ("CpuRealtimeRuntime", host.cpu_realtime_runtime != 0, realtime),
-        ("KernelMemory", host.kernel_memory != 0, kernel_memory),
-        ("KernelMemoryTCP", host.kernel_memory_tcp != 0, kernel_memory),
-        ("Cgroup", !host.cgroup.is_empty(), "is not supported: use CgroupParent"),
         ("DeviceRequests.Options", has_options, "device driver options are not supported"),
     ];
     let given = fields.into_iter().find(|(_, is_given, _)| *is_given);
     given.map_or(Ok(()), |(field, _, reason)| Err(Fault::invalid(field, reason)))
+}
+
+/// Clears the fields that have no effect in Docker on Linux either, and returns a warning for each.
+pub(crate) fn discard_unused(host: &mut HostConfig) -> Vec<String> {
+    let windows = "it only applies to Windows";
+    let kernel_memory = "Linux no longer limits kernel memory separately";
+    let fields = [
+        ("CpuCount", take(&mut host.cpu_count) != 0, windows),
+        ("CpuPercent", take(&mut host.cpu_percent) != 0, windows),
+        ("IOMaximumIOps", take(&mut host.io_maximum_iops) != 0, windows),
+        ("IOMaximumBandwidth", take(&mut host.io_maximum_bandwidth) != 0, windows),
+        ("KernelMemory", take(&mut host.kernel_memory) != 0, kernel_memory),
+        ("KernelMemoryTCP", take(&mut host.kernel_memory_tcp) != 0, kernel_memory),
+        ("Cgroup", !take(&mut host.cgroup).is_empty(), "use CgroupParent instead"),
+    ];
+    let given = fields.into_iter().filter(|(_, is_given, _)| *is_given);
+    given.map(|(field, _, reason)| format!("{field} is ignored: {reason}.")).collect()
 }
 
 fn check_modes(host: &HostConfig) -> Result<(), Fault> {

@@ -56,7 +56,8 @@ impl Supervisor {
         self.join_namespaces(&mut settings, &mut config)?;
         if config.network_of.is_none() {
             self.check_links(&settings)?;
-            let setup = self.attach_network(container, &mut settings).await;
+            let reset = self.reset_for_run(container);
+            let setup = self.attach_network(container, &mut settings, reset).await;
             let setup = setup.map_err(with_step("failed to set up container networking"))?;
             let inner = &mut config.container;
             inner.netns = setup.netns;
@@ -158,8 +159,7 @@ impl Supervisor {
         self.emit_mounts(container, "unmount");
         let settings = ContainerSettings { record, ..container.draft() };
         let released = async {
-            // A restart keeps the namespace, and with it the address and the containers that share
-            // it.
+            // A restart keeps the addresses and ports, and the containers that share the namespace.
             if settings.record.goal != ContainerGoal::Running {
                 self.release_network(container).await;
             }

@@ -116,6 +116,12 @@ pub mod set {
     /// Maps a port that is published on one address to the mesh address that serves it.
     pub const BOUND4: &str = "bound4";
     pub const BOUND6: &str = "bound6";
+    /// Map a port on all of the host's addresses to a container on a bridge.
+    pub const BRIDGED4: &str = "bridged4";
+    pub const BRIDGED6: &str = "bridged6";
+    /// The same for a port on one address.
+    pub const BRIDGED_AT4: &str = "bridged_at4";
+    pub const BRIDGED_AT6: &str = "bridged_at6";
     /// Shoal's bridges on the host. The next sets hold the internal bridges, the masqueraded ones,
     /// and each bridge paired with itself.
     pub const BRIDGES: &str = "bridges";

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use ipnet::{IpNet, Ipv6Net};
+use types::daemon::AddressPool;
 use types::{
     ErrorCode, Fault, IpFamily, LocalNetwork, NetworkDriver, NetworkSpec, Subnet, nets_overlap,
 };
@@ -32,6 +33,8 @@ pub struct UsedSubnets<'a> {
     pub routes: Vec<(IpNet, String)>,
     /// The /48 that IPv6 subnets are allocated from.
     pub v6: Ipv6Net,
+    /// The administrator's address pools, which replace the built-in ones of the same family.
+    pub pools: &'a [AddressPool],
 }
 
 /// Returns the subnets of a new network, and allocates those that the user did not specify. Fails
@@ -46,7 +49,7 @@ pub fn choose_subnets(spec: &NetworkSpec, used: &UsedSubnets<'_>) -> Result<Vec<
                 Subnet::new(net, pool.range, pool.gateway)
             }
             None => {
-                let free = candidates(spec, family, used.v6).find(|net| is_free(*net, used));
+                let free = candidates(spec, family, used).find(|net| is_free(*net, used));
                 let net = free.ok_or_else(|| {
                     let message = format!("no free {} subnet is left on this node", family.name());
                     Fault::new(ErrorCode::FailedPrecondition, message)
@@ -90,8 +93,16 @@ fn is_free(net: IpNet, used: &UsedSubnets<'_>) -> bool {
 fn candidates(
     spec: &NetworkSpec,
     family: IpFamily,
-    v6: Ipv6Net,
+    used: &UsedSubnets<'_>,
 ) -> Box<dyn Iterator<Item = IpNet>> {
+    let mut configured = used.pools.to_vec();
+    configured.retain(|pool| pool.base.addr().is_ipv4() == (family == IpFamily::V4));
+    if !configured.is_empty() {
+        let subnets = |pool: AddressPool| {
+            pool.base.subnets(pool.size).into_iter().flatten().take(SUBNETS_PER_POOL_MAX)
+        };
+        return Box::new(configured.into_iter().flat_map(subnets));
+    }
     let v4 = |a, b, c, length| {
         let net = ipnet::Ipv4Net::new([a, b, c, 0].into(), length);
         net.ok().map(IpNet::V4)
@@ -104,12 +115,15 @@ fn candidates(
             let cut = move |(a, b)| (0..16).filter_map(move |part| v4(a, b, part * 16, 20));
             Box::new(usual.into_iter().chain(pools.flat_map(cut)))
         }
-        IpFamily::V6 => Box::new(v6.subnets(64).into_iter().flatten().take(V6_MAX).map(IpNet::V6)),
+        IpFamily::V6 => {
+            let subnets = used.v6.subnets(64).into_iter().flatten();
+            Box::new(subnets.take(SUBNETS_PER_POOL_MAX).map(IpNet::V6))
+        }
     }
 }
 
 /// More than the number of networks that a node can have.
-const V6_MAX: usize = 4_096;
+const SUBNETS_PER_POOL_MAX: usize = 65_536;
 
 impl NetworkPlanner {
     /// Blocks containers on bridges from everything that containers on the mesh must not reach.
@@ -180,6 +194,7 @@ mod tests {
     fn around<'a>(networks: &[&'a LocalNetwork], routes: &[&str]) -> UsedSubnets<'a> {
         let route = |text: &&str| (text.parse().unwrap(), "route".to_owned());
         UsedSubnets {
+            pools: &[],
             networks: networks.to_vec(),
             routes: routes.iter().map(route).collect(),
             v6: "fd00:1:2::/48".parse().unwrap(),
@@ -248,5 +263,18 @@ mod tests {
         );
         let lan = NetworkSpec { driver: NetworkDriver::Macvlan, ..bridge("10.9.1.0/24") };
         assert_eq!(chosen(&lan, &used).unwrap(), ["10.9.1.0/24 10.9.1.1"]);
+    }
+
+    #[test]
+    fn configured_pools_replace_the_built_in_ones() {
+        let pools = [AddressPool { base: "10.99.0.0/23".parse().unwrap(), size: 24 }];
+        let spec = LocalNetwork::predefined_bridge().spec;
+        let first = |routes: &[&str]| {
+            let used = UsedSubnets { pools: &pools, ..around(&[], routes) };
+            choose_subnets(&spec, &used).map(|subnets| subnets[0].net.to_string())
+        };
+        assert_eq!(first(&[]).unwrap(), "10.99.0.0/24");
+        assert_eq!(first(&["10.99.0.7/32"]).unwrap(), "10.99.1.0/24");
+        assert!(first(&["10.99.0.0/16"]).is_err(), "there is no fallback to 172.17.0.0/16");
     }
 }

@@ -91,6 +91,8 @@ pub struct LinkOptions {
     pub peer_aliases: Vec<(String, String)>,
     /// Paths below `/proc/sys`, with `IFNAME` for the interface, and their values.
     pub sysctls: Vec<(String, String)>,
+    /// The host forwards the container's published ports straight to this link on a bridge.
+    pub has_ports: bool,
 }
 
 impl LocalContainer {
@@ -98,6 +100,19 @@ impl LocalContainer {
     #[must_use]
     pub fn link(&self, network: Option<NetworkId>) -> Option<&LocalLink> {
         self.links.iter().find(|end| end.network == network)
+    }
+
+    /// Returns the link to a bridge on which its published ports arrive. Without one, they go
+    /// through the mesh.
+    #[must_use]
+    pub fn port_link(&self) -> Option<&LocalLink> {
+        self.links.iter().find(|end| end.options.has_ports)
+    }
+
+    /// Returns the ports that the mesh forwards from all of the host's addresses.
+    fn wildcard_mesh_ports(&self) -> impl Iterator<Item = &HostPortPlan> {
+        let is_bridged = self.port_link().is_some();
+        self.host_ports.iter().filter(move |port| !is_bridged && port.is_on_all_addresses())
     }
 }
 
@@ -265,7 +280,7 @@ impl NetworkPlanner {
         for end in &container.links {
             self.add_to_mesh(end, container.outward, &mut all);
         }
-        for port in container.host_ports.iter().filter(|port| port.is_on_all_addresses()) {
+        for port in container.wildcard_mesh_ports() {
             let to = mesh_endpoint(&container).map(|end| (end, port.target));
             let changes = all.entry(NamespaceId::Mesh).or_default();
             self.mesh.forward_host_port(port.protocol, port.published, to, changes);
@@ -330,7 +345,7 @@ impl NetworkPlanner {
                 plan.remove_local(address, &inner, all.entry(scope).or_default());
             }
         }
-        for port in container.host_ports.iter().filter(|port| port.is_on_all_addresses()) {
+        for port in container.wildcard_mesh_ports() {
             self.free_port(port, all);
         }
     }

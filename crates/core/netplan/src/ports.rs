@@ -5,6 +5,7 @@
 //! the host hold.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use types::{PortBinding, PortProtocol};
 
@@ -14,7 +15,7 @@ use crate::planner::{
     HostPortPlan, LocalContainer, LocalLink, NamespaceChanges, NamespaceId, NetworkPlanner,
 };
 use crate::set;
-use crate::state::ElementValue;
+use crate::state::{DesiredState, ElementValue, Elements, StateChanges};
 
 impl NetworkPlanner {
     /// Returns `true` if the port conflicts with one that the node already has, or with one in
@@ -129,10 +130,14 @@ impl NetworkPlanner {
             .flat_map(|port| bindings_of(port.protocol, port.published, &port.host, own))
             .collect();
         let mut held = BTreeMap::new();
+        let mut bridged = BTreeMap::new();
         for container in self.containers.values() {
             for port in &container.host_ports {
                 let bound = bindings_of(port.protocol, port.published, &port.host, own);
-                if let Some(end) = mesh_endpoint(container).filter(|_| !port.is_on_all_addresses())
+                if let Some(end) = container.port_link() {
+                    bridged.extend(bound.iter().map(|binding| (*binding, (end, port.target))));
+                } else if let Some(end) =
+                    mesh_endpoint(container).filter(|_| !port.is_on_all_addresses())
                 {
                     held.extend(bound.iter().filter_map(|binding| {
                         let to = end.address_like(binding.address?)?;
@@ -145,7 +150,11 @@ impl NetworkPlanner {
         let changes = all.entry(NamespaceId::Host).or_default();
         let addresses = held.keys().filter_map(|binding| binding.address).collect();
         self.host.assign_aliases(&addresses, changes);
-        self.host.publish(bindings, &held.keys().copied().collect(), &self.unavailable, changes);
+        let mut not_for_mesh = self.unavailable.clone();
+        not_for_mesh.extend(bridged.keys());
+        self.host.publish(bindings, &held.keys().copied().collect(), &not_for_mesh, changes);
+        bridged.retain(|binding, _| !self.unavailable.contains(binding));
+        forward_to_bridges(&bridged, &mut self.host.wanted, changes);
         let host = &self.host;
         let held = held.into_iter().map(|(binding, (to, target))| {
             (binding, binding.address.and_then(|address| host.alias(address)), to, target)
@@ -157,5 +166,37 @@ impl NetworkPlanner {
         let own = self.node_addresses.values().flatten().copied();
         self.mesh.set_node_addresses(peers, own, all.entry(NamespaceId::Mesh).or_default());
         self.guard_bridges(all);
+    }
+}
+
+/// Fills the host's maps from published ports to containers on bridges. If a container has no IPv6
+/// address, IPv6 clients reach netd, which forwards them over IPv4.
+fn forward_to_bridges(
+    ports: &BTreeMap<PortBinding, (&LocalLink, u16)>,
+    wanted: &mut DesiredState,
+    changes: &mut StateChanges,
+) {
+    let sets = [set::BRIDGED4, set::BRIDGED6, set::BRIDGED_AT4, set::BRIDGED_AT6];
+    let mut maps = BTreeMap::from(sets.map(|set| (set, Elements::new())));
+    for (binding, (end, target)) in ports {
+        for to in end.addresses() {
+            let (set, key) = match (binding.address, to) {
+                (None, IpAddr::V4(_)) => (set::BRIDGED4, KeyBuilder::new()),
+                (None, IpAddr::V6(_)) => (set::BRIDGED6, KeyBuilder::new()),
+                (Some(at @ IpAddr::V4(_)), IpAddr::V4(_)) => {
+                    (set::BRIDGED_AT4, KeyBuilder::new().address(at))
+                }
+                (Some(at @ IpAddr::V6(_)), IpAddr::V6(_)) if !at.is_loopback() => {
+                    (set::BRIDGED_AT6, KeyBuilder::new().address(at))
+                }
+                (Some(_), _) => continue,
+            };
+            let key = key.protocol(binding.protocol).port(binding.port).finish();
+            let value = KeyBuilder::new().address(to).port(*target).finish();
+            maps.entry(set).or_default().insert(key, ElementValue::Bytes(value));
+        }
+    }
+    for (set, elements) in maps {
+        wanted.sync(set, elements, &mut changes.edits);
     }
 }

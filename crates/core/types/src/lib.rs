@@ -12,6 +12,7 @@ mod cluster_backup;
 mod constraint;
 mod container;
 mod container_id;
+pub mod daemon;
 mod device;
 mod duration;
 mod encryption;

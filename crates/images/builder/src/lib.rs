@@ -119,8 +119,11 @@ impl BuildBackend for Builder {
         self.platform.clone()
     }
 
-    fn host_gateway(&self) -> String {
-        self.host.networks.network().host_gateway().to_string()
+    fn host_gateway(&self) -> BoxFuture<'_, String> {
+        Box::pin(async {
+            let gateway = self.host.networks.network().host_gateway().await;
+            gateway.map(|address| address.to_string()).unwrap_or_default()
+        })
     }
 
     fn solve<'a>(&'a self, job: &'a BuildJob) -> BoxFuture<'a, Result<Arc<dyn Artifact>>> {

@@ -78,9 +78,11 @@ async fn open_host(data_dir: &Path, run_dir: &Path) -> BuildHost {
         insecure_registries: Vec::new(),
         registry_mirrors: Vec::new(),
         cdi_dirs: Vec::new(),
+        defaults: types::daemon::ContainerDefaults::default(),
     });
     let runtime = runtime.await.unwrap();
     let network = NodeNetwork::open(node_network::NodeNetworkOptions {
+        defaults: types::daemon::NetworkDefaults::default(),
         data_dir: data_dir.into(),
         run_dir: run_dir.into(),
         keys_dir: data_dir.join("keys"),

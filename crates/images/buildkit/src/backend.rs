@@ -66,7 +66,7 @@ pub trait BuildBackend: Send + Sync {
     fn platform(&self) -> dockerfile::ImagePlatform;
 
     /// The address at which steps reach this host; empty if there is none.
-    fn host_gateway(&self) -> String;
+    fn host_gateway(&self) -> BoxFuture<'_, String>;
 
     fn solve<'a>(&'a self, job: &'a BuildJob) -> BackendFuture<'a, Arc<dyn Artifact>>;
 

@@ -153,7 +153,10 @@ impl BuildkitServer {
         let proto::Empty {} = request(call).await?;
         Ok(proto::Worker {
             id: "shoal".into(),
-            labels: BTreeMap::from([(GATEWAY_LABEL.into(), self.shared.backend.host_gateway())]),
+            labels: BTreeMap::from([(
+                GATEWAY_LABEL.into(),
+                self.shared.backend.host_gateway().await,
+            )]),
             platforms: vec![self.shared.backend.platform().into()],
             version: Some(proto::Version {
                 package: "shoal".into(),

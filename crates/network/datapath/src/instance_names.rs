@@ -132,9 +132,12 @@ pub(crate) fn check_id(id: &str) -> Result<(), RuntimeError> {
     Ok(())
 }
 
-/// The default ranges for node-local addresses, which neither Docker nor common routers use first.
-/// Each has room for 4,086 containers.
+/// The ranges for node-local addresses, each with room for 4,086 containers. The first two are
+/// reserved for benchmarks (RFC 2544), so they leave every private range to the user. A host keeps
+/// the range that it already uses until it reboots.
 pub const CANDIDATES: &[&str] = &[
+    "198.19.224.0/20",
+    "198.19.208.0/20",
     "172.30.240.0/20",
     "172.29.240.0/20",
     "172.28.240.0/20",
@@ -170,9 +173,10 @@ mod tests {
         for (own, routes, chosen) in [
             (vec![], vec![], first),
             (vec![], vec!["0.0.0.0/0", "::/0", "10.0.0.0/24"], first),
-            (vec![], vec!["172.30.0.0/16"], second),
-            (vec![], vec!["172.30.241.7/32"], second),
-            (vec!["172.29.240.1/30"], vec!["172.29.240.0/30"], second),
+            (vec![], vec!["198.19.224.0/19"], second),
+            (vec![], vec!["198.19.225.7/32"], second),
+            (vec![], vec!["198.18.0.0/15"], "172.30.240.0/20"),
+            (vec!["172.29.240.1/30"], vec!["172.29.240.0/30"], "172.29.240.0/20"),
         ] {
             let parse = |texts: Vec<&str>| -> Vec<IpNet> {
                 texts.into_iter().map(|text| text.parse().unwrap()).collect()

@@ -29,7 +29,7 @@ mod tunnel;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -56,7 +56,7 @@ use crate::namespace::pool::NamespacePool;
 use crate::priority_lock::PriorityLock;
 pub use crate::probe::paths::SilentPeers;
 use crate::probe::paths::{PathState, send_if_changed};
-pub use crate::standalone::{PortRequest, StandaloneNetworking};
+pub use crate::standalone::{NamespaceReset, PortRequest, StandaloneNetworking};
 use crate::state::DataPathState;
 pub use crate::tunnel::encryption::{
     EncryptionMode, EncryptionObservation, EncryptionStatus, PeerObservation, PeerStatus,
@@ -98,7 +98,6 @@ struct Inner {
     /// The host's namespace.
     namespace: OwnedFd,
     resolver_port: u16,
-    host_gateway: Ipv4Addr,
     subnet: Ipv4Net,
     scans: ScanQueue,
     reservations: watch::Sender<BTreeSet<PortBinding>>,
@@ -140,7 +139,6 @@ impl DataPath {
             attached: Mutex::new(node.planner.containers().clone()),
             namespace,
             resolver_port,
-            host_gateway: node.links.host_v4(),
             node: Mutex::new(node),
             subnet,
             scans: ScanQueue::default(),
@@ -157,12 +155,6 @@ impl DataPath {
     #[must_use]
     pub fn subnet(&self) -> Ipv4Net {
         self.inner.subnet
-    }
-
-    /// Returns the address that `host-gateway` stands for.
-    #[must_use]
-    pub fn host_gateway(&self) -> Ipv4Addr {
-        self.inner.host_gateway
     }
 
     /// Watches the ports that must be reserved against the host's own processes.

@@ -38,8 +38,13 @@ impl DataPath {
 
     /// Chooses subnets for a new local network. Fails if the requested ones are in use, or none is
     /// free.
-    pub async fn plan_local(&self, spec: NetworkSpec) -> Result<Vec<Subnet>, Fault> {
-        self.try_with_node("cannot choose subnets", move |node| node.plan_local(&spec)).await
+    pub async fn plan_local(
+        &self,
+        spec: NetworkSpec,
+        pools: Vec<types::daemon::AddressPool>,
+    ) -> Result<Vec<Subnet>, Fault> {
+        self.try_with_node("cannot choose subnets", move |node| node.plan_local(&spec, &pools))
+            .await
     }
 
     /// Creates a local network, unless it exists. If that fails, nothing of it is left.

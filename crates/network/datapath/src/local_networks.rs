@@ -15,12 +15,15 @@ use netplan::{
     BridgePolicy, GATEWAY_MAC, LocalContainer, LocalLink, MacAddress, NamespaceId, UsedSubnets,
     task_mac,
 };
+use types::daemon::AddressPool;
 use types::{ErrorCode, Fault, LocalNetwork, NetworkDriver, NetworkId, NetworkSpec, Subnet};
 
 use crate::kernel::devices::{self, ChildLink, Device};
 use crate::kernel::route::{self, ABSENT, Link, V4, V6};
+use crate::kernel::sysctl;
 use crate::namespace::container::Interface;
 use crate::namespace::handle::{NamespaceHandle, Ownership};
+use crate::namespace::persistent::enter;
 use crate::namespace::veth::{VethEnd, add_pair};
 use crate::state::DataPathState;
 
@@ -35,6 +38,7 @@ impl DataPathState {
     pub(crate) fn plan_local(
         &mut self,
         spec: &NetworkSpec,
+        pools: &[AddressPool],
     ) -> io::Result<Result<Vec<Subnet>, Fault>> {
         let links = self.host.refresh_links()?;
         let name = |index: u32| {
@@ -64,6 +68,7 @@ impl DataPathState {
             networks: self.local.values().collect(),
             routes,
             v6: self.names.local_v6(),
+            pools,
         };
         Ok(netplan::choose_subnets(spec, &around))
     }
@@ -335,6 +340,11 @@ impl DataPathState {
         let mut ours = links.filter(|link| link.name == name && link.alias == self.names.alias);
         match ours.next().filter(|_| !shared) {
             Some(link) => self.host.route.delete_links(&[link.index], self.names.group),
+            // The firewall no longer guards a bridge that the administrator created.
+            None if network.spec.driver == NetworkDriver::Bridge => enter(&self.namespace, || {
+                sysctl::route_loopback(&name, false);
+                Ok(())
+            }),
             None => Ok(()),
         }
     }

@@ -12,14 +12,16 @@ mod released;
 use std::collections::BTreeSet;
 use std::io;
 
-use netplan::{LocalContainer, LocalLink};
+use netplan::{LocalContainer, LocalLink, NamespaceId};
 use types::{ErrorCode, Fault, NetworkId, PortProtocol};
 
 pub use self::ports::PortRequest;
 pub(crate) use self::released::ReleasedAddresses;
 use crate::drain::TrackedAddresses;
 use crate::instance_names::check_id;
+use crate::kernel::route::{self, V4, V6};
 use crate::namespace::attach::RouteRestore;
+use crate::namespace::handle::{NamespaceHandle, Ownership};
 use crate::namespace::persistent::enter;
 use crate::namespace::pool::PooledNamespace;
 use crate::state::DataPathState;
@@ -33,6 +35,20 @@ pub struct StandaloneNetworking {
     /// left empty are kept or chosen.
     pub container: LocalContainer,
     pub ports: Vec<PortRequest>,
+    pub reset: NamespaceReset,
+}
+
+/// What happens to the namespace that a container already has. It keeps its addresses and ports in
+/// every case.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum NamespaceReset {
+    #[default]
+    Keep,
+    /// The container gets a new namespace.
+    Replace,
+    /// Interfaces and routing rules start afresh, in a namespace that other containers share.
+    /// Firewall rules stay, because they may be what keeps those containers inside a VPN.
+    Clear,
 }
 
 impl DataPath {
@@ -45,7 +61,8 @@ impl DataPath {
         check_id(&wanted.id).map_err(internal)?;
         let mut created = None;
         if wanted.container.linkless != Some(NetworkId::HOST)
-            && !self.inner.containers.is_mounted(&wanted.id)
+            && (wanted.reset == NamespaceReset::Replace
+                || !self.inner.containers.is_mounted(&wanted.id))
         {
             let inner = self.clone().inner;
             let make =
@@ -54,10 +71,16 @@ impl DataPath {
                 Some(blocking("cannot create a network namespace", make).await.map_err(internal)?);
         }
         self.try_with_node("cannot attach the container", move |node| {
-            match node.plan_standalone(&wanted) {
-                Ok(plan) => node.apply_standalone(&wanted.id, &plan, created).map(|()| Ok(plan)),
-                Err(fault) => Ok(Err(fault)),
+            let plan = match node.plan_standalone(&wanted) {
+                Ok(plan) => plan,
+                Err(fault) => return Ok(Err(fault)),
+            };
+            node.reset_namespace(&wanted.id, wanted.reset)?;
+            node.apply_standalone(&wanted.id, &plan, created)?;
+            if let Err(error) = node.flush_early_flows(&plan) {
+                tracing::warn!(container.id = wanted.id, %error, "cannot flush stale UDP flows");
             }
+            Ok(Ok(plan))
         })
         .await
     }
@@ -107,6 +130,30 @@ impl DataPath {
 impl DataPathState {
     pub(crate) fn is_standalone(&self, id: &str) -> bool {
         self.planner.containers().get(id).is_some_and(|container| container.standalone)
+    }
+
+    /// Removes a container's links, and with them whatever its last run did to its network.
+    fn reset_namespace(&mut self, id: &str, reset: NamespaceReset) -> io::Result<()> {
+        let known = self.planner.containers().get(id).filter(|_| self.containers.is_mounted(id));
+        let Some(known) = known.cloned() else { return Ok(()) };
+        if reset == NamespaceReset::Keep || known.linkless == Some(NetworkId::HOST) {
+            return Ok(());
+        }
+        let changes =
+            self.planner.attach(id, LocalContainer { links: Vec::new(), ..known.clone() });
+        self.apply_changes(changes, &BTreeSet::new())?;
+        self.remove_links(id, &known.links)?;
+        if reset == NamespaceReset::Replace {
+            return self.containers.remove(id);
+        }
+        self.containers.enter(id, || {
+            let mut inside = NamespaceHandle::open(Ownership::Container)?;
+            let links = inside.refresh_links()?.into_iter();
+            let deletions = links.map(|link| route::delete_link(link.index)).collect();
+            // The kernel keeps loopback and its fallback tunnels, and a veth goes with its peer.
+            inside.route.batch(deletions, &[libc::EOPNOTSUPP, libc::ENODEV])?;
+            [V4, V6].into_iter().try_for_each(|family| inside.route.reset_rules(family))
+        })
     }
 
     fn apply_standalone(
@@ -165,7 +212,11 @@ impl DataPathState {
         container: &LocalContainer,
     ) -> io::Result<TrackedAddresses> {
         let has_flows = container.host_ports.iter().any(|port| port.protocol == PortProtocol::Udp);
-        let flows = if has_flows { self.tracked_addresses(id) } else { TrackedAddresses::new() };
+        let flows = match container.port_link() {
+            _ if !has_flows => TrackedAddresses::new(),
+            Some(end) => TrackedAddresses::from([(NamespaceId::Host, end.addresses().collect())]),
+            None => self.tracked_addresses(id),
+        };
         self.detach(id)?;
         self.release_addresses(container)?;
         Ok(flows)

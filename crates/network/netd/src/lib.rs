@@ -45,7 +45,9 @@ use types::NetworkId;
 
 pub use client::{NetdClient, NetdError, NetdOptions, NetdStatus, ResolverPorts};
 pub use counters::Counters;
-pub use resolv_conf::{RESOLVER, RESOLVER_PORT, direct_resolv_conf, resolv_conf, search_domains};
+pub use resolv_conf::{
+    RESOLVER, RESOLVER_PORT, direct_resolv_conf, resolv_conf, resolv_conf_with, search_domains,
+};
 pub use tunnels::{TunnelConfig, TunnelPeer, TunnelPeerStatus, TunnelStatus, TunnelTraffic};
 
 /// The first argument that makes the binary run as netd.

@@ -1,19 +1,21 @@
-//! Forwards connections and datagrams from a published port on ::1 to the same port on 127.0.0.1.
+//! Forwards IPv6 connections and datagrams for a published port to the same port on 127.0.0.1.
 //!
-//! This needs a proxy because the kernel never routes packets from ::1 off the host. The number of
-//! connections and senders is bounded, and traffic for the host's other addresses is not accepted.
+//! This serves the traffic that the host's firewall can't translate: the kernel never routes
+//! packets from ::1 off the host, and a container on a bridge may have no IPv6 address. The number
+//! of connections and senders is bounded.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
-use std::io::{self, IoSliceMut};
+use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::rc::Rc;
 use std::time::Duration;
 
+use nix::libc::{in6_addr, in6_pktinfo};
 use nix::sys::socket::{
-    Backlog, ControlMessageOwned, MsgFlags, Shutdown, SockaddrIn6, listen, recvmsg, setsockopt,
-    shutdown, sockopt,
+    Backlog, ControlMessage, ControlMessageOwned, MsgFlags, Shutdown, SockaddrIn6, listen, recvmsg,
+    sendmsg, setsockopt, shutdown, sockopt,
 };
 use tokio::io::{Interest, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -22,7 +24,6 @@ use tokio::time::timeout;
 use types::PortProtocol;
 
 use crate::counters::increment;
-use crate::proto::LOOPBACK6_ADDRESS;
 use crate::resolver::Shared;
 
 /// One forwarded port.
@@ -112,9 +113,7 @@ async fn forward_streams(shared: Rc<Shared>, listener: TcpListener, port: u16) {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let is_meant = stream.local_addr().is_ok_and(|own| own.ip() == LOOPBACK6_ADDRESS);
-        let place = if is_meant { ConnectionPermit::take(&shared) } else { None };
-        let Some(place) = place else {
+        let Some(place) = ConnectionPermit::take(&shared) else {
             reset(&stream);
             continue;
         };
@@ -136,7 +135,9 @@ fn reset(stream: &TcpStream) {
     let _ = setsockopt(stream, sockopt::Linger, &linger);
 }
 
-type Senders = Rc<RefCell<HashMap<SocketAddr, Rc<UdpSocket>>>>;
+/// A client, and the address of the host that it sends to.
+type Flow = (SocketAddrV6, Ipv6Addr);
+type Senders = Rc<RefCell<HashMap<Flow, Rc<UdpSocket>>>>;
 
 async fn forward_datagrams(shared: Rc<Shared>, socket: UdpSocket, port: u16) {
     let socket = Rc::new(socket);
@@ -150,23 +151,22 @@ async fn forward_datagrams(shared: Rc<Shared>, socket: UdpSocket, port: u16) {
             tokio::task::yield_now().await;
             continue;
         };
-        if to != Some(LOOPBACK6_ADDRESS) {
-            continue;
-        }
-        let known = senders.borrow().get(&from).cloned();
+        let Some(to) = to.filter(|to| !to.is_multicast()) else { continue };
+        let flow = (from, to);
+        let known = senders.borrow().get(&flow).cloned();
         let onward = match known {
             Some(onward) => onward,
             None => {
                 let Some(place) = ConnectionPermit::take(&shared) else { continue };
                 let Ok(onward) = backend_socket(port).await else { continue };
                 let onward = Rc::new(onward);
-                senders.borrow_mut().insert(from, onward.clone());
-                let answering = forward_replies(socket.clone(), onward.clone(), from);
+                senders.borrow_mut().insert(flow, onward.clone());
+                let answering = forward_replies(socket.clone(), onward.clone(), flow);
                 let senders = senders.clone();
                 answers.spawn_local(async move {
                     let _place = place;
                     answering.await;
-                    senders.borrow_mut().remove(&from);
+                    senders.borrow_mut().remove(&flow);
                 });
                 onward
             }
@@ -185,26 +185,38 @@ async fn backend_socket(port: u16) -> io::Result<UdpSocket> {
 }
 
 /// Forwards replies until none has arrived for a while.
-async fn forward_replies(socket: Rc<UdpSocket>, onward: Rc<UdpSocket>, to: SocketAddr) {
+async fn forward_replies(socket: Rc<UdpSocket>, onward: Rc<UdpSocket>, flow: Flow) {
     let mut buffer = Vec::new();
     while let Ok(Ok(())) = timeout(UDP_IDLE_TIMEOUT, onward.readable()).await {
         buffer.clear();
         buffer.reserve(DATAGRAM_BYTES_MAX);
         // Refused by the other end, or nothing to read after all.
         if onward.try_recv_buf(&mut buffer).is_ok() {
-            let _ = socket.send_to(&buffer, to).await;
+            let _ = socket.async_io(Interest::WRITABLE, || reply(&socket, &buffer, flow)).await;
         }
         // An idle sender holds no buffer.
         buffer = Vec::new();
     }
 }
 
+/// Sends a datagram from the address that the client used, or the client would discard it.
+fn reply(socket: &UdpSocket, datagram: &[u8], (client, own): Flow) -> io::Result<usize> {
+    let source = in6_pktinfo { ipi6_addr: in6_addr { s6_addr: own.octets() }, ipi6_ifindex: 0 };
+    Ok(sendmsg(
+        socket.as_raw_fd(),
+        &[IoSlice::new(datagram)],
+        &[ControlMessage::Ipv6PacketInfo(&source)],
+        MsgFlags::MSG_DONTWAIT,
+        Some(&SockaddrIn6::from(client)),
+    )?)
+}
+
 /// Receives one datagram, and returns its length, source and destination.
 fn receive(
     socket: &UdpSocket,
     buffer: &mut [u8],
-) -> io::Result<(usize, SocketAddr, Option<Ipv6Addr>)> {
-    let mut space = nix::cmsg_space!(nix::libc::in6_pktinfo);
+) -> io::Result<(usize, SocketAddrV6, Option<Ipv6Addr>)> {
+    let mut space = nix::cmsg_space!(in6_pktinfo);
     let mut slices = [IoSliceMut::new(buffer)];
     let message = recvmsg::<SockaddrIn6>(
         socket.as_raw_fd(),
@@ -218,7 +230,7 @@ fn receive(
         _ => None,
     });
     let from = SocketAddrV6::new(from.ip(), from.port(), 0, from.scope_id());
-    Ok((message.bytes, from.into(), to))
+    Ok((message.bytes, from, to))
 }
 
 const BACKLOG: i32 = 128;

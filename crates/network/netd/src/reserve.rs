@@ -1,7 +1,7 @@
 //! Reserves published ports, so that no other process on the host can bind them.
 //!
-//! Each reservation is a socket that is bound exclusively but does not listen. Only a port that is
-//! forwarded from ::1 listens, and it accepts only traffic for ::1.
+//! Each reservation is a socket that is bound exclusively but does not listen. Only the IPv6 socket
+//! of a forwarded port listens, for the traffic that no firewall rule has translated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

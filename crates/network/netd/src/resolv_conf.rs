@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
 use nix::net::if_::if_nametoindex;
 use types::DnsConfig;
+use types::daemon::NESTED_RESOLVER;
 
 use crate::{Forwarding, QueryOrigin, UpstreamServer};
 
@@ -20,7 +21,15 @@ pub const RESOLVER_PORT: u16 = 61_053;
 /// Generates a container's `resolv.conf` from the host's.
 #[must_use]
 pub fn resolv_conf(host: &str, dns: &DnsConfig) -> String {
-    let mut text = format!("nameserver {RESOLVER}\n");
+    resolv_conf_with(&[RESOLVER], host, dns)
+}
+
+/// The same, with a choice of the resolver's addresses.
+#[must_use]
+pub fn resolv_conf_with(servers: &[Ipv4Addr], host: &str, dns: &DnsConfig) -> String {
+    let lines: Vec<String> =
+        servers.iter().map(|server| format!("nameserver {server}\n")).collect();
+    let mut text = lines.concat();
     let search = search_list(host, dns);
     if !search.is_empty() {
         text.push_str(&format!("search {}\n", search.join(" ")));
@@ -104,7 +113,7 @@ impl Forwarding {
 /// A server on the host's loopback interface cannot be reached from a container.
 fn origin(address: SocketAddr) -> QueryOrigin {
     let is_near = match address.ip() {
-        IpAddr::V4(v4) => v4.is_loopback(),
+        IpAddr::V4(v4) => v4.is_loopback() || v4 == NESTED_RESOLVER,
         IpAddr::V6(v6) => v6.is_loopback() || v6.is_unicast_link_local(),
     };
     if is_near { QueryOrigin::Host } else { QueryOrigin::Container }

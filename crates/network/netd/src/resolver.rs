@@ -6,7 +6,7 @@
 use std::cell::{Cell, RefCell};
 use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::io;
-use std::net::{SocketAddr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::rc::Rc;
 use std::time::Duration;
@@ -19,6 +19,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::{JoinHandle, JoinSet, spawn_local};
 use tokio::time::{Instant, timeout};
+use types::daemon::NESTED_RESOLVER;
 
 use crate::cache::{self, DnsCache};
 use crate::counters::{Counting, increment};
@@ -27,7 +28,7 @@ use crate::edns;
 use crate::forward;
 use crate::netns::{NamespaceId, NamespaceRunner, namespace_id};
 use crate::query::{MalformedQuery, Query, ResponseCode, refuse_malformed};
-use crate::resolv_conf::RESOLVER_PORT;
+use crate::resolv_conf::{RESOLVER, RESOLVER_PORT};
 use crate::resolve::{Records, Resolution, Scratch};
 use crate::{DnsClient, Forwarding, QueryOrigin};
 
@@ -62,7 +63,7 @@ pub(crate) struct ServedContainer {
     resolver: Rc<ContainerResolver>,
     namespace: NamespaceId,
     port: u16,
-    loops: [JoinHandle<()>; 2],
+    loops: Vec<JoinHandle<()>>,
 }
 
 /// A share of a limit, which is returned on drop.
@@ -171,19 +172,22 @@ impl ServedContainer {
     /// Opens the sockets and starts answering.
     pub(crate) fn start(shared: &Rc<Shared>, container: DnsClient) -> io::Result<Self> {
         let namespace = namespace_id(&container.netns)?;
-        let (udp, tcp, port) = shared.namespaces.run_inline(&container.netns, open_pair)?;
-        let udp = UdpSocket::from_std(udp.into())?;
-        let tcp = TcpListener::from_std(tcp.into())?;
+        let (pairs, port) = shared.namespaces.run_inline(&container.netns, open_sockets)?;
+        let register = |(udp, tcp): SocketPair| {
+            Ok((UdpSocket::from_std(udp.into())?, TcpListener::from_std(tcp.into())?))
+        };
+        let pairs = pairs.into_iter().map(register).collect::<io::Result<Vec<_>>>()?;
         let resolver = Rc::new(ContainerResolver {
             servers: Cell::new(servers_of(shared, &container)),
             container: RefCell::new(container),
             forwards: Cell::new(0),
             connections: Cell::new(0),
         });
-        let loops = [
-            spawn_local(answer_datagrams(shared.clone(), resolver.clone(), udp.into())),
-            spawn_local(answer_streams(shared.clone(), resolver.clone(), tcp)),
-        ];
+        let mut loops = Vec::new();
+        for (udp, tcp) in pairs {
+            loops.push(spawn_local(answer_datagrams(shared.clone(), resolver.clone(), udp.into())));
+            loops.push(spawn_local(answer_streams(shared.clone(), resolver.clone(), tcp)));
+        }
         Ok(Self { resolver, namespace, port, loops })
     }
 
@@ -240,11 +244,15 @@ fn servers_of(shared: &Shared, container: &DnsClient) -> u64 {
     hasher.finish()
 }
 
-/// Opens a UDP and a TCP socket on the same port: the usual one, or else one that the kernel picks.
-fn open_pair() -> io::Result<(OwnedFd, OwnedFd, u16)> {
+/// A UDP and a TCP socket.
+type SocketPair = (OwnedFd, OwnedFd);
+
+/// Opens the sockets for both of the resolver's addresses on the same port: the usual one, or else
+/// one that the kernel picks.
+fn open_sockets() -> io::Result<([SocketPair; 2], u16)> {
     let mut last = io::Error::from(io::ErrorKind::AddrInUse);
     for port in std::iter::once(RESOLVER_PORT).chain([0; PAIR_ATTEMPTS]) {
-        match open_both(port) {
+        match open_on(port) {
             // A process in the container has the port, or the netd that this one replaces.
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => last = error,
             result => return result,
@@ -253,20 +261,26 @@ fn open_pair() -> io::Result<(OwnedFd, OwnedFd, u16)> {
     Err(last)
 }
 
-fn open_both(port: u16) -> io::Result<(OwnedFd, OwnedFd, u16)> {
-    let udp = open(SockType::Datagram, port)?;
-    let port = getsockname::<SockaddrIn>(udp.as_raw_fd())?.port();
-    let tcp = open(SockType::Stream, port)?;
-    listen(&tcp, Backlog::new(BACKLOG)?)?;
-    Ok((udp, tcp, port))
+fn open_on(port: u16) -> io::Result<([SocketPair; 2], u16)> {
+    let (own, port) = open_pair(RESOLVER, port)?;
+    let (nested, _) = open_pair(NESTED_RESOLVER, port)?;
+    Ok(([own, nested], port))
 }
 
-fn open(kind: SockType, port: u16) -> io::Result<OwnedFd> {
+fn open_pair(address: Ipv4Addr, port: u16) -> io::Result<(SocketPair, u16)> {
+    let udp = open(SockType::Datagram, address, port)?;
+    let port = getsockname::<SockaddrIn>(udp.as_raw_fd())?.port();
+    let tcp = open(SockType::Stream, address, port)?;
+    listen(&tcp, Backlog::new(BACKLOG)?)?;
+    Ok(((udp, tcp), port))
+}
+
+fn open(kind: SockType, address: Ipv4Addr, port: u16) -> io::Result<OwnedFd> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let fd = socket(AddressFamily::Inet, kind, flags, None)?;
     // The loopback interface need not be up yet.
     setsockopt(&fd, sockopt::IpFreebind, &true)?;
-    let address = SockaddrIn::from(SocketAddrV4::new(crate::resolv_conf::RESOLVER, port));
+    let address = SockaddrIn::from(SocketAddrV4::new(address, port));
     bind(fd.as_raw_fd(), &address)?;
     Ok(fd)
 }

@@ -164,6 +164,7 @@ impl EndpointConfig {
             hardware: self.mac.unwrap_or_default(),
             aliases: self.aliases.clone(),
             options: LinkOptions {
+                has_ports: false,
                 network_name: target.name.clone(),
                 gateway_priority: self.gateway_priority,
                 link_local: self.link_local.clone(),

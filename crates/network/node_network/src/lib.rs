@@ -7,6 +7,7 @@
 
 mod attach;
 mod connect;
+mod defaults;
 mod dns;
 mod encryption;
 mod endpoint;
@@ -35,6 +36,7 @@ use interfaces::runtime::RuntimeError;
 use netd::Forwarding;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{oneshot, watch};
+use types::daemon::NetworkDefaults;
 use types::{
     ConditionCode, DnsConfig, Fault, NetworkCheck, NetworkId, NetworkMapUpdate, NetworkPart,
     NodeCondition, PortBinding, PortProtocol,
@@ -42,7 +44,7 @@ use types::{
 
 pub use attach::{NetworkAttacher, NetworkManagers};
 pub use connect::ConnectSettings;
-pub use datapath::{PortRequest, TunnelCheckResult};
+pub use datapath::{NamespaceReset, PortRequest, TunnelCheckResult};
 pub use endpoint::{EndpointConfig, TargetNetwork};
 pub use inspect::{ContainerNetworkInfo, EndpointInfo};
 pub use inventory::{KnownNetwork, NetworkContainer, NetworkFilter, NetworkView};
@@ -57,7 +59,6 @@ use local_networks::LocalNetworks;
 const RESERVE_PERIOD: Duration = Duration::from_secs(2);
 /// The delay before a failed step is retried.
 const RETRY_PERIOD: Duration = Duration::from_millis(200);
-const HOST_RESOLV_CONF: &str = "/etc/resolv.conf";
 
 /// The settings for opening a node's network.
 #[derive(Clone, Debug)]
@@ -71,6 +72,7 @@ pub struct NodeNetworkOptions {
     pub encryption: EncryptionMode,
     /// The version and commit of this binary.
     pub build: String,
+    pub defaults: NetworkDefaults,
 }
 
 /// An event from the data path or netd, or the shutdown.
@@ -86,6 +88,7 @@ enum Wakeup {
 pub struct NodeNetwork {
     path: DataPath,
     netd: netd::NetdClient,
+    defaults: Arc<NetworkDefaults>,
     /// The cluster networks that this node is on. `None` until the managers have been reached.
     parts: Arc<Mutex<Option<BTreeMap<NetworkId, NetworkPart>>>>,
     /// Containers that have a resolver, and whether it is barred from forwarding queries.
@@ -119,7 +122,7 @@ impl NodeNetwork {
         let path = DataPath::open(datapath::DataPathOptions {
             run_dir: options.run_dir.clone(),
             instance_id: options.instance,
-            subnet: None,
+            subnet: options.defaults.mesh_subnet,
             address: None,
             encryption: options.encryption,
             resolver_port: netd::RESOLVER_PORT,
@@ -135,6 +138,7 @@ impl NodeNetwork {
         let this = Self {
             path,
             netd,
+            defaults: Arc::new(options.defaults),
             parts: Arc::default(),
             served: Arc::default(),
             address: watch::Sender::new(None),
@@ -386,6 +390,12 @@ impl NodeNetwork {
             step: "cannot set up the network on this node",
             problem: fault.message,
         })?;
+        let hosts = self.resolve_host_gateway(&wanted.hosts).await;
+        let hosts = hosts.map_err(|fault| RuntimeError::Failed {
+            step: "cannot resolve host-gateway",
+            problem: fault.message,
+        })?;
+        let wanted = &ContainerNetwork { hosts, ..wanted.clone() };
         // Start the resolver while the links are being created.
         let (started, container) = oneshot::channel();
         let served = async {
@@ -393,7 +403,7 @@ impl NodeNetwork {
             if wanted.attachments.iter().any(|item| alone.contains(&item.network)) {
                 return Ok(None);
             }
-            let (container, host) = tokio::join!(container, host_resolvers());
+            let (container, host) = tokio::join!(container, self.host_resolvers());
             // If no container arrives, the attachment has failed.
             let Ok(container) = container else { return Ok(None) };
             let port = self.start_resolver(&wanted.id, &container, &host).await?;
@@ -415,7 +425,7 @@ impl NodeNetwork {
         let Some(container) = self.path.container(id) else {
             return Err(RuntimeError::NoContainer { id: id.to_owned() });
         };
-        let port = self.start_resolver(id, &container, &host_resolvers().await).await?;
+        let port = self.start_resolver(id, &container, &self.host_resolvers().await).await?;
         self.path.set_resolver(id, port).await
     }
 
@@ -459,11 +469,6 @@ impl NodeNetwork {
         self.served.lock().insert(id.to_owned(), is_closed);
         Ok(port)
     }
-}
-
-/// A host without the file has no upstream servers, so only Shoal's own names resolve.
-async fn host_resolvers() -> String {
-    tokio::fs::read_to_string(HOST_RESOLV_CONF).await.unwrap_or_default()
 }
 
 /// Returns the networks in the order in which names are looked up.

@@ -108,6 +108,11 @@ impl NodeNetwork {
             // Shown as Docker shows them. The network that refers to it sets the driver.
             spec.driver = NetworkDriver::None;
         }
+        if spec.driver == NetworkDriver::Bridge && spec.config_from.is_empty() {
+            for (key, value) in &self.defaults.bridge_options {
+                spec.options.entry(key.clone()).or_insert_with(|| value.clone());
+            }
+        }
         validate_local_network_spec(&spec)?;
         let _changing = self.local_networks.changing.lock().await;
         let known = self.local_networks.all();
@@ -176,7 +181,9 @@ impl NodeNetwork {
         }
         let subnets = match spec.config_only {
             true => Vec::new(),
-            false => self.path.plan_local(spec.clone()).await?,
+            false => {
+                self.path.plan_local(spec.clone(), self.defaults.address_pools.clone()).await?
+            }
         };
         self.create_and_store(LocalNetwork { id, created, spec, subnets, swarm }).await
     }
@@ -238,29 +245,49 @@ impl NodeNetwork {
         match self.local_networks.get(NetworkId::BRIDGE) {
             Some(known) => self.path.create_local(known).await,
             None => {
-                let mut network = LocalNetwork::predefined_bridge();
-                network.subnets = self.path.plan_local(network.spec.clone()).await?;
+                let mut network = self.defaults.default_bridge();
+                let pools = self.defaults.address_pools.clone();
+                network.subnets = self.path.plan_local(network.spec.clone(), pools).await?;
                 self.create_and_store(network).await
             }
         }
     }
 
-    /// Recreates the stored networks in the kernel, the default bridge only if a container is on
-    /// it.
+    /// Removes a default bridge that was created with other settings, so that the next container
+    /// gets a new one. It stays if containers are running on it.
+    async fn drop_outdated_bridge(&self) {
+        let Some(known) = self.local_networks.get(NetworkId::BRIDGE) else { return };
+        if self.defaults.describes(&known) {
+            return;
+        }
+        // The data path removes only the devices of networks that it knows.
+        let _ = self.path.create_local(known.clone()).await;
+        if let Err(fault) = self.delete_local(&known).await {
+            tracing::warn!(
+                reason = fault.message,
+                "the default bridge keeps its old settings; stop its containers and restart the \
+                 daemon to apply the new ones"
+            );
+        }
+    }
+
+    /// Recreates the stored networks in the kernel. The default bridge is only needed if there are
+    /// containers, which may use its gateway as `host-gateway` from any network.
     pub(super) async fn restore_local(&self) -> Result<(), interfaces::runtime::RuntimeError> {
-        let containers = self.path.containers();
-        let bridged = containers
-            .iter()
-            .flat_map(|(_, container)| &container.links)
-            .any(|end| end.network == Some(NetworkId::BRIDGE));
+        let bridged = !self.path.containers().is_empty();
         let mut networks = self.local_networks.recorded();
         networks.retain(|network| bridged || network.id != NetworkId::BRIDGE);
         networks.retain(|network| !network.spec.config_only);
-        self.path.set_local(networks).await
+        self.path.set_local(networks).await?;
+        self.drop_outdated_bridge().await;
+        Ok(())
     }
 
-    /// Removes the default bridge from the kernel if no container is on it.
+    /// Removes the default bridge from the kernel, unless a standalone container may need it.
     pub async fn release_bridge(&self) {
+        if !self.standalone_ids().is_empty() {
+            return;
+        }
         let _changing = self.local_networks.changing.lock().await;
         // This fails if a container is on it.
         let _ = self.path.remove_local(NetworkId::BRIDGE).await;

@@ -7,13 +7,16 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use base::chain;
-use datapath::{AttachedBy, LocalContainer, LocalLink, PortRequest, StandaloneNetworking};
+use datapath::{
+    AttachedBy, LocalContainer, LocalLink, NamespaceReset, PortRequest, StandaloneNetworking,
+};
 use interfaces::network::NetworkSandbox;
+use types::daemon::NESTED_RESOLVER;
 use types::limits::NETWORKS_PER_CONTAINER_MAX;
 use types::{DnsConfig, ErrorCode, Fault, NetworkId, is_valid_endpoint_name};
 
 use crate::inspect::format_mac;
-use crate::{EndpointConfig, NodeNetwork, TargetNetwork, host_resolvers, networks_of};
+use crate::{EndpointConfig, NodeNetwork, TargetNetwork, networks_of};
 
 /// The network settings of a standalone container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,14 +31,12 @@ pub struct StandaloneNetwork {
     /// Lines for `/etc/hosts`, as `name:address`.
     pub hosts: Vec<String>,
     pub dns: DnsConfig,
+    /// The container is privileged, so it may run containers of its own.
+    pub may_nest: bool,
+    pub reset: NamespaceReset,
 }
 
 impl NodeNetwork {
-    /// Returns the address that `host-gateway` stands for.
-    pub fn host_gateway(&self) -> std::net::Ipv4Addr {
-        self.path.host_gateway()
-    }
-
     /// Returns the standalone container with this ID, if it is attached.
     pub fn standalone(&self, id: &str) -> Option<LocalContainer> {
         self.path.container(id).filter(|container| container.standalone)
@@ -88,14 +89,19 @@ impl NodeNetwork {
         plan: LocalContainer,
     ) -> Result<NetworkSandbox, Fault> {
         let id = &wanted.id;
-        let mut hosts = datapath::extra_hosts(&wanted.hosts, self.path.host_gateway())
+        let mut hosts = datapath::extra_hosts(&self.resolve_host_gateway(&wanted.hosts).await?)
             .map_err(|error| Fault::invalid("--add-host", error.to_string()))?;
         self.ensure_local(networks_of(&plan).collect()).await?;
         let before = self.standalone(id);
         let ports = self.ports_to_publish(wanted, &plan);
-        let request = StandaloneNetworking { id: id.clone(), container: plan, ports };
+        if wanted.reset == NamespaceReset::Replace && before.is_some() {
+            // netd's sockets would keep the old namespace alive.
+            self.stop_resolver(id).await.map_err(internal)?;
+        }
+        let request =
+            StandaloneNetworking { id: id.clone(), container: plan, ports, reset: wanted.reset };
         let (container, host) =
-            tokio::join!(self.path.attach_standalone(request), host_resolvers());
+            tokio::join!(self.path.attach_standalone(request), self.host_resolvers());
         let container = container?;
         if let Err(fault) = self.publish(id, before.as_ref(), &container, &host).await {
             if let Err(fault) = self.roll_back(wanted, before).await {
@@ -110,7 +116,7 @@ impl NodeNetwork {
         hosts.extend(self.host_lines(wanted, &container).await);
         let resolv_conf = match container.linkless {
             Some(NetworkId::HOST) => netd::direct_resolv_conf(&host, &wanted.dns),
-            _ => netd::resolv_conf(&host, &wanted.dns),
+            _ => netd::resolv_conf_with(name_servers(wanted, &container), &host, &wanted.dns),
         };
         let netns = self.path.netns(id);
         let host_ports = datapath::chosen_ports(&container);
@@ -177,9 +183,9 @@ impl NodeNetwork {
             true => Vec::new(),
             false => self.ports_to_publish(wanted, &container),
         };
-        self.path
-            .attach_standalone(StandaloneNetworking { id: wanted.id.clone(), container, ports })
-            .await?;
+        let id = wanted.id.clone();
+        let request = StandaloneNetworking { id, container, ports, reset: NamespaceReset::Keep };
+        self.path.attach_standalone(request).await?;
         self.sync_dns().await;
         self.update_resolver(&wanted.id).await.map_err(internal)
     }
@@ -214,6 +220,19 @@ impl NodeNetwork {
         self.path.disconnect_standalone(id, leaves).await?;
         self.release_node_scoped().await;
         self.update_resolver(id).await.map_err(internal)
+    }
+}
+
+/// Returns the servers for a container's `resolv.conf`. A container engine inside it skips loopback
+/// addresses, and kind replaces 127.0.0.11 with the gateway, so both need the other address.
+fn name_servers(wanted: &StandaloneNetwork, container: &LocalContainer) -> &'static [Ipv4Addr] {
+    let mut networks = networks_of(container).peekable();
+    if networks.peek().is_some() && networks.all(|network| network == NetworkId::BRIDGE) {
+        &[NESTED_RESOLVER]
+    } else if wanted.may_nest {
+        &[netd::RESOLVER, NESTED_RESOLVER]
+    } else {
+        &[netd::RESOLVER]
     }
 }
 

@@ -75,6 +75,7 @@ pub(crate) async fn open(dir: &Path) -> Result<ContainerRuntime> {
         insecure_registries: Vec::new(),
         registry_mirrors: Vec::new(),
         cdi_dirs: Vec::new(),
+        defaults: types::daemon::ContainerDefaults::default(),
     };
     Ok(ContainerRuntime::open(options).await?)
 }

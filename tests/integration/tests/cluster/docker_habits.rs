@@ -1,10 +1,16 @@
 //! Tests things that scripts and tools for Docker rely on, on one host outside a cluster.
 
+use std::io::{BufRead, BufReader, Read, Write};
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+
 use integration::{Host, IMAGE, Lab, booted, load_image};
 
-const BUSYBOX: &str = "-v /bin/busybox:/bin/busybox:ro --entrypoint /bin/busybox";
+use crate::bridge_ports::{idle, script};
 
-fn workstation() -> Lab {
+pub(crate) const BUSYBOX: &str = "-v /bin/busybox:/bin/busybox:ro --entrypoint /bin/busybox";
+
+pub(crate) fn workstation() -> Lab {
     let lab = booted(1).unwrap();
     load_image(&lab).unwrap();
     lab
@@ -57,4 +63,76 @@ fn a_running_container_keeps_its_image() {
     host.run(&format!("image inspect {id}")).unwrap();
     host.run("stop web").unwrap();
     assert!(host.run(&format!("image rm -f {id}")).unwrap().contains("Deleted"));
+}
+
+#[test]
+fn the_init_process_is_open_to_its_container_and_holds_nothing_of_the_host() {
+    let lab = workstation();
+    let host = lab.host(1);
+    let look = "echo logged >/proc/1/fd/1; grep -c NOTE=seen /proc/1/environ; \
+                cat /proc/1/cmdline; echo; ls /proc/1/fd | cat; exit 7";
+    let options = format!("run --rm --init -u 1000 -e NOTE=seen {BUSYBOX} {IMAGE} sh -c");
+    let args: Vec<&str> = options.split(' ').chain([look]).collect();
+    let output = host.shoal(&args).unwrap();
+    assert_eq!(output.out, "logged\n1\nshoal-init\0\n0\n1\n2\n", "{}", output.err);
+    assert_eq!(output.code, 7);
+}
+
+#[test]
+fn mounts_propagate_and_fill_as_with_docker() {
+    let lab = workstation();
+    let host = lab.host(1);
+    idle(host, "--name maker --privileged --tmpfs /t:shared -v data:/v");
+    assert!(script(host, "maker", "grep ' /t ' /proc/self/mountinfo").unwrap().contains("shared:"));
+    script(host, "maker", "mkdir /v/sub /app; echo text >/app/a; ln /app/a /app/b").unwrap();
+    host.run("commit maker linked").unwrap();
+    let mount = "--mount type=volume,src=data,dst=/app,volume-subpath=sub";
+    let links = host.run(&format!("run --rm {mount} {BUSYBOX} linked stat -c %h /app/a /app/b"));
+    assert_eq!(links.unwrap(), "2\n2\n");
+    assert_eq!(script(host, "maker", "cat /v/sub/b").unwrap(), "text\n");
+
+    idle(host, "--name monitor -v /:/host:ro --mount type=bind,src=/var/run/docker.sock,dst=/s");
+    assert!(host.run("inspect monitor").unwrap().contains(r#""Propagation": "rslave""#));
+    script(host, "monitor", "test -S /s").unwrap();
+}
+
+/// Sends a request, and returns the head of the response and the connection.
+fn raw_request(host: &Host, request: &[u8]) -> (String, BufReader<UnixStream>) {
+    let mut stream = UnixStream::connect(host.socket()).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    stream.write_all(request).unwrap();
+    let mut stream = BufReader::new(stream);
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        assert_ne!(stream.read_line(&mut head).unwrap(), 0, "{head}");
+    }
+    (head, stream)
+}
+
+#[test]
+fn input_arrives_without_an_upgrade_and_over_a_websocket() {
+    let lab = workstation();
+    let host = lab.host(1);
+    for name in ["plain", "socket"] {
+        host.run(&format!("run -di --name {name} {BUSYBOX} {IMAGE} head -n1")).unwrap();
+    }
+    let query = "?stream=1&stdin=1&stdout=1 HTTP/1.1\r\nHost: x\r\n";
+    let request = format!("POST /containers/plain/attach{query}\r\nearly ");
+    let (head, mut stream) = raw_request(host, request.as_bytes());
+    assert!(head.starts_with("HTTP/1.1 200"), "{head}");
+    stream.get_mut().write_all(b"late\n").unwrap();
+    let mut output = Vec::new();
+    stream.read_to_end(&mut output).unwrap();
+    assert_eq!(output, b"\x01\0\0\0\0\0\0\x0bearly late\n");
+
+    // The key and its proof are the example of RFC 6455, section 1.3.
+    let upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
+                   Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
+    let request = format!("GET /containers/socket/attach/ws{query}{upgrade}\r\n");
+    let (head, mut stream) = raw_request(host, request.as_bytes());
+    assert!(head.contains("s3pPLMBiTxaQ9kYGzzhZRbK+xOo="), "{head}");
+    stream.get_mut().write_all(b"\x81\x83\0\0\0\0hi\n").unwrap();
+    let mut frame = [0; 5];
+    stream.read_exact(&mut frame).unwrap();
+    assert_eq!(&frame, b"\x82\x03hi\n");
 }

@@ -8,6 +8,7 @@ mod all_killed;
 mod api_robustness;
 mod autolock;
 mod bad_input;
+mod bridge_ports;
 mod build_command;
 mod builds;
 mod ca_rotation;

@@ -38,6 +38,12 @@ pub struct DaemonArgs {
     /// [default: off]
     #[arg(long, value_name = "ADDR:PORT")]
     pub api_addr: Option<String>,
+    /// Check the configuration and exit
+    #[arg(long)]
+    pub validate: bool,
+    /// Print the equivalent of Docker's daemon.json as a configuration file for Shoal, and exit
+    #[arg(long, value_name = "FILE", exclusive = true)]
+    pub convert: Option<PathBuf>,
 }
 
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]

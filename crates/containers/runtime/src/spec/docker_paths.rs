@@ -22,6 +22,13 @@ pub(super) struct SubstituteMount {
     pub(super) read_only: bool,
 }
 
+/// Returns `true` if a container can mount this path even though the host doesn't have it.
+#[must_use]
+pub fn has_substitute(source: &str) -> bool {
+    let below = Path::new(source).strip_prefix(DOCKER_ROOT).ok().and_then(Path::to_str);
+    DOCKER_SOCKETS.contains(&source) || matches!(below, Some("" | "containers" | "volumes"))
+}
+
 /// Returns the mounts that replace the missing path `source`: first the one for the path itself,
 /// then those inside it. The result is empty if there is no substitute.
 pub(super) fn substitute(source: &str, sources: &dyn MountSources) -> Vec<SubstituteMount> {

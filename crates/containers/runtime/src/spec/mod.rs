@@ -4,11 +4,11 @@
 //! The user and the working directory are resolved later by the shim, which can see the image's
 //! files. The seccomp filter is not included, because it is compiled once for many containers.
 
-mod docker_paths;
+pub(crate) mod docker_paths;
 mod health;
 mod isolation;
 mod limits;
-mod mounts;
+pub(crate) mod mounts;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -136,7 +136,7 @@ impl MountPlan {
             return Err(invalid("--mount", problem));
         }
         let propagation = match options.propagation.as_str() {
-            "" => "rprivate",
+            "" => default_propagation(&mount.source, &sources.data_dir()),
             word => word,
         };
         if propagation.ends_with("shared") {
@@ -172,7 +172,7 @@ impl MountPlan {
         list.push(named);
         let in_dir = !options.subpath.is_empty();
         let mut source = path.display().to_string();
-        let fill = !options.no_copy && !in_dir;
+        let fill = !options.no_copy;
         if fill || in_dir {
             self.volumes.push(VolumeSetup {
                 path,
@@ -187,6 +187,13 @@ impl MountPlan {
         }
         Ok((source, split_options("rbind,rprivate")))
     }
+}
+
+/// Returns the propagation of a bind mount that doesn't set one. A mount of the data directory
+/// follows the host's unmounts, or it would keep the file systems of removed containers busy.
+#[must_use]
+pub fn default_propagation(source: &str, data_dir: &Path) -> &'static str {
+    if data_dir.starts_with(source) { "rslave" } else { "rprivate" }
 }
 
 fn split_options(text: &str) -> Vec<String> {

@@ -157,6 +157,7 @@ pub(crate) fn options(dir: &Path, instance: &str) -> RuntimeOptions {
         insecure_registries: Vec::new(),
         registry_mirrors: Vec::new(),
         cdi_dirs: vec![dir.join("cdi"), dir.join("cdi-run")],
+        defaults: types::daemon::ContainerDefaults::default(),
     }
 }
 

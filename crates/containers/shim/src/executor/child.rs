@@ -25,8 +25,9 @@ pub(super) fn run(
 ) -> ! {
     let confined = close_host_fds(job, &channel)
         .and_then(|()| join_groups().map_err(SpawnError::at("cannot join the cgroup")));
+    let init = job.init.then(init::InitProgram::prepare).and_then(Result::ok);
     let failure = match confined.and_then(|()| steps(job, &channel)) {
-        Ok(program) if job.init => init::run(&program, &channel),
+        Ok(program) if job.init => init::run(&program, &channel, init),
         Ok(program) => program.execute(),
         Err(failure) => failure,
     };

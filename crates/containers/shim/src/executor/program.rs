@@ -33,6 +33,10 @@ impl Program {
         Ok(Self { path, args, env })
     }
 
+    pub(super) fn env(&self) -> &[CString] {
+        &self.env
+    }
+
     /// Returns only if exec fails.
     pub(super) fn execute(&self) -> SpawnError {
         let pointers = |strings: &[CString]| -> Vec<*const libc::c_char> {

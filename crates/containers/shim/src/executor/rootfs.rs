@@ -9,6 +9,7 @@ use std::path::Path;
 
 use nix::fcntl::OFlag;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sys::stat::Mode;
 use nix::sys::stat::{fstat, makedev};
 use nix::sys::statvfs::{FsFlags, fstatvfs};
 use nix::unistd::{chdir, pivot_root};
@@ -161,9 +162,12 @@ fn mask(root: &Root, path: &Path) -> io::Result<()> {
 /// Makes the container's root the root of this process, and detaches the host's.
 pub(super) fn pivot(config: &OciConfig) -> Result<(), SpawnError> {
     let changed = || -> nix::Result<()> {
+        let old_root = nix::fcntl::open("/", OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?;
         chdir(&config.root.path)?;
-        // The old root ends up mounted on top of the new one, where `.` refers to it.
         pivot_root(".", ".")?;
+        // The old root is now mounted on top of the new one. Only it may stop propagating, so that
+        // the container's shared mounts stay peers of the host's.
+        nix::unistd::fchdir(&old_root)?;
         mount(NONE, ".", NONE, MsFlags::MS_SLAVE | MsFlags::MS_REC, NONE)?;
         umount2(".", MntFlags::MNT_DETACH)?;
         chdir("/")

@@ -8,8 +8,30 @@ use interfaces::runtime::ImageRecord;
 use runtime::{HostFeatures, MASKED_PATHS, READONLY_PATHS};
 use serde_json::Value;
 use types::Fault;
+use types::daemon::ContainerDefaults;
 
 use crate::errors::check_rules;
+
+/// Applies the daemon's configuration to the fields that a request leaves out.
+pub fn apply_daemon_defaults(host: &mut HostConfig, defaults: &ContainerDefaults) {
+    let driver = defaults.log_driver.as_deref().unwrap_or("json-file");
+    fill(&mut host.log_config.driver, driver.to_owned());
+    if host.log_config.driver == driver {
+        for (key, value) in &defaults.log_options {
+            host.log_config.config.entry(key.clone()).or_insert_with(|| value.clone());
+        }
+    }
+    for limit in defaults.missing_ulimits(&host.ulimits) {
+        host.ulimits.push(limit);
+    }
+    fill(&mut host.shm_size, defaults.shm_bytes.unwrap_or_default().cast_signed());
+    fill(&mut host.cgroupns_mode, defaults.cgroupns_mode.clone().unwrap_or_default());
+    fill(&mut host.ipc_mode, defaults.ipc_mode.clone().unwrap_or_default());
+    // An init process is only of use as the first process of a PID namespace.
+    if defaults.init && host.pid_mode.is_empty() {
+        host.init.get_or_insert(true);
+    }
+}
 
 pub(super) fn fill_host(host: &mut HostConfig, features: &HostFeatures) {
     if matches!(host.network_mode.as_str(), "" | "default") {
@@ -52,6 +74,9 @@ pub fn merge_config(
     image: ContainerCreateConfig,
 ) -> Result<(), Fault> {
     fill(&mut config.user, image.user);
+    if !config.working_dir.is_empty() {
+        config.working_dir = base::path::clean(&config.working_dir);
+    }
     fill(&mut config.working_dir, image.working_dir);
     fill(&mut config.stop_signal, image.stop_signal);
     config.exposed_ports.extend(image.exposed_ports);

@@ -111,7 +111,8 @@ fn parse_mode(mode: &str) -> Option<Vec<&str>> {
 pub(crate) fn parse_volumes_from(text: &str) -> Result<(&str, bool), Fault> {
     check_rules(&[(text.is_empty(), "volumes-from specification cannot be an empty string")])?;
     let (name, mode) = text.split_once(':').unwrap_or((text, ""));
-    let words = parse_mode(mode).ok_or_else(|| invalid(format!("invalid mode: {mode}")))?;
+    let words = parse_mode(mode).filter(|words| !words.contains(&"nocopy"));
+    let words = words.ok_or_else(|| invalid(format!("invalid mode: {mode}")))?;
     Ok((name, words.contains(&"ro")))
 }
 

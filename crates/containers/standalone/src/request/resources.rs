@@ -51,7 +51,9 @@ pub(crate) fn check_update(
 ) -> Result<Vec<String>, Fault> {
     super::check_unsupported(change)?;
     super::check_restart_policy(&change.restart_policy)?;
-    check_values(change, features)
+    let mut warnings = super::discard_unused(change);
+    warnings.extend(check_values(change, features)?);
+    Ok(warnings)
 }
 
 fn check_values(host: &mut HostConfig, features: &HostFeatures) -> Result<Vec<String>, Fault> {
@@ -179,7 +181,7 @@ pub(crate) fn apply_update(host: &mut HostConfig, mut change: HostConfig) -> Res
     take(&mut host.cpuset_mems, &mut change.cpuset_mems);
     take(&mut host.blkio_weight, &mut change.blkio_weight);
     take(&mut host.pids_limit, &mut change.pids_limit);
-    host.pids_limit = host.pids_limit.filter(|limit| *limit > 0);
+    host.pids_limit = host.pids_limit.map(|limit| limit.max(0));
     // Clients send back what `inspect` showed, so unchanged values are accepted.
     let rest = json!(change);
     let empty = json!(HostConfig::default());

@@ -109,11 +109,9 @@ impl DataPathState {
                 }
                 add(Allowance::From(name.clone()), packet(link(), uplink(), NEW));
                 add(Allowance::To(name.clone()), packet(uplink(), link(), ESTABLISHED));
-                if *name == self.names.gateway {
-                    // To a published port.
-                    let new = packet(uplink(), link(), NEW);
-                    add(Allowance::To(name.clone()), Packet { translated: true, ..new });
-                }
+                // To a published port.
+                let new = packet(uplink(), link(), NEW);
+                add(Allowance::To(name.clone()), Packet { translated: true, ..new });
             }
         }
         let family = if self.is_over_v6() { Family::V6 } else { Family::V4 };
@@ -209,7 +207,9 @@ impl DataPathState {
 impl DataPathState {
     /// The same for iptables-legacy, whose chains Shoal never changes.
     fn legacy_drops(&mut self) -> io::Result<Vec<String>> {
-        let gateway = self.names.gateway.clone();
+        let bridges = self.planner.bridges().iter().filter(|(_, bridge)| !bridge.internal);
+        let mut links = vec![self.names.gateway.clone()];
+        links.extend(bridges.map(|(name, _)| name.clone()));
         let ports = self.open_ports();
         let over_v6 = self.is_over_v6();
         let mut all = Vec::new();
@@ -219,10 +219,12 @@ impl DataPathState {
             };
             let head =
                 |chain: Chain| format!("the chain {} of {tool} drops by default", chain.name());
-            if table.drops(Chain::Forward) && !table.allows_link(&gateway) {
+            let is_blocked =
+                |link: &&String| table.drops(Chain::Forward) && !table.allows_link(link);
+            for link in links.iter().filter(is_blocked) {
                 all.push(format!(
                     "{}: published ports and outbound container traffic are blocked; to allow \
-                     them, run `{tool} -I FORWARD -i {gateway} -j ACCEPT` and the same command \
+                     them, run `{tool} -I FORWARD -i {link} -j ACCEPT` and the same command \
                      with -o",
                     head(Chain::Forward)
                 ));

@@ -28,6 +28,12 @@ impl Connection {
     pub(crate) fn is_open(&self) -> bool {
         !matches!(self.state, Some(LAST_ACK | TIME_WAIT | CLOSE) | None)
     }
+
+    /// Returns the port that the client sent to, before any translation.
+    fn destination_port(&self) -> Option<u16> {
+        let port = attribute(attribute(&self.original, TUPLE_PROTOCOL)?, DESTINATION_PORT)?;
+        port.first_chunk().copied().map(u16::from_be_bytes)
+    }
 }
 
 /// Returns `true` if no connection is tracked here. This is cheap, while every listing walks the
@@ -52,7 +58,23 @@ pub(crate) fn delete_udp_flows(
     socket: &mut NetlinkSocket,
     addresses: &BTreeSet<IpAddr>,
 ) -> io::Result<()> {
-    for flow in connections_to(socket, UDP, addresses)? {
+    let flows = connections_to(socket, UDP, addresses)?;
+    delete(socket, flows)
+}
+
+/// Deletes the UDP flows that were sent to one of `ports` and ended at one of these addresses.
+pub(crate) fn delete_udp_flows_on(
+    socket: &mut NetlinkSocket,
+    addresses: &BTreeSet<IpAddr>,
+    ports: &BTreeSet<u16>,
+) -> io::Result<()> {
+    let mut flows = connections_to(socket, UDP, addresses)?;
+    flows.retain(|flow| flow.destination_port().is_some_and(|port| ports.contains(&port)));
+    delete(socket, flows)
+}
+
+fn delete(socket: &mut NetlinkSocket, flows: Vec<Connection>) -> io::Result<()> {
+    for flow in flows {
         let item = message(DELETE, family_of(flow.server))
             .nested(TUPLE_ORIGINAL, |tuple| tuple.raw(&flow.original));
         ignore_missing(socket.request(match &flow.zone {
@@ -148,6 +170,7 @@ const FILTER_ORIGINAL: u16 = 1;
 const FILTER_REPLY: u16 = 2;
 const TUPLE_IP: u16 = 1;
 const TUPLE_PROTOCOL: u16 = 2;
+const DESTINATION_PORT: u16 = 3;
 const SOURCE_V4: u16 = 1;
 const SOURCE_V6: u16 = 3;
 const BY_SOURCE: u32 = 1;

@@ -61,10 +61,19 @@ pub(crate) fn set_master(link: u32, bridge: u32) -> Message {
 /// Turns the isolation of a bridge port on or off. An isolated port reaches only ports that are not
 /// isolated.
 pub(crate) fn isolate(link: u32, isolated: bool) -> Message {
+    set_port_flag(link, PORT_ISOLATED, isolated)
+}
+
+/// Lets a bridge send a frame back through the port that it came from.
+pub(crate) fn enable_hairpin(link: u32) -> Message {
+    set_port_flag(link, PORT_HAIRPIN, true)
+}
+
+fn set_port_flag(link: u32, flag: u16, value: bool) -> Message {
     let message = Message::new(libc::RTM_NEWLINK, 0, &link_header(link, 0));
     message.nested(libc::IFLA_LINKINFO, |info| {
         info.text(INFO_PORT_KIND, "bridge")
-            .nested(INFO_PORT_DATA, |data| data.bytes(PORT_ISOLATED, &[u8::from(isolated)]))
+            .nested(INFO_PORT_DATA, |data| data.bytes(flag, &[u8::from(value)]))
     })
 }
 
@@ -149,4 +158,5 @@ const IPVLAN_MODE: u16 = 1;
 const IPVLAN_FLAGS: u16 = 2;
 const INFO_PORT_KIND: u16 = 4;
 const INFO_PORT_DATA: u16 = 5;
+const PORT_HAIRPIN: u16 = 4;
 const PORT_ISOLATED: u16 = 33;

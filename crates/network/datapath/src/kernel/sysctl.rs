@@ -72,6 +72,11 @@ pub(crate) fn gateway(link: &str) {
     set(&format!("net/ipv4/conf/{link}/rp_filter"), "0");
 }
 
+/// Sets whether the node's own connections to 127.0.0.1 can reach the containers on a bridge.
+pub(crate) fn route_loopback(bridge: &str, enabled: bool) {
+    set(&format!("net/ipv4/conf/{bridge}/route_localnet"), if enabled { "1" } else { "0" });
+}
+
 /// Makes conntrack large enough for a whole node. It never lowers the limit.
 pub(crate) fn raise_tracked_connections() {
     let file = path(TRACKED_MAX);

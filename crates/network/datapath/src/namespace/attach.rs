@@ -18,6 +18,7 @@ use crate::kernel::route::{self, V4, V6};
 use crate::kernel::source_rule::{SourceRule, add_source_rule, delete_source_rule};
 use crate::kernel::sysctl;
 use crate::namespace::container::{self, ConnectResult, Interface};
+use crate::namespace::dns_redirect;
 use crate::namespace::handle::{NamespaceHandle, Ownership};
 use crate::namespace::persistent::enter;
 use crate::namespace::pool::{PooledNamespace, PreparedPair, first_network};
@@ -61,7 +62,7 @@ impl DataPathState {
         self.remove_links(&wanted.id, &gone)?;
         Ok(NetworkSandbox {
             netns: self.containers.path(&wanted.id),
-            hosts: container::host_lines(wanted, &container, self.links.host_v4())?,
+            hosts: container::host_lines(wanted, &container)?,
             resolv_conf: None,
             host_ports: container::chosen_ports(&container),
         })
@@ -371,6 +372,7 @@ impl DataPathState {
         };
         let differing = self.configure(&mut inside, &interfaces, container.outward, state)?;
         self.redirect_inbound(&container, &mut inside, &namespace)?;
+        dns_redirect::guard_named_links(&container, &namespace)?;
         Ok(ConnectResult { differing, inside: (!laid.is_empty()).then_some(inside) })
     }
 

@@ -215,11 +215,10 @@ fn with_subnet(address: IpAddr, part: &NetworkPart) -> Option<(IpAddr, u8, IpAdd
 }
 
 /// Returns the lines for `/etc/hosts`: the host name with the first interface's addresses, and the
-/// user's entries. `host-gateway` is the host's end of its link to the mesh.
+/// user's entries.
 pub(crate) fn host_lines(
     wanted: &ContainerNetwork,
     container: &LocalContainer,
-    host_gateway: Ipv4Addr,
 ) -> io::Result<Vec<(IpAddr, String)>> {
     let mut lines = Vec::new();
     let own: Vec<IpAddr> = match container.links.first() {
@@ -232,23 +231,21 @@ pub(crate) fn host_lines(
     if !wanted.hostname.is_empty() {
         lines.extend(own.into_iter().map(|address| (address, wanted.hostname.clone())));
     }
-    lines.extend(extra_hosts(&wanted.hosts, host_gateway)?);
+    lines.extend(extra_hosts(&wanted.hosts)?);
     Ok(lines)
 }
 
 /// Parses lines for `/etc/hosts` that are given as `name:address`.
-pub fn extra_hosts(hosts: &[String], host_gateway: Ipv4Addr) -> io::Result<Vec<(IpAddr, String)>> {
+pub fn extra_hosts(hosts: &[String]) -> io::Result<Vec<(IpAddr, String)>> {
     let mut lines = Vec::new();
     for line in hosts {
         let (name, address) = line
             .split_once(['=', ':'])
             .ok_or_else(|| io::Error::other(format!("host {line:?} must be NAME:ADDRESS")))?;
-        let address = match address.trim_matches(['[', ']']) {
-            "host-gateway" => host_gateway.into(),
-            text => text.parse::<IpAddr>().map_err(|_| {
-                io::Error::other(format!("host {line:?}: {text:?} is not an address"))
-            })?,
-        };
+        let text = address.trim_matches(['[', ']']);
+        let address = text
+            .parse::<IpAddr>()
+            .map_err(|_| io::Error::other(format!("host {line:?}: {text:?} is not an address")))?;
         lines.push((address, name.to_owned()));
     }
     Ok(lines)

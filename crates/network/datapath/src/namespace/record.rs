@@ -120,19 +120,28 @@ fn encode(container: &LocalContainer) -> String {
 }
 
 fn encode_options(options: &LinkOptions) -> Vec<String> {
-    let LinkOptions { network_name, gateway_priority, link_local, peer_aliases, sysctls } = options;
+    let LinkOptions {
+        network_name,
+        gateway_priority,
+        link_local,
+        peer_aliases,
+        sysctls,
+        has_ports,
+    } = options;
     let mut lines = Vec::new();
     lines.extend((!network_name.is_empty()).then(|| format!("network {network_name}")));
     lines.extend((*gateway_priority != 0).then(|| format!("priority {gateway_priority}")));
     lines.extend(link_local.iter().map(|address| format!("address {address}")));
     lines.extend(peer_aliases.iter().map(|(name, alias)| format!("peer {name} {alias}")));
     lines.extend(sysctls.iter().map(|(path, value)| format!("sysctl {path} {value}")));
+    lines.extend(has_ports.then(|| "ports".to_owned()));
     lines
 }
 
 fn parse_option(words: &[&str], options: &mut LinkOptions) -> Option<()> {
     match *words {
-        ["network", name] => options.network_name = name.into(),
+        ["network", ref name @ ..] => options.network_name = name.join(" "),
+        ["ports"] => options.has_ports = true,
         ["priority", number] => options.gateway_priority = number.parse().ok()?,
         ["address", address] => options.link_local.push(address.parse().ok()?),
         ["peer", name, alias] => options.peer_aliases.push((name.into(), alias.into())),
@@ -247,7 +256,8 @@ mod tests {
             for number in 0..ids.random_below(4) {
                 let pair = (ids.generate().to_string(), ids.generate().to_string());
                 let options = LinkOptions {
-                    network_name: ids.generate().to_string(),
+                    network_name: format!("my {}", ids.generate()),
+                    has_ports: ids.random_below(2) == 0,
                     gateway_priority: ids.random_below(5) as i64 - 2,
                     link_local: vec![[169, 254, 0, 1].into(); ids.random_below(3) as usize],
                     peer_aliases: vec![pair.clone(); ids.random_below(3) as usize],

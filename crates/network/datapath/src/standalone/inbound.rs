@@ -1,19 +1,23 @@
-//! Translates traffic for a published port to the container's own address, inside a standalone
-//! container's namespace.
+//! Delivers the traffic for a standalone container's published ports to its own address.
 //!
-//! As with Docker, this reaches a process that listens only on the address of its host name. The
+//! For a container on a bridge, the host's table does the translation, and only the bridge needs
+//! preparing. Traffic through the mesh is translated once more inside the container's namespace, so
+//! that it reaches a process that listens only on the address of its host name, as with Docker. The
 //! container's own NAT rules run first, and replies still return through the mesh.
 
+use std::collections::BTreeSet;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::OwnedFd;
 
-use netplan::{LocalContainer, MARK, RETURN_TABLE, RouteKey, RouteTarget, StateChanges};
+use netplan::{LocalContainer, LocalLink, MARK, RETURN_TABLE, RouteKey, RouteTarget, StateChanges};
+use types::PortProtocol;
 
+use crate::kernel::netlink::NetlinkSocket;
 use crate::kernel::nft::expression::{ConntrackKey, Family, NEW, Rule};
 use crate::kernel::nft::table::{Chain, NftSocket, Table, TableState};
 use crate::kernel::nft::{V4_ONLY, hook, priority};
-use crate::kernel::{route, sysctl};
+use crate::kernel::{conntrack, devices, route, sysctl};
 use crate::namespace::handle::NamespaceHandle;
 use crate::namespace::persistent::enter;
 use crate::state::DataPathState;
@@ -23,11 +27,14 @@ const REPLY: u8 = 1;
 impl DataPathState {
     /// Does nothing for a task, or for a container without published ports.
     pub(crate) fn redirect_inbound(
-        &self,
+        &mut self,
         container: &LocalContainer,
         inside: &mut NamespaceHandle,
         namespace: &OwnedFd,
     ) -> io::Result<()> {
+        if let Some(end) = container.port_link() {
+            return self.prepare_bridge_for_ports(end);
+        }
         let has_ports = container.standalone && !container.host_ports.is_empty();
         let Some(mesh) = container.link(None).filter(|_| has_ports) else { return Ok(()) };
         let Some(own) = container.links.iter().find_map(|end| end.v4) else { return Ok(()) };
@@ -47,6 +54,39 @@ impl DataPathState {
                     socket.install(&table, &[]).map(drop)
                 }
             }
+        })
+    }
+
+    /// Lets the host reach the container from 127.0.0.1, and the container reach its own ports.
+    fn prepare_bridge_for_ports(&mut self, end: &LocalLink) -> io::Result<()> {
+        let Some(network) = self.local_network(end) else { return Ok(()) };
+        let bridge = self.local_device(&network);
+        enter(&self.namespace, || {
+            sysctl::route_loopback(&bridge, true);
+            Ok(())
+        })?;
+        match self.host.index_of(&end.link)? {
+            Some(port) => self.host.route.request(devices::enable_hairpin(port)),
+            None => Ok(()),
+        }
+    }
+
+    /// Forgets the UDP flows that reached the container's ports before they were forwarded. A client
+    /// that keeps sending would otherwise never get through.
+    pub(super) fn flush_early_flows(&mut self, container: &LocalContainer) -> io::Result<()> {
+        let udp = container.host_ports.iter().filter(|port| port.protocol == PortProtocol::Udp);
+        let ports: BTreeSet<u16> = udp.map(|port| port.published).collect();
+        if ports.is_empty() {
+            return Ok(());
+        }
+        let own = self.host.route.addresses()?.into_iter().map(|(_, net)| net.addr());
+        let mut addresses: BTreeSet<IpAddr> = own.collect();
+        if container.port_link().is_some() {
+            addresses.extend([IpAddr::V4(self.links.mesh_v4()), IpAddr::V6(self.links.mesh_v6())]);
+        }
+        enter(&self.namespace, || {
+            let mut socket = NetlinkSocket::open(libc::NETLINK_NETFILTER)?;
+            conntrack::delete_udp_flows_on(&mut socket, &addresses, &ports)
         })
     }
 }

@@ -3,12 +3,14 @@
 //!
 //! Nothing is changed in the kernel here. Existing links are kept wherever they match the request.
 
+use std::cmp::Reverse;
 use std::io;
+use std::net::Ipv6Addr;
 
 use netplan::{LocalContainer, LocalLink, task_mac};
-use types::{ErrorCode, Fault, LocalNetwork, NetworkId};
+use types::{ErrorCode, Fault, LocalNetwork, NetworkDriver, NetworkId};
 
-use super::{StandaloneNetworking, internal};
+use super::{NamespaceReset, StandaloneNetworking, internal};
 use crate::kernel::devices;
 use crate::namespace::container::free_interface;
 use crate::state::DataPathState;
@@ -21,7 +23,12 @@ impl DataPathState {
         &mut self,
         wanted: &StandaloneNetworking,
     ) -> Result<LocalContainer, Fault> {
-        let known = self.planner.containers().get(&wanted.id).cloned().unwrap_or_default();
+        let mut known = self.planner.containers().get(&wanted.id).cloned().unwrap_or_default();
+        if wanted.reset != NamespaceReset::Keep {
+            // A new run has no open connections, so its ports may take another path.
+            known.links.retain(|end| end.network.is_some());
+            known.links.iter_mut().for_each(|end| end.options.has_ports = false);
+        }
         let mut plan = LocalContainer { standalone: true, ..wanted.container.clone() };
         let name = plan.names.first().unwrap_or(&wanted.id).clone();
         name_interfaces(&mut plan, &known)?;
@@ -40,8 +47,8 @@ impl DataPathState {
         Ok(plan)
     }
 
-    /// Adds the link to the mesh if published ports need it, or if an overlay network has the
-    /// default route.
+    /// Chooses the link on which published ports arrive. Adds the link to the mesh if no bridge can
+    /// take them, or if an overlay network has the default route.
     pub(super) fn plan_outbound(
         &mut self,
         plan: &mut LocalContainer,
@@ -61,11 +68,44 @@ impl DataPathState {
         if plan.links.is_empty() {
             plan.host_ports.clear();
         }
-        if plan.outward || !plan.host_ports.is_empty() {
+        let port_network = self.choose_port_network(plan, known);
+        for end in &mut plan.links {
+            end.options.has_ports = port_network.is_some() && end.network == port_network;
+        }
+        if plan.outward || (!plan.host_ports.is_empty() && port_network.is_none()) {
             let mesh = self.plan_mesh_link(None, known.link(None), None)?;
             plan.links.push(LocalLink { interface: MESH_INTERFACE.to_owned(), ..mesh });
         }
         Ok(())
+    }
+
+    /// Returns the bridge network that gets the published ports. A running container's ports stay
+    /// on their link as long as it has that link, so that open connections survive.
+    fn choose_port_network(
+        &self,
+        plan: &LocalContainer,
+        known: &LocalContainer,
+    ) -> Option<NetworkId> {
+        let previous = known.port_link().and_then(|end| end.network);
+        let is_on_mesh =
+            previous.is_none() && known.link(None).is_some() && !known.host_ports.is_empty();
+        if plan.host_ports.is_empty() || is_on_mesh {
+            return None;
+        }
+        // netd forwards IPv6 only for ports on all addresses or on ::1.
+        let needs_v6 = plan
+            .host_ports
+            .iter()
+            .any(|port| port.host.parse::<Ipv6Addr>().is_ok_and(|address| !address.is_loopback()));
+        let suitable = plan.links.iter().filter(|end| {
+            let is_open_bridge = self.local_network(end).is_some_and(|network| {
+                network.spec.driver == NetworkDriver::Bridge && !network.spec.internal
+            });
+            is_open_bridge && end.v4.is_some() && (end.v6.is_some() || !needs_v6)
+        });
+        let rank =
+            |end: &&LocalLink| (end.network != previous, Reverse(end.options.gateway_priority));
+        suitable.min_by_key(rank)?.network
     }
 
     /// Fills in the addresses and the name of Shoal's end.

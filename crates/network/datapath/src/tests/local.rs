@@ -44,7 +44,7 @@ pub(super) async fn create(
     path: &DataPath,
     mut network: LocalNetwork,
 ) -> Result<LocalNetwork, types::Fault> {
-    network.subnets = path.plan_local(network.spec.clone()).await?;
+    network.subnets = path.plan_local(network.spec.clone(), Vec::new()).await?;
     path.create_local(network.clone()).await?;
     Ok(network)
 }
@@ -274,7 +274,7 @@ fn a_running_container_is_connected_and_disconnected_and_its_connections_go_on()
         // eth0 is on the overlay and eth1 on the mesh. The default route stays unchanged.
         let inside = namespace_of(&task.netns);
         assert!(run_in(&inside, "ip -o addr show dev eth2").contains(&at.to_string()));
-        assert!(run_in(&inside, "ip route").starts_with("default via 172.30.240.5 dev eth1"));
+        assert!(run_in(&inside, "ip route").starts_with("default via 198.19.224.5 dev eth1"));
         for (desired, part) in [
             (joining(own.id, None, &[]), "already exists in network own1"),
             (joining(id(9999), None, &[]), "not found"),

@@ -137,7 +137,7 @@ fn what_is_not_published_stays_closed() {
         let host = lab.hosts[1].address;
         run_in(&lab.client, &format!("ip route add 10.0.9.0/24 via {host}"));
         run_in(&lab.client, &format!("ip route add 172.16.0.0/12 via {host}"));
-        for to in [v4(INGRESS, 20), "172.30.240.2".parse().unwrap()] {
+        for to in [v4(INGRESS, 20), "198.19.224.2".parse().unwrap()] {
             assert!(request(&lab.client, (to, 81)).is_err());
         }
         assert_eq!(request(&lab.client, (host, 8080)).unwrap(), "web 192.0.2.100");

@@ -232,7 +232,7 @@ fn a_task_on_two_networks_has_both_in_order_and_the_mesh_last() {
         }
         lab.update_all().await;
         let both = ContainerNetwork {
-            hosts: vec!["db:10.1.2.3".into(), "me=host-gateway".into(), "six:[fd00::1]".into()],
+            hosts: vec!["db:10.1.2.3".into(), "me=198.19.224.1".into(), "six:[fd00::1]".into()],
             ..wanted("both", &[2, 1], 11)
         };
         let mut both = both;

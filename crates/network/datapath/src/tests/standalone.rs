@@ -20,7 +20,7 @@ fn on(name: &str, networks: &[NetworkId]) -> StandaloneNetworking {
     };
     let links = networks.iter().map(link).collect();
     let container = LocalContainer { names: vec![name.into()], links, ..LocalContainer::default() };
-    StandaloneNetworking { id: name.into(), container, ports: Vec::new() }
+    StandaloneNetworking { id: name.into(), container, ..StandaloneNetworking::default() }
 }
 
 fn port(first: u16, last: u16) -> PortRequest {

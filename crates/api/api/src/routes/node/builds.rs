@@ -12,7 +12,7 @@ use base::time::format_rfc3339_ns;
 use builder::Builder;
 use buildkit::proto::{PruneRequest, Timestamp, UsageRecord};
 use buildkit::{BuildBackend, BuildError};
-use docker_api::{ApiRequest, ApiResult, HijackedStream};
+use docker_api::{ApiRequest, ApiResult, Transport};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{HeaderValue, header};
@@ -53,7 +53,7 @@ pub(crate) async fn session(server: ApiServer, request: ApiRequest) -> ApiResult
 
 fn upgrade(
     mut request: ApiRequest,
-    speak: impl FnOnce(HijackedStream) -> BoxFuture<'static, ()> + Send + 'static,
+    speak: impl FnOnce(Box<dyn Transport>) -> BoxFuture<'static, ()> + Send + 'static,
 ) -> ApiResult {
     let hijack = request
         .hijack()

@@ -96,7 +96,7 @@ struct Start {
 
 pub(crate) async fn start(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
     let start: Start = request.json().await?;
-    let facts = node.runtime.inspect_exec(&request.parameter).map_err(|error| fault(&error))?;
+    let facts = node.runtime.inspect_exec(&request.parameter).map_err(|_| no_exec(&request))?;
     if facts.state != ContainerState::Created {
         let message = format!("exec command {} has already run", facts.id);
         return Err(Fault::new(ErrorCode::Conflict, message));
@@ -136,13 +136,13 @@ pub(crate) async fn start(node: Arc<Node>, mut request: ApiRequest) -> ApiResult
         true => OnDisconnect::KeepRunning,
         false => OnDisconnect::HangUp { typed_into: facts.config.stdin },
     };
-    respond(&mut request, started, tty, (keys, abandoned))
+    respond(request.hijack_for_input(facts.config.stdin), started, tty, (keys, abandoned))
 }
 
 /// Sends the streams to the client. As in Docker, a command that can't be run reports that in its
 /// output.
 fn respond(
-    request: &mut ApiRequest,
+    hijack: Option<docker_api::Hijack>,
     started: Result<Option<(OutputReader, InputWriter)>, RuntimeError>,
     tty: bool,
     (keys, abandoned): (DetachKeys, OnDisconnect),
@@ -157,7 +157,7 @@ fn respond(
                 true => bytes::Bytes::from(text),
                 false => docker_api::frame(docker_api::StdStream::Stdout, &[text.as_bytes()]),
             };
-            let Some(hijack) = request.hijack() else {
+            let Some(hijack) = hijack else {
                 let once = futures::stream::iter([Ok::<_, std::convert::Infallible>(bytes)]);
                 return Ok(docker_api::stream(kind, once));
             };
@@ -172,7 +172,7 @@ fn respond(
         }
         Err(error) => return Err(fault(&error)),
     };
-    let Some(hijack) = request.hijack() else {
+    let Some(hijack) = hijack else {
         return Ok(docker_api::stream(kind, attach::output(streams, tty)));
     };
     let (response, taken) = hijack.accept(kind);
@@ -185,7 +185,7 @@ fn respond(
 }
 
 pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
-    let facts = node.runtime.inspect_exec(&request.parameter).map_err(|error| fault(&error))?;
+    let facts = node.runtime.inspect_exec(&request.parameter).map_err(|_| no_exec(&request))?;
     let (running, pid, code) = match &facts.state {
         ContainerState::Running { pid, .. } => (true, *pid, None),
         ContainerState::Exited(exit) => (false, 0, Some(exit.code)),
@@ -214,6 +214,10 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         "DetachKeys": "",
         "Pid": pid,
     })))
+}
+
+fn no_exec(request: &ApiRequest) -> Fault {
+    Fault::new(ErrorCode::NotFound, format!("No such exec instance: {}", request.parameter))
 }
 
 fn window(request: &ApiRequest) -> Result<(u16, u16), Fault> {

@@ -1,12 +1,14 @@
 //! The host firewall's rules for the bridges of local networks.
 //!
 //! Bridges are isolated from each other, and from whatever containers on the mesh must not reach.
-//! Unsolicited traffic from outside is dropped, and an internal network has no outside traffic at
-//! all.
+//! Unsolicited traffic from outside is dropped unless it is for a published port, and an internal
+//! network has no outside traffic at all.
 
 use netplan::set;
 
-use super::{LINK_PART, PORT_PART, PROTOCOL_PART, Set, UDP, address_part, for_family, members};
+use super::{
+    LINK_PART, PORT_PART, PROTOCOL_PART, Set, UDP, address_part, bytes, for_family, members,
+};
 use crate::kernel::nft::expression::{ESTABLISHED, Family, Meta, PayloadBase, RELATED, Rule};
 use crate::kernel::nft::table::Chain;
 use crate::kernel::nft::{hook, priority};
@@ -23,6 +25,11 @@ pub(super) fn sets() -> Vec<Set> {
         let address = address_part(family);
         sets.push(members(for_family(family, set::NODES4, set::NODES6), &[address]));
         sets.push(members(for_family(family, set::MANAGERS4, set::MANAGERS6), &[address]));
+        let target = [address, PORT_PART];
+        let everywhere = for_family(family, set::BRIDGED4, set::BRIDGED6);
+        sets.push(bytes(everywhere, &[PROTOCOL_PART, PORT_PART], &target));
+        let bound = for_family(family, set::BRIDGED_AT4, set::BRIDGED_AT6);
+        sets.push(bytes(bound, &[address, PROTOCOL_PART, PORT_PART], &target));
     }
     sets
 }
@@ -59,7 +66,14 @@ fn vxlan(rule: Rule, port: u16) -> Rule {
 fn from_rules(gateway: &str, vxlan_port: Option<u16>) -> Vec<Rule> {
     let within =
         Rule::new().meta(Meta::InLink, 0).meta(Meta::OutLink, 4).in_set(set::WITHIN, 0).accept();
-    let mut rules = vec![within, to_bridge(set::BRIDGES).drop(), from_bridge(set::CLOSED).reject()];
+    let published = to_bridge(set::BRIDGES)
+        .not_in_set(set::CLOSED, 0)
+        .meta(Meta::InLink, 0)
+        .not_in_set(set::CLOSED, 0)
+        .match_dnat()
+        .accept();
+    let mut rules =
+        vec![within, published, to_bridge(set::BRIDGES).drop(), from_bridge(set::CLOSED).reject()];
     for family in Family::ALL {
         let nodes = for_family(family, set::NODES4, set::NODES6);
         let managers = for_family(family, set::MANAGERS4, set::MANAGERS6);
@@ -82,6 +96,7 @@ fn to_rules() -> Vec<Rule> {
     vec![
         to_bridge(set::CLOSED).drop(),
         Rule::new().state(ESTABLISHED | RELATED).accept(),
+        Rule::new().match_dnat().accept(),
         Rule::new().drop(),
     ]
 }
@@ -97,12 +112,29 @@ fn input_rules(vxlan_port: Option<u16>) -> Vec<Rule> {
 const FROM_BRIDGE: &str = "from_bridge";
 const TO_BRIDGE: &str = "to_bridge";
 
-/// Traffic to published ports is not masqueraded here, because it goes through the mesh.
-pub(super) fn masquerade(gateway: &str) -> Rule {
-    from_bridge(set::MASKED)
+/// Returns the rules that keep containers away from the host's loopback addresses, which a bridge
+/// with published ports may route (`route_localnet`).
+pub(super) fn loopback_guards() -> [Rule; 2] {
+    let matches: [fn(Rule) -> Rule; 2] =
+        [Rule::with_loopback_destination, Rule::with_loopback_source];
+    matches.map(|is_loopback| {
+        let rule = is_loopback(Rule::for_family(Family::V4));
+        rule.meta(Meta::InLink, 0).in_set(set::BRIDGES, 0).drop()
+    })
+}
+
+/// Returns the rules that masquerade outbound traffic, and that make the host and other local
+/// containers appear as the gateway when they use a published port.
+pub(super) fn masquerade_rules(gateway: &str) -> [Rule; 3] {
+    let outbound = from_bridge(set::MASKED)
         .meta(Meta::InLink, 0)
         .meta(Meta::OutLink, 4)
         .not_in_set(set::WITHIN, 0)
-        .not_out_link(gateway)
-        .masquerade()
+        .not_out_link(gateway);
+    let published = || to_bridge(set::BRIDGES).match_dnat();
+    // The host's own packets have no input link. Neither have those that `br_netfilter` translated
+    // and then kept on their bridge.
+    let from_host = published().meta(Meta::InIndex, 0).equals(0, &[0; 4]);
+    let from_container = published().meta(Meta::InLink, 0).in_set(set::BRIDGES, 0);
+    [outbound, from_host, from_container].map(Rule::masquerade)
 }

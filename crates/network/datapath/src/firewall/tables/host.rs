@@ -48,11 +48,12 @@ impl HostTable<'_> {
         let mut chains = vec![
             Chain::plain("publish", self.publish_rules()),
             Chain::plain("bound", self.bound_rules()),
+            Chain::plain("bridged", self.bridged_rules()),
             Chain::plain("foreign", unknown_sender_rules(None)),
             Chain::plain("clear", unknown_sender_rules(Some(CLEAR_IN))),
             Chain::base("first", "filter", pre, priority::FIRST, self.first_rules()),
             Chain::base("sent", "filter", out, priority::FIRST, self.sent_rules()),
-            Chain::base("pre", "nat", pre, priority::DESTINATION, published_rules()),
+            Chain::base("pre", "nat", pre, priority::DESTINATION, prerouting_rules()),
             Chain::base("out", "nat", out, priority::DESTINATION, self.output_rules()),
             Chain::base(
                 "post",
@@ -70,13 +71,10 @@ impl HostTable<'_> {
 
     fn first_rules(&self) -> Vec<Rule> {
         // Traffic from our link must not reach services that listen only on loopback.
-        let loopback = Rule::for_family(Family::V4)
-            .in_link(self.gateway)
-            .destination(Family::V4, 0)
-            .mask(0, 0, &[255, 0, 0, 0])
-            .equals(0, &[127, 0, 0, 0])
-            .drop();
-        let mut rules = vec![loopback];
+        let mut rules = vec![
+            Rule::for_family(Family::V4).in_link(self.gateway).with_loopback_destination().drop(),
+        ];
+        rules.extend(bridge::loopback_guards());
         if let Some(port) = self.vxlan_port {
             rules.push(unencrypted(port).jump("clear"));
             rules.extend(Family::ALL.into_iter().map(|family| unknown_sender(family, port)));
@@ -113,18 +111,42 @@ impl HostTable<'_> {
             let rule = rule.destination(family, 0).load_protocol_and_port(family.registers());
             rule.map(for_family(family, set::BOUND4, set::BOUND6), 0, 0)
         };
-        let lead = |family: Family| {
-            let about = move || Rule::for_family(family);
-            if !self.has_timeouts {
-                return vec![found(family, about()).dnat(family, 0, None)];
-            }
-            let rule = |object: &ConntrackTimeouts| {
-                let rule = found(family, about().protocol(object.protocol));
-                rule.set_timeouts(object.name).dnat(family, 0, None)
-            };
-            TIMEOUTS.iter().map(rule).collect()
-        };
+        let lead = |family: Family| self.dnat_rules(family, None, |rule| found(family, rule));
         Family::ALL.into_iter().flat_map(lead).collect()
+    }
+
+    /// Returns the rules for ports that lead straight to a container on a bridge.
+    fn bridged_rules(&self) -> Vec<Rule> {
+        let mut rules = Vec::new();
+        for family in Family::ALL {
+            let port = Some(family.registers());
+            rules.extend(self.dnat_rules(family, port, |rule| {
+                let rule = rule.destination(family, 0).load_protocol_and_port(family.registers());
+                rule.map(for_family(family, set::BRIDGED_AT4, set::BRIDGED_AT6), 0, 0)
+            }));
+            rules.extend(self.dnat_rules(family, port, |rule| {
+                let rule = rule.load_protocol_and_port(0);
+                rule.map(for_family(family, set::BRIDGED4, set::BRIDGED6), 0, 0)
+            }));
+        }
+        rules
+    }
+
+    /// Returns the rules that translate to the address, and possibly the port, that `look_up` loads.
+    fn dnat_rules(
+        &self,
+        family: Family,
+        port: Option<u32>,
+        look_up: impl Fn(Rule) -> Rule,
+    ) -> Vec<Rule> {
+        if !self.has_timeouts {
+            return vec![look_up(Rule::for_family(family)).dnat(family, 0, port)];
+        }
+        let rule = |object: &ConntrackTimeouts| {
+            let rule = look_up(Rule::for_family(family).protocol(object.protocol));
+            rule.set_timeouts(object.name).dnat(family, 0, port)
+        };
+        TIMEOUTS.iter().map(rule).collect()
     }
 
     fn timeout_rules(&self, about: impl Fn() -> Rule) -> Vec<Rule> {
@@ -155,22 +177,28 @@ impl HostTable<'_> {
     fn postrouting_rules(&self) -> Vec<Rule> {
         let outwards = || Rule::new().in_link(self.gateway).not_out_link(self.gateway);
         let mut rules = vec![
-            Rule::for_family(Family::V4)
-                .out_link(self.gateway)
-                .source(Family::V4, 0)
-                .mask(0, 0, &[255, 0, 0, 0])
-                .equals(0, &[127, 0, 0, 0])
-                .masquerade(),
+            Rule::for_family(Family::V4).out_link(self.gateway).with_loopback_source().masquerade(),
         ];
         rules.extend(self.timeout_rules(outwards));
         rules.push(outwards().masquerade());
-        rules.push(bridge::masquerade(self.gateway));
+        rules.extend(bridge::masquerade_rules(self.gateway));
         rules
     }
 }
 
+/// A neighbour can address a frame to 127.0.0.1. Translating it would expose the ports that are
+/// published on loopback only.
+fn prerouting_rules() -> Vec<Rule> {
+    let mut rules =
+        vec![Rule::for_family(Family::V4).with_loopback_destination().return_from_chain()];
+    rules.extend(published_rules());
+    rules
+}
+
+/// A container keeps its port if a service publishes the same one later, so its rules come first.
 fn published_rules() -> Vec<Rule> {
     vec![
+        Rule::new().match_local_destination().jump("bridged"),
         Rule::new()
             .match_local_destination()
             .load_protocol_and_port(0)

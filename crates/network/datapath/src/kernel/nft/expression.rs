@@ -26,6 +26,7 @@ pub(crate) enum PayloadBase {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Meta {
     Mark = 3,
+    InIndex = 4,
     InLink = 6,
     OutLink = 7,
     Family = 15,
@@ -195,6 +196,16 @@ impl Rule {
 
     pub(crate) fn in_links(self, prefix: &str) -> Self {
         self.meta(Meta::InLink, 0).equals(0, prefix.as_bytes())
+    }
+
+    /// Matches IPv4 packets for 127.0.0.0/8.
+    pub(crate) fn with_loopback_destination(self) -> Self {
+        self.destination(Family::V4, 0).mask(0, 0, &[255, 0, 0, 0]).equals(0, &[127, 0, 0, 0])
+    }
+
+    /// Matches IPv4 packets from 127.0.0.0/8.
+    pub(crate) fn with_loopback_source(self) -> Self {
+        self.source(Family::V4, 0).mask(0, 0, &[255, 0, 0, 0]).equals(0, &[127, 0, 0, 0])
     }
 
     pub(crate) fn out_link(self, name: &str) -> Self {

@@ -1,5 +1,5 @@
-//! `POST /containers/{id}/attach`, with log replay. A client that attaches before the start misses
-//! no output.
+//! `/containers/{id}/attach` and its WebSocket variant, with log replay. A client that attaches
+//! before the start misses no output.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -13,7 +13,7 @@ use futures::{FutureExt, StreamExt};
 use interfaces::runtime::{ContainerBackend, LogOptions, LogStream};
 use node::Node;
 use runtime::{AttachOptions, ContainerInfo, InputWriter, OutputReader};
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use types::Fault;
 
 use super::find;
@@ -24,13 +24,64 @@ use crate::routes::{fault, run_to_completion};
 
 type Streams = BoxFuture<'static, Option<(OutputReader, InputWriter)>>;
 
+/// A client's share of a container's streams.
+struct Attachment {
+    past: BoxStream<'static, Bytes>,
+    live: Streams,
+    /// Output is sent as it is, without the frames that tell stdout from stderr.
+    is_raw: bool,
+    has_input: bool,
+    keys: DetachKeys,
+}
+
 pub(crate) async fn streams(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
+    let attachment = open(node, &mut request, false).await?;
+    let is_raw = attachment.is_raw;
+    let kind = docker_api::output_content_type(is_raw);
+    let Some(hijack) = request.hijack_for_input(attachment.has_input) else {
+        let live = attachment.live.into_stream().filter_map(ready);
+        let live = live.flat_map(move |streams| attach::output(streams, is_raw));
+        return Ok(docker_api::stream(kind, attachment.past.map(Ok::<_, Infallible>).chain(live)));
+    };
+    let (response, taken) = hijack.accept(kind);
+    tokio::spawn(async move { attachment.serve(taken.await?).await });
+    Ok(response)
+}
+
+pub(crate) async fn websocket(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
+    let (response, taken) = crate::websocket::accept(&mut request)?;
+    let attachment = open(node, &mut request, true).await?;
+    tokio::spawn(async move { attachment.serve(taken.await?).await });
+    Ok(response)
+}
+
+impl Attachment {
+    async fn serve<S>(mut self, mut client: S) -> Option<()>
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        while let Some(bytes) = self.past.next().await {
+            client.write_all(&bytes).await.ok()?;
+        }
+        let Some(streams) = self.live.await else { return client.shutdown().await.ok() };
+        attach::attach_client(client, streams, self.is_raw, self.keys, OnDisconnect::KeepRunning)
+            .await;
+        Some(())
+    }
+}
+
+async fn open(
+    node: Arc<Node>,
+    request: &mut ApiRequest,
+    is_websocket: bool,
+) -> Result<Attachment, Fault> {
     let facts = find(&node, &request.parameter)?;
     refuse_paused(&facts, "attach")?;
     let keys = DetachKeys::parse(request.query.get("detachKeys"))?;
     let flag = |name: &str| request.query.flag(name);
     let follows = flag("stream");
-    let tty = facts.tty;
+    let keys = if facts.tty { keys } else { DetachKeys::none() };
+    let is_raw = facts.tty || is_websocket;
     // Only the shim can join past and coming output without a gap.
     let recent = flag("logs") && follows && is_running(&facts.state);
     let wanted = AttachOptions {
@@ -43,31 +94,14 @@ pub(crate) async fn streams(node: Arc<Node>, mut request: ApiRequest) -> ApiResu
     };
     let mut past = futures::stream::empty().boxed();
     if flag("logs") && !recent && facts.started_at.is_some() {
-        past = replay(&node, &facts, wanted);
+        past = replay(&node, &facts, wanted, is_raw);
     }
     node.events.container(&facts, "attach", &[]);
     let live = match follows {
         true => run_to_completion(live(node, facts.id, wanted)).await?,
         false => ready(None).boxed(),
     };
-    let kind = docker_api::output_content_type(tty);
-    let Some(hijack) = request.hijack() else {
-        let live = live.into_stream().filter_map(ready);
-        let live = live.flat_map(move |streams| attach::output(streams, tty));
-        return Ok(docker_api::stream(kind, past.map(Ok::<_, Infallible>).chain(live)));
-    };
-    let (response, taken) = hijack.accept(kind);
-    tokio::spawn(async move {
-        let mut client = taken.await?;
-        while let Some(bytes) = past.next().await {
-            client.write_all(&bytes).await.ok()?;
-        }
-        let Some(streams) = live.await else { return client.shutdown().await.ok() };
-        let keys = if tty { keys } else { DetachKeys::none() };
-        attach::attach_client(client, streams, tty, keys, OnDisconnect::KeepRunning).await;
-        Some(())
-    });
-    Ok(response)
+    Ok(Attachment { past, live, is_raw, has_input: wanted.stdin, keys })
 }
 
 async fn live(node: Arc<Node>, id: String, wanted: AttachOptions) -> Result<Streams, Fault> {
@@ -80,8 +114,12 @@ async fn live(node: Arc<Node>, id: String, wanted: AttachOptions) -> Result<Stre
 }
 
 /// The logs until now.
-fn replay(node: &Node, facts: &ContainerInfo, wanted: AttachOptions) -> BoxStream<'static, Bytes> {
-    let tty = facts.tty;
+fn replay(
+    node: &Node,
+    facts: &ContainerInfo,
+    wanted: AttachOptions,
+    is_raw: bool,
+) -> BoxStream<'static, Bytes> {
     let options = LogOptions { until: Some(node.now() + base::Millis(1)), ..LogOptions::default() };
     let lines = node.runtime.logs(&facts.id, options).filter_map(move |line| async move {
         let line = line.ok()?;
@@ -89,7 +127,7 @@ fn replay(node: &Node, facts: &ContainerInfo, wanted: AttachOptions) -> BoxStrea
             LogStream::Stdout => (StdStream::Stdout, wanted.stdout),
             LogStream::Stderr => (StdStream::Stderr, wanted.stderr),
         };
-        is_wanted.then(|| docker_api::output(tty, stream, &[&line.data]))
+        is_wanted.then(|| docker_api::output(is_raw, stream, &[&line.data]))
     });
     lines.boxed()
 }

@@ -1,0 +1,109 @@
+//! The program that runs as the first process of a container with `--init`.
+//!
+//! It forwards signals to the command, reaps orphans, and exits with the command's exit code. It
+//! needs no C library, so it runs in any image. It starts with all signals blocked, and with a
+//! socket to the command, which sends its PID and then waits for the socket to close.
+
+#![no_std]
+#![no_main]
+
+use core::arch::{asm, naked_asm};
+
+const COMMAND_SOCKET: usize = 3;
+const NOT_STARTED: usize = 125;
+const SIGCHLD: isize = 17;
+const EINTR: isize = 4;
+const WNOHANG: usize = 1;
+const PR_SET_NAME: usize = 15;
+const ANY_CHILD: usize = usize::MAX;
+
+/// Picks the number of a system call for this architecture.
+const fn number(x86_64: usize, aarch64: usize) -> usize {
+    if cfg!(target_arch = "x86_64") { x86_64 } else { aarch64 }
+}
+
+const READ: usize = number(0, 63);
+const CLOSE: usize = number(3, 57);
+const WAIT4: usize = number(61, 260);
+const KILL: usize = number(62, 129);
+const RT_SIGTIMEDWAIT: usize = number(128, 137);
+const PRCTL: usize = number(157, 167);
+const EXIT_GROUP: usize = number(231, 94);
+
+#[unsafe(naked)]
+#[unsafe(no_mangle)]
+extern "C" fn _start() -> ! {
+    // A call gives the stack the alignment that compiled code expects.
+    #[cfg(target_arch = "x86_64")]
+    naked_asm!("call {}", sym main);
+    #[cfg(target_arch = "aarch64")]
+    naked_asm!("bl {}", sym main);
+}
+
+extern "C" fn main() -> ! {
+    let mut command = 0_i32;
+    let all_signals = u64::MAX;
+    // SAFETY: each pointer refers to a live value of the size that the call expects.
+    unsafe {
+        syscall(PRCTL, [PR_SET_NAME, c"shoal-init".as_ptr() as usize, 0, 0]);
+        if syscall(READ, [COMMAND_SOCKET, &raw mut command as usize, 4, 0]) != 4 {
+            exit(NOT_STARTED);
+        }
+        syscall(CLOSE, [COMMAND_SOCKET, 0, 0, 0]);
+        loop {
+            match syscall(RT_SIGTIMEDWAIT, [&raw const all_signals as usize, 0, 0, 8]) {
+                SIGCHLD => reap(command),
+                signal @ 1.. => drop(syscall(KILL, [command as usize, signal as usize, 0, 0])),
+                error if error == -EINTR => {}
+                _ => exit(NOT_STARTED),
+            }
+        }
+    }
+}
+
+/// Reaps all children that have exited, and exits too if the command is among them.
+fn reap(command: i32) {
+    loop {
+        let mut status = 0_i32;
+        // SAFETY: the status is live, and no resource usage is requested.
+        let pid = unsafe { syscall(WAIT4, [ANY_CHILD, &raw mut status as usize, WNOHANG, 0]) };
+        if pid <= 0 {
+            return;
+        }
+        if pid == command as isize {
+            let signal = status & 0x7f;
+            exit(if signal == 0 { status >> 8 & 0xff } else { 128 + signal } as usize);
+        }
+    }
+}
+
+fn exit(code: usize) -> ! {
+    loop {
+        // SAFETY: this call takes no pointers.
+        unsafe { syscall(EXIT_GROUP, [code, 0, 0, 0]) };
+    }
+}
+
+/// # Safety
+/// The arguments must be valid for the system call.
+unsafe fn syscall(number: usize, [a, b, c, d]: [usize; 4]) -> isize {
+    let result: isize;
+    #[cfg(target_arch = "x86_64")]
+    // SAFETY: this is the kernel's calling convention, and the caller vouches for the arguments.
+    unsafe {
+        asm!("syscall", inlateout("rax") number => result, in("rdi") a, in("rsi") b, in("rdx") c,
+            in("r10") d, lateout("rcx") _, lateout("r11") _, options(nostack));
+    }
+    #[cfg(target_arch = "aarch64")]
+    // SAFETY: as above.
+    unsafe {
+        asm!("svc 0", in("x8") number, inlateout("x0") a => result, in("x1") b, in("x2") c,
+            in("x3") d, options(nostack));
+    }
+    result
+}
+
+#[panic_handler]
+fn panic(_: &core::panic::PanicInfo<'_>) -> ! {
+    exit(NOT_STARTED)
+}

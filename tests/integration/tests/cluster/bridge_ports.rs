@@ -1,0 +1,159 @@
+//! Tests that a standalone container's network looks like Docker's from the inside.
+
+use std::time::Duration;
+
+use integration::{Host, IMAGE, wait_until};
+
+use crate::docker_habits::{BUSYBOX, workstation};
+
+const WAIT: Duration = Duration::from_secs(30);
+
+/// Runs a shell script in a container that has busybox mounted.
+pub(crate) fn script(host: &Host, container: &str, script: &str) -> anyhow::Result<String> {
+    host.shoal(&["exec", container, "/bin/busybox", "sh", "-c", script])?.ok()
+}
+
+/// Starts a container that only sleeps.
+pub(crate) fn idle(host: &Host, options: &str) {
+    host.run(&format!("run -d --stop-timeout 0 {options} {BUSYBOX} {IMAGE} sleep 999")).unwrap();
+}
+
+/// Starts a server on 0.0.0.0:80 that replies with the client's address.
+fn serve(host: &Host, container: &str) {
+    let page = "mkdir -p /w/cgi-bin; cd /w/cgi-bin; \
+                printf '#!/bin/busybox sh\\necho; echo -n $REMOTE_ADDR' >a; chmod +x a";
+    script(host, container, &format!("{page}; httpd -h /w -p 0.0.0.0:80")).unwrap();
+}
+
+fn fetch(address: &str) -> String {
+    format!("wget -qO- http://{address}:8080/cgi-bin/a")
+}
+
+fn seen_from(client: &Host, address: &str) -> anyhow::Result<String> {
+    client.inside("/bin/busybox", &["timeout", "5", "sh", "-c", &fetch(address)])?.ok()
+}
+
+#[test]
+fn published_ports_arrive_on_the_only_interface_and_the_host_is_the_gateway() {
+    let mut lab = workstation();
+    lab.add_client().unwrap();
+    let host = lab.host(1);
+    idle(host, "--name web -p 8080:80");
+    serve(host, "web");
+    assert_eq!(script(host, "web", "ls /sys/class/net | grep -e eth -e mesh").unwrap(), "eth0\n");
+    for own in ["127.0.0.1", "[::1]", host.address()] {
+        assert_eq!(seen_from(host, own).unwrap(), "172.17.0.1", "{own}");
+    }
+    assert_eq!(seen_from(lab.client(), host.address()).unwrap(), lab.client().address());
+    let v6 = format!("[{}]", integration::v6_address(1));
+    assert_eq!(seen_from(lab.client(), &v6).unwrap(), "172.17.0.1");
+
+    host.run("network create --subnet 172.30.0.0/16 other").unwrap();
+    host.run("network create --internal closed").unwrap();
+    idle(host, "--name neighbour");
+    idle(host, "--name stranger --network other --add-host gate:host-gateway");
+    idle(host, "--name prisoner --network closed");
+    for client in ["web", "neighbour", "stranger"] {
+        assert_eq!(script(host, client, &fetch(host.address())).unwrap(), "172.17.0.1", "{client}");
+    }
+    assert!(script(host, "stranger", "grep 172.17.0.1 /etc/hosts").unwrap().contains("gate"));
+    assert!(script(host, "stranger", "nc -w 1 172.17.0.2 80").is_err(), "only the host's port");
+    assert!(script(host, "prisoner", &format!("nc -w 1 {} 8080", host.address())).is_err());
+}
+
+#[test]
+fn a_port_on_loopback_is_closed_to_a_neighbour_that_routes_there() {
+    let mut lab = workstation();
+    lab.add_client().unwrap();
+    let host = lab.host(1);
+    idle(host, "--name web -p 127.0.0.1:8080:80");
+    serve(host, "web");
+    assert_eq!(seen_from(host, "127.0.0.1").unwrap(), "172.17.0.1");
+    let reroute = format!(
+        "ip address del 127.0.0.1/8 dev lo && ip route add 127.0.0.1 via {} && \
+         echo 1 >/proc/sys/net/ipv4/conf/all/route_localnet",
+        host.address()
+    );
+    lab.client().inside("sh", &["-c", &reroute]).unwrap().ok().unwrap();
+    let connect = ["nc", "-w", "1", "127.0.0.1", "8080"];
+    assert!(lab.client().inside("/bin/busybox", &connect).unwrap().ok().is_err());
+}
+
+#[test]
+fn each_run_starts_with_a_clean_network_and_keeps_its_address_and_ports() {
+    let lab = workstation();
+    let host = lab.host(1);
+    idle(host, "--name vpn --cap-add NET_ADMIN -p 8080:80 -p 81");
+    let ports = host.run("port vpn").unwrap();
+    let state = "ip -o -4 address | cut -d' ' -f2-7; ls /sys/class/net; ip rule; ip route";
+    let clean = script(host, "vpn", state).unwrap();
+    let change = "ip link add tunnel0 type veth && ip rule add from 192.0.2.1 table 7";
+    for is_shared in [false, true] {
+        if is_shared {
+            idle(host, "--name app --network container:vpn");
+        }
+        script(host, "vpn", change).unwrap();
+        host.run("restart vpn").unwrap();
+        assert_eq!(script(host, "vpn", state).unwrap(), clean);
+        assert_eq!(host.run("port vpn").unwrap(), ports);
+        script(host, "vpn", "nslookup -type=a vpn").unwrap();
+    }
+    serve(host, "app");
+    wait_until("the joined container to answer", WAIT, || {
+        seen_from(host, "127.0.0.1").map(|_| true)
+    })
+    .unwrap();
+}
+
+#[test]
+fn nested_containers_reach_the_resolver_and_neighbours_do_not() {
+    let lab = workstation();
+    let host = lab.host(1);
+    idle(host, "--name outer --privileged");
+    idle(host, "--name neighbour");
+    let server = script(host, "outer", "awk '/^nameserver/ {print $2}' /etc/resolv.conf").unwrap();
+    let nested = format!(
+        "unshare -n sleep 99 >/dev/null 2>&1 & pid=$!
+         while [ $(readlink /proc/$pid/ns/net) = $(readlink /proc/self/ns/net) ]; do :; done
+         ip link add inner type veth && ip link set veth0 netns $pid &&
+         ip address add 192.0.2.1/24 dev inner && ip link set inner up &&
+         nsenter -n -t $pid /bin/busybox sh -c 'ip address add 192.0.2.2/24 dev veth0 &&
+             ip link set veth0 up && ip route add default via 192.0.2.1 &&
+             nslookup -type=a neighbour {server}'"
+    );
+    assert!(script(host, "outer", &nested).unwrap().contains("172.17.0.3"));
+
+    let detour = format!("ip route add {} via 172.17.0.2", server.trim());
+    host.inside("sh", &["-c", &detour]).unwrap().ok().unwrap();
+    let connect = ["nc", "-w", "1", server.trim(), "53"];
+    assert!(host.inside("/bin/busybox", &connect).unwrap().ok().is_err());
+}
+
+#[test]
+fn the_daemons_settings_shape_networks_and_containers() {
+    let lab = workstation();
+    let host = lab.host(1);
+    host.run(&format!("run --rm {BUSYBOX} {IMAGE} true")).unwrap();
+    let docker = host.folder().join("daemon.json");
+    let settings = r#"{"bip": "10.200.0.9/24", "dns-search": ["corp.example"], "init": true,
+        "default-address-pools": [{"base": "10.201.0.0/16", "size": 26}], "mtu": 1400,
+        "default-ulimits": {"nofile": {"Name": "nofile", "Soft": 500, "Hard": 600}},
+        "log-opts": {"max-size": "1m"}}"#;
+    std::fs::write(&docker, format!("\u{feff}{settings}")).unwrap();
+    let config = host.folder().join("converted.toml");
+    std::fs::write(&config, host.run(&format!("daemon --convert {}", docker.display())).unwrap())
+        .unwrap();
+    host.stop().unwrap();
+    host.set_daemon_options(&["--config", config.to_str().unwrap()]);
+    host.start().unwrap();
+
+    idle(host, "--name app");
+    let facts = "ip route; cat /etc/resolv.conf /sys/class/net/eth0/mtu /proc/1/comm; ulimit -n";
+    let facts = script(host, "app", facts).unwrap();
+    for expected in ["default via 10.200.0.9", "search corp.example", "1400\nshoal-init\n500\n"] {
+        assert!(facts.contains(expected), "{expected}: {facts}");
+    }
+    assert!(host.run("inspect app").unwrap().contains(r#""max-size": "1m""#));
+    host.run("network create pooled").unwrap();
+    assert!(host.run("network inspect pooled").unwrap().contains("10.201.0.0/26"));
+}
