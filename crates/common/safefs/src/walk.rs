@@ -194,12 +194,15 @@ pub fn size(dir: &Path) -> u64 {
         return 0;
     };
     let mut bytes = 0u64;
+    let mut linked = std::collections::BTreeSet::new();
     while let Ok(Some(name)) = walk.next_name() {
         let Ok(stat) = fstatat(walk.dir(), name.as_os_str(), AtFlags::AT_SYMLINK_NOFOLLOW) else {
             continue;
         };
         match kind(&stat) {
             SFlag::S_IFDIR => drop(walk.enter(&name)),
+            // A file with several names counts once.
+            SFlag::S_IFREG if stat.st_nlink > 1 && !linked.insert((stat.st_dev, stat.st_ino)) => {}
             SFlag::S_IFREG => bytes = bytes.saturating_add(stat.st_size.unsigned_abs()),
             _ => {}
         }

@@ -31,7 +31,7 @@ impl ContainerBackend for ContainerRuntime {
         &self,
         archive: BoxStream<std::io::Result<bytes::Bytes>>,
     ) -> BoxStream<Result<PullItem, RuntimeError>> {
-        self.inner.images.load_image(archive)
+        self.inner.images.load_image(archive, Vec::new())
     }
 
     async fn list_images(&self) -> Result<Vec<ImageRecord>, RuntimeError> {

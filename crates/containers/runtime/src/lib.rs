@@ -54,7 +54,9 @@ pub use crate::spec::docker_paths::has_substitute;
 pub use crate::spec::mounts::default_propagation;
 use futures::future::BoxFuture;
 pub use images::DiskUsage;
-pub use images::{ImageOffer, NewImage, OfferedLayer, PushItem};
+pub use images::{
+    Encoding, ImageOffer, LayerCompression, NewImage, OfferedLayer, PushItem, StackImage, platform,
+};
 use images::{ImageStore, ImageUsers};
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{blocking, io_failed};

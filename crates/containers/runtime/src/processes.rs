@@ -41,6 +41,7 @@ const COLUMNS: &[Column] = &[
     ("stime", "STIME", |p, now| p.began(now)),
     ("start", "START", |p, now| p.began(now)),
     ("etime", "ELAPSED", |p, now| format_duration(p.age(now), true)),
+    ("etimes", "ELAPSED", |p, now| p.age(now).to_string()),
     ("time", "TIME", |p, _| format_duration(p.cpu_ticks / TICKS_PER_SECOND, false)),
     ("ni", "NI", |p, _| p.nice.to_string()),
     ("nlwp", "NLWP", |p, _| p.threads.to_string()),
@@ -89,19 +90,28 @@ fn parse_columns(options: &str) -> Result<Vec<&'static Column>, RuntimeError> {
     let mut list = String::new();
     let mut words = options.split_whitespace();
     while let Some(word) = words.next() {
-        match word {
-            "-ef" | "-f" | "-e" | "-A" | "ef" | "-eF" => {}
-            "aux" | "-aux" | "u" | "ax" => BSD_COLUMNS.clone_into(&mut list),
-            "-o" | "-eo" | "o" | "-axo" | "axo" => {
-                if !list.is_empty() {
-                    list.push(',');
-                }
-                list.push_str(words.next().unwrap_or_default());
+        let letters = word.trim_start_matches('-');
+        if word.starts_with("--sort") {
+            // Rows are always in the order of their PIDs.
+            if word == "--sort" {
+                words.next();
             }
-            other => {
-                let problem = format!("{other}: use -ef, aux, or -o with column names");
-                return Err(invalid("ps_args", problem));
-            }
+            continue;
+        }
+        let (flags, columns) = match letters.split_once('o') {
+            Some((flags, "")) => (flags, Some(words.next().unwrap_or_default())),
+            Some((flags, columns)) => (flags, Some(columns)),
+            None => (letters, None),
+        };
+        if !flags.chars().all(|flag| "AFLaefuwx".contains(flag)) || word.starts_with("--") {
+            let problem = format!("{word}: use -ef, aux, or -o with column names");
+            return Err(invalid("ps_args", problem));
+        }
+        match columns {
+            Some(columns) if list.is_empty() => columns.clone_into(&mut list),
+            Some(columns) => list.extend([",", columns]),
+            None if flags.contains(['u', 'x']) => BSD_COLUMNS.clone_into(&mut list),
+            None => {}
         }
     }
     let list = if list.is_empty() { FULL_COLUMNS } else { &list };

@@ -89,7 +89,9 @@ impl FilesystemView {
 pub fn fill_volumes(dir: &Path, launch: &LaunchRecord) -> io::Result<()> {
     in_private_mount_namespace(|| {
         let root = Root::open(&mount_overlay(launch, &scratch(dir)?, dir)?)?;
-        volumes::prepare(&root, &launch.more.volumes)
+        // A subpath is mounted only for a run.
+        let unmounted = |volume: &VolumeSetup| VolumeSetup { at: PathBuf::new(), ..volume.clone() };
+        volumes::prepare(&root, &launch.more.volumes.iter().map(unmounted).collect::<Vec<_>>())
     })
 }
 

@@ -23,12 +23,22 @@ impl Supervisor {
     pub async fn create(
         &self,
         name: &str,
+        request: CreateRequest,
+    ) -> Result<(String, Vec<String>), Fault> {
+        self.create_from(name, request, None).await
+    }
+
+    /// Like [`Self::create`]. `variant` is the image to use, if the request's has several platforms.
+    pub async fn create_from(
+        &self,
+        name: &str,
         mut request: CreateRequest,
+        variant: Option<ImageRecord>,
     ) -> Result<(String, Vec<String>), Fault> {
         request::apply_daemon_defaults(&mut request.host, &self.runtime().options().defaults);
         let mut warnings = request::check(&mut request, &self.runtime().host_features())?;
         let id = self.0.ids.generate().to_string();
-        let mut settings = self.resolve(&id, request).await?;
+        let mut settings = self.resolve(&id, request, variant).await?;
         let network = self.network_config(&id, &settings)?;
         for endpoint in &network.endpoints {
             let step = format!("invalid config for network {}", endpoint.network);
@@ -52,9 +62,17 @@ impl Supervisor {
         Ok((container_id_for_name(&id), warnings))
     }
 
-    async fn resolve(&self, id: &str, request: CreateRequest) -> Result<ContainerSettings, Fault> {
+    async fn resolve(
+        &self,
+        id: &str,
+        request: CreateRequest,
+        variant: Option<ImageRecord>,
+    ) -> Result<ContainerSettings, Fault> {
         let CreateRequest { mut config, mut host, endpoints } = request;
-        let image = self.image(&config.image).await?;
+        let image = match variant {
+            Some(image) => image,
+            None => self.image(&config.image).await?,
+        };
         request::merge_config(&mut config, request::image_config(&image)?)?;
         for mode in [&mut host.network_mode, &mut host.pid_mode, &mut host.ipc_mode] {
             if let Some(Ok(other)) = container_in(mode).map(|name| find(self.runtime(), name)) {

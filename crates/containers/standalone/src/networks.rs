@@ -144,7 +144,7 @@ impl Supervisor {
         let all = self.endpoint_facts(container);
         for (name, endpoint) in &mut settings.endpoints {
             if let Some(facts) = all.iter().find(|facts| facts.network_name == *name) {
-                endpoint.network_id = facts.network.to_string();
+                endpoint.network_id = facts.network.for_clients();
             }
         }
         Ok(setup)
@@ -231,7 +231,7 @@ impl Supervisor {
     }
 
     fn emit_endpoint(&self, container: &StandaloneContainer, action: &str, facts: &EndpointInfo) {
-        let network = facts.network.to_string();
+        let network = facts.network.for_clients();
         let driver = match self.networks().network().find(&network) {
             Ok(KnownNetwork::Local(own)) => own.spec.driver.name(),
             Ok(KnownNetwork::Cluster(part)) => part.driver.name(),

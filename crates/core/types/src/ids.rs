@@ -103,6 +103,17 @@ impl NetworkId {
         }
     }
 
+    /// Returns the ID as clients see it. The stored IDs of the predefined networks differ only in
+    /// their last digit, so those also get it as their first, to keep short IDs apart.
+    #[must_use]
+    pub fn for_clients(self) -> String {
+        let id = self.to_string();
+        match self.is_predefined() {
+            true => format!("{}{}", &id[id.len() - 1..], &id[1..]),
+            false => id,
+        }
+    }
+
     #[must_use]
     pub fn is_predefined(self) -> bool {
         [Self::HOST, Self::NONE, Self::BRIDGE].contains(&self)

@@ -10,7 +10,7 @@ use base::time::{format_rfc3339_ns, parse_rfc3339_ns};
 use buildkit::{Artifact, BuildError};
 use dockerfile::plan::BuildPlan;
 use dockerfile::report::CallReport;
-use runtime::build::LayerStack;
+use runtime::StackImage;
 use serde_json::{Value, json};
 
 use crate::Result;
@@ -18,9 +18,18 @@ use crate::cache::StepResult;
 use crate::tree::Tree;
 
 pub(crate) enum BuildOutput {
-    Image { config_json: String, snapshot: LayerStack },
+    /// One variant for each platform, and never none.
+    Image(Vec<BuiltImage>),
     Report(CallReport),
     Files(Tree),
+}
+
+/// The result of a build for one platform.
+#[derive(Clone)]
+pub(crate) struct BuiltImage {
+    pub(crate) image: StackImage,
+    /// The results of all steps, with the target's last. Empty if another node did the build.
+    pub(crate) steps: Vec<StepResult>,
 }
 
 impl BuildOutput {
@@ -34,7 +43,9 @@ impl BuildOutput {
 impl Artifact for BuildOutput {
     fn metadata(&self) -> BTreeMap<String, String> {
         let entries = match self {
-            Self::Image { config_json, .. } => vec![("containerimage.config", config_json.clone())],
+            Self::Image(variants) => {
+                vec![("containerimage.config", variants[0].image.config_json.clone())]
+            }
             Self::Report(CallReport { json, text, status }) => vec![
                 ("result.json", format!("{json:#}")),
                 ("result.txt", text.clone()),

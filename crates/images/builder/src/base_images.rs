@@ -4,21 +4,41 @@
 //! registry. Layers are pulled only when a step needs them, and always for the image ID that was
 //! planned.
 
+use std::collections::BTreeMap;
+
 use buildkit::{BuildError, BuildInput, Vertex, digest};
 use dockerfile::{BaseImage, ImagePlatform, ImageRequest};
 use futures::TryStreamExt;
 use interfaces::runtime::{ContainerBackend, PullItem, RegistryAuth};
 use runtime::build::LayerStack;
+use runtime::platform;
 use types::ImageName;
 
-use crate::artifact::BuildOutput;
-use crate::{Build, Result};
+use crate::artifact::{BuildOutput, BuiltImage};
+use crate::{Build, Result, cache_exchange};
+
+/// The base images of one build that are not for this node's platform, by ID. Each has the platform
+/// that it was found under, and its number of layers.
+#[derive(Default)]
+pub(crate) struct ForeignImages(parking_lot::Mutex<BTreeMap<String, (ImagePlatform, usize)>>);
+
+impl ForeignImages {
+    fn remember(&self, image: &BaseImage, platform: &ImagePlatform) {
+        let count = image.document["rootfs"]["diff_ids"].as_array().map_or(0, Vec::len);
+        self.0.lock().insert(image.id.clone(), (platform.clone(), count));
+    }
+
+    fn get(&self, id: &str) -> Option<(ImagePlatform, usize)> {
+        self.0.lock().get(id).cloned()
+    }
+}
 
 impl<'a> Build<'a> {
     pub(crate) async fn resolve_image(self, request: &ImageRequest) -> Result<BaseImage> {
         let reference = &request.reference;
-        if let Some((config_json, _)) = self.input(reference)? {
-            return base_image(config_json.as_bytes());
+        if let Some(variants) = self.input(reference)? {
+            let found = platform::choose(variants, &request.platform, |it| &it.image.config_json);
+            return base_image(found.unwrap_or(&variants[0]).image.config_json.as_bytes());
         }
         let vertex = self.job.vertex(&format!("[internal] load metadata for {reference}"));
         let found = vertex
@@ -40,38 +60,42 @@ impl<'a> Build<'a> {
             && let Some(record) =
                 self.image_sharing().provide_for_build(reference).await.map_err(BuildError::new)?
         {
-            let image = BaseImage { id: record.id, ..base_image(record.config_json.as_bytes())? };
-            if is_native
-                || ImagePlatform::from_image_config(&image.document)
-                    .matches_ignoring_variant(platform)
-            {
-                return Ok(image);
+            let variants = self.runtime().images().variants(reference).map_err(BuildError::new)?;
+            let found = platform::choose(&variants, platform, |image| &image.config_json);
+            // An image that exists only here is used whatever its platform, as in BuildKit.
+            let is_only_choice =
+                is_native && record.digests.iter().all(|it| it.ends_with(&record.id));
+            if let Some(found) = found.or(is_only_choice.then_some(&record)) {
+                let image = base_image(found.config_json.as_bytes())?;
+                return Ok(BaseImage { id: found.id.clone(), ..image });
             }
         }
-        if !is_native {
-            let own = &self.builder.platform;
-            return Err(format!(
-                "this node is {own} and cannot pull {platform} images: load the image first"
-            )
-            .into());
-        }
-        let config = self
-            .runtime()
-            .images()
-            .registry()
-            .fetch_config(reference, self.login(reference).await?)
-            .await;
+        let registry = self.runtime().images().registry();
+        let login = self.login(reference).await?;
+        let wanted = platform::for_registry(platform);
+        let config = registry.fetch_config(reference, wanted.as_ref(), login).await;
         let is_from_worker = self
             .image_sharing()
             .shared_image(reference)
             .is_some_and(|image| image.is_from_worker());
-        base_image(&config.map_err(|error| match is_from_worker {
+        let image = base_image(&config.map_err(|error| match is_from_worker {
             true => BuildError::new(error).with_step(
                 "a worker has an image with this name, but builds on other nodes cannot use it \
                  (build it on a manager); pulling from the registry failed",
             ),
             false => BuildError::new(error),
-        })?)
+        })?)?;
+        let actual = ImagePlatform::from_image_config(&image.document);
+        let is_cache = image.document.get(cache_exchange::FIELD).is_some();
+        if !is_native && !is_cache && !actual.matches_ignoring_variant(platform) {
+            return Err(
+                format!("{reference} is for {actual}, and has no {platform} variant").into()
+            );
+        }
+        if !is_native || !actual.matches_ignoring_variant(platform) {
+            self.foreign_images.remember(&image, platform);
+        }
+        Ok(image)
     }
 
     pub(crate) async fn image_layers(
@@ -80,11 +104,20 @@ impl<'a> Build<'a> {
         id: &str,
         vertex: &Vertex,
     ) -> Result<LayerStack> {
-        if let Some((_, snapshot)) = self.input(reference)? {
-            return Ok(snapshot.clone());
+        if let Some(variants) = self.input(reference)? {
+            let found = variants.iter().find(|it| digest(it.image.config_json.as_bytes()) == id);
+            return Ok(found.unwrap_or(&variants[0]).image.stack.clone());
         }
         if let Ok(snapshot) = self.runtime().images().pin_image(id).await {
             return Ok(snapshot);
+        }
+        // The name must keep meaning the image that runs on this node.
+        if let Some((platform, count)) = self.foreign_images.get(id) {
+            let all = Vec::from_iter(0..count);
+            let login = self.login(reference).await?;
+            let pulled =
+                self.runtime().images().pull_layers((reference, id), &platform, &all, login);
+            return pulled.await.map_err(BuildError::new);
         }
         let mut items = self.runtime().pull_image(reference, self.login(reference).await?);
         while let Some(PullItem::Progress(step)) =
@@ -101,17 +134,17 @@ impl<'a> Build<'a> {
     }
 
     /// The result of another target, if the reference names one.
-    fn input(self, reference: &str) -> Result<Option<(&'a str, &'a LayerStack)>> {
+    fn input(self, reference: &str) -> Result<Option<&'a [BuiltImage]>> {
         let Some(key) = reference.strip_prefix("input:") else { return Ok(None) };
         if let Some(BuildInput::Artifact(artifact)) = self.job.inputs.get(key)
-            && let BuildOutput::Image { config_json, snapshot } = BuildOutput::of(&**artifact)?
+            && let BuildOutput::Image(variants) = BuildOutput::of(&**artifact)?
         {
-            return Ok(Some((config_json, snapshot)));
+            return Ok(Some(variants));
         }
         Err(format!("the client sent no result for {reference}").into())
     }
 
-    async fn login(self, reference: &str) -> Result<Option<RegistryAuth>> {
+    pub(crate) async fn login(self, reference: &str) -> Result<Option<RegistryAuth>> {
         let registry = ImageName::parse(reference).map_err(BuildError::new)?.registry;
         if let Some(login) = self.job.logins.get(&registry) {
             return Ok(RegistryAuth::from_json(login.as_bytes()));

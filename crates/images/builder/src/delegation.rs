@@ -7,7 +7,8 @@ use std::time::Duration;
 use buildkit::{BuildError, RemoteBuilder};
 use interfaces::runtime::ContainerBackend;
 
-use crate::artifact::BuildOutput;
+use crate::artifact::{BuildOutput, BuiltImage};
+use crate::export_options::ExportOptions;
 use crate::options::JobOptions;
 use crate::{Build, Result, export};
 
@@ -45,9 +46,15 @@ impl Build<'_> {
             && job.entitlements.is_empty()
             && job.attr("requestid").is_empty()
             && matches!(options.plan.network.as_str(), "" | "none")
+            && options.platforms.len() == 1
+            && job.cache_exports.iter().all(|cache| cache.kind == "inline")
+            && job.cache_imports.iter().all(|cache| cache.kind == "registry")
             && options.plan.target_platform.matches_ignoring_variant(&options.plan.build_platform);
         match &job.exporters[..] {
-            [only] if is_portable && only.kind == "moby" => export::names(only).ok()?.pop(),
+            [only] if is_portable && only.kind == "moby" => {
+                let mut options = ExportOptions::parse(only).ok()?;
+                options.names.pop().filter(|_| options.only_stores())
+            }
             _ => None,
         }
     }
@@ -64,7 +71,8 @@ impl Build<'_> {
             return Ok(None);
         };
         let snapshot = self.runtime().images().pin_image(id).await.map_err(BuildError::new)?;
-        Ok(Some(BuildOutput::Image { config_json: image.config_json, snapshot }))
+        let image = runtime::StackImage { config_json: image.config_json, stack: snapshot };
+        Ok(Some(BuildOutput::Image(vec![BuiltImage { image, steps: Vec::new() }])))
     }
 
     /// Below format level 4 the builder names the image, and it comes back under that name.

@@ -1,101 +1,149 @@
-//! Exports the result of a build as a local image, or as a directory or archive on the client.
+//! Exports the result of a build: as a local image, to a registry, or as a directory or archive on
+//! the client.
 //!
 //! A named image is on disk and known to the cluster before the client sees the result.
 
 use std::collections::BTreeMap;
 
+use base64::Engine as _;
 use buildkit::proto::Exporter;
-use buildkit::{Artifact, BuildError, Vertex, digest};
+use buildkit::{Artifact as _, BuildError, Vertex, digest};
 use runtime::build::{LayerStack, pack_directory};
+use runtime::{StackImage, platform};
+use serde_json::Value;
 use types::{ImageName, ImageOrigin};
 
-use crate::artifact::BuildOutput;
+use crate::artifact::{BuildOutput, BuiltImage};
 use crate::delegation::NAMED_BY_MANAGER;
+use crate::export_options::{ExportOptions, Push, epoch};
 use crate::{Build, Result};
 
-pub(crate) fn check(exporters: &[Exporter]) -> Result<()> {
-    for exporter @ Exporter { kind, attrs } in exporters {
-        if !["moby", "image", "local", "tar", "docker", "oci"].contains(&kind.as_str()) {
-            return Err(format!(
-                "--output type={kind} is not supported: use image, local, tar, docker or oci"
-            )
-            .into());
-        }
-        for (key, value) in attrs {
-            let is_fine = match key.as_str() {
-                "name"
-                | "source-date-epoch"
-                | "unpack"
-                | "buildinfo-attrs"
-                | "dangling-name-prefix" => true,
-                // With this exporter the client pushes afterwards.
-                "push" if kind == "moby" => true,
-                "tar" | "load" | "store" => value != "false",
-                _ => value == "false",
-            };
-            if !is_fine {
-                return Err(format!("--output {key}={value} is not supported").into());
-            }
-        }
-        names(exporter)?;
-    }
-    Ok(())
-}
+/// What the client learns about the exports.
+pub(crate) type ExportResponse = BTreeMap<String, String>;
 
-/// Returns fully qualified names, each with a tag.
-pub(crate) fn names(exporter: &Exporter) -> Result<Vec<String>> {
-    let whole = |name: &str| {
-        let tagged = ImageName::parse(name).ok().and_then(|name| name.tagged());
-        tagged.ok_or_else(|| {
-            format!("invalid tag {name:?}: use [registry/]name[:tag], with the name in lowercase")
-                .into()
-        })
-    };
-    exporter
-        .attrs
-        .get("name")
-        .map_or("", String::as_str)
-        .split(',')
-        .filter(|name| !name.is_empty())
-        .map(whole)
-        .collect()
-}
+/// The ID under which buildx offers the directory of an output with `tar=false`.
+const LAYOUT_STORE: &str = "export";
 
 impl Build<'_> {
-    pub(crate) async fn export(self, outcome: &BuildOutput) -> Result<BTreeMap<String, String>> {
-        let BuildOutput::Image { config_json, snapshot } = outcome else {
-            return Ok(outcome.metadata());
-        };
-        let mut response = BTreeMap::new();
+    pub(crate) async fn export(self, outcome: &BuildOutput) -> Result<ExportResponse> {
+        let BuildOutput::Image(built) = outcome else { return Ok(outcome.metadata()) };
+        let mut response = ExportResponse::new();
         for (number, exporter) in self.job.exporters.iter().enumerate() {
             let kind = exporter.kind.as_str();
-            let names = names(exporter)?;
             if matches!(kind, "local" | "tar") {
                 let vertex = self.job.vertex(if kind == "tar" {
                     "exporting to client tarball"
                 } else {
                     "exporting to client directory"
                 });
-                vertex.run(self.send_files(number, kind, snapshot)).await?;
+                vertex.run(self.send_files(number, kind, &built[0].image.stack)).await?;
                 continue;
             }
-            response
-                .extend((!names.is_empty()).then(|| ("image.name".to_owned(), names.join(","))));
-            response.extend(ID_KEYS.map(|key| (key.to_owned(), digest(config_json.as_bytes()))));
-            if matches!(kind, "docker" | "oci") {
-                let archive = self
-                    .runtime()
-                    .images()
-                    .save_stack(config_json.clone(), snapshot.clone(), names)
-                    .map_err(BuildError::new)?;
-                let vertex = self.job.vertex(&format!("exporting to {kind} image format"));
-                vertex.run(self.job.session()?.send_file(number, archive)).await?;
-            } else {
-                let vertex = self.job.vertex("exporting to image");
-                vertex.run(self.record(config_json, snapshot, &names, &vertex)).await?;
+            let vertex = match kind {
+                "docker" | "oci" => self.job.vertex(&format!("exporting to {kind} image format")),
+                _ => self.job.vertex("exporting to image"),
+            };
+            let own = vertex.run(self.export_image((number, exporter), built, &vertex)).await?;
+            // A manifest's digest is what pipelines go on with, so an image ID never replaces it.
+            if own.contains_key(DESCRIPTOR_KEY) || !response.contains_key(DESCRIPTOR_KEY) {
+                response.extend(own);
             }
         }
+        response.extend(self.export_caches(built).await?);
         Ok(response)
+    }
+
+    async fn export_image(
+        self,
+        (number, exporter): (usize, &Exporter),
+        built: &[BuiltImage],
+        vertex: &Vertex,
+    ) -> Result<ExportResponse> {
+        let options = ExportOptions::parse(exporter)?;
+        let mut variants = Vec::new();
+        for variant in built {
+            variants.push(match epoch(self.job, exporter).filter(|_| options.rewrites_times) {
+                Some(seconds) => self.clamp_times(variant, seconds).await?,
+                None => variant.image.clone(),
+            });
+        }
+        let native = platform::choose(&variants, &platform::native(), |image| &image.config_json);
+        let id = digest(native.unwrap_or(&variants[0]).config_json.as_bytes());
+        let mut response = ExportResponse::from(ID_KEYS.map(|key| (key.to_owned(), id.clone())));
+        let names = &options.names;
+        response.extend((!names.is_empty()).then(|| ("image.name".to_owned(), names.join(","))));
+        if options.stores {
+            self.record(variants.clone(), names, vertex).await?;
+        }
+        let descriptor = match exporter.kind.as_str() {
+            "docker" | "oci" => Some(self.send_layout(number, variants, &options).await?),
+            _ => self.push(&variants, &options, vertex).await?,
+        };
+        if let Some(descriptor) = descriptor {
+            let digest = descriptor["digest"].as_str().unwrap_or_default().to_owned();
+            let encoded = base64::engine::general_purpose::STANDARD.encode(descriptor.to_string());
+            response
+                .extend([(ID_KEYS[0].to_owned(), digest), (DESCRIPTOR_KEY.to_owned(), encoded)]);
+        }
+        Ok(response)
+    }
+
+    /// The layers of the base image keep their times, so that they stay shared.
+    async fn clamp_times(self, built: &BuiltImage, seconds: u32) -> Result<StackImage> {
+        let stack = built.image.stack.clone();
+        let own = built.steps.last().map_or(0, |target| target.stamps.len());
+        let kept = stack.layers().len().saturating_sub(own);
+        let clamped = self.runtime().images().clamp_times(stack, kept, seconds.into()).await;
+        let stack = clamped.map_err(BuildError::new)?;
+        let mut config: Value =
+            serde_json::from_str(&built.image.config_json).map_err(BuildError::new)?;
+        config["rootfs"]["diff_ids"] = stack.diff_ids().into();
+        Ok(StackImage { config_json: config.to_string(), stack })
+    }
+
+    /// Returns the descriptor of what was pushed, if anything was.
+    async fn push(
+        self,
+        variants: &[StackImage],
+        options: &ExportOptions,
+        vertex: &Vertex,
+    ) -> Result<Option<Value>> {
+        let encoding = &options.encoding;
+        let has_annotations =
+            !encoding.manifest_annotations.is_empty() || !encoding.index_annotations.is_empty();
+        if options.push == Push::No && has_annotations {
+            vertex.log(2, "WARNING: annotations are only kept when the build pushes the image\n");
+        }
+        let mut descriptor = None;
+        for text in options.names.iter().filter(|_| options.push != Push::No) {
+            let mut name = ImageName::parse(text).map_err(BuildError::new)?;
+            name.tag = name.tag.filter(|_| options.push == Push::ByTag);
+            let login = self.login(text).await?;
+            let pushed =
+                self.runtime().images().push_stacks(variants, &name, encoding, login).await;
+            let pushed = pushed.map_err(BuildError::new)?;
+            let digest = pushed["digest"].as_str().unwrap_or_default();
+            vertex.done(&format!("pushing manifest for {name}@{digest}"), 0);
+            descriptor.get_or_insert(pushed);
+        }
+        Ok(descriptor)
+    }
+
+    async fn send_layout(
+        self,
+        exporter: usize,
+        variants: Vec<StackImage>,
+        options: &ExportOptions,
+    ) -> Result<Value> {
+        let client = self.job.session()?;
+        let images = self.runtime().images();
+        let layout = images.write_layout(variants, options.names.clone(), options.encoding.clone());
+        let layout = layout.await.map_err(BuildError::new)?;
+        match options.is_archive {
+            true => client.send_file(exporter, layout.archive()?).await?,
+            false => client.write_blobs(LAYOUT_STORE, layout.dir.path()).await?,
+        }
+        Ok(layout.descriptor)
     }
 
     async fn send_files(self, exporter: usize, kind: &str, snapshot: &LayerStack) -> Result<()> {
@@ -114,22 +162,23 @@ impl Build<'_> {
 
     async fn record(
         self,
-        config_json: &str,
-        snapshot: &LayerStack,
+        variants: Vec<StackImage>,
         names: &[String],
         vertex: &Vertex,
     ) -> Result<()> {
-        let id = digest(config_json.as_bytes());
-        let events = &self.builder.host.events;
-        let recorded = self.runtime().images().record_image(
-            config_json.to_owned(),
-            snapshot.clone(),
-            names.to_vec(),
-        );
-        recorded.await.map_err(BuildError::new)?;
+        let recorded = self.runtime().images().record_image(variants, names.to_vec()).await;
+        let image = recorded.map_err(BuildError::new)?;
+        let id = &image.id;
+        let config: Value = serde_json::from_str(&image.config_json).unwrap_or_default();
+        let emit = |action: &str, name: &str| {
+            let labels = config["config"]["Labels"].as_object().into_iter().flatten();
+            let labels = labels.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)));
+            let attributes: Vec<_> = labels.chain([("name", name)]).collect();
+            self.builder.host.events.emit("image", action, id, &attributes);
+        };
         vertex.done("exporting layers", 0);
         vertex.done(&format!("writing image {id}"), 0);
-        events.emit("image", "create", &id, &[("name", &id)]);
+        emit("create", id);
         for name in names {
             if self.job.attr(NAMED_BY_MANAGER).is_empty()
                 && let Err(fault) = self.image_sharing().share_image(name, ImageOrigin::Built).await
@@ -137,10 +186,11 @@ impl Build<'_> {
                 vertex.log(2, format!("WARNING: {name}: {fault}\n"));
             }
             vertex.done(&format!("naming to {name}"), 0);
-            events.emit("image", "tag", &id, &[("name", docker_api::object::familiar_name(name))]);
+            emit("tag", docker_api::object::familiar_name(name));
         }
         Ok(())
     }
 }
 
 pub(crate) const ID_KEYS: [&str; 2] = ["containerimage.digest", "containerimage.config.digest"];
+const DESCRIPTOR_KEY: &str = "containerimage.descriptor";

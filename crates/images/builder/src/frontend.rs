@@ -14,8 +14,9 @@ use dockerfile::{
 };
 use futures::TryFutureExt;
 use futures::future::try_join_all;
+use runtime::StackImage;
 
-use crate::artifact::{BuildOutput, configuration};
+use crate::artifact::{BuildOutput, BuiltImage, configuration};
 use crate::context::{Contexts, UploadedContext};
 use crate::options::JobOptions;
 use crate::solver::Solver;
@@ -43,7 +44,7 @@ impl Build<'_> {
         upload: Option<UploadedContext>,
         pace: StepOrder,
     ) -> Result<BuildOutput> {
-        let options = JobOptions::parse(self.job, &self.builder.platform)?;
+        let mut options = JobOptions::parse(self.job, &self.builder.platform)?;
         if upload.is_none()
             && pace == StepOrder::Concurrent
             && let Some(outcome) = self.delegate(&options).await?
@@ -90,12 +91,40 @@ impl Build<'_> {
             )));
         }
         checks.verdict().map_err(placed)?;
-        self.check_entitlements(&plan, &source)?;
-        let stack =
-            Solver::new(self, &plan, &source, &options.sandbox, &contexts).solve(pace).await?;
-        let mut image = configuration(&plan, &stack, options.epoch_ns);
-        self.embed_cache(&mut image, &stack, options.epoch_ns);
-        Ok(BuildOutput::Image { config_json: image.to_string(), snapshot: stack.snapshot })
+        let file = file.map_err(placed)?;
+        let mut first = Some(plan);
+        let mut variants = Vec::new();
+        for platform in options.platforms.clone() {
+            options.plan.target_platform = platform;
+            let plan = match first.take() {
+                Some(plan) => plan,
+                None => self.plan(&file, &options, &contexts, &mut checks).await.map_err(placed)?,
+            };
+            variants.push(self.perform(*plan, &options, &source, &contexts, pace).await?);
+        }
+        Ok(BuildOutput::Image(variants))
+    }
+
+    /// Builds the image for one platform.
+    async fn perform(
+        self,
+        mut plan: BuildPlan,
+        options: &JobOptions,
+        source: &Arc<DockerfileSource>,
+        contexts: &Contexts<'_>,
+        pace: StepOrder,
+    ) -> Result<BuiltImage> {
+        self.check_entitlements(&plan, source)?;
+        for step in plan.steps.iter_mut().filter(|_| options.platforms.len() > 1) {
+            step.name = step.name.replacen('[', &format!("[{} ", options.plan.target_platform), 1);
+        }
+        let steps =
+            Solver::new(self, &plan, source, &options.sandbox, contexts).solve(pace).await?;
+        let target = steps.last().cloned().unwrap_or_default();
+        let mut config = configuration(&plan, &target, options.epoch_ns);
+        self.embed_cache(&mut config, &target, options.epoch_ns);
+        let image = StackImage { config_json: config.to_string(), stack: target.snapshot };
+        Ok(BuiltImage { image, steps })
     }
 
     async fn plan(

@@ -6,13 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use buildkit::{BuildError, Vertex};
-use dockerfile::ImageRequest;
+use dockerfile::{ImagePlatform, ImageRequest};
+use runtime::build::LayerStack;
 use serde_json::{Value, json};
 use types::ImageOrigin;
 
 use crate::cache::{LayerStamp, StepResult};
+use crate::cache_exchange::{self, CacheSource};
+use crate::export_options::ExportOptions;
 use crate::options::{is_on, list};
-use crate::{Build, Result, export};
+use crate::{Build, Result};
 
 /// Layers of imported images, by content key. They are visible only to the importing build: a
 /// content key is known only when its step is due, so an image could claim another build's key.
@@ -20,7 +23,7 @@ pub(crate) type Imported = BTreeMap<String, StepResult>;
 
 impl Build<'_> {
     pub(crate) fn embed_cache(self, image: &mut Value, stack: &StepResult, epoch_ns: Option<u64>) {
-        let is_asked = !self.job.cache_exports.is_empty()
+        let is_asked = self.job.cache_exports.iter().any(|cache| cache.kind == "inline")
             || is_on(self.job, "build-arg:BUILDKIT_INLINE_CACHE");
         if is_asked || epoch_ns.is_none() && self.image_sharing().is_in_cluster() {
             let dated = |stamp: &LayerStamp| LayerStamp {
@@ -33,19 +36,31 @@ impl Build<'_> {
 
     /// Adds the layers of earlier images to the cache, if they have one of the `wanted` definition
     /// keys.
-    pub(crate) async fn import_caches(self, wanted: &BTreeSet<&String>) -> Imported {
+    pub(crate) async fn import_caches(
+        self,
+        wanted: &BTreeSet<&String>,
+        platform: &ImagePlatform,
+    ) -> Imported {
         let mut imported = Imported::new();
         let mut named = BTreeSet::from_iter(list(self.job, "cache-from"));
         named.extend(
             self.job.cache_imports.iter().filter_map(|item| item.attrs.get("ref").cloned()),
         );
+        for cache in self.job.cache_imports.iter().filter(|cache| cache.kind == "local") {
+            let source = cache.attrs.get("src").map_or("", String::as_str);
+            let vertex = self.job.vertex(&format!("importing cache manifest from {source}"));
+            let layers = vertex.run(self.import_from_client(&cache.attrs, wanted)).await;
+            imported.extend(layers.unwrap_or_default());
+        }
+        let request = |reference| ImageRequest { reference, platform: platform.clone() };
         for reference in named {
             let vertex = self.job.vertex(&format!("importing cache manifest from {reference}"));
             // On the first build there is nothing to import. The vertex shows the error.
-            let layers = vertex.run(self.import(reference, None, wanted, &vertex)).await;
+            let layers = vertex.run(self.import(request(reference), None, wanted, &vertex)).await;
             imported.extend(layers.unwrap_or_default());
         }
-        let names = self.job.exporters.iter().flat_map(export::names).flatten();
+        let names = self.job.exporters.iter().flat_map(ExportOptions::parse);
+        let names = names.flat_map(|options| options.names);
         for name in Vec::from_iter(names) {
             let built = self
                 .image_sharing()
@@ -53,7 +68,7 @@ impl Build<'_> {
                 .filter(|image| image.origin == ImageOrigin::Built);
             let Some(built) = built else { continue };
             if let Err(failure) =
-                self.import(name, Some(&built.id), wanted, &self.job.vertex("")).await
+                self.import(request(name), Some(&built.id), wanted, &self.job.vertex("")).await
             {
                 tracing::debug!(
                     %failure,
@@ -67,14 +82,16 @@ impl Build<'_> {
     /// `built` is the cluster's ID for an image that the user has not named.
     async fn import(
         self,
-        reference: String,
+        request: ImageRequest,
         built: Option<&str>,
         wanted: &BTreeSet<&String>,
         vertex: &Vertex,
     ) -> Result<Imported> {
-        let mut imported = Imported::new();
-        let request = ImageRequest { reference, platform: self.builder.platform.clone() };
         let image = self.find_image(&request, false).await?;
+        if built.is_none() && image.document.get(cache_exchange::FIELD).is_some() {
+            let source = CacheSource::Registry(&request.reference);
+            return self.import_stages(&image, &source, wanted).await;
+        }
         let stamps: Vec<LayerStamp> =
             serde_json::from_value(image.document[FIELD].clone()).unwrap_or_default();
         // A user who prunes the cache expects the steps to run again.
@@ -82,13 +99,25 @@ impl Build<'_> {
         if built.is_some_and(|id| id != image.id || is_pruned)
             || !stamps.iter().any(|stamp| wanted.contains(&stamp.recipe))
         {
-            return Ok(imported);
+            return Ok(Imported::new());
         }
         let whole = self.image_layers(&request.reference, &image.id, vertex).await?;
+        self.adopt(&whole, &stamps, wanted, &format!("imported from {}", request.reference)).await
+    }
+
+    /// Adds the top layers of `whole`, which `stamps` describe, to the cache.
+    pub(crate) async fn adopt(
+        self,
+        whole: &LayerStack,
+        stamps: &[LayerStamp],
+        wanted: &BTreeSet<&String>,
+        description: &str,
+    ) -> Result<Imported> {
+        let mut imported = Imported::new();
         let base = whole.layers().len().checked_sub(stamps.len());
         let base =
             base.ok_or_else(|| BuildError::new("the image has more cache keys than layers"))?;
-        for (count, stamp) in (1..).zip(&stamps) {
+        for (count, stamp) in (1..).zip(stamps) {
             let snapshot = self
                 .runtime()
                 .images()
@@ -97,8 +126,7 @@ impl Build<'_> {
                 .map_err(BuildError::new)?;
             let stack = StepResult { snapshot, stamps: stamps[..count].to_vec() };
             if wanted.contains(&stamp.recipe) && self.cache().find(&stamp.recipe).is_none() {
-                let description = format!("imported from {}", request.reference);
-                self.cache().store(&stamp.recipe, &stack, &description);
+                self.cache().store(&stamp.recipe, &stack, description);
             }
             imported.insert(stamp.content.clone(), stack);
         }

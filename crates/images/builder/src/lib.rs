@@ -6,11 +6,14 @@
 mod artifact;
 mod base_images;
 mod cache;
+mod cache_exchange;
 mod cache_key;
 mod context;
 mod copy;
 mod delegation;
+mod emulation;
 mod export;
+mod export_options;
 mod frontend;
 mod git;
 mod inline_cache;
@@ -36,6 +39,7 @@ use node_network::NetworkAttacher;
 use runtime::ContainerRuntime;
 use tokio::sync::Semaphore;
 
+use crate::base_images::ForeignImages;
 pub use crate::cache::BuildCache;
 use crate::cache_key::key_of;
 pub use crate::context::UploadedContext;
@@ -97,7 +101,7 @@ impl Builder {
         job: &BuildJob,
         archive: BoxStream<'static, std::io::Result<bytes::Bytes>>,
     ) -> Result<UploadedContext> {
-        let build = Build { builder: self, job };
+        let build = Build { builder: self, job, foreign_images: &ForeignImages::default() };
         let packed = build.save(archive, dockerfile::plan::CONTEXT, "", &job.vertex("")).await?;
         build.unpack(packed).await.map(UploadedContext)
     }
@@ -109,14 +113,14 @@ impl Builder {
         context: Option<UploadedContext>,
         pace: StepOrder,
     ) -> Result<BTreeMap<String, String>> {
-        let build = Build { builder: self, job };
+        let build = Build { builder: self, job, foreign_images: &ForeignImages::default() };
         build.export(&build.solve(context, pace).await?).await
     }
 }
 
 impl BuildBackend for Builder {
-    fn platform(&self) -> ImagePlatform {
-        self.platform.clone()
+    fn platforms(&self) -> Vec<ImagePlatform> {
+        std::iter::once(self.platform.clone()).chain(emulation::platforms()).collect()
     }
 
     fn host_gateway(&self) -> BoxFuture<'_, String> {
@@ -127,8 +131,10 @@ impl BuildBackend for Builder {
     }
 
     fn solve<'a>(&'a self, job: &'a BuildJob) -> BoxFuture<'a, Result<Arc<dyn Artifact>>> {
-        let solved = Build { builder: self, job }.solve(None, StepOrder::Concurrent);
-        solved.map(|outcome| Ok(Arc::new(outcome?) as _)).boxed()
+        Box::pin(async move {
+            let build = Build { builder: self, job, foreign_images: &ForeignImages::default() };
+            Ok(Arc::new(build.solve(None, StepOrder::Concurrent).await?) as _)
+        })
     }
 
     fn fetch<'a>(
@@ -137,12 +143,14 @@ impl BuildBackend for Builder {
         url: &'a str,
         name: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Arc<dyn Artifact>>> {
-        let build = Build { builder: self, job };
-        let fetched = match name {
-            Some(name) => build.fetch(url, name).boxed(),
-            None => build.remote_context(url).boxed(),
-        };
-        fetched.map(|tree| Ok(Arc::new(artifact::BuildOutput::Files(tree?)) as _)).boxed()
+        Box::pin(async move {
+            let build = Build { builder: self, job, foreign_images: &ForeignImages::default() };
+            let tree = match name {
+                Some(name) => build.fetch(url, name).await?,
+                None => build.remote_context(url).await?,
+            };
+            Ok(Arc::new(artifact::BuildOutput::Files(tree)) as _)
+        })
     }
 
     fn export<'a>(
@@ -150,8 +158,10 @@ impl BuildBackend for Builder {
         job: &'a BuildJob,
         artifact: Arc<dyn Artifact>,
     ) -> BoxFuture<'a, Result<BTreeMap<String, String>>> {
-        let build = Build { builder: self, job };
-        async move { build.export(artifact::BuildOutput::of(&*artifact)?).await }.boxed()
+        Box::pin(async move {
+            let build = Build { builder: self, job, foreign_images: &ForeignImages::default() };
+            build.export(artifact::BuildOutput::of(&*artifact)?).await
+        })
     }
 
     fn usage(&self, choice: PruneRequest) -> BoxFuture<'_, Result<Vec<UsageRecord>>> {
@@ -174,6 +184,7 @@ impl BuildBackend for Builder {
 struct Build<'a> {
     builder: &'a Builder,
     job: &'a BuildJob,
+    foreign_images: &'a ForeignImages,
 }
 
 impl<'a> Build<'a> {
@@ -199,7 +210,10 @@ impl<'a> Build<'a> {
     async fn check_policy(self, identifier: String, attrs: BTreeMap<String, String>) -> Result<()> {
         let Some(policy) = &self.job.policy else { return Ok(()) };
         policy
-            .check_policy(buildkit::proto::SourceOp { identifier, attrs }, self.builder.platform())
+            .check_policy(
+                buildkit::proto::SourceOp { identifier, attrs },
+                self.builder.platform.clone(),
+            )
             .await
     }
 }

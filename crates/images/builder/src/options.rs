@@ -10,8 +10,12 @@ use types::Ulimit;
 
 use crate::Result;
 
+const PLATFORMS_MAX: usize = 32;
+
 pub(crate) struct JobOptions {
     pub(crate) plan: dockerfile::PlannerOptions,
+    /// The platforms to build for. `plan` has the first.
+    pub(crate) platforms: Vec<ImagePlatform>,
     pub(crate) sandbox: Sandbox,
     /// `SOURCE_DATE_EPOCH`.
     pub(crate) epoch_ns: Option<u64>,
@@ -29,17 +33,22 @@ pub(crate) struct Sandbox {
 impl JobOptions {
     pub(crate) fn parse(job: &BuildJob, own: &ImagePlatform) -> Result<Self> {
         check_supported(job)?;
-        crate::export::check(&job.exporters)?;
-        let target_platform = match job.attr("platform") {
-            "" => own.clone(),
-            several if several.contains(',') => {
-                return Err(BuildError::new(
-                    "--platform: several platforms in one build are not supported",
-                ));
+        let mut platforms = Vec::new();
+        for text in list(job, "platform") {
+            let platform = ImagePlatform::parse(text.trim(), own);
+            let platform = platform.map_err(|problem| format!("--platform: {problem}"))?;
+            if !platforms.contains(&platform) {
+                platforms.push(platform);
             }
-            item => ImagePlatform::parse(item, own)
-                .map_err(|problem| format!("--platform: {problem}"))?,
-        };
+            if platforms.len() > PLATFORMS_MAX {
+                return Err(format!("--platform: at most {PLATFORMS_MAX} platforms").into());
+            }
+        }
+        if platforms.is_empty() {
+            platforms.push(own.clone());
+        }
+        crate::export_options::check(job, platforms.len())?;
+        let target_platform = platforms[0].clone();
         let context = |(name, value): (String, String)| {
             let input = value.strip_prefix("input:").and_then(|key| job.inputs.get(key));
             let value = if let Some(BuildInput::Remote(url)) = input { url.clone() } else { value };
@@ -66,6 +75,7 @@ impl JobOptions {
         let epoch: Option<u32> = number(job, "build-arg:SOURCE_DATE_EPOCH")?;
         Ok(Self {
             plan,
+            platforms,
             sandbox: Sandbox::parse(job)?,
             epoch_ns: epoch.map(|seconds| u64::from(seconds) * 1_000_000_000),
         })
@@ -111,17 +121,7 @@ fn check_supported(job: &BuildJob) -> Result<()> {
     {
         return Err(format!("--attest type={kind} is not supported").into());
     }
-    if let Some(other) = job.cache_exports.iter().find(|item| item.kind != "inline") {
-        return Err(
-            format!("--cache-to type={} is not supported: use type=inline", other.kind).into()
-        );
-    }
-    if let Some(other) = job.cache_imports.iter().find(|item| item.kind != "registry") {
-        return Err(
-            format!("--cache-from type={} is not supported: specify an image", other.kind).into()
-        );
-    }
-    Ok(())
+    crate::cache_exchange::check(job)
 }
 
 fn with_prefix(job: &BuildJob, prefix: &str) -> BTreeMap<String, String> {

@@ -14,6 +14,7 @@ use dockerfile::report::DockerfileSource;
 use futures::TryStreamExt;
 use futures::stream::FuturesUnordered;
 use runtime::build::LayerStack;
+use runtime::platform;
 use tokio::sync::{OnceCell, SetOnce};
 
 use crate::cache::{LayerStamp, StepResult};
@@ -72,7 +73,8 @@ impl<'a> Solver<'a> {
         }
     }
 
-    pub(crate) async fn solve(mut self, pace: StepOrder) -> Result<StepResult> {
+    /// Returns the results of all steps that have one, with the target's last.
+    pub(crate) async fn solve(mut self, pace: StepOrder) -> Result<Vec<StepResult>> {
         let all = 0..self.states.len();
         self.perform_all(all.clone().filter(|at| is_known_by_files(self.work(*at))).collect())
             .await?;
@@ -85,7 +87,7 @@ impl<'a> Solver<'a> {
         if self.states[self.plan.target].hit.is_none()
             && self.build.job.attrs.get("no-cache").is_none_or(|stages| !stages.is_empty())
         {
-            self.imported = self.build.import_caches(&missed).await;
+            self.imported = self.build.import_caches(&missed, &self.platform()).await;
             self.find_hits();
         }
         self.empty_cache_mounts();
@@ -105,7 +107,14 @@ impl<'a> Solver<'a> {
         };
         self.networks.release().await;
         performed?;
-        Ok(self.stack(self.plan.target).await.clone())
+        let known = self.states.iter().filter_map(|state| state.stack.get().or(state.hit.as_ref()));
+        let mut results: Vec<StepResult> = known.cloned().collect();
+        results.push(self.stack(self.plan.target).await.clone());
+        Ok(results)
+    }
+
+    fn platform(&self) -> dockerfile::ImagePlatform {
+        platform::of_config(&self.plan.image.to_string())
     }
 
     fn work(&self, at: StepNumber) -> &'a Work {

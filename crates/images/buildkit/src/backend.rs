@@ -63,7 +63,8 @@ pub trait Artifact: Any + Send + Sync {
 type BackendFuture<'a, T> = BoxFuture<'a, Result<T, BuildError>>;
 
 pub trait BuildBackend: Send + Sync {
-    fn platform(&self) -> dockerfile::ImagePlatform;
+    /// The platforms whose programs can run here, starting with the native one.
+    fn platforms(&self) -> Vec<dockerfile::ImagePlatform>;
 
     /// The address at which steps reach this host; empty if there is none.
     fn host_gateway(&self) -> BoxFuture<'_, String>;

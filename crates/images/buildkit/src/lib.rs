@@ -5,6 +5,7 @@
 
 mod backend;
 pub mod client;
+mod content;
 mod error;
 mod files;
 mod grpc;

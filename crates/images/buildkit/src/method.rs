@@ -20,6 +20,8 @@ pub(crate) const CREDENTIALS: &str = "/moby.filesync.v1.Auth/Credentials";
 pub(crate) const SECRET: &str = "/moby.buildkit.secrets.v1.Secrets/GetSecret";
 pub(crate) const CHECK_AGENT: &str = "/moby.sshforward.v1.SSH/CheckAgent";
 pub(crate) const FORWARD_AGENT: &str = "/moby.sshforward.v1.SSH/ForwardAgent";
+pub(crate) const READ_CONTENT: &str = "/containerd.services.content.v1.Content/Read";
+pub(crate) const WRITE_CONTENT: &str = "/containerd.services.content.v1.Content/Write";
 pub(crate) const UPLOAD: &str = "/moby.upload.v1.Upload/Pull";
 pub(crate) const POLICY: &str =
     "/moby.buildkit.v1.sourcepolicy.policysession.PolicyVerifier/CheckPolicy";
@@ -31,6 +33,7 @@ pub(crate) const DIRECTORY: &str = "dir-name";
 pub(crate) const FOLLOW: &str = "followpaths";
 pub(crate) const EXCLUDE: &str = "exclude-patterns";
 pub(crate) const EXPORTER: &str = "buildkit-attachable-exporter-id";
+pub(crate) const STORE: &str = "buildkit-attachable-store-id";
 pub(crate) const AGENT_ID: &str = "buildkit.ssh.id";
 
 /// The beginning of the URL of a context that the client sends as one stream.

@@ -148,16 +148,15 @@ impl BuildkitServer {
         })
     }
 
-    /// It has no snapshotter label, so buildx itself refuses what needs containerd's image store.
     async fn worker(&self, call: Call) -> Result<proto::Worker, Status> {
         let proto::Empty {} = request(call).await?;
         Ok(proto::Worker {
             id: "shoal".into(),
-            labels: BTreeMap::from([(
-                GATEWAY_LABEL.into(),
-                self.shared.backend.host_gateway().await,
-            )]),
-            platforms: vec![self.shared.backend.platform().into()],
+            labels: BTreeMap::from([
+                (GATEWAY_LABEL.into(), self.shared.backend.host_gateway().await),
+                (SNAPSHOTTER_LABEL.into(), "overlayfs".into()),
+            ]),
+            platforms: self.shared.backend.platforms().into_iter().map(Into::into).collect(),
             version: Some(proto::Version {
                 package: "shoal".into(),
                 version: PROTOCOL_VERSION.into(),
@@ -257,5 +256,7 @@ impl BuildkitServer {
 const PROTOCOL_VERSION: &str = "v0.32.2";
 /// Buildx substitutes this label's value for `host-gateway` in `--add-host`.
 const GATEWAY_LABEL: &str = "org.mobyproject.buildkit.worker.moby.host-gateway-ip";
+/// Only with this label does buildx offer several platforms, cache export and direct pushes.
+const SNAPSHOTTER_LABEL: &str = "org.mobyproject.buildkit.worker.snapshotter";
 const RENDEZVOUS_TIMEOUT: Duration = Duration::from_secs(30);
 const BUILDS_MAX: usize = 10_000;

@@ -285,12 +285,19 @@ impl ImageSharing {
         let name = ImageName::parse(reference)
             .map_or_else(|_| reference.to_owned(), |name| name.to_string());
         if let Some(local) = self.runtime.find_image(reference).await? {
+            let is_foreign = is_from_registry(&local)
+                && local.architecture != runtime::platform::native().architecture;
             // After a name is withdrawn, its copy stays for as long as a container uses it.
             let is_stale = self.table.borrow().is_some()
                 && !is_from_registry(&local)
                 && self.ledger.read().received.contains(&(name.clone(), local.id));
             return match is_stale && self.registry_has(reference, login.clone()).await {
                 true => agent::pull(&self.runtime, reference, login).await,
+                false if is_foreign => {
+                    // If the registry has nothing better, the node may be able to run it anyway.
+                    let _ = agent::pull(&self.runtime, reference, login).await;
+                    Ok(())
+                }
                 false => Ok(()),
             };
         }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use interfaces::runtime::{ImageProgress, RuntimeError};
 use interfaces::runtime_errors::{failed, invalid, io_failed, refused};
 use registry::digest_of;
-use registry::manifest::{Descriptor, Manifest, ManifestIndex, choose_platform};
+use registry::manifest::{Descriptor, Manifest, ManifestIndex};
 use registry::parse_image_name;
 use registry::{DOCUMENT_BYTES_MAX, ImageConfig};
 use serde::Deserialize;
@@ -19,6 +19,7 @@ use crate::StoredImage;
 use crate::compression::{Compression, decompress};
 use crate::digest::HashingReader;
 use crate::disk_space::SpaceBudget;
+use crate::platform::{self, ImagePlatform};
 use crate::store::DiskStore;
 use crate::store::layers::{LayerPosition, StoredLayer, layer_positions};
 use crate::tar::{EntryKind, TarReader, TarSource};
@@ -30,32 +31,54 @@ pub(crate) type Progress<'a> = dyn FnMut(ImageProgress) + 'a;
 pub(crate) fn load(
     store: &DiskStore,
     path: &Path,
+    platforms: &[ImagePlatform],
     progress: &mut Progress<'_>,
 ) -> Result<Vec<StoredImage>, RuntimeError> {
     let plain = uncompressed_file(path).map_err(io_failed("cannot read the archive", path))?;
     let index = ArchiveIndex::read(plain).map_err(io_failed("cannot read the archive", path))?;
-    let images = if index.contains(DOCKER_MANIFEST) {
+    let oci = index.contains(OCI_INDEX).then(|| oci_images(&index));
+    let has_variants = |images: &Vec<NamedVariants>| images.iter().any(|(all, _)| all.len() > 1);
+    // Docker's own manifest has the same images, but only one platform of each.
+    let is_richer = oci.as_ref().is_some_and(|oci| oci.as_ref().is_ok_and(has_variants));
+    let mut images = if index.contains(DOCKER_MANIFEST) && !is_richer {
         docker_images(&index)?
-    } else if index.contains(OCI_INDEX) {
-        oci_images(&index)?
+    } else if let Some(images) = oci {
+        images?
     } else {
         return Err(invalid(
             "archive",
             format!("it has neither {DOCKER_MANIFEST} (docker save) nor {OCI_INDEX} (OCI)"),
         ));
     };
-    if images.is_empty() {
-        return Err(invalid("archive", "it contains no image"));
+    for (variants, _) in &mut images {
+        variants.retain(|image| {
+            let own = platform::of_config(&String::from_utf8_lossy(&image.config));
+            platforms.is_empty() || platforms.iter().any(|it| it.matches_ignoring_variant(&own))
+        });
     }
-    images.into_iter().map(|image| add_image(store, &index, image, progress)).collect()
+    images.retain(|(variants, _)| !variants.is_empty());
+    if images.is_empty() {
+        let scope = if platforms.is_empty() { "" } else { " for the specified platform" };
+        return Err(invalid("archive", format!("it contains no image{scope}")));
+    }
+    let add = |(variants, references): NamedVariants| {
+        let variants = variants.into_iter().map(|image| add_layers(store, &index, image, progress));
+        let variants = variants.collect::<Result<_, _>>()?;
+        let added = store.add_variants(variants, references.clone(), Vec::new())?;
+        // Report only the archive's names, not those that the image already had.
+        Ok(StoredImage { references, ..added })
+    };
+    images.into_iter().map(add).collect()
 }
+
+/// The variants of one image, and its names.
+type NamedVariants = (Vec<ArchivedImage>, Vec<String>);
 
 /// An image inside the archive.
 struct ArchivedImage {
     config: Vec<u8>,
     /// Each layer's entry name and, if the archive gives it, its stored digest. Lowest layer first.
     layers: Vec<(String, Option<String>)>,
-    references: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -68,70 +91,75 @@ struct DockerManifest {
     layers: Option<Vec<String>>,
 }
 
-fn docker_images(index: &ArchiveIndex) -> Result<Vec<ArchivedImage>, RuntimeError> {
+fn docker_images(index: &ArchiveIndex) -> Result<Vec<NamedVariants>, RuntimeError> {
     let manifests: Vec<DockerManifest> = parse(&index.document(DOCKER_MANIFEST)?, DOCKER_MANIFEST)?;
     manifests
         .into_iter()
         .map(|manifest| {
             let tags = manifest.repo_tags.unwrap_or_default();
-            Ok(ArchivedImage {
+            let image = ArchivedImage {
                 config: index.document(&manifest.config)?,
                 layers: manifest.layers.into_iter().flatten().map(|layer| (layer, None)).collect(),
-                references: tags
-                    .iter()
-                    .map(|t| normalize_reference(t))
-                    .collect::<Result<_, _>>()?,
-            })
+            };
+            let names = tags.iter().map(|tag| normalize_reference(tag));
+            Ok((vec![image], names.collect::<Result<_, _>>()?))
         })
         .collect()
 }
 
-fn oci_images(index: &ArchiveIndex) -> Result<Vec<ArchivedImage>, RuntimeError> {
+fn oci_images(index: &ArchiveIndex) -> Result<Vec<NamedVariants>, RuntimeError> {
     let top: ManifestIndex = parse(&index.document(OCI_INDEX)?, OCI_INDEX)?;
-    let mut images = Vec::new();
+    let mut images: Vec<NamedVariants> = Vec::new();
+    let mut digests = Vec::new();
     for entry in &top.manifests {
         let notes = &entry.annotations;
-        let reference = notes.get(CONTAINERD_NAME).or_else(|| notes.get(REF_NAME)).cloned();
-        let Some(manifest) = oci_manifest(index, entry, NESTING_MAX)? else { continue };
-        let layers = manifest
-            .layers
-            .iter()
-            .map(|layer| (blob_path(&layer.digest), Some(layer.digest.clone())))
-            .collect();
+        let reference = notes.get(CONTAINERD_NAME).or_else(|| notes.get(REF_NAME));
         // A name without a repository is only a tag, which is useless on its own.
         let named = reference.filter(|name| name.contains(['/', ':']));
-        let references =
-            named.iter().map(|name| normalize_reference(name)).collect::<Result<_, _>>()?;
-        let config = index.blob(&manifest.config.digest)?;
-        images.push(ArchivedImage { config, layers, references });
+        let name = named.map(|name| normalize_reference(name)).transpose()?;
+        // An image has one entry for each of its names.
+        if let Some(at) = digests.iter().position(|digest| *digest == &entry.digest) {
+            images[at].1.extend(name);
+            continue;
+        }
+        let mut variants = Vec::new();
+        collect_variants(index, entry, &mut { DOCUMENTS_PER_IMAGE_MAX }, &mut variants)?;
+        digests.push(&entry.digest);
+        images.push((variants, Vec::from_iter(name)));
     }
     Ok(images)
 }
 
-/// Returns the manifest for this machine below an entry, if there is one.
-fn oci_manifest(
+/// Adds the Linux images below an entry to `variants`. `budget` limits the documents that are read.
+fn collect_variants(
     index: &ArchiveIndex,
     entry: &Descriptor,
-    nesting: u32,
-) -> Result<Option<Manifest>, RuntimeError> {
+    budget: &mut u32,
+    variants: &mut Vec<ArchivedImage>,
+) -> Result<(), RuntimeError> {
+    let too_many = || format!("an image has more than {DOCUMENTS_PER_IMAGE_MAX} manifests");
+    *budget = budget.checked_sub(1).ok_or_else(|| invalid("archive", too_many()))?;
     let bytes = index.blob(&entry.digest)?;
     if !entry.is_index() {
-        return parse(&bytes, &entry.digest).map(Some);
+        let manifest: Manifest = parse(&bytes, &entry.digest)?;
+        let layers = manifest.layers.into_iter();
+        let layers = layers.map(|layer| (blob_path(&layer.digest), Some(layer.digest))).collect();
+        variants.push(ArchivedImage { config: index.blob(&manifest.config.digest)?, layers });
+        return Ok(());
     }
-    if nesting == 0 {
-        return Err(invalid("archive", "its indexes are nested too deeply"));
-    }
-    let list: ManifestIndex = parse(&bytes, &entry.digest)?;
-    match choose_platform(&list.manifests) {
-        // `docker save` lists every platform, also those that are not in the archive.
-        Some(chosen) if index.contains(&blob_path(&chosen.digest)) => {
-            oci_manifest(index, chosen, nesting - 1)
+    for child in parse::<ManifestIndex>(&bytes, &entry.digest)?.manifests {
+        // `docker save` lists every platform, also those that are not in the archive. Attestations
+        // have the operating system `unknown`.
+        let is_linux = child.platform.as_ref().is_none_or(|platform| platform.os == "linux");
+        if is_linux && index.contains(&blob_path(&child.digest)) {
+            collect_variants(index, &child, budget, variants)?;
         }
-        _ => Ok(None),
     }
+    Ok(())
 }
 
-fn add_image(
+/// Stores an image's layers, and returns the record that it will have.
+fn add_layers(
     store: &DiskStore,
     index: &ArchiveIndex,
     found: ArchivedImage,
@@ -154,7 +182,8 @@ fn add_image(
     for (position, (entry, digest)) in layer_positions(&diff_ids).iter().zip(&found.layers) {
         let known = store.find_layer(position);
         let is_known = known.is_some();
-        let total = index.size(entry)?;
+        // Some tools leave out the layers that they know this node has.
+        let total = index.size(entry).or_else(|error| if is_known { Ok(0) } else { Err(error) })?;
         let mut tell = |status: &str, current| {
             let id = position.diff_id["sha256:".len()..].chars().take(12).collect();
             progress(ImageProgress { id, status: status.to_owned(), current, total });
@@ -168,10 +197,10 @@ fn add_image(
         size_bytes = size_bytes.saturating_add(layer.bytes);
         layers.push(layer.name);
     }
-    let references = found.references;
-    let added = store.add_image(StoredImage {
+    Ok(StoredImage {
+        variants: BTreeMap::new(),
         id: digest_of(&found.config),
-        references: references.clone(),
+        references: Vec::new(),
         digests: Vec::new(),
         architecture: config.architecture.clone(),
         os: config.os.clone(),
@@ -179,9 +208,7 @@ fn add_image(
         created_ms: config.created_ms(),
         config_json: String::from_utf8_lossy(&found.config).into_owned(),
         layers,
-    })?;
-    // Report only the archive's names, not those that the image already had.
-    Ok(StoredImage { references, ..added })
+    })
 }
 
 /// `entry` is the layer's name in the archive and, if known, the digest of its bytes.
@@ -378,4 +405,4 @@ const LINKS_MAX: u32 = 16;
 const CHUNK_BYTES: u64 = 1 << 20;
 /// How many bytes at the start of a file identify its compression.
 const MAGIC_BYTES: u64 = 8;
-const NESTING_MAX: u32 = 3;
+const DOCUMENTS_PER_IMAGE_MAX: u32 = 64;

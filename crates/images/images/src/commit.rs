@@ -3,6 +3,7 @@
 //! It writes their configuration and history. The new layer enters the store through the same code
 //! as a pulled layer.
 
+use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
 
@@ -70,7 +71,7 @@ impl ImageStore {
             }
         };
         draft.history_entry.insert("created_by".into(), command.join(" ").into());
-        draft.record(store, &base, layers, copy_layer(store, upper)?)
+        draft.record(store, &base, layers, repack(store, |out| write_container_layer(upper, out))?)
     }
 
     /// Creates a single-layer image from a tar archive, which may be compressed.
@@ -101,13 +102,16 @@ impl ImageStore {
     }
 }
 
-/// Archives a container's layer on one thread while unpacking it on another.
-fn copy_layer(store: &DiskStore, upper: Root) -> Result<(StagedLayer, String), RuntimeError> {
+/// Writes a layer's archive on one thread while unpacking it on another.
+pub(crate) fn repack(
+    store: &DiskStore,
+    write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send,
+) -> Result<(StagedLayer, String), RuntimeError> {
     let (mut reader, writer) = io::pipe().map_err(|error| failed(STEP, &error))?;
     std::thread::scope(|scope| {
         let writing = scope.spawn(|| {
             let mut out = BufWriter::with_capacity(BUFFER_BYTES, writer);
-            write_container_layer(upper, &mut out).and_then(|()| out.flush())
+            write(&mut out).and_then(|()| out.flush())
         });
         let unpacked = store.unpack_any(&mut reader);
         drop(reader);
@@ -116,7 +120,7 @@ fn copy_layer(store: &DiskStore, upper: Root) -> Result<(StagedLayer, String), R
                 Err(failed(STEP, &error))
             }
             Ok(_) => unpacked,
-            Err(_) => Err(refused(STEP, "reading the container's layer was interrupted")),
+            Err(_) => Err(refused(STEP, "reading the layer was interrupted")),
         }
     })
 }
@@ -196,6 +200,7 @@ impl ImageDraft {
         };
         layers.push(layer.name);
         let image = store.add_image(StoredImage {
+            variants: BTreeMap::new(),
             id: digest_of(config_json.as_bytes()),
             references: self.references,
             digests: Vec::new(),

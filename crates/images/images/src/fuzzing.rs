@@ -27,7 +27,7 @@ pub fn image_archive(bytes: &[u8], dir: &Path) {
     let path = dir.join("archive.tar");
     std::fs::write(&path, bytes).expect("the folder can be written");
     let store = DiskStore::open(dir).expect("the store was left whole");
-    drop(archive::load(&store, &path, &mut |_| {}));
+    drop(archive::load(&store, &path, &[], &mut |_| {}));
 }
 
 /// Parses the bytes as a configuration, a manifest and an index.

@@ -1,5 +1,7 @@
 //! The record of an image, as `images.redb` stores it.
 
+use std::collections::BTreeMap;
+
 use base::Timestamp;
 use interfaces::runtime::ImageRecord;
 use serde::{Deserialize, Serialize};
@@ -18,6 +20,10 @@ pub struct StoredImage {
     /// The names of its layers in the store, lowest first. Earlier releases named each layer by the
     /// digest of its archive, and those names stay valid until the image is pulled or loaded again.
     pub layers: Vec<String>,
+    /// For each of its names that stands for a multi-platform image, the IDs of the other variants.
+    /// A multi-platform image without a name has the empty key.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub variants: BTreeMap<String, Vec<String>>,
 }
 
 impl StoredImage {

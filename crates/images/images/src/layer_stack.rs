@@ -3,6 +3,7 @@
 //! A [`LayerStack`] pins its layers against garbage collection. The files that a build step wrote
 //! become a layer with a single rename, under the same name that a pull of that layer would use.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use interfaces::runtime::{BoxStream, RuntimeError};
+use interfaces::runtime::{BoxStream, ImageRecord, RuntimeError};
 use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
 use parking_lot::Mutex;
 use registry::digest_of;
@@ -23,7 +24,7 @@ use crate::chunks::stream_from_writer;
 use crate::gc::{collect_now, pause_gc};
 use crate::pack::{Subtree, write_subtree};
 use crate::store::layers::layer_positions;
-use crate::{StoredImage, disk_space, save};
+use crate::{StackImage, StoredImage, disk_space};
 
 /// A layer in a [`LayerStack`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,13 +78,17 @@ impl Pins {
                 format!("max depth exceeded: an image can have at most {LAYERS_MAX} layers"),
             ));
         }
+        Ok(self.add_any(layers))
+    }
+
+    fn add_any(&self, layers: Vec<BuildLayer>) -> LayerStack {
         let layers = Arc::new(layers);
         let mut all = self.0.lock();
         if all.len() == all.capacity() {
             all.retain(|pin| pin.strong_count() > 0);
         }
         all.push(Arc::downgrade(&layers));
-        Ok(LayerStack(layers))
+        LayerStack(layers)
     }
 }
 
@@ -160,45 +165,48 @@ impl ImageStore {
         self.inner.disk.ingest_path().map(ScratchDir)
     }
 
-    /// Records a layer stack as an image with these fully qualified names.
+    /// Pins any number of layers that are already pinned elsewhere. The result can't be mounted.
+    #[must_use]
+    pub fn pin_unrelated(&self, layers: Vec<BuildLayer>) -> LayerStack {
+        self.inner.pins.add_any(layers)
+    }
+
+    /// Pins layers while the caller holds off garbage collection.
+    pub(crate) fn pin_held(&self, layers: Vec<BuildLayer>) -> Result<LayerStack, RuntimeError> {
+        self.inner.pins.add(layers)
+    }
+
+    /// Records the variants of one image under these fully qualified names. Returns the variant
+    /// that has the names.
     pub fn record_image(
         &self,
-        config_json: String,
-        stack: LayerStack,
+        variants: Vec<StackImage>,
         names: Vec<String>,
-    ) -> BoxFuture<'_, Result<(), RuntimeError>> {
+    ) -> BoxFuture<'_, Result<ImageRecord, RuntimeError>> {
         Box::pin(async move {
-            let image = self.image_of(config_json, &stack, names)?;
+            let images = self.records_of(&variants)?;
             let store = Arc::clone(&self.inner.disk);
-            let has_names = |known: StoredImage| {
-                image.references.iter().all(|name| known.references.contains(name))
+            let is_named = |known: &StoredImage| {
+                known.variants.is_empty() && names.iter().all(|it| known.references.contains(it))
             };
-            if store.find(&image.id)?.is_some_and(has_names) {
-                return Ok(());
+            if let [only] = &images[..]
+                && let Some(known) = store.find(&only.id)?.filter(is_named)
+            {
+                return Ok(known.to_record());
             }
-            blocking(STEP, move || store.add_image(image).map(|_| drop(stack))).await
+            blocking(STEP, move || {
+                let added = store.add_variants(images, names, Vec::new());
+                drop(variants);
+                Ok(added?.to_record())
+            })
+            .await
         })
     }
 
-    /// Streams a layer stack as an image archive, without recording an image.
-    pub fn save_stack(
-        &self,
-        config_json: String,
-        stack: LayerStack,
-        names: Vec<String>,
-    ) -> Result<BoxStream<io::Result<Bytes>>, RuntimeError> {
-        let images = [(self.image_of(config_json, &stack, Vec::new())?, names)];
-        let store = Arc::clone(&self.inner.disk);
-        Ok(stream_from_writer(Box::new(move |out| {
-            save::save(&store, &images, out).map(|()| drop(stack))
-        })))
-    }
-
-    fn image_of(
+    pub(crate) fn image_of(
         &self,
         config_json: String,
         stack: &LayerStack,
-        references: Vec<String>,
     ) -> Result<StoredImage, RuntimeError> {
         if config_json.len() as u64 > DOCUMENT_BYTES_MAX {
             return Err(invalid(
@@ -209,8 +217,9 @@ impl ImageStore {
         let config = ImageConfig::parse(config_json.as_bytes())?;
         let layers = stack.names();
         Ok(StoredImage {
+            variants: BTreeMap::new(),
             id: digest_of(config_json.as_bytes()),
-            references,
+            references: Vec::new(),
             digests: Vec::new(),
             created_ms: config.created_ms(),
             architecture: config.architecture,

@@ -17,6 +17,7 @@ pub mod diff;
 mod digest;
 mod disk_space;
 mod disk_usage;
+mod encoding;
 mod export;
 pub mod extract;
 #[doc(hidden)]
@@ -25,12 +26,14 @@ mod gc;
 mod image;
 pub mod init_layer;
 mod layer_stack;
+mod layout;
 mod load;
 mod manage;
 mod merged_layers;
 mod metadata;
 mod outline;
 pub mod pack;
+pub mod platform;
 mod pull;
 mod pull_order;
 mod push;
@@ -52,13 +55,15 @@ use registry::RegistryClient;
 
 pub use crate::commit::{ImageDraft, NewImage};
 pub use crate::disk_usage::DiskUsage;
+pub use crate::encoding::{Encoding, LayerCompression};
 pub use crate::gc::GcGuard;
 pub use crate::image::StoredImage;
 use crate::layer_stack::Pins;
 pub use crate::layer_stack::{BuildLayer, LayerStack, ScratchDir, pack_directory};
+pub use crate::layout::{Layout, StackImage};
 pub use crate::push::PushItem;
 use crate::store::DiskStore;
-pub use crate::transfer::{ImageOffer, OfferedLayer};
+pub use crate::transfer::{FetchLayer, ImageOffer, OfferedLayer};
 
 /// Tells the store which images and layers must not be deleted.
 pub trait ImageUsers: Debug + Send + Sync {

@@ -15,18 +15,21 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::disk_space::SpaceBudget;
 use crate::gc::{pause_gc, request_gc};
+use crate::platform::ImagePlatform;
 use crate::{ImageStore, Inner, STREAM_ITEMS_MAX, archive};
 
 impl ImageStore {
     /// Loads an archive. The stream yields progress, and then a record for each image or an error.
+    /// With `platforms`, only those variants are loaded.
     pub fn load_image(
         &self,
         stream: BoxStream<std::io::Result<Bytes>>,
+        platforms: Vec<ImagePlatform>,
     ) -> BoxStream<Result<PullItem, RuntimeError>> {
         let (sender, receiver) = mpsc::channel(STREAM_ITEMS_MAX);
         let inner = Arc::clone(&self.inner);
         tokio::spawn(async move {
-            if let Err(error) = load(&inner, stream, &sender).await {
+            if let Err(error) = load(&inner, stream, platforms, &sender).await {
                 let _ = sender.send(Err(error)).await;
             }
             request_gc(&inner);
@@ -38,6 +41,7 @@ impl ImageStore {
 async fn load(
     inner: &Arc<Inner>,
     mut stream: BoxStream<std::io::Result<Bytes>>,
+    platforms: Vec<ImagePlatform>,
     sender: &mpsc::Sender<Result<PullItem, RuntimeError>>,
 ) -> Result<(), RuntimeError> {
     let _kept = pause_gc(inner).await;
@@ -63,7 +67,7 @@ async fn load(
             let store = Arc::clone(&inner.disk);
             let progress = sender.clone();
             blocking("cannot load the archive", move || {
-                archive::load(&store, &path, &mut |item| {
+                archive::load(&store, &path, &platforms, &mut |item| {
                     // A slow reader may miss progress updates, but not the final result.
                     let _ = progress.try_send(Ok(PullItem::Progress(item)));
                 })

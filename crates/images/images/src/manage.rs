@@ -18,7 +18,13 @@ impl ImageStore {
 
     #[must_use]
     pub fn list(&self) -> Vec<ImageRecord> {
-        self.inner.disk.list().iter().map(StoredImage::to_record).collect()
+        self.inner.disk.list_visible().iter().map(StoredImage::to_record).collect()
+    }
+
+    /// Returns an image's variants for all platforms, starting with the one that [`Self::find`]
+    /// returns. The result is empty if there is no such image.
+    pub fn variants(&self, reference: &str) -> Result<Vec<ImageRecord>, RuntimeError> {
+        Ok(self.inner.disk.variants_of(reference)?.iter().map(StoredImage::to_record).collect())
     }
 
     /// Removes a name, and the image with its last name. Returns the lines that Docker prints.
@@ -58,6 +64,10 @@ impl ImageStore {
                 let tagged = parse_image_name(&name)?.tagged();
                 let tagged = tagged
                     .ok_or_else(|| invalid("tag", format!("`{name}` has a digest: use a tag")))?;
+                match found.other_variants(&image).to_vec() {
+                    others if others.is_empty() => found.variants.remove(&tagged),
+                    others => found.variants.insert(tagged.clone(), others),
+                };
                 found.references.push(tagged);
                 store.add_image(found).map(drop)
             })

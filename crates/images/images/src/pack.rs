@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use nix::fcntl::OFlag;
 use nix::sys::stat::{FileStat, SFlag, fstat, major, minor};
 use nix::sys::statfs::fstatfs;
+use nix::sys::time::TimeSpec;
 use safefs::{Mounts, Root, Walk};
 use tar::{Builder, EntryType, Header};
 
@@ -22,12 +23,21 @@ use crate::metadata::{
 
 /// Writes the directory of a layer as its archive.
 pub(crate) fn write_layer(files: &Path, out: &mut dyn Write) -> io::Result<()> {
-    write(&Subtree::whole(Root::open(files)?), TreeKind::ImageLayer, out)
+    write(&Subtree::whole(Root::open(files)?), TreeKind::ImageLayer, None, out)
+}
+
+/// Like [`write_layer`], but no file is newer than `seconds` after the epoch.
+pub(crate) fn write_layer_with_times_until(
+    files: &Path,
+    seconds: i64,
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    write(&Subtree::whole(Root::open(files)?), TreeKind::ImageLayer, Some(seconds), out)
 }
 
 /// Writes a container's writable layer, which may change meanwhile.
 pub(crate) fn write_container_layer(root: Root, out: &mut dyn Write) -> io::Result<()> {
-    write(&Subtree::whole(root), TreeKind::ContainerLayer, out)
+    write(&Subtree::whole(root), TreeKind::ContainerLayer, None, out)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -105,18 +115,30 @@ impl Subtree {
 
 /// Writes part of the tree that a container sees, which may change meanwhile.
 pub fn write_subtree(subtree: Subtree, out: &mut dyn Write) -> io::Result<()> {
-    write(&subtree, TreeKind::Merged, out)
+    write(&subtree, TreeKind::Merged, None, out)
 }
 
-fn write(subtree: &Subtree, source: TreeKind, out: &mut dyn Write) -> io::Result<()> {
+fn write(
+    subtree: &Subtree,
+    source: TreeKind,
+    seconds_max: Option<i64>,
+    out: &mut dyn Write,
+) -> io::Result<()> {
     let is_layer = source != TreeKind::Merged;
-    let mut tree =
-        TreeWriter { subtree, is_layer, archive: Builder::new(out), hard_links: BTreeMap::new() };
+    let mut tree = TreeWriter {
+        subtree,
+        is_layer,
+        seconds_max,
+        archive: Builder::new(out),
+        hard_links: BTreeMap::new(),
+    };
     subtree.visit(source, |path, fd, stat| tree.add(path, fd, stat))?;
     tree.archive.into_inner().map(drop)
 }
 
 struct TreeWriter<'a, 'b> {
+    /// Later modification times are replaced by this one.
+    seconds_max: Option<i64>,
     subtree: &'a Subtree,
     /// Whiteouts and opaque directories are written to the archive instead of being ignored.
     is_layer: bool,
@@ -126,13 +148,21 @@ struct TreeWriter<'a, 'b> {
 }
 
 impl TreeWriter<'_, '_> {
+    fn read_metadata(&self, fd: &OwnedFd, stat: &FileStat) -> io::Result<FileMetadata> {
+        let mut metadata = FileMetadata::read(fd, stat)?;
+        if let Some(seconds) = self.seconds_max {
+            metadata.modified = metadata.modified.min(TimeSpec::new(seconds, 0));
+        }
+        Ok(metadata)
+    }
+
     /// Adds one entry. Returns `true` for a directory whose contents belong in the archive.
     fn add(&mut self, path: &Path, fd: &OwnedFd, stat: &FileStat) -> io::Result<bool> {
         if self.is_layer && is_whiteout(stat) {
             self.add_whiteout(path.parent(), path.file_name().unwrap_or_default().as_bytes())?;
             return Ok(false);
         }
-        let attributes = FileMetadata::read(fd, stat)?;
+        let attributes = self.read_metadata(fd, stat)?;
         let mut header = header(&attributes);
         let file = (stat.st_dev, stat.st_ino);
         if kind(stat) != SFlag::S_IFDIR && stat.st_nlink > 1 {

@@ -3,6 +3,7 @@
 //! Missing layers are downloaded and unpacked in parallel. Every byte is verified against a digest
 //! that leads back to the requested manifest.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::sync::Arc;
 
@@ -23,11 +24,12 @@ use crate::StoredImage;
 use crate::chunks::ChunkReader;
 use crate::digest::HashingReader;
 use crate::gc::{pause_gc, request_gc};
+use crate::platform::{self, ImagePlatform};
 use crate::pull_order::{FetchedLayer, PendingLayers};
 use crate::store::DiskStore;
 use crate::store::archives::RemoteBlob;
 use crate::store::layers::{LayerPosition, SharedGcGuard, layer_positions};
-use crate::{ImageStore, STREAM_ITEMS_MAX};
+use crate::{BuildLayer, ImageStore, Inner, LayerStack, STREAM_ITEMS_MAX};
 
 type Sender = mpsc::Sender<Result<PullItem, RuntimeError>>;
 
@@ -39,13 +41,24 @@ impl ImageStore {
         reference: &str,
         auth: Option<RegistryAuth>,
     ) -> BoxStream<Result<PullItem, RuntimeError>> {
+        self.pull_variant(reference, None, auth)
+    }
+
+    /// Like [`Self::pull_image`], but fails unless the image is for `platform`. Variants that are
+    /// pulled from the same index are kept side by side.
+    pub fn pull_variant(
+        &self,
+        reference: &str,
+        platform: Option<ImagePlatform>,
+        auth: Option<RegistryAuth>,
+    ) -> BoxStream<Result<PullItem, RuntimeError>> {
         let (sender, receiver) = mpsc::channel(STREAM_ITEMS_MAX);
         let inner = Arc::clone(&self.inner);
         let reference = reference.to_owned();
         tokio::spawn(async move {
             let result = {
                 let held: SharedGcGuard = Arc::new(pause_gc(&inner).await);
-                let pull = pull(&inner.disk, &reference, auth, &inner.registry, &sender, &held);
+                let pull = pull(&inner, &reference, platform.as_ref(), auth, &sender, &held);
                 // A panic must not look like a successful pull.
                 let pull = std::panic::AssertUnwindSafe(pull).catch_unwind();
                 let step = "cannot pull the image";
@@ -63,32 +76,92 @@ impl ImageStore {
         });
         Box::pin(ReceiverStream::new(receiver))
     }
+
+    /// Lists the tags of a repository in its registry.
+    pub async fn remote_tags(
+        &self,
+        repository: &str,
+        auth: Option<RegistryAuth>,
+    ) -> Result<BTreeSet<String>, RuntimeError> {
+        self.inner.registry.session(&parse_image_name(repository)?, repository, auth).tags().await
+    }
+
+    /// Pulls layers of the image `id` without recording it or moving its name. `indexes` selects
+    /// them, lowest first.
+    pub async fn pull_layers(
+        &self,
+        (reference, id): (&str, &str),
+        platform: &ImagePlatform,
+        indexes: &[usize],
+        auth: Option<RegistryAuth>,
+    ) -> Result<LayerStack, RuntimeError> {
+        let inner = &self.inner;
+        let held: SharedGcGuard = Arc::new(pause_gc(inner).await);
+        request_gc(inner);
+        let name = parse_image_name(reference)?;
+        let (progress, _) = mpsc::channel(1);
+        let attempt = |session: Arc<RegistrySession>| async {
+            let (manifest, _, _) = session.manifest().await?;
+            if manifest.config.digest != id {
+                return Err(refused(STEP, format!("{reference} changed during the build")));
+            }
+            let config = session.fetch_document(&manifest.config).await?;
+            let diff_ids = ImageConfig::parse(&config)?.rootfs.diff_ids;
+            let layer =
+                |at: &usize| manifest.layers.get(*at).cloned().zip(diff_ids.get(*at).cloned());
+            let wanted: Option<(Vec<_>, Vec<_>)> = indexes.iter().map(layer).collect();
+            let (blobs, diff_ids) = wanted.ok_or_else(|| refused(STEP, DIFFERENT_LAYERS))?;
+            let (names, _) =
+                fetch_layers(&inner.disk, &name, session, (blobs, &diff_ids), &progress, &held)
+                    .await?;
+            let layers = names.into_iter().zip(diff_ids);
+            self.pin_held(layers.map(|(name, diff_id)| BuildLayer { name, diff_id }).collect())
+        };
+        from_any_source(&inner.registry, reference, Some(platform), auth, attempt).await
+    }
 }
 
-/// Pulls `reference` for this machine and records it. A thread that is still unpacking after a
-/// failure releases its clone of `held` when it finishes.
-async fn pull(
-    store: &Arc<DiskStore>,
-    reference: &str,
-    auth: Option<RegistryAuth>,
+const STEP: &str = "cannot pull the image";
+const DIFFERENT_LAYERS: &str = "the manifest and the configuration list different layers";
+
+/// Tries the registry's mirrors, and then the registry itself.
+async fn from_any_source<T, F: Future<Output = Result<T, RuntimeError>>>(
     registry: &RegistryClient,
+    reference: &str,
+    platform: Option<&ImagePlatform>,
+    auth: Option<RegistryAuth>,
+    attempt: impl Fn(Arc<RegistrySession>) -> F,
+) -> Result<T, RuntimeError> {
+    let name = parse_image_name(reference)?;
+    let platform = platform.and_then(platform::for_registry);
+    for session in registry.mirror_sessions(&name, reference) {
+        match attempt(Arc::new(session.for_platform(platform.clone()))).await {
+            Ok(result) => return Ok(result),
+            Err(error) => tracing::warn!(%error, "cannot pull from a registry mirror"),
+        }
+    }
+    attempt(Arc::new(registry.session(&name, reference, auth).for_platform(platform))).await
+}
+
+/// Pulls `reference` and records it. A thread that is still unpacking after a failure releases its
+/// clone of `held` when it finishes.
+async fn pull(
+    inner: &Inner,
+    reference: &str,
+    platform: Option<&ImagePlatform>,
+    auth: Option<RegistryAuth>,
     progress: &Sender,
     held: &SharedGcGuard,
 ) -> Result<StoredImage, RuntimeError> {
     let name = parse_image_name(reference)?;
-    for session in registry.mirror_sessions(&name, reference) {
-        match pull_from(store, &name, Arc::new(session), progress, held).await {
-            Ok(image) => return Ok(image),
-            Err(error) => tracing::warn!(%error, "cannot pull from a registry mirror"),
-        }
-    }
-    let session = registry.session(&name, reference, auth);
-    pull_from(store, &name, Arc::new(session), progress, held).await
+    let attempt = |session| pull_from(&inner.disk, &name, platform, session, progress, held);
+    from_any_source(&inner.registry, reference, platform, auth, attempt).await
 }
 
 async fn pull_from(
     store: &Arc<DiskStore>,
     name: &ImageName,
+    wanted: Option<&ImagePlatform>,
     session: Arc<RegistrySession>,
     progress: &Sender,
     held: &SharedGcGuard,
@@ -98,13 +171,55 @@ async fn pull_from(
     report_progress(progress, "manifest", "Pulling", 0, 0);
     let config_bytes = session.fetch_document(&manifest.config).await?;
     let config = ImageConfig::parse(&config_bytes)?;
-    if config.rootfs.diff_ids.len() != manifest.layers.len() {
-        return Err(refused(
-            "cannot pull the image",
-            "the manifest and the configuration list different layers",
-        ));
+    let config_json = String::from_utf8_lossy(&config_bytes).into_owned();
+    let actual = platform::of_config(&config_json);
+    if let Some(wanted) = wanted.filter(|wanted| !wanted.matches_ignoring_variant(&actual)) {
+        let problem = format!("{name} does not provide the specified platform ({wanted})");
+        return Err(refused(STEP, format!("{problem}: it is for {actual}")));
     }
-    let layers = manifest.layers.iter().cloned().zip(layer_positions(&config.rootfs.diff_ids));
+    if config.rootfs.diff_ids.len() != manifest.layers.len() {
+        return Err(refused(STEP, DIFFERENT_LAYERS));
+    }
+    let blobs = (manifest.layers, &config.rootfs.diff_ids[..]);
+    let (layers, size_bytes) = fetch_layers(store, name, session, blobs, progress, held).await?;
+    let pinned = format!("{}@{digest}", name.repository());
+    let image = StoredImage {
+        id: digest_of(&config_bytes),
+        references: name.tagged().into_iter().collect(),
+        digests: vec![pinned.clone()],
+        architecture: config.architecture.clone(),
+        os: config.os.clone(),
+        size_bytes,
+        created_ms: config.created_ms(),
+        config_json,
+        layers,
+        variants: BTreeMap::new(),
+    };
+    let store = Arc::clone(store);
+    blocking("cannot record the image", move || {
+        let mut variants = store.variants_of(&pinned)?;
+        variants.retain(|known| platform::of_config(&known.config_json) != actual);
+        variants.push(image.clone());
+        let named = store.add_variants(variants, image.references.clone(), vec![pinned])?;
+        if named.id != image.id {
+            return Ok(image);
+        }
+        store.save_manifests(&chain);
+        Ok(named)
+    })
+    .await
+}
+
+/// Downloads the layers that the store lacks. Returns the names of all of them, and their size.
+async fn fetch_layers(
+    store: &Arc<DiskStore>,
+    name: &ImageName,
+    session: Arc<RegistrySession>,
+    (blobs, diff_ids): (Vec<Descriptor>, &[String]),
+    progress: &Sender,
+    held: &SharedGcGuard,
+) -> Result<(Vec<String>, u64), RuntimeError> {
+    let layers = blobs.iter().cloned().zip(layer_positions(diff_ids));
     let missing = layers.clone().filter(|(_, position)| store.find_layer(position).is_none());
     store.check_disk_space(missing.map(|(layer, _)| layer.size).fold(0, u64::saturating_add))?;
     let downloads = layers.enumerate().map(|(at, (layer, position))| {
@@ -124,34 +239,18 @@ async fn pull_from(
     }
     drop(fetched);
     let (layers, size_bytes) = stack.finish();
-    for (at, Descriptor { media_type, digest, size, .. }) in manifest.layers.into_iter().enumerate()
-    {
+    for (at, Descriptor { media_type, digest, size, .. }) in blobs.into_iter().enumerate() {
         // A manifest's claims about a blob that was not read are unverified.
         if read.contains(&at) || store.blobs_of(&layers[at]).iter().any(|b| b.digest == digest) {
             let repository = name.repository();
-            let diff_id = config.rootfs.diff_ids[at].clone();
+            let diff_id = diff_ids[at].clone();
             store.remember_blob(
                 &layers[at],
                 RemoteBlob { repository, media_type, digest, size, diff_id },
             );
         }
     }
-    let image = StoredImage {
-        id: digest_of(&config_bytes),
-        references: name.tagged().into_iter().collect(),
-        digests: vec![format!("{}@{digest}", name.repository())],
-        architecture: config.architecture.clone(),
-        os: config.os.clone(),
-        size_bytes,
-        created_ms: config.created_ms(),
-        config_json: String::from_utf8_lossy(&config_bytes).into_owned(),
-        layers,
-    };
-    let store = Arc::clone(store);
-    blocking("cannot record the image", move || {
-        store.add_image(image).inspect(|_| store.save_manifests(&chain))
-    })
-    .await
+    Ok((layers, size_bytes))
 }
 
 /// Downloads and unpacks a layer unless the store has it, and returns whether it was downloaded.

@@ -6,31 +6,24 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt};
 use interfaces::runtime::{BoxStream, ImageProgress, RegistryAuth, RuntimeError};
 use interfaces::runtime_errors::{blocking, failed, invalid, io_failed};
-use registry::ImageConfig;
-use registry::ManifestChain;
-use registry::RegistrySession;
-use registry::digest_of;
 use registry::parse_image_name;
-use registry::{BlobContent, PUSH_STEP};
-use serde_json::json;
+use registry::{BlobContent, ManifestChain, PUSH_STEP, RegistrySession};
+use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use types::ImageName;
 
-use crate::ImageStore;
-use crate::StoredImage;
-use crate::digest::HashingSink;
-use crate::disk_space::SpaceBudget;
+use crate::encoding::{Document, ImageDocuments, oci_media_type};
 use crate::gc::pause_gc;
-use crate::save::{CONFIG_MEDIA_TYPE, LAYER_MEDIA_TYPE, MANIFEST_MEDIA_TYPE, config_with_layers};
+use crate::platform::{self, ImagePlatform};
 use crate::store::archives::RemoteBlob;
 use crate::store::{DiskStore, familiar_name};
+use crate::{Encoding, ImageStore, StackImage, StoredImage};
 
 /// An update on the progress of a push.
 #[derive(Clone, Debug)]
@@ -48,13 +41,16 @@ type Sender = mpsc::Sender<Result<PushItem, RuntimeError>>;
 
 impl ImageStore {
     /// Pushes the image with this name, and fails if there is none. A name without a tag pushes all
-    /// local tags of its repository. Dropping the stream cancels the push.
+    /// local tags of its repository. With `platforms`, only those variants are pushed. Dropping the
+    /// stream cancels the push.
     pub fn push_image(
         &self,
         reference: &str,
+        platforms: Vec<ImagePlatform>,
         auth: Option<RegistryAuth>,
     ) -> Result<BoxStream<Result<PushItem, RuntimeError>>, RuntimeError> {
         let names = self.matching_tags(reference)?;
+        names.iter().try_for_each(|name| self.inner.variants_for(name, &platforms).map(drop))?;
         let this = self.clone();
         let (sender, receiver) = mpsc::channel(ITEMS_MAX);
         tokio::spawn(async move {
@@ -62,7 +58,7 @@ impl ImageStore {
                 let pushed = tokio::select! {
                     biased;
                     () = sender.closed() => return,
-                    pushed = this.push_tag(&name, auth.clone(), &sender) => pushed,
+                    pushed = this.push_tag(&name, &platforms, auth.clone(), &sender) => pushed,
                 };
                 let has_failed = pushed.is_err();
                 if sender.send(pushed).await.is_err() || has_failed {
@@ -92,28 +88,76 @@ impl ImageStore {
     async fn push_tag(
         &self,
         text: &str,
+        platforms: &[ImagePlatform],
         auth: Option<RegistryAuth>,
         progress: &Sender,
     ) -> Result<PushItem, RuntimeError> {
         let _kept = pause_gc(&self.inner).await;
         let name = parse_image_name(text)?;
-        let image = self.inner.image(text)?;
-        let store = &self.inner.disk;
-        let known: Vec<_> = image.layers.iter().flat_map(|layer| store.blobs_of(layer)).collect();
-        let sources: BTreeSet<&str> =
-            known.iter().filter_map(|item| mount_source(&name, item)).collect();
-        let session = self.inner.registry.session(&name, familiar_name(text), auth);
-        let session = session.for_pushing(sources.into_iter().take(SOURCES_MAX));
-        let manifest = Push { store, name: &name, session, progress }.push_image(&image).await?;
-        let digest = digest_of(manifest.as_bytes());
-        match self.add_image_digest(&image.id, &format!("{}@{digest}", name.repository())).await {
-            // The image was removed locally meanwhile.
-            Ok(()) | Err(RuntimeError::ImageMissing { .. }) => {}
-            Err(error) => return Err(error),
-        }
-        store.save_manifests(&ManifestChain(vec![manifest.clone()]));
+        let variants = self.inner.variants_for(text, platforms)?;
+        let top =
+            self.push_variants(&variants, &name, &Encoding::default(), auth, progress).await?;
         let tag = name.tag.unwrap_or_default();
-        Ok(PushItem::Pushed { tag, digest, size: manifest.len() as u64 })
+        Ok(PushItem::Pushed { tag, digest: top.digest, size: top.text.len() as u64 })
+    }
+
+    /// Pushes the result of a build, and returns the descriptor of its manifest or index. A name
+    /// without a tag leaves the registry's tags alone.
+    pub async fn push_stacks(
+        &self,
+        variants: &[StackImage],
+        name: &ImageName,
+        encoding: &Encoding,
+        auth: Option<RegistryAuth>,
+    ) -> Result<Value, RuntimeError> {
+        let (progress, _) = mpsc::channel(1);
+        let images = self.records_of(variants)?;
+        Ok(self.push_variants(&images, name, encoding, auth, &progress).await?.descriptor())
+    }
+
+    /// Returns the manifest or index. If the images are recorded, they get its digest as a name.
+    async fn push_variants(
+        &self,
+        variants: &[StoredImage],
+        name: &ImageName,
+        encoding: &Encoding,
+        auth: Option<RegistryAuth>,
+        progress: &Sender,
+    ) -> Result<Document, RuntimeError> {
+        let store = &self.inner.disk;
+        let layers = variants.iter().flat_map(|image| &image.layers);
+        let known: Vec<_> = layers.flat_map(|layer| store.blobs_of(layer)).collect();
+        let sources: BTreeSet<&str> =
+            known.iter().filter_map(|item| mount_source(name, item)).collect();
+        let session = self.inner.registry.session(name, familiar_name(&name.to_string()), auth);
+        let session = session.for_pushing(sources.into_iter().take(SOURCES_MAX));
+        let push = Push { store, name, session, encoding, progress };
+        let mut described = Vec::new();
+        for image in variants {
+            described.push(push.push_blobs(image).await?);
+        }
+        let index = encoding.index(&described);
+        for ImageDocuments { manifest, .. } in described.iter().filter(|_| index.is_some()) {
+            push.put(&manifest.digest, manifest).await?;
+        }
+        let native = platform::choose(&described, &platform::native(), |own| &own.config.text);
+        let manifest = &native.unwrap_or(&described[0]).manifest;
+        let top = index.as_ref().unwrap_or(manifest).clone();
+        push.put(name.tag.as_ref().unwrap_or(&top.digest), &top).await?;
+
+        let chain = index.iter().chain([manifest]).map(|document| document.text.clone());
+        let chain = ManifestChain(chain.collect());
+        let pinned = format!("{}@{}", name.repository(), top.digest);
+        let store = Arc::clone(store);
+        let variants = variants.to_vec();
+        blocking(PUSH_STEP, move || {
+            if variants.iter().all(|image| matches!(store.find(&image.id), Ok(Some(_)))) {
+                store.add_variants(variants, Vec::new(), vec![pinned])?;
+                store.save_manifests(&chain);
+            }
+            Ok(top)
+        })
+        .await
     }
 }
 
@@ -127,40 +171,35 @@ struct Push<'a> {
     store: &'a Arc<DiskStore>,
     name: &'a ImageName,
     session: RegistrySession,
+    encoding: &'a Encoding,
     progress: &'a Sender,
 }
 
 impl Push<'_> {
-    /// Pushes the image and returns its manifest.
-    async fn push_image(&self, image: &StoredImage) -> Result<String, RuntimeError> {
-        let diff_ids = ImageConfig::parse(image.config_json.as_bytes())?.rootfs.diff_ids;
+    /// Pushes everything that the image's manifest refers to.
+    async fn push_blobs(&self, image: &StoredImage) -> Result<ImageDocuments, RuntimeError> {
+        let config: Value = serde_json::from_str(&image.config_json).unwrap_or_default();
+        let diff_ids = config["rootfs"]["diff_ids"].as_array().into_iter().flatten();
         let mut layers = Vec::new();
-        for (layer, diff_id) in image.layers.iter().zip(&diff_ids) {
+        for (layer, diff_id) in image.layers.iter().zip(diff_ids.filter_map(Value::as_str)) {
             let _ = self.progress.send(Ok(progress_item(diff_id, "Preparing", 0, 0))).await;
             layers.push(self.push_layer(layer, diff_id));
         }
         let blobs: Vec<RemoteBlob> =
             futures::stream::iter(layers).buffered(CONCURRENT_UPLOADS).try_collect().await?;
-        let diff_ids = blobs.iter().map(|blob| blob.diff_id.as_str()).collect();
-        let config =
-            config_with_layers(&image.config_json, diff_ids).map_err(|e| failed(PUSH_STEP, &e))?;
-        let digest = digest_of(config.as_bytes());
-        let size = config.len();
-        if !self.session.has_blob(&digest).await? {
-            self.session.put_blob(&digest, &BlobContent::Memory(config.into()), &|_| ()).await?;
+        let described = self.encoding.describe(&image.config_json, &blobs);
+        let described = described.map_err(|error| failed(PUSH_STEP, &error))?;
+        let Document { digest, text, .. } = &described.config;
+        if !self.session.has_blob(digest).await? {
+            self.session
+                .put_blob(digest, &BlobContent::Memory(text.clone().into()), &|_| ())
+                .await?;
         }
-        let described = |blob: &RemoteBlob| {
-            let kind = oci_media_type(&blob.media_type);
-            json!({ "mediaType": kind, "digest": blob.digest, "size": blob.size })
-        };
-        let manifest = json!({
-            "schemaVersion": 2, "mediaType": MANIFEST_MEDIA_TYPE,
-            "config": { "mediaType": CONFIG_MEDIA_TYPE, "digest": digest, "size": size },
-            "layers": blobs.iter().map(described).collect::<Vec<_>>(),
-        })
-        .to_string();
-        self.session.put_manifest(MANIFEST_MEDIA_TYPE, &manifest).await?;
-        Ok(manifest)
+        Ok(described)
+    }
+
+    async fn put(&self, reference: &str, document: &Document) -> Result<(), RuntimeError> {
+        self.session.put_manifest(reference, document.media_type, &document.text).await
     }
 
     async fn push_layer(&self, layer: &str, diff_id: &str) -> Result<RemoteBlob, RuntimeError> {
@@ -179,7 +218,9 @@ impl Push<'_> {
         &self,
         layer: &str,
     ) -> Result<Option<(RemoteBlob, String)>, RuntimeError> {
-        let known = self.store.blobs_of(layer);
+        let mut known = self.store.blobs_of(layer);
+        let wanted = self.encoding.layer_media_type();
+        known.retain(|blob| !self.encoding.is_forced || oci_media_type(&blob.media_type) == wanted);
         let mut requested = BTreeSet::new();
         for blob in &known {
             if requested.insert(&blob.digest) && self.session.has_blob(&blob.digest).await? {
@@ -199,7 +240,8 @@ impl Push<'_> {
     async fn upload(&self, layer: &str, id: &str) -> Result<(RemoteBlob, String), RuntimeError> {
         let store = Arc::clone(self.store);
         let layer = layer.to_owned();
-        let (blob, file) = blocking(PUSH_STEP, move || compress(&store, &layer)).await?;
+        let encoding = self.encoding.clone();
+        let (blob, file) = blocking(PUSH_STEP, move || compress(&store, &layer, &encoding)).await?;
         // Another node produces the same bytes for the same layer, and may have pushed them.
         if self.session.has_blob(&blob.digest).await? {
             return Ok((blob, EXISTS.into()));
@@ -213,50 +255,20 @@ impl Push<'_> {
     }
 }
 
-/// Compresses a layer into an unnamed temporary file. It uses gzip, which every client can read.
-fn compress(store: &DiskStore, layer: &str) -> Result<(RemoteBlob, File), RuntimeError> {
+/// Compresses a layer into an unnamed temporary file.
+fn compress(
+    store: &DiskStore,
+    layer: &str,
+    encoding: &Encoding,
+) -> Result<(RemoteBlob, File), RuntimeError> {
     let dir = store.ingest_path()?;
     let write = || {
         let file = File::create_new(dir.join("blob"));
         safefs::remove(&dir)?;
-        let space = SpaceBudget::new(&store.layers_dir());
-        let spool = Spool { file: file?, digest: HashingSink::default(), space };
-        let mut packed = BufWriter::new(flate2::write::GzEncoder::new(spool, Default::default()));
-        store.write_archive(layer, &mut packed)?;
-        let spool = packed.into_inner().map_err(io::IntoInnerError::into_error)?.finish()?;
-        let (digest, size) = spool.digest.finish();
-        let diff_id = store.archive_of(layer)?.digest;
-        let repository = String::new();
-        let media_type = oci_media_type("gzip");
-        Ok((RemoteBlob { repository, media_type, digest, size, diff_id }, spool.file))
+        let file = file?;
+        Ok((encoding.write_layer(store, layer, &file)?, file))
     };
     write().map_err(io_failed("cannot compress a layer", &dir))
-}
-
-struct Spool {
-    file: File,
-    digest: HashingSink,
-    space: SpaceBudget,
-}
-
-impl Write for Spool {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.space.reserve(bytes.len() as u64)?;
-        self.file.write_all(bytes)?;
-        self.digest.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// Returns the OCI name of a layer's media type, because some clients reject Docker's names in an
-/// OCI manifest.
-fn oci_media_type(media_type: &str) -> String {
-    let compression = ["gzip", "zstd"].into_iter().find(|end| media_type.ends_with(end));
-    compression
-        .map_or_else(|| LAYER_MEDIA_TYPE.to_owned(), |end| format!("{LAYER_MEDIA_TYPE}+{end}"))
 }
 
 fn progress_item(diff_id: &str, status: &str, current: u64, total: u64) -> PushItem {

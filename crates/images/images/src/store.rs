@@ -4,9 +4,11 @@
 //! `trash/`, so a crash never leaves a partial layer under a valid name.
 
 pub(crate) mod archives;
+mod database;
 pub(crate) mod layers;
 mod manifests;
 mod unverified;
+mod variants;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -19,9 +21,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{failed, invalid, io_failed, refused};
 use parking_lot::{Mutex, MutexGuard};
-use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
+use redb::Database;
 use types::ImageName;
 
+use self::database::{load, open_database, write};
 use crate::StoredImage;
 use crate::reference::{ParsedReference, parse_reference};
 
@@ -45,13 +48,6 @@ struct StoreIndex {
     /// The size of each complete layer, by name.
     layers: BTreeMap<String, u64>,
 }
-
-const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");
-const IMAGES: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("images");
-const LAYERS: TableDefinition<'_, &str, u64> = TableDefinition::new("layers");
-
-/// The version of the tables. A higher one was written by a later release.
-const FORMAT: u64 = 1;
 
 impl DiskStore {
     /// Opens or creates the store, and discards everything that no record names.
@@ -136,6 +132,15 @@ impl DiskStore {
     /// Records an image whose layers are all stored. Its tags and digests are taken away from other
     /// images.
     pub(crate) fn add_image(&self, image: StoredImage) -> Result<StoredImage, RuntimeError> {
+        self.add_images(image, Vec::new())
+    }
+
+    /// The same, together with the image's variants for other platforms, which have no names.
+    fn add_images(
+        &self,
+        image: StoredImage,
+        variants: Vec<StoredImage>,
+    ) -> Result<StoredImage, RuntimeError> {
         self.sync_files()?;
         let _change = self.lock_changes();
         crate::spare_space::hold(&self.data_dir);
@@ -148,13 +153,17 @@ impl DiskStore {
                 let mut other = other.clone();
                 other.references.retain(|name| !taken.contains(name));
                 other.digests.retain(|name| !taken.contains(name));
+                other.drop_stale_variants();
                 changed.push(other);
             }
         }
-        let missing = changed[0].layers.iter().find(|id| !known.layers.contains_key(*id)).cloned();
-        if let Some(id) = missing {
+        let mut variants = variants;
+        variants.retain(|variant| !known.images.contains_key(&variant.id));
+        let mut layers = variants.iter().chain(&changed[..1]).flat_map(|image| &image.layers);
+        if let Some(id) = layers.find(|id| !known.layers.contains_key(*id)) {
             return Err(refused("cannot record the image", format!("layer {id} is missing")));
         }
+        changed.extend(variants);
         self.write(&changed, &[], &known.layers)?;
         let added = changed[0].clone();
         for image in changed {
@@ -189,6 +198,11 @@ impl DiskStore {
                 format!("conflict: unable to delete {text} ({verb} be forced) - {reason}"),
             )
         };
+        let before = image.clone();
+        let is_variant = self.known().held_variants().contains(&image.id);
+        if is_variant && !image.has_names() {
+            return Err(conflict("cannot", "image is part of a multi-platform image".to_owned()));
+        }
         let user = in_use(&image.id);
         let running = user.as_ref().filter(|user| user.is_running);
         let mut lines = Vec::new();
@@ -210,17 +224,20 @@ impl DiskStore {
             let reason = format!("container {} is using its referenced image {id:.12}", user.name);
             return Err(conflict("must", reason));
         }
+        image.drop_stale_variants();
         // A running container's image only loses its name, so that tools can still inspect it.
-        if !image.references.is_empty() || running.is_some() {
-            let mut known = self.known();
-            self.write(std::slice::from_ref(&image), &[], &known.layers)?;
-            known.images.insert(image.id.clone(), image);
-            return Ok(lines);
-        }
+        let stays = !image.references.is_empty() || running.is_some() || is_variant;
+        let kept = stays.then_some(image);
+        let mut removed = self.known().released_variants(&before, kept.as_ref());
+        removed.retain(|id| in_use(id).is_none());
+        removed.extend((!stays).then_some(before.id));
         let mut known = self.known();
-        self.write(&[], std::slice::from_ref(&image.id), &known.layers)?;
-        known.images.remove(&image.id);
-        lines.push(format!("Deleted: {}", image.id));
+        self.write(kept.as_slice(), &removed, &known.layers)?;
+        known.images.extend(kept.map(|image| (image.id.clone(), image)));
+        for id in removed {
+            known.images.remove(&id);
+            lines.push(format!("Deleted: {id}"));
+        }
         Ok(lines)
     }
 
@@ -230,6 +247,7 @@ impl DiskStore {
         let mut known = self.known();
         let Some(mut image) = known.images.get(id).cloned() else { return Ok(()) };
         image.references.retain(|name| name != tag);
+        image.drop_stale_variants();
         self.write(std::slice::from_ref(&image), &[], &known.layers)?;
         known.images.insert(image.id.clone(), image);
         Ok(())
@@ -373,12 +391,22 @@ impl StoreIndex {
         if found.next().is_some() {
             return Err(invalid("image", format!("{prefix} matches several image IDs")));
         }
-        Ok(first.cloned())
+        // Buildx reports the manifest's digest as the ID of an image that it has pushed.
+        let suffix = format!("@{prefix}");
+        let has_digest =
+            |image: &&StoredImage| image.digests.iter().any(|it| it.ends_with(&suffix));
+        Ok(first.or_else(|| self.images.values().find(has_digest)).cloned())
     }
 
     /// Adds the names that the image already has in the index.
     fn merge(&self, mut image: StoredImage) -> StoredImage {
         if let Some(old) = self.images.get(&image.id) {
+            let is_renamed = |name| image.references.contains(name) || image.digests.contains(name);
+            let kept = old.variants.iter().filter(|(name, _)| !is_renamed(name));
+            let mut variants: BTreeMap<_, _> =
+                kept.map(|(name, ids)| (name.clone(), ids.clone())).collect();
+            variants.append(&mut image.variants);
+            image.variants = variants;
             image.references.extend(old.references.iter().cloned());
             image.digests.extend(old.digests.iter().cloned());
         }
@@ -386,6 +414,7 @@ impl StoreIndex {
             names.sort();
             names.dedup();
         }
+        image.drop_stale_variants();
         image
     }
 }
@@ -426,73 +455,6 @@ impl StoredImage {
 pub(crate) fn familiar_name(name: &str) -> &str {
     let name = name.strip_prefix("docker.io/").unwrap_or(name);
     name.strip_prefix("library/").unwrap_or(name)
-}
-
-fn open_database(data_dir: &Path) -> Result<Database, RuntimeError> {
-    let path = data_dir.join(DATABASE);
-    Database::create(&path).map_err(|error| failed("cannot open the image records", &error))
-}
-
-fn load(database: &Database) -> Result<StoreIndex, RuntimeError> {
-    let step = "cannot read the image records";
-    read(database)
-        .map_err(|error| failed(step, &*error))?
-        .ok_or_else(|| refused(step, "they were written by a newer release"))
-}
-
-type AnyError = Box<dyn std::error::Error + Send + Sync>;
-
-/// Returns `None` if a later release wrote the database.
-fn read(database: &Database) -> Result<Option<StoreIndex>, AnyError> {
-    let transaction = database.begin_write()?;
-    {
-        let mut meta = transaction.open_table(META)?;
-        let format = meta.get("format")?.map(|value| value.value());
-        match format {
-            None => drop(meta.insert("format", FORMAT)?),
-            Some(FORMAT) => {}
-            Some(_) => return Ok(None),
-        }
-        transaction.open_table(IMAGES)?;
-        transaction.open_table(LAYERS)?;
-    }
-    transaction.commit()?;
-    let transaction = database.begin_read()?;
-    let mut known = StoreIndex::default();
-    for row in transaction.open_table(IMAGES)?.iter()? {
-        let image: StoredImage = serde_json::from_slice(row?.1.value())?;
-        known.images.insert(image.id.clone(), image);
-    }
-    for row in transaction.open_table(LAYERS)?.iter()? {
-        let (id, size) = row?;
-        known.layers.insert(id.value().to_owned(), size.value());
-    }
-    Ok(Some(known))
-}
-
-fn write(
-    database: &Database,
-    changed: &[StoredImage],
-    removed: &[String],
-    layers: &BTreeMap<String, u64>,
-) -> Result<(), AnyError> {
-    let transaction = database.begin_write()?;
-    {
-        let mut images = transaction.open_table(IMAGES)?;
-        for image in changed {
-            images.insert(image.id.as_str(), serde_json::to_vec(image)?.as_slice())?;
-        }
-        for id in removed {
-            images.remove(id.as_str())?;
-        }
-        let mut table = transaction.open_table(LAYERS)?;
-        table.retain(|id, _| layers.contains_key(id))?;
-        for (id, size) in layers {
-            table.insert(id.as_str(), size)?;
-        }
-    }
-    transaction.commit()?;
-    Ok(())
 }
 
 fn dir_name(layer: &str) -> &str {

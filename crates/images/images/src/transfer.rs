@@ -4,6 +4,7 @@
 //! each layer must match its `diff_id`, and a registry's digest needs the manifests behind it. An
 //! image is recorded only after all of its layers have arrived.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
@@ -18,13 +19,12 @@ use registry::parse_image_name;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use crate::ImageStore;
-use crate::StoredImage;
 use crate::chunks::ChunkReader;
 use crate::chunks::feed;
 use crate::chunks::stream_from_writer;
 use crate::gc::{pause_gc, request_gc};
 use crate::store::layers::{LayerPosition, SharedGcGuard, StoredLayer, layer_positions};
+use crate::{BuildLayer, ImageStore, LayerStack, StoredImage};
 
 /// Describes an image to another node, without its files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,7 +51,7 @@ pub struct OfferedLayer {
 }
 
 /// Fetches the compressed archive of the layer with the given index from another node.
-type FetchLayer<'a> =
+pub type FetchLayer<'a> =
     Box<dyn FnMut(usize) -> BoxFuture<'a, io::Result<BoxStream<io::Result<Bytes>>>> + Send + 'a>;
 
 impl ImageOffer {
@@ -227,19 +227,7 @@ impl ImageStore {
             }
             let sizes = missing.iter().map(|at| offer.layers[*at].bytes);
             store.check_disk_space(sizes.fold(0, u64::saturating_add))?;
-            let mut layers = Vec::new();
-            for (at, position) in layer_positions(&config.rootfs.diff_ids).into_iter().enumerate() {
-                let _guard = store.lock_layer(&position).await;
-                let layer = match store.find_layer(&position) {
-                    Some(layer) => layer,
-                    None => {
-                        let archive =
-                            fetch(at).await.map_err(|error| failed(RECEIVE_STEP, &error))?;
-                        self.receive_layer(archive, position, &layers, &held).await?
-                    }
-                };
-                layers.push(layer.name);
-            }
+            let layers = self.receive_missing(diff_ids, &mut fetch, &held).await?;
             let is_used = |chain: &&ManifestChain| {
                 let digest = chain.digest().unwrap_or_default();
                 offer.digests.iter().any(|pinned| pinned.ends_with(&digest))
@@ -248,6 +236,7 @@ impl ImageStore {
             let manifests: Vec<ManifestChain> =
                 offer.manifests.iter().filter(is_used).cloned().collect();
             let image = StoredImage {
+                variants: BTreeMap::new(),
                 id: offer.id,
                 references: offer.references,
                 digests: offer.digests,
@@ -266,6 +255,43 @@ impl ImageStore {
             })
             .await
         })
+    }
+
+    /// Stores layers without recording an image. `fetch` returns a layer's archive, which may be
+    /// compressed. It is called only for missing layers, lowest first.
+    pub async fn receive_layers(
+        &self,
+        diff_ids: &[String],
+        mut fetch: FetchLayer<'_>,
+    ) -> Result<LayerStack, RuntimeError> {
+        let held: SharedGcGuard = Arc::new(pause_gc(&self.inner).await);
+        request_gc(&self.inner);
+        let names = self.receive_missing(diff_ids, &mut fetch, &held).await?;
+        let layers = names.into_iter().zip(diff_ids.iter().cloned());
+        self.pin_held(layers.map(|(name, diff_id)| BuildLayer { name, diff_id }).collect())
+    }
+
+    /// Returns the names of all layers in the store.
+    async fn receive_missing(
+        &self,
+        diff_ids: &[String],
+        fetch: &mut FetchLayer<'_>,
+        held: &SharedGcGuard,
+    ) -> Result<Vec<String>, RuntimeError> {
+        let store = &self.inner.disk;
+        let mut layers = Vec::new();
+        for (at, position) in layer_positions(diff_ids).into_iter().enumerate() {
+            let _guard = store.lock_layer(&position).await;
+            let layer = match store.find_layer(&position) {
+                Some(layer) => layer,
+                None => {
+                    let archive = fetch(at).await.map_err(|error| failed(RECEIVE_STEP, &error))?;
+                    self.receive_layer(archive, position, &layers, held).await?
+                }
+            };
+            layers.push(layer.name);
+        }
+        Ok(layers)
     }
 
     async fn receive_layer(

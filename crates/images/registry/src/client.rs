@@ -8,6 +8,7 @@ mod auth;
 mod tests;
 pub(crate) mod upload;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -27,7 +28,7 @@ use self::auth::{ActiveLogin, RedirectToken, RequestPurpose};
 use crate::auth::LoginError;
 use crate::digest::digest_of;
 use crate::manifest::{
-    Descriptor, Manifest, ManifestIndex, architecture, choose_platform, is_index,
+    Descriptor, Manifest, ManifestIndex, Platform, architecture, choose_for, is_index,
 };
 use crate::proof::ManifestChain;
 use crate::retry::{RequestError, retry_delay};
@@ -47,6 +48,8 @@ pub struct RegistrySession {
     step: &'static str,
     /// A tag or a digest.
     pub(crate) reference: String,
+    /// The variant to choose from an index. `None` means this machine's.
+    platform: Option<Platform>,
     credentials: Option<RegistryAuth>,
     policy: TransportPolicy,
     pub(crate) retries: u32,
@@ -58,6 +61,9 @@ pub struct RegistrySession {
     /// The number of requests whose login was accepted.
     served: AtomicU64,
 }
+
+const TAGS_PER_PAGE: usize = 1_000;
+const TAGS_MAX: usize = 10_000;
 
 /// Decides which transports may be used for the registry.
 enum TransportPolicy {
@@ -88,6 +94,7 @@ impl RegistrySession {
             source_scopes: String::new(),
             step: "cannot pull the image",
             reference,
+            platform: None,
             credentials,
             policy: TransportPolicy::Named(insecure.to_vec()),
             retries: RETRIES_MAX,
@@ -173,7 +180,43 @@ impl RegistrySession {
         Ok(pass.connection.url(&format!("/v2/{}/{path}", self.repository)))
     }
 
-    /// Returns the manifest for this machine, the digest of the requested document, and the
+    #[must_use]
+    pub fn for_platform(self, platform: Option<Platform>) -> Self {
+        Self { platform, ..self }
+    }
+
+    /// Lists the repository's tags.
+    pub async fn tags(&self) -> Result<BTreeSet<String>, RuntimeError> {
+        #[derive(serde::Deserialize)]
+        struct Page {
+            tags: Option<Vec<String>>,
+        }
+        let mut tags = BTreeSet::new();
+        let mut path = format!("tags/list?n={TAGS_PER_PAGE}");
+        while tags.len() <= TAGS_MAX {
+            let fetch = async {
+                let response = self.get(&path, RequestPurpose::Other, |request| request).await?;
+                let has_more = response.headers().contains_key(reqwest::header::LINK);
+                let bytes = read_body(response, DOCUMENT_BYTES_MAX as usize).await;
+                Ok((bytes.map_err(RequestError::transport)?, has_more))
+            };
+            let page = tokio::time::timeout(REQUEST_TIMEOUT, fetch).await;
+            let page =
+                page.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()));
+            let (bytes, has_more) = page.map_err(|error| self.to_runtime_error(error))?;
+            let page = self.parse::<Page>(&bytes)?.tags.unwrap_or_default();
+            let known = tags.len();
+            path =
+                format!("tags/list?n={TAGS_PER_PAGE}&last={}", page.last().map_or("", |tag| tag));
+            tags.extend(page);
+            if !has_more || tags.len() == known {
+                return Ok(tags);
+            }
+        }
+        Err(refused(self.step, format!("{} has more than {TAGS_MAX} tags", self.display_name)))
+    }
+
+    /// Returns the manifest for the session's platform, the digest of the requested document, and the
     /// documents that lead from that digest to the manifest.
     pub fn manifest(
         &self,
@@ -195,10 +238,12 @@ impl RegistrySession {
                     return Ok((self.parse(&bytes)?, digest, chain));
                 }
                 let index: ManifestIndex = self.parse(&bytes)?;
-                let chosen = choose_platform(&index.manifests).ok_or_else(|| {
+                let platform = self.platform.as_ref();
+                let chosen = choose_for(&index.manifests, platform).ok_or_else(|| {
+                    let wanted = platform.map_or(architecture(), |wanted| &wanted.architecture);
                     RuntimeError::ImageMissing {
                         reference: self.display_name.clone(),
-                        detail: format!(": it has no variant for linux/{}", architecture()),
+                        detail: format!(": it has no variant for linux/{wanted}"),
                     }
                 })?;
                 let (next, actual) = self.manifest_bytes(&chosen.digest).await?;
@@ -362,7 +407,7 @@ impl RegistrySession {
         if error.is_missing() && self.step != upload::PUSH_STEP {
             return RuntimeError::ImageMissing {
                 reference: self.display_name.clone(),
-                detail: format!(": the registry {} does not have it", self.host),
+                detail: format!(": the registry {} does not have it: manifest unknown", self.host),
             };
         }
         if error.is_denied() {
@@ -381,12 +426,20 @@ impl RegistrySession {
 
     fn denied(&self, message: &str) -> RuntimeError {
         if self.step == upload::PUSH_STEP {
-            let hint = "push access denied: log in as a user with write access";
+            // Scripts look for Docker's words.
+            let hint = match self.credentials {
+                None => "push access denied: no basic auth credentials: log in first",
+                Some(_) => "push access denied: log in as a user with write access",
+            };
             return refused(self.step, format!("{}: {hint} ({message})", self.display_name));
         }
         RuntimeError::ImageMissing {
             reference: self.display_name.clone(),
-            detail: format!(": access denied or it does not exist, log in first ({message})"),
+            detail: format!(
+                ": pull access denied for {}, repository does not exist or may require 'docker \
+                 login' ({message})",
+                self.repository.trim_start_matches("library/")
+            ),
         }
     }
 }

@@ -46,15 +46,17 @@ impl RegistryClient {
         })
     }
 
-    /// Returns the configuration of an image's variant for this machine.
+    /// Returns the configuration of an image's variant for a platform, or else for this machine.
     pub fn fetch_config<'a>(
         &'a self,
         reference: &'a str,
+        platform: Option<&'a crate::manifest::Platform>,
         auth: Option<RegistryAuth>,
     ) -> BoxFuture<'a, Result<Vec<u8>, RuntimeError>> {
         Box::pin(async move {
             let name = parse_image_name(reference)?;
             let fetch = |session: RegistrySession| async move {
+                let session = session.for_platform(platform.cloned());
                 session.fetch_document(&session.manifest().await?.0.config).await
             };
             for session in self.mirror_sessions(&name, reference) {

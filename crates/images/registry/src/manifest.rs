@@ -63,6 +63,16 @@ pub fn choose_platform(entries: &[Descriptor]) -> Option<&Descriptor> {
     choose(entries, architecture(), variant())
 }
 
+/// Like [`choose_platform`], for the given platform if there is one.
+pub fn choose_for<'a>(
+    entries: &'a [Descriptor],
+    platform: Option<&Platform>,
+) -> Option<&'a Descriptor> {
+    let Some(platform) = platform else { return choose_platform(entries) };
+    let usual = (platform.architecture == "arm64").then_some("v8");
+    choose(entries, &platform.architecture, platform.variant.as_deref().or(usual))
+}
+
 fn choose<'a>(
     entries: &'a [Descriptor],
     architecture: &str,

@@ -189,7 +189,8 @@ impl NodeNetwork {
 }
 
 pub(super) fn pick(known: Vec<KnownNetwork>, text: &str) -> Result<KnownNetwork, Fault> {
-    let by_id = |known: &KnownNetwork| known.id().to_string() == text;
+    let by_id =
+        |known: &KnownNetwork| known.id().to_string() == text || known.id().for_clients() == text;
     let by_name = |known: &KnownNetwork| known.name().eq_ignore_ascii_case(text);
     let in_cluster = |known: &KnownNetwork| known.scope() == "swarm";
     let found = known
@@ -200,7 +201,8 @@ pub(super) fn pick(known: Vec<KnownNetwork>, text: &str) -> Result<KnownNetwork,
     if let Some(found) = found {
         return Ok(found.clone());
     }
-    let starts = |item: &&KnownNetwork| !text.is_empty() && item.id().to_string().starts_with(text);
+    let starts =
+        |item: &&KnownNetwork| !text.is_empty() && item.id().for_clients().starts_with(text);
     let mut found = known.iter().filter(starts);
     match (found.next(), found.count()) {
         (Some(item), 0) => Ok(item.clone()),
@@ -219,8 +221,9 @@ fn is_used(known: &KnownNetwork, containers: &[(String, LocalContainer)]) -> boo
 
 fn is_listed(known: &KnownNetwork, filter: &NetworkFilter, in_use: bool) -> bool {
     let any = |wanted: &[String], own: &str| wanted.is_empty() || wanted.iter().any(|w| w == own);
-    let id = known.id().to_string();
-    let prefix = |wanted: &String| id.starts_with(wanted.as_str());
+    let id = known.id().for_clients();
+    let prefix =
+        |wanted: &String| id.starts_with(wanted.as_str()) || known.id().to_string() == *wanted;
     let part = |wanted: &String| known.name().contains(wanted.as_str());
     let kind = if known.id().is_predefined() { "builtin" } else { "custom" };
     (filter.ids.is_empty() || filter.ids.iter().any(prefix))

@@ -113,7 +113,7 @@ impl NodeNetwork {
             }
             return Err(fault);
         }
-        hosts.extend(self.host_lines(wanted, &container).await);
+        hosts.extend(self.host_lines(wanted, &container));
         let resolv_conf = match container.linkless {
             Some(NetworkId::HOST) => netd::direct_resolv_conf(&host, &wanted.dns),
             _ => netd::resolv_conf_with(name_servers(wanted, &container), &host, &wanted.dns),

@@ -38,6 +38,7 @@ mod lost_tasks;
 mod membership;
 mod metrics;
 mod mounted_socket;
+mod multi_platform;
 mod network_continuity;
 mod network_paths;
 mod network_security;

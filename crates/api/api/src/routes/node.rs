@@ -8,6 +8,7 @@ pub(crate) mod disk_usage;
 pub(crate) mod events;
 pub(crate) mod exec;
 pub(crate) mod image_sharing;
+pub(crate) mod image_transfer;
 pub(crate) mod images;
 pub(crate) mod membership;
 pub(crate) mod networks;

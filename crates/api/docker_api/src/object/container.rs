@@ -31,6 +31,8 @@ pub struct ContainerSummary {
 #[serde(rename_all = "PascalCase", default)]
 pub struct HostSummary {
     pub network_mode: String,
+    #[serde(skip_serializing_if = "types::Labels::is_empty")]
+    pub annotations: types::Labels,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -77,13 +77,13 @@ pub(crate) struct Request {
     /// Do not use the build cache for these stages
     #[arg(long, value_name = "STAGE", conflicts_with = "no_cache")]
     pub(crate) no_cache_filter: Vec<String>,
-    /// Use an image built with --cache-to type=inline as a cache source
+    /// Use a cache in a registry, or an image built with --cache-to type=inline
     #[arg(long, value_name = "IMAGE")]
     pub(crate) cache_from: Vec<String>,
-    /// Export the cache; only type=inline is supported
+    /// Export the cache, as type=inline or type=registry,ref=NAME[,mode=max]
     #[arg(long, value_name = "CACHE")]
     pub(crate) cache_to: Vec<String>,
-    /// Platform of the image, such as linux/arm64
+    /// Platforms of the image, such as linux/amd64,linux/arm64
     #[arg(long)]
     pub(crate) platform: Vec<String>,
     /// Network for RUN instructions: default, none or host

@@ -30,13 +30,17 @@ fn typed(text: &str, kind: &str, key: &str) -> Result<Exporter, String> {
 }
 
 pub(super) fn parse_cache(text: &str) -> Result<Exporter, String> {
-    typed(text, "registry", "ref")
+    let cache = typed(text, "registry", "ref")?;
+    match cache.kind.as_str() {
+        "local" => Err("type=local needs docker buildx: use type=registry or type=inline".into()),
+        _ => Ok(cache),
+    }
 }
 
 pub(super) fn parse_output(text: &str) -> Result<Exporter, String> {
     let mut output = typed(text, if text == "-" { "tar" } else { "local" }, "dest")?;
-    if let Some(key) = output.attrs.keys().find(|key| !matches!(key.as_str(), "dest" | "name")) {
-        return Err(format!("`{key}` is not supported: use type, dest or name"));
+    if output.attrs.get("tar").is_some_and(|tar| tar == "false") {
+        return Err("tar=false needs docker buildx: write an archive instead".into());
     }
     match (output.kind.as_str(), output.attrs.get("dest").map(String::as_str)) {
         ("image" | "docker", None) => output.kind = "moby".into(),
@@ -45,10 +49,13 @@ pub(super) fn parse_output(text: &str) -> Result<Exporter, String> {
             output.attrs.insert("dest".into(), STDOUT.into());
         }
         ("local" | "tar" | "docker" | "oci", _) | ("cacheonly", None) => {}
-        ("registry", _) => return Err("use --tag NAME --push".into()),
+        ("registry", None) => {
+            output.kind = "moby".into();
+            output.attrs.insert("push".into(), "true".into());
+        }
         _ => {
             return Err(
-                "use type local, tar, docker or oci, or type image or cacheonly without dest"
+                "use type local, tar, docker or oci, or type image, registry or cacheonly without dest"
                     .into(),
             );
         }
@@ -117,7 +124,7 @@ mod tests {
             let output = parse_output(text).unwrap();
             assert_eq!((&*output.kind, output.attrs.get("dest").map(|dest| &**dest)), (kind, dest));
         }
-        for text in ["", "dest=x", "type=local", "type=image,dest=x", "type=image,push=true"] {
+        for text in ["", "dest=x", "type=local", "type=image,dest=x", "type=oci,tar=false"] {
             assert!(parse_output(text).is_err(), "{text}");
         }
     }

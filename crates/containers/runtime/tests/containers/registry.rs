@@ -253,9 +253,10 @@ async fn images_are_pulled_and_run(registry: Registry) {
 /// Returns the last status of each layer, sorted.
 async fn push(host: &TestHost, reference: &str) -> Vec<String> {
     let mut last = std::collections::BTreeMap::new();
-    for item in
-        timeout(host.runtime.images().push_image(reference, None).unwrap().collect::<Vec<_>>())
-            .await
+    for item in timeout(
+        host.runtime.images().push_image(reference, Vec::new(), None).unwrap().collect::<Vec<_>>(),
+    )
+    .await
     {
         if let runtime::PushItem::Progress(step) = item.unwrap() {
             last.insert(step.id, step.status);

@@ -141,7 +141,7 @@ async fn commits_are_saved_and_loaded() {
     host.runtime.remove_image("small", true).await.unwrap();
     host.runtime.commit("a", named("two")).await.unwrap();
     let saved =
-        bytes(host.runtime.images().save_images(&["one".into(), "two".into()]).unwrap()).await;
+        bytes(host.runtime.images().save_images(&["one".into(), "two".into()], &[]).unwrap()).await;
     let other = TestHost::new().await;
     other.load(saved).await.unwrap();
     for (host, name) in [(&host, "one"), (&other, "one"), (&other, "two")] {

@@ -27,6 +27,7 @@ fn layer() -> Vec<u8> {
 /// Returns the image record as format 1 wrote it. Never change it: a later format gets its own.
 fn image_v1() -> StoredImage {
     StoredImage {
+        variants: std::collections::BTreeMap::new(),
         id: format!("sha256:{}", "1".repeat(64)),
         references: vec!["docker.io/shoal/recorded:1".into()],
         digests: vec![format!("docker.io/shoal/recorded@sha256:{}", "2".repeat(64))],

@@ -51,6 +51,7 @@ mod tests {
             let (loose, _) = store.unpack_any(&mut layer(content).as_slice()).unwrap();
             let old = store.store_on(&LayerPosition::of_format_3(&diff_id), loose, &[]).unwrap();
             let image = StoredImage {
+                variants: std::collections::BTreeMap::new(),
                 id: digest_of(b"image"),
                 references: Vec::new(),
                 digests: Vec::new(),

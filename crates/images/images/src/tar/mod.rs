@@ -272,12 +272,17 @@ impl<R: TarSource> TarReader<R> {
     }
 
     fn skip_rest(&mut self) -> io::Result<()> {
-        let rest = self.unread.checked_add(self.padding);
-        let rest = rest.ok_or_else(|| invalid_data("an entry is too large"))?;
-        if rest > 0 {
-            self.source.skip_bytes(rest)?;
-            self.position = self.position.saturating_add(rest);
+        if self.unread > 0 {
+            self.source.skip_bytes(self.unread)?;
         }
+        // Docker's own client ends some archives right after the content of their last file.
+        if self.padding > 0
+            && let Err(error) = self.source.skip_bytes(self.padding)
+            && error.kind() != io::ErrorKind::UnexpectedEof
+        {
+            return Err(error);
+        }
+        self.position = self.position.saturating_add(self.unread).saturating_add(self.padding);
         self.unread = 0;
         self.padding = 0;
         Ok(())

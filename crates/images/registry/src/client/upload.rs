@@ -119,13 +119,15 @@ impl RegistrySession {
         Box::pin(async move { self.retry(|| self.put_once(digest, content, progress)).await })
     }
 
+    /// Stores a manifest under a tag, or under its digest.
     pub fn put_manifest<'a>(
         &'a self,
+        reference: &'a str,
         media_type: &'a str,
         manifest: &'a str,
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
-            let path = format!("manifests/{}", self.reference);
+            let path = format!("manifests/{reference}");
             let put = |connection: &Connection, url: Url| {
                 connection
                     .client

@@ -92,6 +92,9 @@ pub(crate) async fn follow(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     };
     let filters = request.query.filters(FILTERS)?;
     let wanted = EventSelection { filters, since: moment("since")?, until: moment("until")? };
+    if wanted.since.zip(wanted.until).is_some_and(|(since, until)| since > until) {
+        return Err(types::Fault::invalid("since", "cannot be after `until`"));
+    }
     let (past, coming): (Vec<api::ClusterEvent>, BoxStream<'static, api::ClusterEvent>) =
         match cluster_of(&node).await {
             Ok(cluster) => cluster.events().subscribe(),

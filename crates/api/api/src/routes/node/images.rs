@@ -1,17 +1,14 @@
-//! `/images`: lists, inspects, pulls, loads, saves, tags and removes this node's images.
-//!
-//! Once a pull has started streaming, an error is reported in its last line.
+//! `/images`: lists, inspects, tags and removes this node's images.
 
 use std::sync::Arc;
 
 use docker_api::object::{
-    Descriptor, Distribution, History, Image, ImageSummary, ProgressLine, RootFs, familiar_name,
+    Descriptor, Distribution, History, Image, ImageSummary, RootFs, familiar_name,
 };
-use docker_api::{ApiRequest, ApiResult, BodyError};
-use futures::StreamExt;
-use http_body_util::BodyExt;
-use interfaces::runtime::{ContainerBackend, ImageRecord, PullItem, RegistryAuth, RuntimeError};
+use docker_api::{ApiRequest, ApiResult};
+use interfaces::runtime::{ContainerBackend, ImageRecord, RegistryAuth, RuntimeError};
 use node::Node;
+use runtime::platform::{self, ImagePlatform};
 use serde_json::{Value, json};
 use types::{ErrorCode, Fault, ImageName};
 
@@ -157,15 +154,21 @@ fn matches(pattern: &str, name: &str) -> bool {
 }
 
 fn glob_match(pattern: &[u8], text: &[u8]) -> bool {
-    match (pattern.split_first(), text.split_first()) {
-        (None, None) => true,
-        (Some((b'*', rest)), _) => {
-            let end = text.iter().position(|byte| *byte == b'/').unwrap_or(text.len());
-            (0..=end).any(|at| glob_match(rest, &text[at..]))
+    // `reached[n]` is true if the pattern so far matches the first `n` bytes.
+    let mut reached = vec![false; text.len() + 1];
+    reached[0] = true;
+    for &symbol in pattern {
+        let mut next = vec![false; text.len() + 1];
+        next[0] = reached[0] && symbol == b'*';
+        for (at, &byte) in text.iter().enumerate() {
+            next[at + 1] = match symbol {
+                b'*' => reached[at + 1] || next[at] && byte != b'/',
+                _ => reached[at] && (symbol == byte || symbol == b'?'),
+            };
         }
-        (Some((a, pattern)), Some((b, text))) if a == b || *a == b'?' => glob_match(pattern, text),
-        _ => false,
+        reached = next;
     }
+    reached[text.len()]
 }
 
 /// The Docker CLI matches on this message, and then tries other kinds of objects.
@@ -192,7 +195,7 @@ pub(super) async fn find(node: &Node, name: &str) -> Result<ImageRecord, Fault> 
 }
 
 pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
-    let record = find(&node, &request.parameter).await?;
+    let record = find_variant(&node, &request.parameter, platforms(&request)?).await?;
     let mut config = config(&record);
     let layers = serde_json::from_value(config["rootfs"]["diff_ids"].take());
     let mut shown = json!(Image {
@@ -220,7 +223,7 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
 }
 
 pub(crate) async fn history(node: Arc<Node>, request: ApiRequest) -> ApiResult {
-    let record = find(&node, &request.parameter).await?;
+    let record = find_variant(&node, &request.parameter, platforms(&request)?).await?;
     let steps = config(&record)["history"].take();
     let steps = steps.as_array().cloned().unwrap_or_default();
     // Every step has a layer unless it is marked as empty.
@@ -246,185 +249,48 @@ pub(crate) async fn history(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     Ok(docker_api::json(&history))
 }
 
-/// Refuses a platform that is not this node's: images are kept for the node's own only.
-pub(super) fn check_platform(node: &Node, request: &ApiRequest) -> Result<(), Fault> {
-    let own = types::Platform::normalize_architecture(&node.machine.architecture);
-    let names = ["platform", "platforms"];
-    let mut wanted = names.into_iter().flat_map(|name| request.query.all(name));
-    match wanted.find(|text| !is_platform(text, own)) {
-        Some(other) => {
-            let message = format!("{other} does not match this node's platform, linux/{own}");
-            Err(Fault::invalid("--platform", message)
-                .hint("run the command on a node with that platform"))
-        }
-        None => Ok(()),
+/// Returns the platforms that a request names, as `linux/amd64`, as `amd64` or in JSON.
+pub(crate) fn platforms(request: &ApiRequest) -> Result<Vec<ImagePlatform>, Fault> {
+    let texts = ["platform", "platforms"].into_iter().flat_map(|name| request.query.all(name));
+    texts.filter(|text| !text.is_empty()).map(parse_platform).collect()
+}
+
+fn parse_platform(text: &str) -> Result<ImagePlatform, Fault> {
+    let text = match serde_json::from_str(text) {
+        Ok(object @ Value::Object(_)) => ImagePlatform::from_image_config(&object).to_string(),
+        _ => text.to_owned(),
+    };
+    match ImagePlatform::parse(&text, &platform::native()) {
+        Ok(platform) if platform.os == "linux" => Ok(platform),
+        Ok(other) => Err(Fault::invalid("--platform", format!("{other} is not a Linux platform"))),
+        Err(problem) => Err(Fault::invalid("--platform", problem)),
     }
 }
 
-/// Written `linux/amd64` or `amd64`, or as Docker's command writes it in JSON; without a variant
-/// any is meant.
-pub(super) fn is_platform(text: &str, architecture: &str) -> bool {
-    let output: Value = serde_json::from_str(text).unwrap_or_default();
-    let (os, wanted) = match (output["os"].as_str(), output["architecture"].as_str()) {
-        (Some(os), Some(wanted)) => (os, wanted),
-        _ if !matches!(text, "" | "linux") && !text.contains('/') => ("linux", text),
-        _ => {
-            let mut parts = text.split('/');
-            (parts.next().unwrap_or_default(), parts.next().unwrap_or(architecture))
-        }
+/// Finds an image, or its variant for the last of these platforms.
+pub(crate) async fn find_variant(
+    node: &Node,
+    name: &str,
+    mut platforms: Vec<ImagePlatform>,
+) -> Result<ImageRecord, Fault> {
+    let named = find(node, name).await?;
+    let Some(wanted) = platforms.pop() else { return Ok(named) };
+    let variants = node.runtime.images().variants(name).map_err(|error| fault(&error))?;
+    let Some(found) = platform::choose(&variants, &wanted, |image| &image.config_json) else {
+        let name = parse_name(name).map_or_else(|_| name.to_owned(), |name| name.to_string());
+        let message = format!(
+            "image with reference {} was found but does not provide the specified platform \
+             ({wanted})",
+            familiar_name(&name)
+        );
+        return Err(Fault::new(ErrorCode::NotFound, message));
     };
-    matches!(os, "" | "linux") && types::Platform::normalize_architecture(wanted) == architecture
+    Ok(ImageRecord { references: named.references, digests: named.digests, ..found.clone() })
 }
 
 /// The credentials that a client sent. As in Docker, unreadable ones count as none.
 pub(super) fn registry_credentials(request: &ApiRequest) -> Option<RegistryAuth> {
     RegistryAuth::from_header(request.headers().get("x-registry-auth")?.as_bytes())
-}
-
-pub(crate) async fn pull(node: Arc<Node>, request: ApiRequest) -> ApiResult {
-    if !request.query.get("fromSrc").is_empty() {
-        return super::container_fs::import(node, request).await;
-    }
-    check_platform(&node, &request)?;
-    let image = request.query.get("fromImage");
-    let tag = request.query.get("tag");
-    if image.is_empty() {
-        return Err(Fault::invalid("fromImage", "specify an image, or an archive with fromSrc"));
-    }
-    let reference = match tag {
-        "" => image.to_owned(),
-        digest if digest.starts_with("sha256:") => format!("{image}@{digest}"),
-        tag => format!("{image}:{tag}"),
-    };
-    let name = parse_name(&reference)?;
-    let shown = familiar_name(&name.to_string()).to_owned();
-    let before = node.runtime.find_image(&reference).await.ok().flatten().map(|image| image.id);
-    let mut items = node.runtime.pull_image(&reference, registry_credentials(&request));
-    // Clients learn by the status that the registry has no such image, or refuses it.
-    let found = items.next().await.transpose().map_err(pull_fault)?;
-    let items = futures::stream::iter(found.map(Ok)).chain(items);
-    let first = ProgressLine {
-        id: name.tag.clone().or(name.digest.clone()).unwrap_or_default(),
-        ..ProgressLine::status(format!("Pulling from {}", name.path))
-    };
-    let sharing_node = Arc::clone(&node);
-    let names = [reference];
-    let items = items.then(move |item| {
-        let node = Arc::clone(&sharing_node);
-        let names = names.clone();
-        async move {
-            if let Ok(PullItem::Done(_)) = item {
-                if let Ok(Some(image)) = node.runtime.images().find(&names[0]) {
-                    node.image_sharing.keep_image(&image.id).await;
-                }
-                image_sharing::announce(&node, &names, None).await;
-            }
-            item
-        }
-    });
-    let lines = items.flat_map(move |item| {
-        futures::stream::iter(match item {
-            Ok(PullItem::Progress(step)) if step.id == "manifest" => Vec::new(),
-            Ok(PullItem::Progress(step)) => {
-                vec![ProgressLine::for_layer(step.id, step.status, step.current, step.total)]
-            }
-            Ok(PullItem::Done(record)) => {
-                emit(&node, "pull", &shown, &name.repository());
-                pulled(&record, before.as_ref(), &shown)
-            }
-            Err(error) => vec![ProgressLine::failed(fault(&error).to_string())],
-        })
-    });
-    Ok(docker_api::json_lines(futures::stream::iter([first]).chain(lines)))
-}
-
-fn pull_fault(error: RuntimeError) -> Fault {
-    match error {
-        RuntimeError::Failed { .. } => Fault::new(ErrorCode::Internal, error.to_string()),
-        error => fault(&error),
-    }
-}
-
-/// Docker's last lines.
-fn pulled(record: &ImageRecord, before: Option<&String>, name: &str) -> Vec<ProgressLine> {
-    let digest = record.digests.iter().find_map(|digest| digest.split_once('@'));
-    let digest = digest.map(|(_, digest)| ProgressLine::status(format!("Digest: {digest}")));
-    let is_new = before != Some(&record.id);
-    let what = if is_new { "Downloaded newer image for" } else { "Image is up to date for" };
-    digest.into_iter().chain([ProgressLine::status(format!("Status: {what} {name}"))]).collect()
-}
-
-pub(crate) async fn load(node: Arc<Node>, request: ApiRequest) -> ApiResult {
-    check_platform(&node, &request)?;
-    // Progress is only for those who ask for it, as Docker's.
-    let quiet = request.query.get("quiet").is_empty() || request.query.flag("quiet");
-    let broken = |error: BodyError| std::io::Error::other(error);
-    let chunks = request.into_body().into_data_stream().map(move |chunk| chunk.map_err(broken));
-    // A body may be sent between threads, not shared by them.
-    let (tx, rx) = tokio::sync::mpsc::channel(CHUNKS_MAX);
-    tokio::spawn(async move {
-        let mut chunks = chunks;
-        while let Some(chunk) = chunks.next().await {
-            if tx.send(chunk).await.is_err() {
-                break;
-            }
-        }
-    });
-    let chunks = tokio_stream::wrappers::ReceiverStream::new(rx);
-    let items = node.runtime.load_image(Box::pin(chunks));
-    let lines = items.then(move |item| {
-        let node = Arc::clone(&node);
-        async move {
-            futures::stream::iter(match item {
-                Ok(PullItem::Progress(_)) if quiet => Vec::new(),
-                Ok(PullItem::Progress(step)) => {
-                    vec![ProgressLine::for_layer(step.id, step.status, step.current, step.total)]
-                }
-                Ok(PullItem::Done(record)) => {
-                    emit_with_labels(&node, "load", &record, &record.id);
-                    let warning = image_sharing::loaded(&node, &record).await;
-                    warning.into_iter().chain(loaded(&record)).collect()
-                }
-                Err(error) => vec![ProgressLine::failed(fault(&error).to_string())],
-            })
-        }
-    });
-    Ok(docker_api::json_lines(lines.flatten()))
-}
-
-/// One line for each name of an image.
-fn loaded(record: &ImageRecord) -> Vec<ProgressLine> {
-    let line = |text: String| ProgressLine { stream: text, ..ProgressLine::default() };
-    if record.references.is_empty() {
-        return vec![line(format!("Loaded image ID: {}\n", record.id))];
-    }
-    let name = |name: &String| line(format!("Loaded image: {}\n", familiar_name(name)));
-    record.references.iter().map(name).collect()
-}
-
-/// Pieces of an archive on their way to the disk.
-const CHUNKS_MAX: usize = 16;
-
-/// One image, or those that the query names.
-pub(crate) async fn save(node: Arc<Node>, request: ApiRequest) -> ApiResult {
-    check_platform(&node, &request)?;
-    let mut names: Vec<String> = request.query.all("names").map(str::to_owned).collect();
-    names.extend((!request.parameter.is_empty()).then(|| request.parameter.clone()));
-    if names.is_empty() {
-        return Err(Fault::invalid("names", "specify an image"));
-    }
-    let archive = node.runtime.images().save_images(&names).map_err(|error| match error {
-        RuntimeError::ImageMissing { reference, .. } => {
-            Fault::new(ErrorCode::NotFound, format!("No such image: {reference}"))
-        }
-        error => fault(&error),
-    })?;
-    for name in &names {
-        if let Ok(image) = find(&node, name).await {
-            emit_with_labels(&node, "save", &image, &image.id);
-        }
-    }
-    Ok(docker_api::stream("application/x-tar", archive))
 }
 
 pub(crate) async fn tag(node: Arc<Node>, request: ApiRequest) -> ApiResult {
@@ -461,7 +327,14 @@ fn removed(lines: &[String]) -> Vec<Value> {
 }
 
 pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> ApiResult {
-    check_platform(&node, &request)?;
+    let variants = node.runtime.images().variants(&request.parameter).unwrap_or_default();
+    if !platforms(&request)?.is_empty() {
+        find_variant(&node, &request.parameter, platforms(&request)?).await?;
+        if variants.len() > 1 {
+            let message = "cannot remove one platform of a multi-platform image";
+            return Err(Fault::invalid("--platform", message).hint("remove the whole image"));
+        }
+    }
     let image = match find(&node, &request.parameter).await {
         Ok(image) => image,
         Err(missing) => {
@@ -571,7 +444,8 @@ mod tests {
             (r#"{"architecture":"arm64","os":"linux"}"#, false),
             ("windows/amd64", false),
         ] {
-            assert_eq!(is_platform(text, "amd64"), expected, "{text}");
+            let is_amd64 = parse_platform(text).is_ok_and(|it| it.architecture == "amd64");
+            assert_eq!(is_amd64, expected, "{text}");
         }
     }
 

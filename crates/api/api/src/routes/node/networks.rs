@@ -43,7 +43,7 @@ fn to_api(view: &NetworkView) -> Network {
     let network = &view.network;
     let spec = &view.network.spec;
     let mut shown = Network {
-        id: network.id.to_string(),
+        id: network.id.for_clients(),
         created: network.created,
         scope: if network.swarm { "swarm" } else { "local" }.into(),
         containers: containers(view),

@@ -13,17 +13,18 @@ use serde_json::json;
 use types::{ErrorCode, Fault};
 
 use super::fault;
-use super::images::{check_platform, emit, parse_name, registry_credentials};
+use super::images::{emit, parse_name, platforms, registry_credentials};
 
 /// Without a tag, pushes all tags of the repository.
 pub(crate) async fn push(node: Arc<Node>, request: ApiRequest) -> ApiResult {
-    check_platform(&node, &request)?;
+    let platforms = platforms(&request)?;
     let mut reference = request.parameter.clone();
     let repository = parse_name(&reference)?.repository();
     if !request.query.get("tag").is_empty() {
         reference = format!("{}:{}", familiar_name(&repository), request.query.get("tag"));
     }
-    let items = node.runtime.images().push_image(&reference, registry_credentials(&request));
+    let items =
+        node.runtime.images().push_image(&reference, platforms, registry_credentials(&request));
     let items = items.map_err(|error| match error {
         RuntimeError::ImageMissing { .. } => {
             let message = format!("An image does not exist locally with the tag: {reference}");

@@ -9,14 +9,16 @@ use base::Millis;
 use docker_api::object::create::CreateRequest;
 use docker_api::{ApiRequest, ApiResult, Body};
 use http::{Response, StatusCode};
+use interfaces::runtime::ImageRecord;
 use interfaces::runtime::{ContainerBackend, ContainerState, RuntimeError};
 use node::Node;
+use runtime::platform;
 use serde_json::json;
 use standalone::request::{parse_signal, stop_grace_period};
 use standalone::{
     ContainerGoal, StandaloneContainer, StopOptions, Supervisor, WaitCondition, with_step,
 };
-use types::{ErrorCode, Fault, Platform, limits};
+use types::{ErrorCode, Fault, limits};
 
 use super::find;
 use super::{find_running, long_id};
@@ -45,30 +47,39 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResul
     set_object_name(&request, &name);
     let wanted = CreateRequest::parse(request.document().await?)?;
     node.image_sharing.provide_image(&wanted.config.image).await?;
-    check_platform(&node, &wanted.config.image, request.query.get("platform")).await?;
+    let platforms = images::platforms(&request)?;
+    let (variant, mismatch) = choose_variant(&node, &wanted.config.image, platforms).await?;
     let source = node.image_sharing.worker_image_warning(&wanted.config.image).await;
     let (id, mut warnings) =
-        run_to_completion(async move { node.containers.create(&name, wanted).await }).await?;
-    warnings.extend(source);
+        run_to_completion(async move { node.containers.create_from(&name, wanted, variant).await })
+            .await?;
+    warnings.extend(source.into_iter().chain(mismatch));
     set_object_name(&request, &id);
     Ok(docker_api::created(&json!({ "Id": id, "Warnings": warnings })))
 }
 
-async fn check_platform(node: &Node, image: &str, platform: &str) -> Result<(), Fault> {
-    if platform.is_empty() {
-        return Ok(());
+/// Returns the image for the platform that the request names. If it names none, there may be a
+/// warning instead.
+async fn choose_variant(
+    node: &Node,
+    image: &str,
+    platforms: Vec<platform::ImagePlatform>,
+) -> Result<(Option<ImageRecord>, Option<String>), Fault> {
+    if !platforms.is_empty() {
+        return Ok((Some(images::find_variant(node, image, platforms).await?), None));
     }
-    let found = images::find(node, image).await?;
-    if images::is_platform(platform, Platform::normalize_architecture(&found.architecture)) {
-        return Ok(());
-    }
-    let name = images::parse_name(image)?.to_string();
-    let message = format!(
-        "image with reference {} was found but does not provide the specified platform \
-         ({platform})",
-        docker_api::object::familiar_name(&name)
-    );
-    Err(Fault::new(ErrorCode::NotFound, message))
+    let own = platform::native();
+    let found = node.runtime.images().find(image).ok().flatten();
+    let foreign =
+        found.filter(|it| !it.architecture.is_empty() && it.architecture != own.architecture);
+    let warning = foreign.map(|image| {
+        format!(
+            "The requested image's platform ({}) does not match the detected host platform ({own}) \
+             and no specific platform was requested",
+            platform::of_config(&image.config_json)
+        )
+    });
+    Ok((None, warning))
 }
 
 /// 204, or 304 where there was nothing to do.

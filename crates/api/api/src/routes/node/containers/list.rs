@@ -118,7 +118,7 @@ async fn summary(node: &Node, view: &ContainerView) -> ContainerSummary {
     ContainerSummary {
         id: long_id(facts),
         names: vec![format!("/{}", facts.name)],
-        image: view.image().to_owned(),
+        image: view.current_image(node).to_owned(),
         image_id: facts.image_id.clone(),
         command: facts.command.iter().map(quoted).collect::<Vec<_>>().join(" "),
         created: facts.created.0 / 1_000,
@@ -126,7 +126,14 @@ async fn summary(node: &Node, view: &ContainerView) -> ContainerSummary {
         labels: facts.labels.clone(),
         state: view.status.name().to_owned(),
         status: status_text(view, node.now()),
-        host_config: HostSummary { network_mode: mode.to_owned() },
+        host_config: HostSummary {
+            network_mode: mode.to_owned(),
+            annotations: view
+                .settings
+                .iter()
+                .flat_map(|settings| settings.host.annotations.clone())
+                .collect(),
+        },
         network_settings: json!({ "Networks": view.networks() }),
         mounts: view.mounts(node).await,
     }

@@ -58,6 +58,16 @@ impl ContainerView {
         }
     }
 
+    /// The same, unless that name now means another image or none. The ID then shows that the
+    /// container is out of date.
+    pub(super) fn current_image(&self, node: &Node) -> &str {
+        let variants = node.runtime.images().variants(self.image()).unwrap_or_default();
+        match !self.facts.standalone || variants.iter().any(|it| it.id == self.facts.image_id) {
+            true => self.image(),
+            false => &self.facts.image_id,
+        }
+    }
+
     /// The last exit, or zeros before the first.
     pub(super) fn exit(&self) -> ContainerExit {
         match (self.settings.as_ref().map(|settings| &settings.record.exit), &self.facts.state) {
@@ -182,7 +192,7 @@ pub(super) fn endpoint(requested: &EndpointSettings, live: Option<&EndpointInfo>
     let v6 = live.and_then(|item| item.v6);
     let mut shown = json!(requested);
     if let Some(live) = live {
-        shown["NetworkID"] = json!(live.network.to_string());
+        shown["NetworkID"] = json!(live.network.for_clients());
     }
     shown["EndpointID"] = json!(live.map_or("", |item| &item.endpoint_id));
     // Before the first start, show the requested network.
