@@ -371,8 +371,33 @@ class Clients(Scenario):
             self.assertEqual(len((self.dir / name / "h").read_text().split()), 200000)
             with tarfile.open(self.dir / f"{name}.tar") as archive:
                 self.assertEqual(archive.getnames(), ["d", "d/f", "h", "s"])
-        for option in ("--cache-to type=local,dest=c", "--platform linux/amd64,linux/arm64"):
-            self.refused(f"build {option} .", option.split()[0], SHOAL)
+        self.refused("build --cache-to type=local,dest=c .", "--cache-to", SHOAL)
+        self.refused("build --platform linux/amd64,linux/arm64 -o both .", "one platform", SHOAL)
+
+    def test_a_cache_in_a_directory_survives_a_prune(self) -> None:
+        self.write("FROM busybox AS one\nRUN cat /proc/sys/kernel/random/uuid >/out\n"
+                   "FROM busybox\nARG A\nRUN echo $A >/a\nCOPY --from=one /out /")
+        self.docker("buildx build --cache-to type=local,dest=cache,mode=max -t exported .")
+        first = self.out("exported")
+        self.docker("rmi exported")
+        self.docker("builder prune -af")
+        self.docker("buildx build --cache-from type=local,src=cache --build-arg A=2 -t imported .")
+        self.assertEqual(self.out("imported"), first)
+
+    def test_a_layout_has_every_platform_and_is_reproducible(self) -> None:
+        self.write("FROM --platform=$BUILDPLATFORM busybox AS one\nARG TARGETARCH\nRUN echo $TARGETARCH >/out\n"
+                   "FROM scratch\nCOPY --from=one /out /")
+        digests = []
+        for name in ("first", "second"):
+            self.docker("buildx build --no-cache --platform linux/amd64,linux/arm64 --build-arg SOURCE_DATE_EPOCH=1 "
+                        f"-o type=oci,dest={name},tar=false,compression=zstd,rewrite-timestamp=true .")
+            digests.append(json.loads((self.dir / name / "index.json").read_text())["manifests"][0]["digest"])
+        self.assertEqual(digests[0], digests[1])
+        blobs = self.dir / "first" / "blobs" / "sha256"
+        entries = json.loads((blobs / digests[0][7:]).read_text())["manifests"]
+        self.assertEqual([entry["platform"]["architecture"] for entry in entries], ["amd64", "arm64"])
+        layer = json.loads((blobs / entries[1]["digest"][7:]).read_text())["layers"][0]
+        self.assertEqual((blobs / layer["digest"][7:]).read_bytes()[:4], bytes.fromhex("28b52ffd"))
 
     def test_images_are_listed_before_and_since_another(self) -> None:
         for name in "abc":

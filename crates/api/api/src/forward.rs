@@ -30,7 +30,8 @@ pub(crate) const NOT_LEADER_HEADER: &str = "shoal-not-leader";
 const REPEATABLE_ROOTS: [&str; 6] =
     ["/services", "/secrets", "/configs", "/nodes", "/networks/create", "/swarm/update"];
 const REPEATABLE_BYTES_MAX: u64 = 2 << 20;
-/// How long a rejected write is repeated. A busy follower can take seconds to learn of a new leader.
+/// How long a rejected write is repeated. A busy follower can take seconds to learn of a new
+/// leader.
 const WRITE_RETRY_MAX: Duration = Duration::from_secs(10);
 const WRITE_RETRY_PAUSE: Duration = Duration::from_millis(50);
 

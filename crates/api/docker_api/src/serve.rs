@@ -95,8 +95,8 @@ async fn serve_connection(mut stream: Box<dyn Transport>, answer: Handler) -> io
             biased;
             Some(takeover) = requested.recv() => {
                 if let Some(parts) = connection.into_parts() {
-                    let stream = PeekedStream { head: parts.read_buf, stream: parts.io.into_inner() };
-                    takeover.hand_over(Box::new(stream));
+                    let stream = parts.io.into_inner();
+                    takeover.hand_over(Box::new(PeekedStream { head: parts.read_buf, stream }));
                 }
                 Ok(())
             }

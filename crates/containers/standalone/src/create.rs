@@ -28,7 +28,8 @@ impl Supervisor {
         self.create_from(name, request, None).await
     }
 
-    /// Like [`Self::create`]. `variant` is the image to use, if the request's has several platforms.
+    /// Like [`Self::create`]. `variant` is the image to use, if the request's has several
+    /// platforms.
     pub async fn create_from(
         &self,
         name: &str,

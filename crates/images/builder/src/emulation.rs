@@ -31,7 +31,7 @@ pub(crate) fn platforms() -> Vec<ImagePlatform> {
 /// Returns advice for a program that the kernel couldn't execute, if it may be a foreign one.
 pub(crate) fn hint(error: &str) -> Option<&'static str> {
     error.contains("exec format error").then_some(
-        "To run programs of another platform, install an emulator on this node, such as the package \
-         qemu-user-static.\n",
+        "To run programs of another platform, install an emulator on this node, such as the \
+         package qemu-user-static.\n",
     )
 }

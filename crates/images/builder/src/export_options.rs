@@ -128,7 +128,8 @@ const KEYS_WITHOUT_EFFECT: [&str; 12] = [
     "unpack",
 ];
 
-/// Returns whether the key annotates the index rather than the manifests, and the annotation's name.
+/// Returns whether the key annotates the index rather than the manifests, and the annotation's
+/// name.
 fn annotation(key: &str) -> Option<(bool, &str)> {
     match key.split_once('.')? {
         ("annotation" | "annotation-manifest", name) => Some((false, name)),

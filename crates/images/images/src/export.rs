@@ -68,7 +68,8 @@ impl Inner {
     }
 }
 
-/// Returns a reference to each image that `text` selects, and its name in the archive if it has one.
+/// Returns a reference to each image that `text` selects, and its name in the archive if it has
+/// one.
 fn select_images(
     store: &DiskStore,
     text: &str,

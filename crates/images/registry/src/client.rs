@@ -216,8 +216,8 @@ impl RegistrySession {
         Err(refused(self.step, format!("{} has more than {TAGS_MAX} tags", self.display_name)))
     }
 
-    /// Returns the manifest for the session's platform, the digest of the requested document, and the
-    /// documents that lead from that digest to the manifest.
+    /// Returns the manifest for the session's platform, the digest of the requested document, and
+    /// the documents that lead from that digest to the manifest.
     pub fn manifest(
         &self,
     ) -> BoxFuture<'_, Result<(Manifest, String, ManifestChain), RuntimeError>> {

@@ -46,6 +46,12 @@ pub(crate) fn check(root: &Path, package: &Package, sources: &[PathBuf]) -> Resu
     for target in &package.targets {
         follow(target.src_path.as_std_path(), true, &mut reached)?;
     }
+    // A build script may compile a program that Cargo knows nothing about.
+    for script in package.targets.iter().filter(|target| target.is_custom_build()) {
+        let text = std::fs::read_to_string(&script.src_path)?;
+        let dir = script.src_path.parent().unwrap_or(&script.src_path);
+        reached.extend(text.split('"').map(|word| dir.join(word).into_std_path_buf()));
+    }
     Ok(sources
         .iter()
         .filter(|path| !reached.contains(*path))

@@ -6,6 +6,7 @@ use integration::{Host, Registry};
 
 use crate::docker_habits::workstation;
 
+const REPOSITORY: &str = "127.0.0.1:5000/app";
 const BOTH: &str = "--platform linux/amd64,linux/arm64";
 
 /// Returns a context whose image holds the name of its architecture, and runs a step in a first
@@ -39,8 +40,8 @@ fn architectures(host: &Host, image: &str) -> String {
 fn an_index_stays_whole_through_tag_save_load_push_and_pull() {
     let lab = workstation();
     let host = lab.host(1);
-    let registry = Registry::start(host).unwrap();
-    let remote = format!("{}/app:1", registry.address());
+    let _registry = Registry::serve(&lab, None).unwrap();
+    let remote = format!("{REPOSITORY}:1");
     let before = host.run("images -aq").unwrap();
     host.run(&format!("build {BOTH} -t app {}", context(host).display())).unwrap();
     assert_eq!(architectures(host, "app"), "amd64\narm64\n");
@@ -70,8 +71,8 @@ fn an_index_stays_whole_through_tag_save_load_push_and_pull() {
 fn a_registry_cache_has_every_stage_and_a_push_by_digest_writes_no_tag() {
     let lab = workstation();
     let host = lab.host(1);
-    let registry = Registry::start(host).unwrap();
-    let remote = format!("{}/app", registry.address());
+    let _registry = Registry::serve(&lab, None).unwrap();
+    let remote = REPOSITORY;
     let dir = context(host);
     let stamp = |options: &str| {
         host.run(&format!("build {options} -t app {}", dir.display())).unwrap();

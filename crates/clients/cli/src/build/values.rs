@@ -55,7 +55,8 @@ pub(super) fn parse_output(text: &str) -> Result<Exporter, String> {
         }
         _ => {
             return Err(
-                "use type local, tar, docker or oci, or type image, registry or cacheonly without dest"
+                "use type local, tar, docker or oci, or type image, registry or cacheonly \
+                 without dest"
                     .into(),
             );
         }

@@ -147,6 +147,9 @@ pub(crate) struct Pull {
     /// Do not show progress
     #[arg(short, long)]
     pub(crate) quiet: bool,
+    /// Platform of the image, such as linux/arm64 [default: this node's]
+    #[arg(long)]
+    pub(crate) platform: Option<String>,
     /// Image to pull
     #[arg(value_name = "NAME[:TAG|@DIGEST]")]
     pub(crate) reference: String,
@@ -323,7 +326,7 @@ async fn pull(daemon: &mut Daemon, args: &Pull) -> Result<(), CliError> {
     if reference != args.reference && !args.quiet {
         print_line("Using default tag: latest")?;
     }
-    for line in fetch(daemon, &reference, None, args.quiet).await? {
+    for line in fetch(daemon, &reference, args.platform.as_deref(), args.quiet).await? {
         if line.starts_with("Digest: ") && !args.quiet {
             print_line(line)?;
         }

@@ -363,12 +363,10 @@ impl DataPathState {
             set_sysctls(&namespace, &laid)?;
         }
         let interfaces: Vec<Interface> = known.into_iter().map(|(_, item)| item).collect();
-        let state = if new {
-            NamespaceState::New
-        } else if !laid.is_empty() && there.len() <= 1 {
-            NamespaceState::Empty
-        } else {
-            NamespaceState::Unknown
+        let state = match new {
+            true => NamespaceState::New,
+            false if !laid.is_empty() && there.len() <= 1 => NamespaceState::Empty,
+            false => NamespaceState::Unknown,
         };
         let differing = self.configure(&mut inside, &interfaces, container.outward, state)?;
         self.redirect_inbound(&container, &mut inside, &namespace)?;

@@ -71,8 +71,8 @@ impl DataPathState {
         }
     }
 
-    /// Forgets the UDP flows that reached the container's ports before they were forwarded. A client
-    /// that keeps sending would otherwise never get through.
+    /// Forgets the UDP flows that reached the container's ports before they were forwarded. A
+    /// client that keeps sending would otherwise never get through.
     pub(super) fn flush_early_flows(&mut self, container: &LocalContainer) -> io::Result<()> {
         let udp = container.host_ports.iter().filter(|port| port.protocol == PortProtocol::Udp);
         let ports: BTreeSet<u16> = udp.map(|port| port.published).collect();

@@ -132,7 +132,8 @@ impl HostTable<'_> {
         rules
     }
 
-    /// Returns the rules that translate to the address, and possibly the port, that `look_up` loads.
+    /// Returns the rules that translate to the address, and possibly the port, that `look_up`
+    /// loads.
     fn dnat_rules(
         &self,
         family: Family,
