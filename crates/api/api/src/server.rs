@@ -334,7 +334,7 @@ impl AuditEntry {
     fn for_request(caller: &Caller, found: &RouteMatch<'_>) -> Option<Self> {
         let row = found.route;
         // A terminal is resized with every move of its window's edge.
-        let writes = row.method != Method::GET
+        let writes = (row.method != Method::GET || row.pattern.ends_with("/attach/ws"))
             && row.permission > Permission::View
             && !row.pattern.ends_with("/resize");
         writes.then(|| Self {

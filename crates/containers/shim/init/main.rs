@@ -2,7 +2,7 @@
 //!
 //! It forwards signals to the command, reaps orphans, and exits with the command's exit code. It
 //! needs no C library, so it runs in any image. It starts with all signals blocked, and with a
-//! socket to the command, which sends its PID and then waits for the socket to close.
+//! socket that holds the command's PID. The command waits until that socket is closed.
 
 #![no_std]
 #![no_main]

@@ -89,7 +89,10 @@ impl Supervisor {
             let data_dir = &self.runtime().options().data_dir;
             let default = runtime::default_propagation(&point.mount.source, data_dir);
             let options = point.mount.bind.get_or_insert_default();
-            if options.propagation.is_empty() && default != "rprivate" {
+            if options.propagation.is_empty()
+                && !options.read_only_force_recursive
+                && default != "rprivate"
+            {
                 default.clone_into(&mut options.propagation);
             }
         }

@@ -163,7 +163,8 @@ impl Supervisor {
             owner.is_some_and(|owner| owner.ok().is_none_or(|owner| owner.id == container.id))
                 && self.has_process(&other.id)
         });
-        if is_shared { NamespaceReset::Clear } else { NamespaceReset::Replace }
+        // Removing a tunnel from a shared namespace would send the others' traffic around the VPN.
+        if is_shared { NamespaceReset::Keep } else { NamespaceReset::Replace }
     }
 
     pub(crate) async fn release_network(&self, container: &StandaloneContainer) {

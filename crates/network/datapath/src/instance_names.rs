@@ -84,10 +84,13 @@ pub(crate) fn choose_mesh_subnets(
         chosen.or_else(|| candidates.iter().find(|net| !overlaps(net))).copied()
     };
     let v4 = match requested {
-        Some(v4) => v4,
-        None => {
-            let candidates: Vec<IpNet> =
+        Some(v4) if used(&v4.into()) => v4,
+        _ => {
+            let mut candidates: Vec<IpNet> =
                 CANDIDATES.iter().filter_map(|text| text.parse().ok()).collect();
+            // Containers may depend on the subnet in use, so a new setting waits for a reboot.
+            candidates.retain(|net| requested.is_none() || used(net));
+            candidates.extend(requested.map(IpNet::V4));
             match choose(&candidates)? {
                 IpNet::V4(v4) => v4,
                 IpNet::V6(_) => return None,

@@ -19,9 +19,7 @@ pub use self::ports::PortRequest;
 pub(crate) use self::released::ReleasedAddresses;
 use crate::drain::TrackedAddresses;
 use crate::instance_names::check_id;
-use crate::kernel::route::{self, V4, V6};
 use crate::namespace::attach::RouteRestore;
-use crate::namespace::handle::{NamespaceHandle, Ownership};
 use crate::namespace::persistent::enter;
 use crate::namespace::pool::PooledNamespace;
 use crate::state::DataPathState;
@@ -46,9 +44,6 @@ pub enum NamespaceReset {
     Keep,
     /// The container gets a new namespace.
     Replace,
-    /// Interfaces and routing rules start afresh, in a namespace that other containers share.
-    /// Firewall rules stay, because they may be what keeps those containers inside a VPN.
-    Clear,
 }
 
 impl DataPath {
@@ -132,7 +127,7 @@ impl DataPathState {
         self.planner.containers().get(id).is_some_and(|container| container.standalone)
     }
 
-    /// Removes a container's links, and with them whatever its last run did to its network.
+    /// Removes a container's namespace, and with it whatever its last run did to its network.
     fn reset_namespace(&mut self, id: &str, reset: NamespaceReset) -> io::Result<()> {
         let known = self.planner.containers().get(id).filter(|_| self.containers.is_mounted(id));
         let Some(known) = known.cloned() else { return Ok(()) };
@@ -143,17 +138,7 @@ impl DataPathState {
             self.planner.attach(id, LocalContainer { links: Vec::new(), ..known.clone() });
         self.apply_changes(changes, &BTreeSet::new())?;
         self.remove_links(id, &known.links)?;
-        if reset == NamespaceReset::Replace {
-            return self.containers.remove(id);
-        }
-        self.containers.enter(id, || {
-            let mut inside = NamespaceHandle::open(Ownership::Container)?;
-            let links = inside.refresh_links()?.into_iter();
-            let deletions = links.map(|link| route::delete_link(link.index)).collect();
-            // The kernel keeps loopback and its fallback tunnels, and a veth goes with its peer.
-            inside.route.batch(deletions, &[libc::EOPNOTSUPP, libc::ENODEV])?;
-            [V4, V6].into_iter().try_for_each(|family| inside.route.reset_rules(family))
-        })
+        self.containers.remove(id)
     }
 
     fn apply_standalone(

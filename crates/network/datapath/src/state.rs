@@ -522,8 +522,9 @@ fn find_mesh_subnets(
         let all = host.route.routes(family)?.into_iter();
         routes.extend(all.filter(|route| Some(route.link) != gateway).map(|route| route.net));
     }
-    choose_mesh_subnets(names, &own, &routes, requested)
-        .ok_or_else(|| io::Error::other("every candidate subnet is in use; specify one"))
+    choose_mesh_subnets(names, &own, &routes, requested).ok_or_else(|| {
+        io::Error::other("the subnet for the routing mesh overlaps a route: set mesh_subnet")
+    })
 }
 
 /// Returns a starting token that differs from that of any other process.

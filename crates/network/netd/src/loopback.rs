@@ -7,7 +7,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::io::{self, IoSlice, IoSliceMut};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::rc::Rc;
 use std::time::Duration;
@@ -79,28 +79,35 @@ impl Forwarder {
 }
 
 thread_local! {
-    /// The connections and senders of all ports.
-    static ACTIVE: Cell<usize> = const { Cell::new(0) };
+    /// The connections and senders of all ports: first this host's, then those of other hosts.
+    static ACTIVE: [Cell<usize>; 2] = const { [Cell::new(0), Cell::new(0)] };
 }
 
-/// A share of the overall limit. A failure to get one is counted.
-struct ConnectionPermit;
+/// A share of a limit. Other hosts have their own, so that they can't lock out local clients.
+struct ConnectionPermit {
+    is_remote: bool,
+}
 
 impl ConnectionPermit {
-    fn take(shared: &Shared) -> Option<Self> {
-        let taken = ACTIVE.get();
-        if taken >= ACTIVE_MAX {
-            increment(&shared.counting.loopback_refused);
-            return None;
-        }
-        ACTIVE.set(taken + 1);
-        Some(Self)
+    /// `own` is the address that the client used. A failure is counted.
+    fn take(shared: &Shared, own: IpAddr) -> Option<Self> {
+        let is_remote = !own.is_loopback();
+        let max = if is_remote { REMOTE_MAX } else { ACTIVE_MAX };
+        ACTIVE.with(|active| {
+            let taken = &active[usize::from(is_remote)];
+            if taken.get() >= max {
+                increment(&shared.counting.loopback_refused);
+                return None;
+            }
+            taken.set(taken.get() + 1);
+            Some(Self { is_remote })
+        })
     }
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        ACTIVE.set(ACTIVE.get() - 1);
+        ACTIVE.with(|active| active[usize::from(self.is_remote)].update(|taken| taken - 1));
     }
 }
 
@@ -113,7 +120,11 @@ async fn forward_streams(shared: Rc<Shared>, listener: TcpListener, port: u16) {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let Some(place) = ConnectionPermit::take(&shared) else {
+        let Ok(own) = stream.local_addr() else { continue };
+        // A client that vanishes must give its share back.
+        let _ = setsockopt(&stream, sockopt::KeepAlive, &true);
+        let _ = setsockopt(&stream, sockopt::TcpKeepIdle, &KEEPALIVE_SECONDS);
+        let Some(place) = ConnectionPermit::take(&shared, own.ip()) else {
             reset(&stream);
             continue;
         };
@@ -157,7 +168,7 @@ async fn forward_datagrams(shared: Rc<Shared>, socket: UdpSocket, port: u16) {
         let onward = match known {
             Some(onward) => onward,
             None => {
-                let Some(place) = ConnectionPermit::take(&shared) else { continue };
+                let Some(place) = ConnectionPermit::take(&shared, to.into()) else { continue };
                 let Ok(onward) = backend_socket(port).await else { continue };
                 let onward = Rc::new(onward);
                 senders.borrow_mut().insert(flow, onward.clone());
@@ -236,6 +247,8 @@ fn receive(
 const BACKLOG: i32 = 128;
 /// Each takes two sockets and 16 KiB.
 const ACTIVE_MAX: usize = 1_024;
+const REMOTE_MAX: usize = 8_192;
+const KEEPALIVE_SECONDS: u32 = 60;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same as the kernel's timeout for a UDP flow.
 const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(60);

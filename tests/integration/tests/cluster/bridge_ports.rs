@@ -88,16 +88,17 @@ fn each_run_starts_with_a_clean_network_and_keeps_its_address_and_ports() {
     let state = "ip -o -4 address | cut -d' ' -f2-7; ls /sys/class/net; ip rule; ip route";
     let clean = script(host, "vpn", state).unwrap();
     let change = "ip link add tunnel0 type veth && ip rule add from 192.0.2.1 table 7";
-    for is_shared in [false, true] {
-        if is_shared {
-            idle(host, "--name app --network container:vpn");
-        }
-        script(host, "vpn", change).unwrap();
-        host.run("restart vpn").unwrap();
-        assert_eq!(script(host, "vpn", state).unwrap(), clean);
-        assert_eq!(host.run("port vpn").unwrap(), ports);
-        script(host, "vpn", "nslookup -type=a vpn").unwrap();
-    }
+    script(host, "vpn", change).unwrap();
+    host.run("restart vpn").unwrap();
+    assert_eq!(script(host, "vpn", state).unwrap(), clean);
+    assert_eq!(host.run("port vpn").unwrap(), ports);
+    script(host, "vpn", "nslookup -type=a vpn").unwrap();
+
+    // A container that shares the network must not lose its tunnel.
+    idle(host, "--name app --network container:vpn");
+    script(host, "vpn", change).unwrap();
+    host.run("restart vpn").unwrap();
+    script(host, "app", "ip link show tunnel0").unwrap();
     serve(host, "app");
     wait_until("the joined container to answer", WAIT, || {
         seen_from(host, "127.0.0.1").map(|_| true)

@@ -136,6 +136,8 @@ impl MountPlan {
             return Err(invalid("--mount", problem));
         }
         let propagation = match options.propagation.as_str() {
+            // A mount that the host adds later would arrive writable.
+            "" if options.read_only_force_recursive => "rprivate",
             "" => default_propagation(&mount.source, &sources.data_dir()),
             word => word,
         };

@@ -6,7 +6,7 @@
 //! forbids that, it does the same work as a copy of the shim, and `/proc/1` stays closed.
 
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 
@@ -14,7 +14,6 @@ use nix::errno::Errno;
 use nix::fcntl::{AtFlags, FcntlArg, FdFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::signal::{SigSet, Signal};
-use nix::sys::socket::{MsgFlags, send};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{ForkResult, Pid, execveat, fork, getpid, setpgid, tcsetpgrp};
 
@@ -45,7 +44,11 @@ impl InitProgram {
     }
 
     /// Returns only if the program can't be executed, and then lets the command start.
-    fn execute(self, program: &Program) {
+    fn execute(self, program: &Program, command: Pid) {
+        // Plain `read` and `write` pass even a filter that denies all socket calls.
+        if nix::unistd::write(&self.command_end, &command.as_raw().to_ne_bytes()).is_err() {
+            return;
+        }
         drop(self.command_end);
         let is_moved = self.init_end.as_raw_fd() != COMMAND_SOCKET;
         let passed = match is_moved {
@@ -64,12 +67,9 @@ impl InitProgram {
     }
 
     /// Waits until `/proc/1` is open, because the command may use it at once.
-    fn wait_in_command(mut self) {
+    fn wait_in_command(self) {
         drop(self.init_end);
-        // The other end is already closed if the program could not be executed.
-        let pid = getpid().as_raw().to_ne_bytes();
-        let _ = send(self.command_end.as_raw_fd(), &pid, MsgFlags::MSG_NOSIGNAL);
-        let _ = self.command_end.read(&mut [0]);
+        let _ = nix::unistd::read(&self.command_end, &mut [0]);
     }
 }
 
@@ -98,7 +98,7 @@ pub(super) fn run(
             channel.close();
             let _ = sys::prctl(libc::PR_SET_DUMPABLE, 0);
             if let Some(init) = init {
-                init.execute(program);
+                init.execute(program, child);
             }
             let _ = sys::set_name(c"shoal-init");
             let code = serve(child, &all);

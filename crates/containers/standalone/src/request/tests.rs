@@ -11,10 +11,17 @@ fn checked(host: &Value) -> Result<CreateRequest, Fault> {
 }
 
 #[test]
+fn fields_without_effect_on_linux_are_dropped_with_a_warning() {
+    let mut host = HostConfig { cpu_count: 1, kernel_memory_tcp: 1, ..HostConfig::default() };
+    let warnings = discard_unused(&mut host).join(" ");
+    assert!(warnings.contains("CpuCount") && warnings.contains("KernelMemoryTCP"), "{warnings}");
+    assert_eq!((host.cpu_count, host.kernel_memory_tcp), (0, 0));
+}
+
+#[test]
 fn invalid_fields_are_rejected_with_their_name() {
     for (host, words) in [
-        (json!({ "CpuCount": 1 }), "CpuCount"),
-        (json!({ "KernelMemoryTCP": 1 }), "KernelMemoryTCP"),
+        (json!({ "CpuRealtimePeriod": 1 }), "CpuRealtimePeriod"),
         (json!({ "UsernsMode": "private" }), "user namespace mode"),
         (json!({ "Memory": -5 }), "memory limit"),
         (json!({ "CpusetCpus": "1-2" }), "requested 1-2, available: 0-1"),
@@ -55,7 +62,7 @@ fn an_update_changes_limits_and_rejects_other_fields() {
     let change = |body: Value| docker_api::decode_value::<HostConfig>(body).unwrap();
     let body = json!({ "CpuShares": 9, "PidsLimit": -1, "Devices": [] });
     resources::apply_update(&mut host, change(body)).unwrap();
-    assert_eq!((host.memory_swap, host.cpu_shares, host.pids_limit), (1 << 27, 9, None));
+    assert_eq!((host.memory_swap, host.cpu_shares, host.pids_limit), (1 << 27, 9, Some(0)));
     let rejected = resources::apply_update(&mut host, change(json!({ "CgroupParent": "/x" })));
     assert_eq!(rejected.unwrap_err().field, "CgroupParent");
 }

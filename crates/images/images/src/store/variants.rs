@@ -104,7 +104,9 @@ impl StoredImage {
             Some(name) => self.variants.get(&name),
             // An ID stands for several platforms only if all of the image's tags do.
             None if self.references.iter().all(|name| self.variants.contains_key(name)) => {
-                self.variants.values().next()
+                let by_digest = self.digests.iter().find(|name| name.ends_with(text));
+                let name = by_digest.or(self.references.first()).or(self.digests.first());
+                self.variants.get(name.map_or("", String::as_str))
             }
             None => None,
         };

@@ -7,8 +7,8 @@ use std::net::IpAddr;
 
 use crate::kernel::netlink::{CREATE, EXCLUSIVE, Message, attribute};
 use crate::kernel::route::{
-    ABSENT, FR_ACT_TO_TABLE, FRA_PRIORITY, FRA_TABLE, RouteSocket, family_of, number, octets,
-    parse_ip, rule_header,
+    FR_ACT_TO_TABLE, FRA_PRIORITY, FRA_TABLE, RouteSocket, family_of, number, octets, parse_ip,
+    rule_header,
 };
 
 /// Routes the packets from one address by a separate table.
@@ -34,17 +34,6 @@ impl RouteSocket {
         let header = rule_header(family, 0);
         let answers = self.dump(Message::new(libc::RTM_GETRULE, 0, &header))?;
         Ok(answers.iter().filter_map(|response| parse_source_rule(response)).collect())
-    }
-
-    /// Deletes all routing rules of one family, except those that a new namespace has.
-    pub(crate) fn reset_rules(&mut self, family: u8) -> io::Result<()> {
-        let rules = self.dump(Message::new(libc::RTM_GETRULE, 0, &rule_header(family, 0)))?;
-        let is_added = |rule: &&Vec<u8>| {
-            let protocol = rule.get(12..).and_then(|rest| attribute(rest, FRA_PROTOCOL));
-            protocol != Some(&[libc::RTPROT_KERNEL])
-        };
-        let delete = |rule: &Vec<u8>| Message::new(libc::RTM_DELRULE, 0, rule);
-        self.batch(rules.iter().filter(is_added).map(delete).collect(), ABSENT)
     }
 }
 
@@ -80,4 +69,3 @@ fn parse_source_rule(response: &[u8]) -> Option<SourceRule> {
 }
 
 const FRA_SRC: u16 = 2;
-const FRA_PROTOCOL: u16 = 21;

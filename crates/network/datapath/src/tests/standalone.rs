@@ -48,7 +48,7 @@ fn a_published_port_arrives_at_the_containers_own_address_from_everywhere() {
         assert_eq!(answer, "web 192.0.2.100");
         let sockets = run_in(&web, "ss -Htn");
         assert!(sockets.contains(&own.to_string()), "{sockets}");
-        assert_eq!(request(&other, (*address, 8080)).unwrap(), "web 172.17.0.3");
+        assert_eq!(request(&other, (*address, 8080)).unwrap(), "web 172.17.0.1");
         request(namespace, ([127, 0, 0, 1].into(), 8080)).unwrap();
         request(&web, (*address, 8080)).expect("from itself");
         assert_eq!(path.repair().await.unwrap(), 0);
