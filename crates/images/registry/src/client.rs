@@ -407,7 +407,7 @@ impl RegistrySession {
         if error.is_missing() && self.step != upload::PUSH_STEP {
             return RuntimeError::ImageMissing {
                 reference: self.display_name.clone(),
-                detail: format!(": the registry {} does not have it: manifest unknown", self.host),
+                detail: format!(": the registry {} does not have it", self.host),
             };
         }
         if error.is_denied() {
@@ -426,18 +426,16 @@ impl RegistrySession {
 
     fn denied(&self, message: &str) -> RuntimeError {
         if self.step == upload::PUSH_STEP {
+            let hint = "push access denied: log in as a user with write access";
             // Scripts look for Docker's words.
-            let hint = match self.credentials {
-                None => "push access denied: no basic auth credentials: log in first",
-                Some(_) => "push access denied: log in as a user with write access",
-            };
-            return refused(self.step, format!("{}: {hint} ({message})", self.display_name));
+            let cause = if self.credentials.is_none() { ": no basic auth credentials" } else { "" };
+            return refused(self.step, format!("{}: {hint} ({message}){cause}", self.display_name));
         }
         RuntimeError::ImageMissing {
             reference: self.display_name.clone(),
             detail: format!(
-                ": pull access denied for {}, repository does not exist or may require 'docker \
-                 login' ({message})",
+                ": access denied or it does not exist, log in first ({message}): pull access \
+                 denied for {}, repository does not exist or may require 'docker login'",
                 self.repository.trim_start_matches("library/")
             ),
         }

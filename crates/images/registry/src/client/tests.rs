@@ -37,7 +37,7 @@ async fn push(server: &Server) -> Result<(), RuntimeError> {
         session.put_blob(&digest, &BlobContent::Memory(blob.into()), &|_| ()).await
     };
     try_join_all(BLOBS.map(upload)).await?;
-    session.put_manifest("latest", "application/json", "{}").await
+    session.put_manifest("1", "application/json", "{}").await
 }
 
 /// Downloads the manifest, and then all blobs in parallel.
@@ -242,7 +242,7 @@ async fn a_server_that_the_registry_redirects_to_never_gets_the_login() {
         pull(&server, Some(RegistryAuth::RegistryToken("t0".into()))).await.unwrap();
         let pushing = session(&server, Some(password())).for_pushing([].into_iter());
         let blob = pushing.put_blob("sha256:1", &BlobContent::Memory("a".into()), &|_| ()).await;
-        assert!(blob.and(pushing.put_manifest("latest", "application/json", "{}").await).is_err());
+        assert!(blob.and(pushing.put_manifest("1", "application/json", "{}").await).is_err());
         let login = check_credentials(&server.address, &[Transport::Plain], &password()).await;
         assert_eq!(login.is_err(), redirected == "/v2/");
         for request in other.requests() {

@@ -554,6 +554,6 @@ fn state_removed_inside_a_container_is_restored() {
         assert_eq!(request(&from, (v4(1, 11), 80)).unwrap(), "two 10.0.1.10");
         assert_eq!(request(&from, (v6(1, 11), 80)).unwrap(), "two fd99:0:0:1::a");
         let chains = enter(&from, || NftSocket::open()?.base_chains()).unwrap();
-        assert_eq!(chains.len(), 1, "the way to the resolver");
+        assert_eq!(chains.len(), 2, "the redirects for own and for nested DNS queries");
     });
 }
