@@ -30,6 +30,8 @@ pub struct PlannerOptions {
     /// Named contexts. `docker-image://NAME` and `input:KEY` are images, all others are files.
     pub contexts: BTreeMap<String, String>,
     pub build_platform: ImagePlatform,
+    /// The other platforms whose programs can run on the build's node.
+    pub foreign_platforms: Vec<ImagePlatform>,
     pub target_platform: ImagePlatform,
     pub no_cache: StageSelection,
     /// Network of RUN steps that name none.

@@ -14,7 +14,8 @@ const EMULATORS: [(&str, &str); 7] = [
     ("loongarch64", "linux/loong64"),
 ];
 
-/// Returns the platforms that have an emulator which also works inside containers.
+/// Returns the platforms that the CPU also runs, or that have an emulator which works in
+/// containers.
 pub(crate) fn platforms() -> Vec<ImagePlatform> {
     let is_usable = |name: &str| {
         let text = std::fs::read_to_string(format!("{REGISTRATIONS}/qemu-{name}"));
@@ -22,16 +23,8 @@ pub(crate) fn platforms() -> Vec<ImagePlatform> {
         let is_fixed = |line: &str| line.starts_with("flags:") && line.contains('F');
         text.is_ok_and(|text| text.starts_with("enabled") && text.lines().any(is_fixed))
     };
-    let usable = EMULATORS.into_iter().filter(|(name, _)| is_usable(name));
-    usable
-        .filter_map(|(_, text)| ImagePlatform::parse(text, &ImagePlatform::default()).ok())
-        .collect()
-}
-
-/// Returns advice for a program that the kernel couldn't execute, if it may be a foreign one.
-pub(crate) fn hint(error: &str) -> Option<&'static str> {
-    error.contains("exec format error").then_some(
-        "To run programs of another platform, install an emulator on this node, such as the \
-         package qemu-user-static.\n",
-    )
+    let emulated = EMULATORS.into_iter().filter(|(name, _)| is_usable(name));
+    let compatible = cfg!(target_arch = "x86_64").then_some("linux/386");
+    let all = compatible.into_iter().chain(emulated.map(|(_, text)| text));
+    all.filter_map(|text| ImagePlatform::parse(text, &ImagePlatform::default()).ok()).collect()
 }

@@ -60,6 +60,7 @@ impl JobOptions {
             labels: with_prefix(job, "label:"),
             contexts: with_prefix(job, "context:").into_iter().map(context).collect(),
             build_platform: own.clone(),
+            foreign_platforms: crate::emulation::platforms(),
             target_platform,
             no_cache: match job.attrs.get("no-cache").map(String::as_str) {
                 None => StageSelection::None,

@@ -70,8 +70,7 @@ impl Solver<'_> {
             }
             Ok(BuildStepOutcome::Failed { code, .. }) => format!("exit code: {code}"),
             Err(RuntimeError::NotExecutable { message, .. }) => {
-                let hint = crate::emulation::hint(&message).unwrap_or_default();
-                vertex.log(2, format!("{message}\n{hint}"));
+                vertex.log(2, message + "\n");
                 "exit code: 1".to_owned()
             }
             Err(RuntimeError::Invalid { field: "user", problem }) => problem,

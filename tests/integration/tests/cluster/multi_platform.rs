@@ -20,11 +20,10 @@ FROM --platform=$BUILDPLATFORM scratch AS make
 COPY busybox /busybox
 RUN ["/busybox", "cp", "/proc/sys/kernel/random/uuid", "/stamp"]
 ARG TARGETARCH
+ARG NOTE
 RUN ["/busybox", "sh", "-c", "echo $TARGETARCH >/arch"]
 FROM scratch
 COPY --from=make /busybox /arch /stamp /
-ARG NOTE
-RUN --mount=from=make,target=/make ["/busybox", "true"]
 ENTRYPOINT ["/busybox", "cat"]
 "#;
     std::fs::write(dir.join("Dockerfile"), dockerfile).unwrap();

@@ -22,10 +22,12 @@ impl Planner<'_> {
     ) -> Result<(String, Change), DockerfileError> {
         let platform = ImagePlatform::from_image_config(&state.image);
         let own = &self.options.build_platform;
-        if !platform.matches_ignoring_variant(own) {
+        let mut runnable = self.options.foreign_platforms.iter().chain([own]);
+        if !runnable.any(|runnable| platform.matches_ignoring_variant(runnable)) {
             return Err(format!(
-                "this node is {own} and cannot run {platform} binaries: build on a node with that \
-                 platform, or use FROM --platform=$BUILDPLATFORM"
+                "this node is {own} and cannot run {platform} binaries: install an emulator such \
+                 as qemu-user-static, build on a node with that platform, or use FROM \
+                 --platform=$BUILDPLATFORM"
             )
             .into());
         }
