@@ -121,6 +121,10 @@ pub(crate) async fn attach_client<S>(
         let _ = writer.hang_up().await;
     }
     let _ = into.shutdown().await;
+    drop((reader, writer));
+    // Closing a socket with unread input resets it, and the client then reports a failure.
+    let mut discarded = tokio::io::sink();
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, tokio::io::copy(&mut from, &mut discarded)).await;
 }
 
 /// Detects the key sequence that detaches a client.
@@ -165,6 +169,8 @@ impl DetachKeys {
     }
 }
 
+/// How long a client may keep sending input after the end of the output.
+const DRAIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 const BUFFER_BYTES: usize = 32 * 1024;
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ mod decode;
 pub mod detach_keys;
 mod error;
 mod frame;
+mod half_close;
 mod hijack;
 mod human;
 mod limits;

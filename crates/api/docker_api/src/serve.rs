@@ -20,6 +20,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
 
 use crate::client::Transport;
+use crate::half_close::HalfClosable;
 use crate::hijack::Takeover;
 use crate::limits::{FIRST_BYTES_TIMEOUT, IDLE_MAX, KEEP_ALIVE};
 use crate::response::Body;
@@ -56,10 +57,12 @@ async fn serve_connection(mut stream: Box<dyn Transport>, answer: Handler) -> io
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a request");
     let (head, is_http2) =
         timeout(FIRST_BYTES_TIMEOUT, sniff_protocol(&mut stream)).await.map_err(late)??;
-    let stream = TokioIo::new(PeekedStream { head, stream });
+    let (stream, pending) = HalfClosable::new(PeekedStream { head, stream });
+    let stream = TokioIo::new(stream);
     let (takeovers, mut requested) = tokio::sync::mpsc::channel::<Takeover>(1);
     let service = service_fn(move |request: Request<Incoming>| {
         let takeovers = takeovers.clone();
+        let pending = (!is_http2).then(|| pending.clone());
         // HTTP/2 can close a single stream, so it needs no draining.
         let rest = (request.version() != Version::HTTP_2).then(UnreadBody::default);
         let responded = answer(match &rest {
@@ -75,7 +78,10 @@ async fn serve_connection(mut stream: Box<dyn Transport>, answer: Handler) -> io
             if let Some(rest) = rest.filter(|_| response.status().as_u16() >= 200) {
                 rest.drain().await;
             }
-            Ok::<_, Infallible>(response)
+            Ok::<_, Infallible>(match pending {
+                Some(pending) => response.map(|body| pending.until_sent(body)),
+                None => response,
+            })
         }
     });
     let served = if is_http2 {

@@ -64,7 +64,7 @@ use local_volumes::VolumeStore;
 pub use local_volumes::{Volume, VolumeDirError, VolumeMark};
 use parking_lot::{Mutex, RwLock};
 use registry::RegistryClient;
-pub use registry::{RemoteImage, SearchResult, http_client};
+pub use registry::{RemoteImage, SearchResult, http_client, is_missing_download};
 use shim::cgroup::Cgroups;
 pub use shim::proto::{AttachOptions, HealthReport};
 use tokio::sync::OwnedMutexGuard;
@@ -166,7 +166,7 @@ impl ImageUsers for ContainerTable {
 
     fn container_using(&self, image_id: &str) -> Option<images::ImageUser> {
         let all = self.all();
-        let users = all.iter().filter(|container| container.record.image_id == image_id);
+        let users = all.iter().filter(|container| container.record.uses_image(image_id));
         let users = users.map(|container| images::ImageUser {
             name: container.name(),
             is_running: matches!(container.phase(), Phase::Starting | Phase::Running { .. }),

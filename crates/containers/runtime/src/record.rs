@@ -71,9 +71,18 @@ pub(crate) struct StandaloneRecord {
     pub(crate) shell: Vec<String>,
     /// The layers of its image and of mounted images, lowest first, by the requested image name.
     pub(crate) images: BTreeMap<String, Vec<String>>,
+    /// The IDs of mounted images, which can't be removed without force.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) mounted_images: Vec<String>,
 }
 
 impl ContainerRecord {
+    /// `true` if the container was created from the image, or mounts it.
+    pub(crate) fn uses_image(&self, id: &str) -> bool {
+        let is_mounted = |own: &StandaloneRecord| own.mounted_images.iter().any(|it| it == id);
+        self.image_id == id || self.standalone().is_some_and(is_mounted)
+    }
+
     /// Reads the record in a container's directory. `None` means that the directory is a leftover.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, RuntimeError> {
         let step = "cannot read the containers";

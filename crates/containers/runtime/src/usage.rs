@@ -20,6 +20,8 @@ pub struct ContainerUsage {
     pub cpu_ns: u64,
     pub user_ns: u64,
     pub kernel_ns: u64,
+    /// The CPU time on each CPU, which only cgroup v1 counts.
+    pub per_cpu_ns: Vec<u64>,
     /// The CPU time of the whole node, including idle time.
     pub node_ns: u64,
     /// CPU quota periods: the total, how many were throttled, and the time spent throttled.
@@ -127,6 +129,7 @@ impl CgroupDirs {
         let cpu = |name: &str| cpu.get(name).copied().unwrap_or_default();
         ContainerUsage {
             cpu_ns: self.number("cpuacct.usage"),
+            per_cpu_ns: self.text("cpuacct.usage_percpu").split(' ').flat_map(str::parse).collect(),
             user_ns: ticks("user"),
             kernel_ns: ticks("system"),
             periods: (cpu("nr_periods"), cpu("nr_throttled"), cpu("throttled_time")),

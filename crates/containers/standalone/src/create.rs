@@ -87,12 +87,9 @@ impl Supervisor {
         host.mounts.iter().try_for_each(check_bind_source)?;
         for point in mounts.iter_mut().filter(|point| point.mount.kind == MountKind::Bind) {
             let data_dir = &self.runtime().options().data_dir;
-            let default = runtime::default_propagation(&point.mount.source, data_dir);
             let options = point.mount.bind.get_or_insert_default();
-            if options.propagation.is_empty()
-                && !options.read_only_force_recursive
-                && default != "rprivate"
-            {
+            let default = runtime::default_propagation(&point.mount.source, options, data_dir);
+            if options.propagation.is_empty() && default != "rprivate" {
                 default.clone_into(&mut options.propagation);
             }
         }
@@ -199,11 +196,7 @@ impl Supervisor {
             })?;
             if self.get(&other.id).is_some_and(|other| other.settings().host.network_mode == "host")
             {
-                return Err(invalid(
-                    "conflicting options: host type networking can't be used with links. This \
-                     would result in undefined behavior"
-                        .to_owned(),
-                ));
+                return Err(invalid(format!("conflicting options: host {}", request::NO_LINKS)));
             }
             settings.links.push(ContainerLink { container: other.id, alias: alias.to_owned() });
         }

@@ -181,13 +181,12 @@ fn check_network_mode(config: &ContainerCreateConfig, host: &HostConfig) -> Resu
     let is_named = !config.hostname.is_empty();
     let has_links = !host.links.is_empty();
     let publishes = host.publish_all_ports || !host.port_bindings.is_empty();
-    let links = "type networking can't be used with links. This would result in undefined behavior";
     let exposes = !config.exposed_ports.is_empty();
     let conflict = check_rules(&[
         (is_shared && is_named, "hostname and the network mode"),
         (host.uts_mode == "host" && is_named, "hostname and the UTS mode"),
-        (host.network_mode == "host" && has_links, &format!("host {links}")),
-        (is_shared && has_links, &format!("container {links}")),
+        (host.network_mode == "host" && has_links, &format!("host {NO_LINKS}")),
+        (is_shared && has_links, &format!("container {NO_LINKS}")),
         (is_shared && !host.dns.is_empty(), "dns and the network mode"),
         (
             is_shared && !host.extra_hosts.is_empty(),
@@ -284,6 +283,9 @@ fn check_as_task(host: &HostConfig) -> Result<(), Fault> {
     checked.map_err(|fault| if fault.field == "--log-opt" { invalid(fault.message) } else { fault })
 }
 
+/// Docker's error, after the name of the network mode.
+pub(crate) const NO_LINKS: &str =
+    "type networking can't be used with links. This would result in undefined behavior";
 /// One year, which is longer than any useful grace period.
 const GRACE_SECONDS_MAX: u64 = 365 * 86_400;
 /// Maximum length of a DNS name.

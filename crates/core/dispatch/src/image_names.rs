@@ -11,7 +11,7 @@ use types::{
 
 use crate::images::reports_image;
 
-/// A user has given a name to an image on `node`. Only name, ID, origin and architecture are read
+/// A user has given a name to an image on `node`. Only name, ID, origin and platforms are read
 /// from the report.
 ///
 /// # Errors
@@ -21,6 +21,7 @@ pub fn decide_name(
     node: &Node,
     reported: SharedImage,
 ) -> Result<Option<SharedImage>, Fault> {
+    let reported = with_stored_id(view, reported);
     let role = naming_role(view, node);
     if role == NodeRole::Worker {
         // Loading one archive on every node is common, and changes nothing.
@@ -48,6 +49,15 @@ pub fn decide_name(
     }))
 }
 
+/// A node reports a multi-platform image under the ID of its own variant, which is all that
+/// managers below format level 4 can store.
+fn with_stored_id(view: &Snapshot, reported: SharedImage) -> SharedImage {
+    match view.format_level() >= limits::IMAGE_INDEX_LEVEL {
+        true => SharedImage { id: reported.pinned_id().to_owned(), ..reported },
+        false => SharedImage { index: None, ..reported },
+    }
+}
+
 /// A node offers a name from before it joined, or from before a restore. The cluster's name stays,
 /// unless the offer is a build that the backup file is too old to know.
 ///
@@ -58,6 +68,7 @@ pub fn decide_offer(
     node: &Node,
     reported: SharedImage,
 ) -> Result<Option<SharedImage>, Fault> {
+    let reported = with_stored_id(view, reported);
     let version = reported.version;
     let is_from_before_restore =
         view.restore_info().is_some_and(|restored| (1..restored.index).contains(&version));
@@ -80,7 +91,7 @@ pub fn decide_offer(
 /// hold stays. That is no error, because nodes of format 3 would repeat the report forever.
 #[must_use]
 pub fn decide_withdrawal(view: &Snapshot, node: &Node, key: &ImageKey) -> Option<SharedImage> {
-    let known = view.image_named(&key.0).filter(|known| known.id == key.1)?;
+    let known = view.image_named(&key.0).filter(|known| known.has_image(&key.1))?;
     let is_allowed =
         naming_role(view, node) == NodeRole::Manager || is_held_by_worker(view, known, node.id);
     is_allowed.then(|| SharedImage { is_current: false, ..(**known).clone() })
@@ -98,7 +109,7 @@ pub fn decide_prune(
 ) -> Result<Vec<SharedImage>, Fault> {
     let is_alone = view.nodes().nth(1).is_none();
     let mut changed = Vec::new();
-    for image in view.images().filter(|image| image.id == id) {
+    for image in view.images().filter(|image| image.has_image(id)) {
         let mut image = (**image).clone();
         if is_alone && !is_named_by_service(view, &image) {
             changed.push(SharedImage { is_current: false, ..image });
@@ -142,7 +153,11 @@ fn kept_images(view: &Snapshot) -> impl Iterator<Item = ImageName> {
 #[must_use]
 pub fn is_image_needed(view: &Snapshot, id: &str, names: &[String]) -> bool {
     kept_images(view).any(|wanted| match &wanted.digest {
-        Some(digest) => digest == id || wanted.pinned().is_some_and(|name| names.contains(&name)),
+        Some(digest) => {
+            digest == id
+                || wanted.pinned().is_some_and(|name| names.contains(&name))
+                || view.images().any(|image| image.id == *digest && image.has_image(id))
+        }
         None => names.contains(&wanted.to_string()),
     })
 }
@@ -179,7 +194,7 @@ fn check_worker_name(view: &Snapshot, worker: NodeId, new: &SharedImage) -> Resu
             });
         }
         // Pinned references are looked up by ID, so the records of one ID have to agree.
-        if image.id == new.id && image.architecture != new.architecture {
+        if image.id == new.id && new.index.is_none() && image.architecture != new.architecture {
             return Err(rejection(
                 "the cluster already has this image with a different architecture",
             ));

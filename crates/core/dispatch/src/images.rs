@@ -84,8 +84,8 @@ fn replica_rank(
     node: &Node,
     kept: Option<&BTreeSet<&str>>,
 ) -> (bool, bool, usize) {
-    let has_it =
-        reports_image(node, &image.id) || kept.is_some_and(|kept| kept.contains(&*image.id));
+    let has_it = image.image_ids().any(|id| reports_image(node, id))
+        || kept.is_some_and(|kept| kept.contains(&*image.id));
     let may_run = node.is_schedulable() && image.runs_on(&node.description.platform.architecture);
     (!has_it, !may_run, kept.map_or(0, BTreeSet::len))
 }
@@ -102,7 +102,8 @@ pub fn may_fetch(view: &Snapshot, node: NodeId, image: &str) -> bool {
     let mut names = tasks.filter_map(|task| {
         ImageName::parse(&view.revision(task.service, task.revision)?.spec.container.image).ok()
     });
-    view.images().any(|shared| shared.id == image) || names.any(|name| name.to_string() == image)
+    view.images().any(|shared| shared.has_image(image))
+        || names.any(|name| name.to_string() == image)
 }
 
 /// The node to fetch an image from.
@@ -141,7 +142,7 @@ impl ImageTransfers {
         waited: Millis,
         is_usable: impl Fn(NodeId) -> bool,
     ) -> ImageSource {
-        let records: Vec<_> = view.images().filter(|shared| shared.id == image).collect();
+        let records: Vec<_> = view.images().filter(|shared| shared.has_image(image)).collect();
         let is_origin = |node: &&Arc<Node>| records.iter().any(|shared| shared.node == node.id);
         let is_verifiable = image.starts_with("sha256:") || image.contains('@');
         let is_trusted = |node: &Node| is_verifiable || node.role == NodeRole::Manager;
@@ -220,6 +221,7 @@ mod tests {
             named_by: Some(NodeRole::Manager),
             version: 1,
             pruned_by: Vec::new(),
+            index: None,
         };
         apply(&mut view, ChangeAuthor::Api, Change::SetImage(Box::new(image)));
         decide_images(&view)

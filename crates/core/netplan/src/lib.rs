@@ -128,6 +128,17 @@ pub mod set {
     pub const CLOSED: &str = "closed";
     pub const MASKED: &str = "masked";
     pub const WITHIN: &str = "within";
+    /// The bridges in gateway mode `routed`, and those in `nat-unprotected`.
+    pub const ROUTED4: &str = "routed4";
+    pub const ROUTED6: &str = "routed6";
+    pub const UNPROTECTED4: &str = "unprotected4";
+    pub const UNPROTECTED6: &str = "unprotected6";
+    /// The addresses and ports of containers on bridges that are published on all addresses.
+    pub const DIRECT4: &str = "direct4";
+    pub const DIRECT6: &str = "direct6";
+    /// Map a bridge to the host address that its outbound traffic comes from.
+    pub const OUTBOUND4: &str = "outbound4";
+    pub const OUTBOUND6: &str = "outbound6";
     /// Shoal's VXLAN network identifiers.
     pub const VNIS: &str = "vnis";
     /// The VNIs of encrypted networks, which the host neither accepts nor sends in the clear.

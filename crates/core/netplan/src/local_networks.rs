@@ -4,11 +4,13 @@
 //! Two local networks never overlap, and a chosen subnet overlaps none of the host's routes.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use ipnet::{IpNet, Ipv6Net};
 use types::daemon::AddressPool;
 use types::{
-    ErrorCode, Fault, IpFamily, LocalNetwork, NetworkDriver, NetworkSpec, Subnet, nets_overlap,
+    ErrorCode, Fault, GatewayMode, IpFamily, LocalNetwork, NetworkDriver, NetworkSpec, Subnet,
+    nets_overlap,
 };
 
 use crate::element_keys::KeyBuilder;
@@ -23,6 +25,28 @@ pub struct BridgePolicy {
     pub masquerades: bool,
     /// No traffic leaves or enters the network.
     pub internal: bool,
+    pub v4: FamilyPolicy,
+    pub v6: FamilyPolicy,
+}
+
+/// The part of a bridge's policy that can differ between IPv4 and IPv6.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FamilyPolicy {
+    pub mode: GatewayMode,
+    /// The source address for outbound traffic, instead of the one that the host would choose.
+    pub outbound: Option<IpAddr>,
+}
+
+impl BridgePolicy {
+    #[must_use]
+    pub fn of(network: &LocalNetwork) -> Self {
+        let masquerades = network.masquerades();
+        let [v4, v6] = IpFamily::ALL.map(|family| FamilyPolicy {
+            mode: network.gateway_mode(family),
+            outbound: network.outbound_address(family).filter(|_| masquerades),
+        });
+        Self { masquerades, internal: network.spec.internal, v4, v6 }
+    }
 }
 
 /// The networks and routes that a new network must not overlap.
@@ -175,7 +199,20 @@ fn sync_bridges(
         .keys()
         .map(|link| (KeyBuilder::new().link(link).link(link).finish(), ElementValue::Member))
         .collect();
+    let outbound = |address: fn(&BridgePolicy) -> Option<IpAddr>| -> Elements {
+        let element = |(link, bridge): (&String, &BridgePolicy)| {
+            let value = KeyBuilder::new().address(address(bridge)?).finish();
+            Some((KeyBuilder::new().link(link).finish(), ElementValue::Bytes(value)))
+        };
+        bridges.iter().filter_map(element).collect()
+    };
     for (set, elements) in [
+        (set::ROUTED4, members(&|bridge| bridge.v4.mode == GatewayMode::Routed)),
+        (set::ROUTED6, members(&|bridge| bridge.v6.mode == GatewayMode::Routed)),
+        (set::UNPROTECTED4, members(&|bridge| bridge.v4.mode == GatewayMode::NatUnprotected)),
+        (set::UNPROTECTED6, members(&|bridge| bridge.v6.mode == GatewayMode::NatUnprotected)),
+        (set::OUTBOUND4, outbound(|bridge| bridge.v4.outbound)),
+        (set::OUTBOUND6, outbound(|bridge| bridge.v6.outbound)),
         (set::BRIDGES, members(&|_| true)),
         (set::CLOSED, members(&|bridge| bridge.internal)),
         (set::MASKED, members(&|bridge| bridge.masquerades)),

@@ -176,10 +176,22 @@ fn forward_to_bridges(
     wanted: &mut DesiredState,
     changes: &mut StateChanges,
 ) {
-    let sets = [set::BRIDGED4, set::BRIDGED6, set::BRIDGED_AT4, set::BRIDGED_AT6];
+    let sets = [
+        set::BRIDGED4,
+        set::BRIDGED6,
+        set::BRIDGED_AT4,
+        set::BRIDGED_AT6,
+        set::DIRECT4,
+        set::DIRECT6,
+    ];
     let mut maps = BTreeMap::from(sets.map(|set| (set, Elements::new())));
     for (binding, (end, target)) in ports {
         for to in end.addresses() {
+            if binding.address.is_none() {
+                let direct = if to.is_ipv4() { set::DIRECT4 } else { set::DIRECT6 };
+                let key = KeyBuilder::new().address(to).protocol(binding.protocol).port(*target);
+                maps.entry(direct).or_default().insert(key.finish(), ElementValue::Member);
+            }
             let (set, key) = match (binding.address, to) {
                 (None, IpAddr::V4(_)) => (set::BRIDGED4, KeyBuilder::new()),
                 (None, IpAddr::V6(_)) => (set::BRIDGED6, KeyBuilder::new()),

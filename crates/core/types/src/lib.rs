@@ -21,6 +21,7 @@ mod fault;
 mod generic_resources;
 mod history;
 mod ids;
+mod image_index;
 mod image_name;
 mod json;
 pub mod labels;
@@ -78,8 +79,9 @@ pub use fault::{ErrorCode, Fault};
 pub use generic_resources::GenericResources;
 pub use history::{DeployMark, FileRevisions, ServiceHistory, ServiceVersion, VersionCause};
 pub use ids::{ClusterId, NetworkId, NodeId, SecretOrConfigId, ServiceId, TaskId, VolumeId};
+pub use image_index::{ImageIndex, ImageVariant};
 pub use image_name::ImageName;
-pub use local_network::{LocalNetwork, local_option};
+pub use local_network::{GatewayMode, LocalNetwork, local_option};
 pub use log_address::{LogAddress, REMOTE_LOG_DRIVERS};
 pub use network::{
     Attachment, EndpointMode, HostPort, IpFamily, IpamPool, Network, NetworkConnection,

@@ -78,6 +78,8 @@ pub const WORKER_IMAGES_MAX: usize = SHARED_IMAGES_MAX / 2;
 pub const IMAGES_PER_WORKER_MAX: usize = 1_000;
 /// The first format level that records whether a manager or a worker named an image.
 pub const IMAGE_TRUST_LEVEL: u32 = 4;
+/// From this level on, the record of a shared image lists its variants for all platforms.
+pub const IMAGE_INDEX_LEVEL: u32 = 4;
 /// The first format level that records a volume's loss guard and the state of its backups.
 pub const VOLUME_SAFETY_LEVEL: u32 = 4;
 /// The first format level that stores version histories and lets users start a job's run.

@@ -23,6 +23,33 @@ pub struct LocalNetwork {
     pub swarm: bool,
 }
 
+/// How a bridge's addresses of one family relate to the network around the host.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum GatewayMode {
+    /// Outbound traffic uses the host's address, and only published ports are reachable.
+    #[default]
+    Nat,
+    /// The same, but hosts with a route to the subnet reach every port.
+    NatUnprotected,
+    /// There is no NAT. Hosts with a route to the subnet reach the published ports.
+    Routed,
+    /// The host has no address on the bridge. This is for internal networks only.
+    Isolated,
+}
+
+impl GatewayMode {
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        match name {
+            "nat" => Some(Self::Nat),
+            "nat-unprotected" => Some(Self::NatUnprotected),
+            "routed" => Some(Self::Routed),
+            "isolated" => Some(Self::Isolated),
+            _ => None,
+        }
+    }
+}
+
 /// Docker's option names for local networks.
 pub mod local_option {
     pub const BRIDGE_NAME: &str = "com.docker.network.bridge.name";
@@ -30,7 +57,13 @@ pub mod local_option {
     pub const ENABLE_ICC: &str = "com.docker.network.bridge.enable_icc";
     pub const HOST_BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";
     pub const ENABLE_IPV6: &str = "com.docker.network.enable_ipv6";
+    pub const ENABLE_IPV4: &str = "com.docker.network.enable_ipv4";
     pub const GATEWAY_MODE: &str = "com.docker.network.bridge.gateway_mode_ipv4";
+    pub const GATEWAY_MODE_V6: &str = "com.docker.network.bridge.gateway_mode_ipv6";
+    pub const INHIBIT_IPV4: &str = "com.docker.network.bridge.inhibit_ipv4";
+    pub const HOST_IPV4: &str = "com.docker.network.host_ipv4";
+    pub const HOST_IPV6: &str = "com.docker.network.host_ipv6";
+    pub const INTERFACE_PREFIX: &str = "com.docker.network.container_iface_prefix";
     pub const DEFAULT_BRIDGE: &str = "com.docker.network.bridge.default_bridge";
     pub const PARENT: &str = "parent";
     pub const MACVLAN_MODE: &str = "macvlan_mode";
@@ -91,6 +124,40 @@ impl LocalNetwork {
     #[must_use]
     pub fn host_binding(&self) -> Option<IpAddr> {
         self.option(local_option::HOST_BINDING)?.parse().ok()
+    }
+
+    #[must_use]
+    pub fn gateway_mode(&self, family: IpFamily) -> GatewayMode {
+        let key = match family {
+            IpFamily::V4 => local_option::GATEWAY_MODE,
+            IpFamily::V6 => local_option::GATEWAY_MODE_V6,
+        };
+        self.option(key).and_then(GatewayMode::from_name).unwrap_or_default()
+    }
+
+    /// `true` if the host puts the gateway's address on the bridge. Otherwise the gateway is
+    /// another machine, or there is none.
+    #[must_use]
+    pub fn is_host_the_gateway(&self, family: IpFamily) -> bool {
+        let is_inhibited =
+            family == IpFamily::V4 && self.option(local_option::INHIBIT_IPV4) == Some("true");
+        !is_inhibited && self.gateway_mode(family) != GatewayMode::Isolated
+    }
+
+    /// The host address that outbound traffic comes from, if the user has chosen one.
+    #[must_use]
+    pub fn outbound_address(&self, family: IpFamily) -> Option<IpAddr> {
+        let key = match family {
+            IpFamily::V4 => local_option::HOST_IPV4,
+            IpFamily::V6 => local_option::HOST_IPV6,
+        };
+        self.option(key)?.parse().ok()
+    }
+
+    /// How the names of containers' interfaces begin, if not with `eth`.
+    #[must_use]
+    pub fn interface_prefix(&self) -> Option<&str> {
+        self.option(local_option::INTERFACE_PREFIX)
     }
 
     /// The parent interface on the host.

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ImageName, NodeId, NodeRole, Platform};
+use crate::{ImageIndex, ImageName, NodeId, NodeRole, Platform};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImageOrigin {
@@ -21,7 +21,8 @@ pub type ImageKey = (String, String);
 pub struct SharedImage {
     /// Whole, with its tag.
     pub name: String,
-    /// Digest of the configuration. Services pin it: there is no manifest without a registry.
+    /// The digest of the configuration. For a multi-platform image, the managers store the ID of
+    /// the index here, and each node replaces it with the ID of its own variant.
     pub id: String,
     pub origin: ImageOrigin,
     pub architecture: String,
@@ -38,6 +39,8 @@ pub struct SharedImage {
     pub version: u64,
     /// Nodes that have pruned their copy, and so are not asked to keep one again.
     pub pruned_by: Vec<NodeId>,
+    /// The variants of a multi-platform image. Always `None` below format level 4.
+    pub index: Option<ImageIndex>,
 }
 
 impl SharedImage {
@@ -56,14 +59,51 @@ impl SharedImage {
     #[must_use]
     pub fn matches_reference(&self, reference: &ImageName) -> bool {
         match &reference.digest {
-            Some(digest) => *digest == self.id,
+            Some(digest) => digest == self.pinned_id(),
             None => self.is_current && reference.to_string() == self.name,
         }
     }
 
+    /// The digest that services pin, since there is no manifest without a registry.
+    #[must_use]
+    pub fn pinned_id(&self) -> &str {
+        self.index.as_ref().map_or(&self.id, ImageIndex::id)
+    }
+
+    /// The IDs of all images that a replica has to store.
+    pub fn image_ids(&self) -> impl Iterator<Item = &str> {
+        let variants = self.index.iter().flat_map(ImageIndex::variants);
+        let single = self.index.is_none().then_some(self.id.as_str());
+        variants.map(|variant| variant.id.as_str()).chain(single)
+    }
+
+    /// `true` if `id` is this image or one of its variants.
+    #[must_use]
+    pub fn has_image(&self, id: &str) -> bool {
+        self.image_ids().any(|own| own == id)
+    }
+
     #[must_use]
     pub fn runs_on(&self, architecture: &str) -> bool {
-        Platform::normalize_architecture(architecture)
-            == Platform::normalize_architecture(&self.architecture)
+        match &self.index {
+            Some(index) => index.variant_for(architecture).is_some(),
+            None => {
+                Platform::normalize_architecture(architecture)
+                    == Platform::normalize_architecture(&self.architecture)
+            }
+        }
+    }
+
+    /// Returns the record with the ID of the variant that a node of this architecture uses. A node
+    /// that can run none of them gets the first.
+    #[must_use]
+    pub fn for_architecture(mut self, architecture: &str) -> Self {
+        if let Some(index) = &self.index
+            && let Some(variant) = index.variant_for(architecture).or(index.variants().first())
+        {
+            self.id.clone_from(&variant.id);
+            self.architecture.clone_from(&variant.platform.architecture);
+        }
+        self
     }
 }

@@ -78,7 +78,7 @@ impl Ledger {
     pub(crate) fn is_ending(&self, record: &SharedImage) -> bool {
         let replaces = |own: &OwnName| {
             let is_offered = !self.local.contains_key(&record.name);
-            own.id != record.id
+            !record.has_image(&own.id)
                 && (own.claim == Claim::Named || is_offered && own.version > record.version)
         };
         self.own.get(&record.name).is_some_and(replaces) || self.withdrawn.contains(&record.key())
@@ -122,13 +122,13 @@ impl Ledger {
     /// Saves the facts from the table that this node still needs after the records are gone.
     pub(crate) fn learn(&mut self, table: &SharedImages) {
         for (name, own) in self.own.iter_mut().filter(|(_, own)| own.claim == Claim::Announced) {
-            if let Some(record) = table.records.get(&(name.clone(), own.id.clone())) {
+            if let Some(record) = table.find(&(name.clone(), own.id.clone())) {
                 own.version = record.version;
             }
         }
         let copies = || self.received.iter().chain(&self.received_earlier);
         let is_from_worker =
-            |key: &&ImageKey| table.records.get(*key).is_some_and(SharedImage::is_from_worker);
+            |key: &&ImageKey| table.find(key).is_some_and(SharedImage::is_from_worker);
         self.from_workers.extend(copies().filter(is_from_worker).map(|key| key.1.clone()));
         let ids: BTreeSet<&String> = copies().map(|key| &key.1).collect();
         self.from_workers.retain(|id| ids.contains(id));

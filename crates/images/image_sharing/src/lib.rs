@@ -104,7 +104,15 @@ impl ImageSharing {
     /// ID, so a record alone does not expose an image that may have needed a login.
     pub fn is_shared(&self, image: &ImageRecord) -> bool {
         let ledger = self.ledger.read();
-        !is_from_registry(image) && !ledger.pulled.contains(&image.id) || ledger.knows(&image.id)
+        let is_local =
+            |image: &ImageRecord| !is_from_registry(image) && !ledger.pulled.contains(&image.id);
+        // A variant has no digest of its own, so it counts as pulled if its index does.
+        let holders = self.runtime.images().holders_of(&image.id);
+        let is_in_shared_index =
+            |holder: &ImageRecord| is_local(holder) || ledger.knows(&holder.id);
+        ledger.knows(&image.id)
+            || holders.iter().any(is_in_shared_index)
+            || holders.is_empty() && is_local(image)
     }
 
     /// Drops the cluster's records when this node leaves the cluster.
@@ -152,6 +160,16 @@ impl ImageSharing {
         self.shared_image(reference).filter(|record| record.runs_on(&self.architecture))
     }
 
+    /// Returns the reference under which this node stores an image. A digest that pins a shared
+    /// multi-platform image becomes the ID of this node's variant.
+    pub fn local_reference(&self, reference: &str) -> String {
+        let record = || self.runnable_image(reference).filter(|record| record.index.is_some());
+        match reference.split_once('@').and_then(|(name, _)| Some((name, record()?))) {
+            Some((name, record)) => format!("{name}@{}", record.id),
+            None => reference.to_owned(),
+        }
+    }
+
     /// Fetches the image if the reference means one that was built or loaded on another node.
     /// Everything else is left to the client, which pulls with its user's login.
     pub async fn provide_image(&self, reference: &str) -> Result<(), Fault> {
@@ -197,6 +215,7 @@ impl ImageSharing {
             Some(record) if self.record_wins(&record, reference, login).await? => record,
             _ => return self.untag_copy_from_worker(reference).await.map(|()| false),
         };
+        let reference = &self.local_reference(reference);
         if self.runtime.find_image(reference).await?.is_some_and(|local| local.id == record.id) {
             return Ok(true);
         }
@@ -216,7 +235,7 @@ impl ImageSharing {
         reference: &str,
         login: Option<RegistryAuth>,
     ) -> Result<bool, RuntimeError> {
-        let local = self.runtime.find_image(reference).await?;
+        let local = self.runtime.find_image(&self.local_reference(reference)).await?;
         let is_here = local.as_ref().is_some_and(|local| local.id == record.id);
         let is_pinned = reference.contains('@');
         if !record.is_from_worker() {
@@ -246,16 +265,17 @@ impl ImageSharing {
         &self,
         reference: &str,
         login: Option<RegistryAuth>,
-    ) -> Result<(), RuntimeError> {
+    ) -> Result<String, RuntimeError> {
         self.remember_login(reference, login.as_ref()).await;
-        let found = |it: &Self| it.runtime.images().find(reference).ok().flatten().map(|it| it.id);
+        let local = self.local_reference(reference);
+        let found = |it: &Self| it.runtime.images().find(&local).ok().flatten().map(|it| it.id);
         let known = found(self);
         let before = self.image_ids();
         self.fetch_for_task(reference, login).await?;
         if found(self) != known {
-            self.note_fetched(reference, &before).await;
+            self.note_fetched(&local, &before).await;
         }
-        Ok(())
+        Ok(local)
     }
 
     async fn fetch_for_task(
@@ -320,6 +340,7 @@ impl ImageSharing {
         let sharing = Arc::clone(self);
         ImageLinks {
             table: self.table.clone(),
+            architecture: self.architecture.clone(),
             provider: Arc::new(move |reference, login| {
                 let sharing = Arc::clone(&sharing);
                 Box::pin(async move { sharing.provide_for_task(&reference, login).await })

@@ -10,7 +10,10 @@ use agent::SharedImages;
 use interfaces::runtime::{ContainerBackend, RuntimeError};
 use tokio::sync::MutexGuard;
 use tokio::time::timeout;
-use types::{ErrorCode, Fault, ImageName, ImageOrigin, NodeId, SharedImage};
+use types::{
+    ErrorCode, Fault, ImageIndex, ImageName, ImageOrigin, ImageVariant, NodeId, Platform,
+    SharedImage,
+};
 use wire::v1::ImageKey;
 use wire::v1::image_report::Report;
 
@@ -38,7 +41,9 @@ impl ImageSharing {
         let Some(image) = self.runtime.find_image(&name).await.map_err(internal)? else {
             return Ok(());
         };
-        let known = self.shared_image(&name).filter(|known| known.id == image.id);
+        let index = self.index_of(&name)?;
+        let known = self.shared_image(&name);
+        let known = known.filter(|known| known.has_image(&image.id) && known.index == index);
         let says_as_much = |known: &SharedImage| {
             // A manager that names a worker's image vouches for it.
             known.origin == origin
@@ -114,8 +119,7 @@ impl ImageSharing {
         let own =
             self.ledger.read().own.values().find(|own| own.id == image.id).map(|own| own.origin);
         let table = self.table.borrow();
-        let reported =
-            table.iter().flat_map(|table| table.records.values()).find(|item| item.id == image.id);
+        let reported = table.as_ref().and_then(|table| table.with_image(&image.id).next());
         let origin = own.or(reported.map(|record| record.origin)).unwrap_or(ImageOrigin::Built);
         self.is_shared(image).then_some(origin)
     }
@@ -165,8 +169,7 @@ impl ImageSharing {
                     id: key.1.clone(),
                 }))
                 .await?;
-            self.wait_for_table(|table| table.records.get(key).is_none_or(|item| !item.is_current))
-                .await;
+            self.wait_for_table(|table| table.find(key).is_none_or(|item| !item.is_current)).await;
             file.change(|ledger| _ = ledger.withdrawn.remove(key)).await.map_err(internal)?;
         }
         for (name, own) in ledger.own.iter().filter(|(_, own)| own.claim != Claim::Announced) {
@@ -189,6 +192,17 @@ impl ImageSharing {
         learned.await.map(|()| rejections).map_err(internal)
     }
 
+    /// Returns the variants behind a local name, if it has several.
+    fn index_of(&self, name: &str) -> Result<Option<ImageIndex>, Fault> {
+        let variants = self.runtime.images().variants(name).map_err(internal)?;
+        let variants = variants.into_iter().map(|image| {
+            let runtime::platform::ImagePlatform { os, architecture, variant } =
+                runtime::platform::of_config(&image.config_json);
+            ImageVariant { id: image.id, platform: Platform { architecture, os, variant } }
+        });
+        ImageIndex::new(variants.collect())
+    }
+
     fn id_of_name(&self, name: &str) -> Option<String> {
         let name = ImageName::parse(name).ok()?;
         Some(self.table.borrow().as_ref()?.resolve(&name)?.id.clone())
@@ -203,7 +217,12 @@ impl ImageSharing {
     ) -> Result<Option<Fault>, Fault> {
         let image = self.runtime.find_image(name).await.map_err(internal)?;
         let Some(image) = image.filter(|image| image.id == own.id) else { return Ok(None) };
+        let index = match self.index_of(name) {
+            Ok(index) => index,
+            Err(fault) => return Ok(Some(fault)),
+        };
         let record = SharedImage {
+            index,
             name: name.to_owned(),
             id: image.id,
             origin: own.origin,
@@ -228,8 +247,10 @@ impl ImageSharing {
         let is_manager = self.is_manager();
         self.wait_for_table(|table| {
             table.resolve(&parsed).is_some_and(|item| match is_offer {
-                true => item.id == own.id || item.version >= own.version,
-                false => item.id == own.id && !(is_manager && item.is_from_worker()),
+                true => item.has_image(&own.id) || item.version >= own.version,
+                false => {
+                    item.pinned_id() == record.pinned_id() && !(is_manager && item.is_from_worker())
+                }
             })
         })
         .await;

@@ -36,7 +36,7 @@ impl ImageSharing {
         let mut released = Vec::new();
         let mut silent = BTreeSet::new();
         for id in self.runtime.images().unused_images(among, all) {
-            if spares.iter().any(|spare| spare.id == id) {
+            if spares.iter().any(|spare| spare.has_image(&id)) {
                 continue;
             }
             if !is_member || !self.may_be_shared(&id) {
@@ -81,7 +81,7 @@ impl ImageSharing {
     /// Fails if the image has to stay.
     pub async fn check_replica_removal(&self, image: &ImageRecord) -> Result<(), Fault> {
         let outlives = |record: &SharedImage| {
-            record.id == image.id
+            record.has_image(&image.id)
                 && !(image.references.contains(&record.name) && self.may_withdraw(record))
         };
         let Some(record) = self.replicas().into_iter().find(outlives) else { return Ok(()) };
@@ -97,17 +97,24 @@ impl ImageSharing {
     /// respond, so that each costs only one timeout.
     async fn has_intact_replica_elsewhere(&self, id: &str, silent: &mut BTreeSet<NodeId>) -> bool {
         let own = self.cluster.info_now().and_then(|facts| facts.node);
-        let replicas: BTreeSet<NodeId> = {
-            let table = self.table.borrow();
-            let records = table.iter().flat_map(|table| table.records.values());
-            records.filter(|item| item.id == id).flat_map(|item| item.replicas.clone()).collect()
-        };
+        let records: Vec<SharedImage> =
+            self.table.borrow().iter().flat_map(|table| table.with_image(id)).cloned().collect();
+        let replicas: BTreeSet<NodeId> =
+            records.iter().flat_map(|record| record.replicas.clone()).collect();
+        // Removing a multi-platform image removes all of its variants.
+        let ids: BTreeSet<&str> = records.iter().flat_map(SharedImage::image_ids).collect();
         for replica in replicas.into_iter().filter(|replica| Some(*replica) != own) {
             if silent.contains(&replica) {
                 continue;
             }
             let requested = Instant::now();
-            let Err(error) = self.verify_copy_on(replica, id).await else { return true };
+            let verified = async {
+                for id in &ids {
+                    self.verify_copy_on(replica, id).await?;
+                }
+                std::io::Result::Ok(())
+            };
+            let Err(error) = verified.await else { return true };
             tracing::info!(
                 image = id,
                 node.id = %replica,
@@ -126,6 +133,6 @@ impl ImageSharing {
     pub(crate) fn may_be_shared(&self, id: &str) -> bool {
         let table = self.table.borrow();
         self.ledger.read().knows(id)
-            || table.iter().flat_map(|table| table.records.keys()).any(|key| key.1 == id)
+            || table.iter().any(|table| table.with_image(id).next().is_some())
     }
 }

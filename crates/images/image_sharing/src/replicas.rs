@@ -40,7 +40,9 @@ impl ImageSharing {
         let ledger = self.ledger.read();
         let table = self.table.borrow();
         let is_own = |record: &SharedImage| {
-            ledger.own.get(&record.name).is_some_and(|own| own.id == record.id)
+            // Another node's image may have the same variant for this node, but differ in the rest.
+            (record.index.is_none() || record.node == node)
+                && ledger.own.get(&record.name).is_some_and(|own| record.has_image(&own.id))
         };
         let records = table.iter().flat_map(|table| table.records.values());
         records
@@ -53,19 +55,27 @@ impl ImageSharing {
 
     async fn fetch_replicas(&self) {
         for record in self.replicas() {
-            // A user may be assigning its name to another image here right now.
-            if matches!(self.runtime.find_image(&record.id).await, Ok(Some(_))) {
-                continue;
-            }
-            let mut kept = self.fetch_shared(&record).await;
-            // A name that ranks below the registry's is applied only when it is used.
-            if kept.is_ok() && record.origin == ImageOrigin::Built && !record.is_from_worker() {
-                kept = self.take_name(&record).await;
-            }
-            if let Err(error) = kept {
+            if let Err(error) = self.fetch_replica(&record).await {
                 tracing::debug!(image = record.name, %error, "cannot replicate an image yet");
             }
         }
+    }
+
+    /// A replica stores the variants for all platforms, so that the image survives its origin.
+    async fn fetch_replica(&self, record: &SharedImage) -> Result<(), RuntimeError> {
+        for id in record.image_ids().filter(|id| *id != record.id) {
+            self.fetch_shared(&SharedImage { id: id.to_owned(), ..record.clone() }).await?;
+        }
+        // A user may be assigning its name to another image here right now.
+        if matches!(self.runtime.find_image(&record.id).await, Ok(Some(_))) {
+            return Ok(());
+        }
+        self.fetch_shared(record).await?;
+        // A name that ranks below the registry's is applied only when it is used.
+        if record.origin == ImageOrigin::Built && !record.is_from_worker() {
+            self.take_name(record).await?;
+        }
+        Ok(())
     }
 
     pub(crate) async fn fetch_shared(&self, record: &SharedImage) -> Result<(), RuntimeError> {
@@ -113,7 +123,7 @@ impl ImageSharing {
             let table = self.table.borrow();
             table
                 .as_ref()
-                .is_some_and(|table| Some(table.epoch) == epoch && !table.records.contains_key(key))
+                .is_some_and(|table| Some(table.epoch) == epoch && table.find(key).is_none())
         };
         self.untag_ended_names().await;
         let mut gone = Vec::new();
@@ -161,12 +171,8 @@ impl ImageSharing {
         let image = self.runtime.find_image(id).await?;
         let Some(image) = image.filter(|image| !is_from_registry(image)) else { return Ok(true) };
         let has_other_names = image.references.iter().any(|other| other != name);
-        let is_needed = self
-            .table
-            .borrow()
-            .iter()
-            .flat_map(|table| table.records.keys())
-            .any(|key| key.1 == *id);
+        let is_needed =
+            self.table.borrow().iter().any(|table| table.with_image(id).next().is_some());
         let reference = match (image.references.contains(name), has_other_names) {
             (false, true) => return Ok(true),
             (_, false) if is_needed => return Ok(false),

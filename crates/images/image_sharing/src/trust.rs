@@ -33,7 +33,7 @@ impl ImageSharing {
     /// A warning for a user who is about to run this node's copy of another worker's image.
     pub async fn worker_image_warning(&self, reference: &str) -> Option<String> {
         let record = self.shared_image(reference)?;
-        let image = self.runtime.find_image(reference).await.ok()??;
+        let image = self.runtime.find_image(&self.local_reference(reference)).await.ok()??;
         let worker = match self.cluster.cluster_state() {
             Some(state) => state.node_name(record.node),
             None => record.node.to_string(),
@@ -53,8 +53,8 @@ impl ImageSharing {
     pub(crate) fn is_copy_from_worker(&self, image: &ImageRecord) -> bool {
         let ledger = self.ledger.read();
         let table = self.table.borrow();
-        let all = table.iter().flat_map(|table| table.records.values());
-        let records: Vec<&SharedImage> = all.filter(|record| record.id == image.id).collect();
+        let records: Vec<&SharedImage> =
+            table.iter().flat_map(|table| table.with_image(&image.id)).collect();
         let is_from_worker = ledger.from_workers.contains(&image.id)
             || records.iter().any(|record| ledger.is_copy(&record.key()));
         is_from_worker

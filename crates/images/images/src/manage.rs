@@ -27,6 +27,12 @@ impl ImageStore {
         Ok(self.inner.disk.variants_of(reference)?.iter().map(StoredImage::to_record).collect())
     }
 
+    /// Returns the multi-platform images that have the image with this ID as another variant.
+    #[must_use]
+    pub fn holders_of(&self, id: &str) -> Vec<ImageRecord> {
+        self.inner.disk.holders_of(id).iter().map(StoredImage::to_record).collect()
+    }
+
     /// Removes a name, and the image with its last name. Returns the lines that Docker prints.
     pub fn remove_image<'a>(
         &'a self,

@@ -26,6 +26,17 @@ pub fn http_client(server: &Url) -> Result<reqwest::Client, RuntimeError> {
     Ok(Connection::new(server.authority(), transport)?.upload_client)
 }
 
+fn status_problem(status: reqwest::StatusCode) -> String {
+    format!("the server returned {status}")
+}
+
+/// `true` if a download failed because the server doesn't have the file.
+#[must_use]
+pub fn is_missing_download(error: &RuntimeError) -> bool {
+    let missing = status_problem(reqwest::StatusCode::NOT_FOUND);
+    matches!(error, RuntimeError::Failed { problem, .. } if *problem == missing)
+}
+
 impl RegistryClient {
     /// Streams the file at `url`. A URL without a scheme uses HTTP.
     pub fn download<'a>(&'a self, url: &'a str) -> BoxFuture<'a, Result<Body, RuntimeError>> {
@@ -77,7 +88,7 @@ impl RegistryClient {
             let response = redirect::send(url, follow, get).await;
             let response = response.map_err(|error| failed(step, &error))?;
             if !response.status().is_success() {
-                return Err(refused(step, format!("the server returned {}", response.status())));
+                return Err(refused(step, status_problem(response.status())));
             }
             let modified = response.headers().get(header::LAST_MODIFIED);
             let modified =

@@ -254,7 +254,7 @@ impl DataPathState {
             ];
             self.host.route.batch(all, &[])?;
         }
-        for subnet in &network.subnets {
+        for subnet in network.subnets.iter().filter(|it| network.is_host_the_gateway(it.family())) {
             let Ok(net) = IpNet::new(subnet.gateway, subnet.net.prefix_len()) else { continue };
             if !addresses.contains(&(index, net)) {
                 differs = true;
@@ -355,11 +355,7 @@ impl DataPathState {
             .local
             .values()
             .filter(|network| network.spec.driver == NetworkDriver::Bridge)
-            .map(|network| {
-                let internal = network.spec.internal;
-                let bridge = BridgePolicy { masquerades: network.masquerades(), internal };
-                (self.local_device(network), bridge)
-            })
+            .map(|network| (self.local_device(network), BridgePolicy::of(network)))
             .collect();
         let changes = self.planner.set_bridges(bridges);
         self.apply_changes(changes, &BTreeSet::new())?;

@@ -13,8 +13,9 @@ use types::{ImageKey, ImageName, SharedImage};
 use wire::v1;
 
 /// Resolves a task's image reference on this node, and fetches it from a registry or a peer.
+/// Returns the reference that the image has on this node.
 pub type ImageProvider = Arc<
-    dyn Fn(String, Option<RegistryAuth>) -> BoxFuture<'static, Result<(), RuntimeError>>
+    dyn Fn(String, Option<RegistryAuth>) -> BoxFuture<'static, Result<String, RuntimeError>>
         + Send
         + Sync,
 >;
@@ -24,15 +25,34 @@ pub struct ImageLinks {
     /// `None` until a manager has sent it.
     pub table: watch::Sender<Option<SharedImages>>,
     pub provider: ImageProvider,
+    /// This node's CPU architecture, which selects among the variants of an image.
+    pub architecture: String,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct SharedImages {
     pub epoch: u64,
+    /// The keys are the managers'. The records have the IDs of this node's variants.
     pub records: BTreeMap<ImageKey, SharedImage>,
 }
 
 impl SharedImages {
+    /// Returns the record that gives this name to the local image with this ID. Several
+    /// multi-platform images can share a variant, in which case the current one comes first.
+    #[must_use]
+    pub fn find(&self, (name, id): &ImageKey) -> Option<&SharedImage> {
+        let later = self.records.range((name.clone(), String::new())..).map(|(_, image)| image);
+        later
+            .take_while(|image| image.name == *name)
+            .filter(|image| image.has_image(id))
+            .max_by_key(|image| image.is_current)
+    }
+
+    /// Returns the records that include the image with this ID.
+    pub fn with_image<'a>(&'a self, id: &'a str) -> impl Iterator<Item = &'a SharedImage> {
+        self.records.values().filter(move |image| image.has_image(id))
+    }
+
     /// If several records have a pinned ID, a manager's comes first.
     #[must_use]
     pub fn resolve(&self, reference: &ImageName) -> Option<&SharedImage> {
@@ -57,7 +77,9 @@ pub(crate) fn apply_update(links: Option<&ImageLinks>, message: v1::SharedImages
             table.records.remove(&(key.name, key.id));
         }
         let changed = message.changed.into_iter().flat_map(SharedImage::try_from);
-        table.records.extend(changed.map(|image| (image.key(), image)));
+        for image in changed {
+            table.records.insert(image.key(), image.for_architecture(&links.architecture));
+        }
     });
 }
 

@@ -288,13 +288,14 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             });
         }
         let (image, attached) = tokio::join!(self.image(), self.attach());
-        image?;
+        let image = image?;
         let attached = attached?;
         self.wait_for_volumes().await;
         let hostname = &self.network.container.hostname;
         let task = &self.identity;
         let spec = &self.spec;
-        let config = container_config(task, spec, hostname, &self.claims, attached.clone());
+        let mut config = container_config(task, spec, hostname, &self.claims, attached.clone());
+        config.spec.image = image;
         self.node.runtime.create(&config).await?;
         Ok(attached)
     }
@@ -320,14 +321,14 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         self.node.network.attach(&self.network.container).await
     }
 
-    /// Fetches the image unless this node has it.
-    async fn image(&self) -> Result<(), RuntimeError> {
-        let reference = &self.spec.container.image;
+    /// Fetches the image unless this node has it, and returns its reference on this node.
+    async fn image(&self) -> Result<String, RuntimeError> {
+        let reference = self.spec.container.image.clone();
         let login = secrets::login(self.identity.service, &self.secrets.borrow());
         match &self.node.images {
-            Some(links) => (links.provider)(reference.clone(), login).await,
-            None if self.node.runtime.find_image(reference).await?.is_some() => Ok(()),
-            None => crate::pull(&self.node.runtime, reference, login).await,
+            Some(links) => (links.provider)(reference, login).await,
+            None if self.node.runtime.find_image(&reference).await?.is_some() => Ok(reference),
+            None => crate::pull(&self.node.runtime, &reference, login).await.map(|()| reference),
         }
     }
 

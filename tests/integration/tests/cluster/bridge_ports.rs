@@ -40,6 +40,7 @@ fn published_ports_arrive_on_the_only_interface_and_the_host_is_the_gateway() {
     let host = lab.host(1);
     idle(host, "--name web -p 8080:80");
     serve(host, "web");
+    assert_eq!(host.run("port web 80").unwrap(), "0.0.0.0:8080\n[::]:8080\n");
     assert_eq!(script(host, "web", "ls /sys/class/net | grep -e eth -e mesh").unwrap(), "eth0\n");
     for own in ["127.0.0.1", "[::1]", host.address()] {
         assert_eq!(seen_from(host, own).unwrap(), "172.17.0.1", "{own}");
@@ -59,6 +60,58 @@ fn published_ports_arrive_on_the_only_interface_and_the_host_is_the_gateway() {
     assert!(script(host, "stranger", "grep 172.17.0.1 /etc/hosts").unwrap().contains("gate"));
     assert!(script(host, "stranger", "nc -w 1 172.17.0.2 80").is_err(), "only the host's port");
     assert!(script(host, "prisoner", &format!("nc -w 1 {} 8080", host.address())).is_err());
+}
+
+#[test]
+fn gateway_modes_decide_what_a_routed_neighbour_reaches_and_sees() {
+    let mut lab = workstation();
+    lab.add_client().unwrap();
+    let host = lab.host(1);
+    let client = lab.client();
+    let shell = |on: &Host, line: String| on.inside("sh", &["-c", &line]).unwrap().ok().unwrap();
+    shell(client, format!("ip route add 10.77.0.0/16 via {}", host.address()));
+    let bridge = "-o com.docker.network.bridge";
+    let networks = [
+        ("nat", "-o com.docker.network.host_ipv4=10.77.9.9".to_owned()),
+        ("routed", format!("{bridge}.gateway_mode_ipv4=routed")),
+        ("open", format!("{bridge}.gateway_mode_ipv4=nat-unprotected")),
+    ];
+    shell(host, "ip address add 10.77.9.9/32 dev lo".to_owned());
+    for (at, (name, options)) in networks.iter().enumerate() {
+        host.run(&format!("network create --subnet 10.77.{at}.0/30 {options} {name}")).unwrap();
+        idle(host, &format!("--name {name} --network {name} -p 80"));
+        serve(host, name);
+        script(host, name, "httpd -p 0.0.0.0:81").unwrap();
+    }
+    let reaches = |address: &str, port: &str| {
+        client.inside("/bin/busybox", &["nc", "-w", "1", address, port, "-e", "/bin/true"]).unwrap()
+    };
+    let reached = ["10.77.0.2", "10.77.1.2", "10.77.2.2"]
+        .map(|address| ["80", "81"].map(|port| reaches(address, port).ok().is_ok()));
+    assert_eq!(reached, [[false, false], [true, false], [true, true]]);
+
+    let listen = || Ok(std::net::TcpListener::bind("0.0.0.0:70")?);
+    let listener = integration::in_namespace(&client.netns(), listen).unwrap();
+    for (name, source) in [("nat", "10.77.9.9"), ("routed", "10.77.1.2"), ("open", host.address())]
+    {
+        script(host, name, &format!("nc -w 5 {} 70 -e /bin/busybox true", client.address()))
+            .unwrap();
+        assert_eq!(listener.accept().unwrap().1.ip().to_string(), source);
+    }
+}
+
+#[test]
+fn a_bridge_can_leave_the_gateway_to_another_machine_and_name_its_interfaces() {
+    let lab = workstation();
+    let host = lab.host(1);
+    let options = "-o com.docker.network.bridge.inhibit_ipv4=1 \
+                   -o com.docker.network.container_iface_prefix=lan";
+    host.run(&format!("network create --subnet 169.254.170.0/24 {options} own")).unwrap();
+    idle(host, "--name first --network own");
+    idle(host, "--name second --network own --add-host *.test:192.0.2.1");
+    script(host, "second", "ping -c 1 -W 5 -I lan0 first && grep -F '*.test' /etc/hosts").unwrap();
+    let addresses = host.inside("ip", &["-o", "-4", "address"]).unwrap().ok().unwrap();
+    assert!(!addresses.contains("169.254.170."), "{addresses}");
 }
 
 #[test]

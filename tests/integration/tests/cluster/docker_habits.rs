@@ -136,3 +136,55 @@ fn input_arrives_without_an_upgrade_and_over_a_websocket() {
     stream.read_exact(&mut frame).unwrap();
     assert_eq!(&frame, b"\x82\x03hi\n");
 }
+
+#[test]
+fn a_mounted_image_is_in_use_and_a_prune_keeps_only_the_names_that_containers_use() {
+    let lab = workstation();
+    let host = lab.host(1);
+    host.run(&format!("create --name plain {IMAGE}")).unwrap();
+    host.run("commit plain data").unwrap();
+    idle(host, "--name db --mount type=image,src=data,dst=/data");
+    assert!(rejection(host, "rmi data").contains("container db is using"));
+    host.run(&format!("tag {IMAGE} unused")).unwrap();
+    let pruned = host.run("image prune -af").unwrap().to_lowercase();
+    assert!(pruned.contains("untagged: unused:latest") && !pruned.contains("sha256"), "{pruned}");
+    assert_eq!(host.run("images --format {{.Repository}}").unwrap().lines().count(), 2);
+
+    idle(host, "--name app --link db:store");
+    assert_eq!(host.run("container inspect -f {{.Name}} app/store").unwrap(), "/db\n");
+}
+
+#[test]
+fn input_that_the_process_leaves_unread_does_not_reset_the_connection() {
+    let lab = workstation();
+    let host = lab.host(1);
+    host.run(&format!("run -di --name app {BUSYBOX} {IMAGE} head -n 1")).unwrap();
+    let request =
+        "POST /containers/app/attach?stream=1&stdin=1&stdout=1 HTTP/1.1\r\nHost: x\r\n\r\n";
+    let (_, mut stream) = raw_request(host, request.as_bytes());
+    stream.get_mut().write_all("line\n".repeat(1 << 20).as_bytes()).unwrap();
+    let mut output = Vec::new();
+    stream.read_to_end(&mut output).unwrap();
+    assert!(output.ends_with(b"line\n"), "{output:?}");
+}
+
+#[test]
+fn a_service_on_the_hosts_network_is_created_as_dockers_cli_does_it() {
+    let lab = workstation();
+    let host = lab.host(1);
+    host.run(&format!("swarm init --advertise-addr {}", host.address())).unwrap();
+    let request = b"GET /networks/host?scope=swarm HTTP/1.0\r\n\r\n";
+    let (_, body) = raw_request(host, request);
+    let network: serde_json::Value = serde_json::from_reader(body).unwrap();
+    let id = network["Id"].as_str().unwrap();
+    let options =
+        "-p mode=host,published=80,target=80 --mount src=data,dst=/data,volume-nocopy=true";
+    host.run(&format!("service create --name web --network {id} {options} {IMAGE}")).unwrap();
+    integration::wait_until("an answer", integration::SHORT, || {
+        host.whoami(host.port_v4(80)).map(|_| true)
+    })
+    .unwrap();
+    let task = host.run("ps -q").unwrap();
+    let mounts = host.run(&format!("inspect {}", task.trim())).unwrap();
+    assert!(mounts.contains("\"NoCopy\": true"), "{mounts}");
+}

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use integration::{Host, Registry};
+use integration::{Host, Lab, Registry, SHORT, wait_until};
 
 use crate::docker_habits::workstation;
 
@@ -91,4 +91,39 @@ fn a_registry_cache_has_every_stage_and_a_push_by_digest_writes_no_tag() {
     let digest = log.split_once(&format!("{remote}@")).expect(&log).1;
     host.run(&format!("run --rm {remote}@{digest:.71} /arch")).unwrap();
     assert!(host.attempt(&format!("pull {remote}")).unwrap().failure().is_ok());
+}
+
+/// A daemon with the 32-bit personality reports the architecture `i686`.
+#[test]
+fn each_node_of_a_mixed_cluster_gets_its_variant_also_after_the_builder_has_lost_it() {
+    let lab = Lab::new(3).unwrap();
+    let [manager, replica, late] = lab.hosts() else { unreachable!() };
+    late.set_wrapper_command(&["setarch", "i686"]);
+    for host in lab.hosts() {
+        host.start().unwrap();
+    }
+    manager.run(&format!("swarm init --advertise-addr {}", manager.address())).unwrap();
+    replica.join(manager, "worker").unwrap();
+    let dir = context(manager);
+    manager
+        .run(&format!("build --platform linux/amd64,linux/386 -t app {}", dir.display()))
+        .unwrap();
+    wait_until("both variants on the replica", SHORT, || {
+        Ok(replica.run("images -aq")?.lines().count() == 2)
+    })
+    .unwrap();
+    manager.run("image prune -af").unwrap();
+    replica.run("image prune -af").unwrap();
+    assert_eq!(manager.run("images -aq").unwrap(), "");
+
+    late.join(manager, "worker").unwrap();
+    manager.run("service create --name job --mode global-job app /arch").unwrap();
+    let pinned = manager.run("service inspect -f {{.Spec.TaskTemplate.ContainerSpec.Image}} job");
+    let pinned = pinned.unwrap();
+    assert!(pinned.contains("@sha256:"), "{pinned}");
+    for (host, expected) in [(manager, "amd64\n"), (replica, "amd64\n"), (late, "386\n")] {
+        let container = host.run("ps -aq").unwrap();
+        assert_eq!(host.run(&format!("logs {}", container.trim())).unwrap(), expected);
+    }
+    assert_eq!(late.run(&format!("run --rm {} /arch", pinned.trim())).unwrap(), "386\n");
 }

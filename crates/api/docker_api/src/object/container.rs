@@ -79,6 +79,18 @@ pub fn add_settings(shown: &mut Value, spec: &TaskSpec) {
             shown[part][*name] = (*value).clone();
         }
     }
+    let requested = container["Mounts"].as_array().map_or(&[][..], Vec::as_slice);
+    let mounts = shown.pointer_mut("/HostConfig/Mounts").and_then(Value::as_array_mut);
+    for mount in mounts.into_iter().flatten() {
+        let Some(own) = requested.iter().find(|own| own["Target"] == mount["Target"]) else {
+            continue;
+        };
+        for name in ["BindOptions", "VolumeOptions", "TmpfsOptions"] {
+            if !own[name].is_null() {
+                mount[name] = own[name].clone();
+            }
+        }
+    }
     shown["HostConfig"]["Privileged"] = json!(spec.container.host.privileged);
     shown["HostConfig"]["LogConfig"] = json!({ "Type": kind, "Config": driver.options });
 }

@@ -91,9 +91,19 @@ impl CreateRequest {
         fill_nulls(&mut body, "/NetworkingConfig/EndpointsConfig", &json!({}));
         fill_nulls(&mut body, "/HostConfig/PortBindings", &json!([]));
         fill_nulls(&mut body, "/HostConfig/Tmpfs", &json!(""));
+        for name in ["CapAdd", "CapDrop"] {
+            wrap_in_list(body.get_mut("HostConfig").and_then(|host| host.get_mut(name)));
+        }
         let Parts { host_config: host, networking_config } = decode_value(body.clone())?;
         let endpoints = networking_config.endpoints_config;
         Ok(Self { config: ContainerCreateConfig::parse(body)?, host, endpoints })
+    }
+}
+
+/// Docker takes a single string for some lists.
+fn wrap_in_list(value: Option<&mut Value>) {
+    if let Some(word) = value.filter(|value| value.is_string()) {
+        *word = json!([word.take()]);
     }
 }
 
@@ -154,9 +164,7 @@ impl ContainerCreateConfig {
         fill_nulls(&mut body, "/Volumes", &json!({}));
         fill_nulls(&mut body, "/Labels", &json!(""));
         for name in ["Cmd", "Entrypoint", "Shell"] {
-            if let Some(word) = body.get_mut(name).filter(|value| value.is_string()) {
-                *word = json!([word.take()]);
-            }
+            wrap_in_list(body.get_mut(name));
         }
         decode_value(body)
     }
@@ -344,12 +352,13 @@ mod tests {
     fn loose_forms_are_read_as_go_reads_them() {
         let request = CreateRequest::parse(json!({
             "image": "a", "Cmd": "true", "Entrypoint": [], "ExposedPorts": { "80/tcp": null },
-            "HostConfig": { "dns": [], "Binds": null },
+            "HostConfig": { "dns": [], "Binds": null, "CapAdd": "NET_ADMIN" },
             "NetworkingConfig": { "EndpointsConfig": { "back": null } },
         }));
         let CreateRequest { config, host, endpoints } = request.unwrap();
         assert_eq!((config.image.as_str(), config.command()), ("a", vec!["true".to_owned()]));
         assert!(config.exposed_ports.contains_key("80/tcp") && endpoints.contains_key("back"));
+        assert_eq!(*host.cap_add, ["NET_ADMIN"]);
         let shown = json!(host);
         assert_eq!((&shown["Dns"], &shown["Binds"]), (&json!([]), &Value::Null));
         let wrong = CreateRequest::parse(json!({ "HostConfig": { "Memory": "1g" } }));

@@ -12,6 +12,7 @@ mod log;
 mod monitoring;
 mod network;
 mod network_check;
+mod network_options;
 mod node;
 mod resource;
 mod secret_or_config;

@@ -299,10 +299,6 @@ impl NetworkRequest {
             );
             return Err(Fault::invalid("--ipam-driver", message));
         }
-        if let Some(name) = ipam.options.iter().flatten().map(|(name, _)| name).next() {
-            let message = format!("unknown option {name}: the default IPAM driver has no options");
-            return Err(Fault::invalid("--ipam-opt", message));
-        }
         if self.enable_ipv4 == Some(false) && !self.enable_ipv6.unwrap_or(false) && of_cluster {
             // Docker's message, which here applies to networks without IPv6.
             let message = "IPv4 cannot be disabled in a Swarm scoped network without IPv6";
@@ -435,7 +431,6 @@ mod tests {
         for (text, field) in [
             (r#"{"Driver":"weave"}"#, "--driver"),
             (r#"{"IPAM":{"Driver":"dhcp"}}"#, "--ipam-driver"),
-            (r#"{"IPAM":{"Options":{"a":"b"}}}"#, "--ipam-opt"),
             (r#"{"Driver":"overlay","EnableIPv4":false}"#, "--ipv4"),
             (r#"{"IPAM":{"Config":[{"Subnet":"10.0.0.0"}]}}"#, "--subnet"),
             (r#"{"IPAM":{"Config":[{"AuxiliaryAddresses":{"a":"x"}}]}}"#, "--aux-address"),

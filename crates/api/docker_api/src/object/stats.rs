@@ -64,6 +64,8 @@ pub struct Cpu {
 #[serde(default)]
 pub struct CpuUsage {
     pub total_usage: u64,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub percpu_usage: Vec<u64>,
     pub usage_in_kernelmode: u64,
     pub usage_in_usermode: u64,
 }

@@ -1,13 +1,19 @@
 //! Conversions of shared image records.
 
-use types::{Fault, ImageOrigin, NodeRole, SharedImage};
+use types::{Fault, ImageIndex, ImageOrigin, ImageVariant, NodeRole, SharedImage};
 
 use super::{id, ids, malformed};
 use crate::{id_bytes, v1};
 
 impl From<&SharedImage> for v1::SharedImage {
     fn from(image: &SharedImage) -> Self {
+        let variants = image.index.iter().flat_map(ImageIndex::variants);
+        let variants = variants.map(|variant| v1::ImageVariant {
+            id: variant.id.clone(),
+            platform: Some((&variant.platform).into()),
+        });
         Self {
+            variants: variants.collect(),
             name: image.name.clone(),
             id: image.id.clone(),
             built: image.origin == ImageOrigin::Built,
@@ -26,7 +32,12 @@ impl TryFrom<v1::SharedImage> for SharedImage {
     type Error = Fault;
 
     fn try_from(image: v1::SharedImage) -> Result<Self, Fault> {
+        let variants = image.variants.into_iter().map(|variant| ImageVariant {
+            id: variant.id,
+            platform: variant.platform.unwrap_or_default().into(),
+        });
         Ok(Self {
+            index: ImageIndex::new(variants.collect())?,
             name: image.name,
             id: image.id,
             origin: if image.built { ImageOrigin::Built } else { ImageOrigin::Loaded },

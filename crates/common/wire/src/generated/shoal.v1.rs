@@ -1283,7 +1283,7 @@ pub struct Error {
     pub hint: ::prost::alloc::string::String,
 }
 /// An image that was built or loaded on a node, under one of its names.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SharedImage {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
@@ -1307,6 +1307,16 @@ pub struct SharedImage {
     pub version: u64,
     #[prost(bytes = "bytes", repeated, tag = "10")]
     pub pruned_by: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// empty unless the image has several platforms
+    #[prost(message, repeated, tag = "11")]
+    pub variants: ::prost::alloc::vec::Vec<ImageVariant>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImageVariant {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub platform: ::core::option::Option<Platform>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImageKey {
@@ -5066,14 +5076,14 @@ pub struct SharedImages {
     #[prost(message, repeated, tag = "4")]
     pub removed: ::prost::alloc::vec::Vec<ImageKey>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ImageReport {
     #[prost(oneof = "image_report::Report", tags = "1, 2, 3, 4, 5, 6")]
     pub report: ::core::option::Option<image_report::Report>,
 }
 /// Nested message and enum types in `ImageReport`.
 pub mod image_report {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Report {
         #[prost(message, tag = "1")]
         Named(super::SharedImage),

@@ -317,6 +317,14 @@ fn unknown_fields_are_errors() {
 }
 
 pub(super) fn image() -> types::SharedImage {
+    let variant = |digits: &str, architecture: &str| types::ImageVariant {
+        id: format!("sha256:{}", digits.repeat(32)),
+        platform: types::Platform {
+            architecture: architecture.into(),
+            os: "linux".into(),
+            variant: "v1".into(),
+        },
+    };
     types::SharedImage {
         name: "docker.io/my/app:latest".into(),
         id: format!("sha256:{}", "ab".repeat(32)),
@@ -328,6 +336,8 @@ pub(super) fn image() -> types::SharedImage {
         named_by: Some(types::NodeRole::Worker),
         version: 7,
         pruned_by: vec![node_id("a")],
+        index: types::ImageIndex::new(vec![variant("cd", "amd64"), variant("ef", "arm64")])
+            .unwrap(),
     }
 }
 

@@ -136,9 +136,7 @@ impl MountPlan {
             return Err(invalid("--mount", problem));
         }
         let propagation = match options.propagation.as_str() {
-            // A mount that the host adds later would arrive writable.
-            "" if options.read_only_force_recursive => "rprivate",
-            "" => default_propagation(&mount.source, &sources.data_dir()),
+            "" => default_propagation(&mount.source, options, &sources.data_dir()),
             word => word,
         };
         if propagation.ends_with("shared") {
@@ -194,8 +192,13 @@ impl MountPlan {
 /// Returns the propagation of a bind mount that doesn't set one. A mount of the data directory
 /// follows the host's unmounts, or it would keep the file systems of removed containers busy.
 #[must_use]
-pub fn default_propagation(source: &str, data_dir: &Path) -> &'static str {
-    if data_dir.starts_with(source) { "rslave" } else { "rprivate" }
+pub fn default_propagation(source: &str, options: &BindOptions, data_dir: &Path) -> &'static str {
+    // With a recursively read-only mount, one that the host adds later would arrive writable.
+    if data_dir.starts_with(source) && !options.read_only_force_recursive {
+        "rslave"
+    } else {
+        "rprivate"
+    }
 }
 
 fn split_options(text: &str) -> Vec<String> {

@@ -175,8 +175,11 @@ fn standalone_record(
 ) -> Result<StandaloneRecord, RuntimeError> {
     let spec = &config.container.spec;
     let mut images = BTreeMap::from([(image.id.clone(), image.layers.clone())]);
+    let mut mounted_images = Vec::new();
     for mount in spec.mounts.iter().filter(|mount| mount.kind == MountKind::Image) {
-        images.insert(mount.source.clone(), inner.images.get(&mount.source)?.layers);
+        let mounted = inner.images.get(&mount.source)?;
+        images.insert(mount.source.clone(), mounted.layers);
+        mounted_images.push(mounted.id);
     }
     let defaults = ImageConfig::parse(image.config_json.as_bytes())?.config;
     Ok(StandaloneRecord {
@@ -186,6 +189,7 @@ fn standalone_record(
         shares_ipc: !matches!(spec.host.ipc_mode.as_str(), "" | "private" | "none"),
         shell: defaults.and_then(|defaults| defaults.shell).unwrap_or_default(),
         images,
+        mounted_images,
     })
 }
 

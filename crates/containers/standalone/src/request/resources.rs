@@ -62,9 +62,10 @@ fn check_values(host: &mut HostConfig, features: &HostFeatures) -> Result<Vec<St
     check_cpu(host, parse_cpuset(&features.cpus).map_or(1, |all| all.len()))?;
     check_cpuset(("cpus", "CPUs"), &host.cpuset_cpus, &features.cpus)?;
     check_cpuset(("mems", "memory nodes"), &host.cpuset_mems, &features.mems)?;
+    let warnings = drop_unsupported(host, features);
     let is_weight = matches!(host.blkio_weight, 0 | 10..=1_000);
     check_rules(&[(!is_weight, "Range of blkio weight is from 10 to 1000")])?;
-    Ok(drop_unsupported(host, features))
+    Ok(warnings)
 }
 
 fn check_memory(host: &HostConfig) -> Result<(), Fault> {

@@ -25,6 +25,7 @@ fn report(name: &str, digit: char) -> SharedImage {
         named_by: Some(NodeRole::Manager),
         version: 0,
         pruned_by: Vec::new(),
+        index: None,
     }
 }
 

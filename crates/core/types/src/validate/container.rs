@@ -48,7 +48,7 @@ impl ContainerSpec {
         validate_text("--user", &self.user)?;
         validate_signal(&self.stop_signal)?;
         validate_duration("--stop-grace-period", self.stop_grace())?;
-        network::validate_extra_hosts(&self.hosts)?;
+        network::validate_extra_hosts(&self.hosts, level)?;
         self.dns.as_ref().map_or(Ok(()), network::validate_dns)?;
         self.validate_format_level(level)?;
         validate_mounts(&self.mounts)?;

@@ -1,14 +1,17 @@
 //! Validates the spec of a local network. Each driver accepts only its own options.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::network::{
-    is_interface_name, operator_fields_error, validate_config_from, validate_mtu, validate_pools,
+    LOCAL_SUBNETS, is_interface_name, operator_fields_error, validate_config_from, validate_mtu,
+    validate_pools,
 };
 use super::validate_labels;
 use crate::local_option as option;
-use crate::{ErrorCode, Fault, IpFamily, NetworkDriver, NetworkId, NetworkSpec, Subnet};
+use crate::{
+    ErrorCode, Fault, GatewayMode, IpFamily, NetworkDriver, NetworkId, NetworkSpec, Subnet,
+};
 
 const NAME_BYTES_MAX: usize = 255;
 
@@ -116,7 +119,7 @@ fn validate_complete(spec: &NetworkSpec) -> Result<(), Fault> {
         return Err(Fault::invalid("--ipv4", "IPv4 or IPv6 must be enabled"));
     }
     validate_options(&without_local_options(spec)?)?;
-    validate_pools(spec)?;
+    validate_pools(spec, &LOCAL_SUBNETS)?;
     for family in IpFamily::ALL {
         if spec.pools_of(family).count() > 1 {
             let message = format!("{driver} network can have at most one {} subnet", family.name());
@@ -138,7 +141,17 @@ fn without_local_options(spec: &NetworkSpec) -> Result<NetworkSpec, Fault> {
         let (is_valid, expected) = match key.as_str() {
             option::HOST_BINDING => (value.parse::<IpAddr>().is_ok(), "must be an IP address"),
             option::ENABLE_IPV6 => (spec.ipv6 || value != "true", "use --ipv6 instead"),
-            option::GATEWAY_MODE => (value == "nat", "only nat is supported"),
+            option::ENABLE_IPV4 => (spec.ipv4 == (value == "true"), "use --ipv4 instead"),
+            option::GATEWAY_MODE | option::GATEWAY_MODE_V6 => match GatewayMode::from_name(value) {
+                Some(GatewayMode::Isolated) => (spec.internal, "needs --internal"),
+                mode => (mode.is_some(), "must be nat, nat-unprotected, routed or isolated"),
+            },
+            option::INHIBIT_IPV4 => (value == "true" || value == "false", "must be true or false"),
+            option::HOST_IPV4 => (value.parse::<Ipv4Addr>().is_ok(), "must be an IPv4 address"),
+            option::HOST_IPV6 => (value.parse::<Ipv6Addr>().is_ok(), "must be an IPv6 address"),
+            option::INTERFACE_PREFIX => {
+                (is_interface_prefix(value), "must be 1 to 12 letters, digits, - or _")
+            }
             option::DEFAULT_BRIDGE => (value == "false", "the default network is always `bridge`"),
             // These belong to other drivers, and the user expects them to have an effect.
             option::PARENT | "encrypted" => continue,
@@ -151,6 +164,12 @@ fn without_local_options(spec: &NetworkSpec) -> Result<NetworkSpec, Fault> {
         rest.options.remove(key);
     }
     Ok(rest)
+}
+
+/// Leaves room for a number of three digits.
+fn is_interface_prefix(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    (1..=12).contains(&text.len()) && text.bytes().all(is_allowed)
 }
 
 fn known_options(driver: NetworkDriver) -> &'static [&'static str] {
@@ -248,7 +267,10 @@ mod tests {
             (Bridge, (option::ENABLE_ICC, "yes"), "true, false"),
             (Bridge, (option::BRIDGE_NAME, "much-too-long-a-name"), "interface"),
             (Bridge, (option::HOST_BINDING, "localhost"), "an IP address"),
-            (Bridge, (option::GATEWAY_MODE, "isolated"), "only nat"),
+            (Bridge, (option::GATEWAY_MODE, "isolated"), "needs --internal"),
+            (Bridge, (option::GATEWAY_MODE_V6, "open"), "nat, nat-unprotected, routed"),
+            (Bridge, (option::HOST_IPV4, "::1"), "an IPv4 address"),
+            (Bridge, (option::INTERFACE_PREFIX, "a b"), "letters"),
             (Macvlan, ("parnet", "eth0"), "unknown option"),
             (Bridge, (NetworkSpec::MTU, "9"), "between"),
             (Macvlan, (option::MACVLAN_MODE, "source"), "bridge, private, vepa, passthru"),

@@ -19,6 +19,9 @@ pub(super) fn validate_log_driver(driver: &LogDriver, level: u32) -> Result<(), 
         if known.contains(&key) || driver.name != "none" && COMMON_OPTIONS.contains(&key) {
             continue;
         }
+        if level >= 4 && CACHE_OPTIONS.contains(&key) {
+            continue;
+        }
         let is_newer = newer.contains(&key) || COMMON_OPTIONS_LEVEL_3.contains(&key);
         if !is_newer || driver.name == "none" {
             let message = format!("unknown log opt '{key}' for {} log driver", driver.name);
@@ -57,6 +60,9 @@ fn validate_buffer_options(driver: &LogDriver) -> Result<(), Fault> {
 const COMMON_OPTIONS: [&str; 4] = ["mode", "labels", "env", "tag"];
 /// Accepted from format level 3 on.
 const COMMON_OPTIONS_LEVEL_3: [&str; 3] = ["max-buffer-size", "labels-regex", "env-regex"];
+/// Docker accepts these with every driver. They have no effect here, and need format level 4.
+const CACHE_OPTIONS: [&str; 4] =
+    ["cache-disabled", "cache-max-size", "cache-max-file", "cache-compress"];
 const FILE_OPTIONS: &[&str] = &["max-size", "max-file", "compress"];
 
 /// Each driver's name, its own options, and those added at format level 3.

@@ -26,6 +26,11 @@ const OPTIONS: [&str; 5] = [
     NetworkSpec::OVERLAP,
     NetworkSpec::DSR,
 ];
+/// From this format level on, aliases and host entries need not be valid DNS names.
+const FREE_NAMES_LEVEL: u32 = 4;
+/// From this format level on, a service on the host's network may list its ports.
+const HOST_NETWORK_PORTS_LEVEL: u32 = 4;
+
 /// The smallest VNI that a user may choose, as in Docker.
 const CHOSEN_VNI_MIN: u32 = 256;
 /// Prefix lengths that a subnet may have: room for two tasks at least.
@@ -80,7 +85,7 @@ pub fn validate_network_spec(spec: &NetworkSpec) -> Result<(), Fault> {
         return Err(Fault::invalid("--aux-address", message)
             .hint("use --ip-range to keep part of the subnet free for other hosts"));
     }
-    validate_pools(spec)
+    validate_pools(spec, &CLUSTER_SUBNETS)
 }
 
 /// Validates a cluster network that each node creates locally.
@@ -217,14 +222,14 @@ pub(super) fn validate_mtu(spec: &NetworkSpec, value: &str) -> Result<(), Fault>
     Err(Fault::invalid("--opt", message))
 }
 
-pub(super) fn validate_pools(spec: &NetworkSpec) -> Result<(), Fault> {
+pub(super) fn validate_pools(spec: &NetworkSpec, rules: &SubnetRules) -> Result<(), Fault> {
     if spec.ipam.len() > SUBNETS_PER_NETWORK_MAX {
         let message = format!("at most {SUBNETS_PER_NETWORK_MAX} subnets are allowed");
         return Err(Fault::invalid("--subnet", message));
     }
     let mut seen: Vec<IpNet> = Vec::new();
     for pool in &spec.ipam {
-        let net = validate_pool(spec, pool)?;
+        let net = validate_pool(spec, pool, rules)?;
         if let Some(other) = seen.iter().find(|other| nets_overlap(**other, net)) {
             let message = format!("subnet {net} overlaps with subnet {other} of the same network");
             return Err(Fault::invalid("--subnet", message));
@@ -234,7 +239,7 @@ pub(super) fn validate_pools(spec: &NetworkSpec) -> Result<(), Fault> {
     Ok(())
 }
 
-fn validate_pool(spec: &NetworkSpec, pool: &IpamPool) -> Result<IpNet, Fault> {
+fn validate_pool(spec: &NetworkSpec, pool: &IpamPool, rules: &SubnetRules) -> Result<IpNet, Fault> {
     let Some(net) = pool.subnet else {
         let message = "every ip-range or gateway must have a corresponding subnet";
         return Err(Fault::invalid("--subnet", message));
@@ -248,7 +253,7 @@ fn validate_pool(spec: &NetworkSpec, pool: &IpamPool) -> Result<IpNet, Fault> {
         let flag = if family == IpFamily::V6 { "--ipv6" } else { "--ipv4" };
         return bad(format!("subnet {net} needs {}: add {flag}", family.name()));
     }
-    let lengths = if family == IpFamily::V6 { PREFIX_V6 } else { PREFIX_V4 };
+    let lengths = if family == IpFamily::V6 { &rules.prefix_v6 } else { &rules.prefix_v4 };
     if !lengths.contains(&net.prefix_len()) {
         let min = lengths.start();
         let max = lengths.end();
@@ -256,6 +261,7 @@ fn validate_pool(spec: &NetworkSpec, pool: &IpamPool) -> Result<IpNet, Fault> {
     }
     if RESERVED_RANGES
         .iter()
+        .chain(rules.reserved)
         .filter_map(|text| text.parse().ok())
         .any(|other| nets_overlap(other, net))
     {
@@ -280,17 +286,28 @@ fn validate_pool(spec: &NetworkSpec, pool: &IpamPool) -> Result<IpNet, Fault> {
     Ok(net)
 }
 
-/// This host, loopback, link-local, multicast: RFC 6890.
-const RESERVED_RANGES: [&str; 8] = [
-    "0.0.0.0/8",
-    "127.0.0.0/8",
-    "169.254.0.0/16",
-    "224.0.0.0/3",
-    "::/16",
-    "fe80::/10",
-    "fec0::/10",
-    "ff00::/8",
-];
+/// This host, loopback, multicast and IPv6 link-local addresses: RFC 6890.
+const RESERVED_RANGES: [&str; 7] =
+    ["0.0.0.0/8", "127.0.0.0/8", "224.0.0.0/3", "::/16", "fe80::/10", "fec0::/10", "ff00::/8"];
+
+/// The subnets that a kind of network may have.
+pub(super) struct SubnetRules {
+    prefix_v4: std::ops::RangeInclusive<u8>,
+    prefix_v6: std::ops::RangeInclusive<u8>,
+    /// In addition to [`RESERVED_RANGES`].
+    reserved: &'static [&'static str],
+}
+
+const CLUSTER_SUBNETS: SubnetRules =
+    SubnetRules { prefix_v4: PREFIX_V4, prefix_v6: PREFIX_V6, reserved: &["169.254.0.0/16"] };
+
+/// One container is enough here. Emulators of cloud services need link-local subnets, so only the
+/// resolver for nested containers and the metadata service of the host's own cloud are kept free.
+pub(super) const LOCAL_SUBNETS: SubnetRules = SubnetRules {
+    prefix_v4: 8..=30,
+    prefix_v6: 32..=126,
+    reserved: &["169.254.0.11/32", "169.254.169.254/32"],
+};
 
 /// Validates the networks and ports of a service.
 pub(super) fn validate_service_networking(spec: &ServiceSpec, level: u32) -> Result<(), Fault> {
@@ -313,7 +330,15 @@ pub(super) fn validate_service_networking(spec: &ServiceSpec, level: u32) -> Res
             let message = format!("network {name} cannot be combined with other networks");
             return Err(Fault::invalid("--network", message));
         }
-        if own != NetworkId::BRIDGE && !spec.ports().is_empty() {
+        // On the host's network, such a port is already where the user wants it.
+        let is_in_place = |port: &PortSpec| {
+            own == NetworkId::HOST
+                && level >= HOST_NETWORK_PORTS_LEVEL
+                && port.mode == PublishMode::Host
+                && port.published == port.target
+                && port.host.is_empty()
+        };
+        if own != NetworkId::BRIDGE && !spec.ports().iter().all(is_in_place) {
             let message = format!("a port cannot be published by a service on network {name}");
             return Err(Fault::invalid("--publish", message));
         }
@@ -336,7 +361,11 @@ fn validate_attachment(
     if name.is_empty() || name.len() > DOMAIN_CHARS_MAX {
         return bad("specify a network: --network NAME or --network name=NAME,alias=OTHER".into());
     }
-    validate_aliases("--network", &network.aliases)?;
+    let is_any_name = |alias: &String| crate::is_valid_endpoint_name(alias);
+    match level >= FREE_NAMES_LEVEL && network.aliases.iter().all(is_any_name) {
+        true => validate_list("--network", &network.aliases)?,
+        false => validate_aliases("--network", &network.aliases)?,
+    }
     // Later managers keep them, as Docker does, and no driver reads them.
     if let Some(key) = network.driver_options.keys().next().filter(|_| level < 2) {
         return bad(format!(
@@ -476,14 +505,19 @@ pub(super) fn validate_dns(dns: &DnsConfig) -> Result<(), Fault> {
 }
 
 /// Lines `name:address`, where the address may be `host-gateway`.
-pub(super) fn validate_extra_hosts(hosts: &[String]) -> Result<(), Fault> {
+pub(super) fn validate_extra_hosts(hosts: &[String], level: u32) -> Result<(), Fault> {
     validate_list("--host", hosts)?;
     for line in hosts {
         validate_text("--host", line)?;
         let good = line.split_once(':').is_some_and(|(name, address)| {
             let address =
                 address.strip_prefix('[').map_or(address, |rest| rest.trim_end_matches(']'));
-            is_domain(name) && (address == "host-gateway" || address.parse::<IpAddr>().is_ok())
+            // Docker writes any name into the file. Spaces give one address several names.
+            let is_name = is_domain(name)
+                || level >= FREE_NAMES_LEVEL
+                    && name.split(' ').all(crate::is_valid_endpoint_name)
+                    && !name.contains('#');
+            is_name && (address == "host-gateway" || address.parse::<IpAddr>().is_ok())
         });
         if !good {
             let message = format!("`{line}` must be name:address or name:host-gateway");

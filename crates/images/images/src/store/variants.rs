@@ -54,6 +54,12 @@ impl DiskStore {
         self.add_images(named, images)
     }
 
+    /// Returns the multi-platform images that have the image with this ID as another variant.
+    pub(crate) fn holders_of(&self, id: &str) -> Vec<StoredImage> {
+        let holds = |image: &&StoredImage| image.variants.values().flatten().any(|it| it == id);
+        self.known().images.values().filter(holds).cloned().collect()
+    }
+
     /// Lists the images, without those that are only a variant of another.
     pub(crate) fn list_visible(&self) -> Vec<StoredImage> {
         let known = self.known();

@@ -120,7 +120,7 @@ impl DataPathState {
             let before = known.links.iter().find(|end| end.network.is_none());
             let prepared = created.and_then(|created| created.link(None));
             let mut mesh = self.plan_mesh_link(wanted.mesh, before, prepared)?;
-            mesh.interface = container::free_interface(&plan);
+            mesh.interface = container::free_interface(&plan, None);
             plan.links.push(mesh);
         }
         let mut later: Vec<LocalLink> = known.links.clone();
@@ -187,7 +187,7 @@ impl DataPathState {
                 plan.links[place] = end;
             }
             None => {
-                end.interface = container::free_interface(plan);
+                end.interface = container::free_interface(plan, None);
                 plan.links.push(end);
             }
         }

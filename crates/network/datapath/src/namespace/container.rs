@@ -312,9 +312,10 @@ impl ConnectResult {
 }
 
 /// Returns the first interface name that the container does not use.
-pub(crate) fn free_interface(container: &LocalContainer) -> String {
+pub(crate) fn free_interface(container: &LocalContainer, prefix: Option<&str>) -> String {
+    let prefix = prefix.unwrap_or("eth");
     let taken = |name: &String| container.links.iter().any(|end| end.interface == *name);
-    let mut names = (0..=container.links.len()).map(|number| format!("eth{number}"));
+    let mut names = (0..=container.links.len()).map(|number| format!("{prefix}{number}"));
     names.find(|name| !taken(name)).unwrap_or_default()
 }
 

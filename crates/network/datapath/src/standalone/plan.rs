@@ -4,6 +4,7 @@
 //! Nothing is changed in the kernel here. Existing links are kept wherever they match the request.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv6Addr;
 
@@ -31,7 +32,7 @@ impl DataPathState {
         }
         let mut plan = LocalContainer { standalone: true, ..wanted.container.clone() };
         let name = plan.names.first().unwrap_or(&wanted.id).clone();
-        name_interfaces(&mut plan, &known)?;
+        name_interfaces(&mut plan, &known, &self.local)?;
         for end in &mut plan.links {
             self.assign_link(&name, end, known.link(end.network))?;
         }
@@ -175,8 +176,12 @@ impl DataPathState {
     }
 }
 
-/// Gives each link its requested name, its current name, or the first free `ethN`.
-fn name_interfaces(plan: &mut LocalContainer, known: &LocalContainer) -> Result<(), Fault> {
+/// Gives each link its requested name, its current name, or the first free one, such as `eth0`.
+fn name_interfaces(
+    plan: &mut LocalContainer,
+    known: &LocalContainer,
+    networks: &BTreeMap<NetworkId, LocalNetwork>,
+) -> Result<(), Fault> {
     for end in plan.links.iter_mut().filter(|end| end.interface.is_empty()) {
         end.interface =
             known.link(end.network).map(|known| known.interface.clone()).unwrap_or_default();
@@ -184,7 +189,9 @@ fn name_interfaces(plan: &mut LocalContainer, known: &LocalContainer) -> Result<
     for at in 0..plan.links.len() {
         let name = plan.links[at].interface.as_str();
         if name.is_empty() {
-            plan.links[at].interface = free_interface(plan);
+            let network = plan.links[at].network.and_then(|id| networks.get(&id));
+            plan.links[at].interface =
+                free_interface(plan, network.and_then(LocalNetwork::interface_prefix));
         } else if ["lo", MESH_INTERFACE].contains(&name)
             || plan.links[..at].iter().any(|end| end.interface == name)
         {

@@ -101,10 +101,12 @@ fn services(view: &Snapshot, network: &Network) -> BTreeMap<String, NetworkServi
 }
 
 pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
-    let spec = request.json::<NetworkRequest>().await?.spec()?;
+    let mut wanted: NetworkRequest = request.json().await?;
+    let warning = wanted.normalize().join("; ");
+    let spec = wanted.spec()?;
     set_object_name(&request, &spec.name);
     let id = cluster.create_network(spec).await?.to_string();
-    Ok(docker_api::created(&json!({ "Id": id, "Warning": "" })))
+    Ok(docker_api::created(&json!({ "Id": id, "Warning": warning })))
 }
 
 pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {

@@ -9,10 +9,11 @@ use docker_api::object::{ProgressLine, familiar_name};
 use docker_api::{ApiRequest, ApiResult, Query};
 use futures::{StreamExt, TryStreamExt};
 use http_body_util::BodyExt;
+use interfaces::runtime::RuntimeError;
 use node::Node;
 use runtime::{ContainerInfo, NewImage};
 use serde_json::{Value, json};
-use types::{Fault, ImageOrigin};
+use types::{ErrorCode, Fault, ImageOrigin};
 
 use super::bare_fault;
 use super::containers::find;
@@ -88,7 +89,7 @@ pub(super) async fn import(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     }
     let archive = match source.as_str() {
         "-" => request.into_body().into_data_stream().map_err(std::io::Error::other).boxed(),
-        url => runtime.images().registry().download(url).await.map_err(|error| fault(&error))?,
+        url => runtime.images().registry().download(url).await.map_err(download_fault)?,
     };
     let image = runtime.images().import_image(archive, image).await.map_err(bare_fault)?;
     image.references.iter().for_each(|name| images::emit_with_labels(&node, "tag", &image, name));
@@ -96,6 +97,14 @@ pub(super) async fn import(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let warning = image_sharing::announce(&node, &image.references, Some(ImageOrigin::Built)).await;
     let lines = docker_api::json_lines(futures::stream::iter([ProgressLine::status(image.id)]));
     Ok(image_sharing::with_warning(lines, warning))
+}
+
+/// A URL that leads nowhere is the client's mistake, as in Docker.
+fn download_fault(error: RuntimeError) -> Fault {
+    match runtime::is_missing_download(&error) {
+        true => Fault { code: ErrorCode::NotFound, ..fault(&error) },
+        false => fault(&error),
+    }
 }
 
 /// `comment` is the name of the parameter that holds it.

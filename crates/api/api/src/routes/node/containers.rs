@@ -13,14 +13,20 @@ use docker_api::object::container_id_for_name;
 use node::Node;
 use runtime::ContainerInfo;
 
-/// Finds a container of this node by ID, name or ID prefix.
-pub(crate) fn find(node: &Node, reference: &str) -> Result<runtime::ContainerInfo, types::Fault> {
-    standalone::find(&node.runtime, reference)
-}
-
 use types::{ErrorCode, Fault};
 
 use super::system::is_running;
+
+/// Finds a container of this node by ID, name or ID prefix, or by a link's name such as `web/db`.
+pub(crate) fn find(node: &Node, reference: &str) -> Result<ContainerInfo, Fault> {
+    let linked = || {
+        let (owner, alias) = reference.trim_start_matches('/').split_once('/')?;
+        let owner = standalone::find(&node.runtime, owner).ok().filter(|it| it.name == owner)?;
+        let settings = node.containers.get(&owner.id)?.settings();
+        node.runtime.inspect(&settings.links.iter().find(|link| link.alias == alias)?.container)
+    };
+    standalone::find(&node.runtime, reference).or_else(|missing| linked().ok_or(missing))
+}
 
 /// The id that clients see: 64 digits.
 pub(crate) fn long_id(facts: &ContainerInfo) -> String {

@@ -72,13 +72,24 @@ pub(super) fn distribution(record: SharedImage) -> Option<Distribution> {
     if record.origin != ImageOrigin::Built {
         return None;
     }
-    let platform =
-        [("architecture".to_owned(), record.architecture), ("os".to_owned(), "linux".to_owned())];
-    let media_type = "application/vnd.oci.image.config.v1+json".to_owned();
-    Some(Distribution {
-        descriptor: Descriptor { media_type, digest: record.id, size: 0 },
-        platforms: vec![platform.into()],
-    })
+    let platform = |architecture: &str, variant: &str| {
+        let fields = [("architecture", architecture), ("os", "linux"), ("variant", variant)];
+        let fields = fields.into_iter().filter(|(_, value)| !value.is_empty());
+        fields.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    };
+    let (media_type, platforms) = match &record.index {
+        Some(index) => {
+            let platforms = index.variants().iter().map(|variant| &variant.platform);
+            let platforms = platforms.map(|it| platform(&it.architecture, &it.variant));
+            ("application/vnd.oci.image.index.v1+json", platforms.collect())
+        }
+        None => {
+            ("application/vnd.oci.image.config.v1+json", vec![platform(&record.architecture, "")])
+        }
+    };
+    let digest = record.pinned_id().to_owned();
+    let descriptor = Descriptor { media_type: media_type.to_owned(), digest, size: 0 };
+    Some(Distribution { descriptor, platforms })
 }
 
 /// The cluster's record of a name.
@@ -88,7 +99,7 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let record = node.image_sharing.shared_image(name).ok_or_else(missing)?;
     let keepers: Vec<String> = record.replicas.iter().map(ToString::to_string).collect();
     Ok(docker_api::json(&json!({
-        "Id": record.id, "Origin": record.origin, "Keepers": keepers,
+        "Id": record.pinned_id(), "Origin": record.origin, "Keepers": keepers,
         "Node": record.node.to_string(), "NamedBy": record.named_by.map(NodeRole::name),
     })))
 }

@@ -361,7 +361,7 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let mut names = image_sharing::untagged(&lines);
     // An older image of the name says nothing about the one that the cluster has now.
     names.retain(|name| {
-        node.image_sharing.shared_image(name).is_none_or(|record| record.id == image.id)
+        node.image_sharing.shared_image(name).is_none_or(|record| record.has_image(&image.id))
     });
     image_sharing::announce(&node, &names, None).await;
     Ok(docker_api::json(&removed(&lines)))
@@ -379,13 +379,43 @@ pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     });
     let among: Vec<String> = images.into_iter().map(|image| image.id).collect();
     let pruned = node.image_sharing.prune_images(&among, !only_dangling).await;
-    let (lines, bytes) = pruned.map_err(|error| fault(&error))?;
+    let (mut lines, bytes) = pruned.map_err(|error| fault(&error))?;
+    // In a cluster, a name may be in use on another node.
+    if !only_dangling && !node.image_sharing.is_in_cluster() {
+        lines.extend(prune_names(&node, &among).await?);
+    }
     let report = json!({ "ImagesDeleted": removed(&lines), "SpaceReclaimed": bytes });
     let ids = lines.iter().filter_map(|line| line.strip_prefix("Deleted: "));
     let ids: Vec<String> = ids.map(str::to_owned).collect();
     ids.iter().for_each(|id| emit(&node, "delete", id, id));
     node.events.pruned("image", bytes);
     Ok(docker_api::pruned(&request, &ids, &report))
+}
+
+/// Removes the names of images in use that no container was created with, and returns Docker's
+/// lines. An image keeps all of its names if containers only refer to it by ID or digest.
+async fn prune_names(node: &Node, among: &[String]) -> Result<Vec<String>, Fault> {
+    let containers = node.containers.all();
+    let requested = containers.iter().flat_map(|container| {
+        let settings = container.settings();
+        let mounted = settings.mounts.iter().map(|point| &point.mount);
+        let mounted = mounted.filter(|mount| mount.kind == types::MountKind::Image);
+        let names = mounted.map(|mount| &mount.source).chain([&settings.config.image]);
+        Vec::from_iter(names.filter_map(|name| parse_name(name).ok()?.tagged()))
+    });
+    let used: std::collections::BTreeSet<String> = requested.collect();
+    let mut lines = Vec::new();
+    for image in node.runtime.images().list().iter().filter(|image| among.contains(&image.id)) {
+        if !image.references.iter().any(|name| used.contains(name)) {
+            continue;
+        }
+        for name in image.references.iter().filter(|name| !used.contains(*name)) {
+            let removed = node.runtime.remove_image(name, false).await;
+            lines.extend(removed.map_err(|error| fault(&error))?);
+            emit(node, "untag", &image.id, familiar_name(name));
+        }
+    }
+    Ok(lines)
 }
 
 pub(crate) async fn distribution(node: Arc<Node>, request: ApiRequest) -> ApiResult {

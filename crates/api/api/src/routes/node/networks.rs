@@ -171,7 +171,12 @@ async fn find(
         Err(fault) if fault.code == ErrorCode::NotFound => None,
         Err(fault) => return Err(fault),
     };
-    let here = here.filter(|network| scope.is_empty() || network.scope == scope);
+    // Docker's CLI looks up the networks of a service with this scope, including `host`.
+    let is_for_services = |network: &Network| {
+        scope == "swarm" && NetworkId::from_predefined_name(&network.name).is_some()
+    };
+    let here = here
+        .filter(|network| scope.is_empty() || network.scope == scope || is_for_services(network));
     let there = match there {
         Ok(there) => there
             .map(|(network, _)| network)
@@ -216,7 +221,7 @@ pub(crate) async fn get(server: ApiServer, request: ApiRequest) -> ApiResult {
 }
 
 pub(crate) async fn create(server: ApiServer, mut request: ApiRequest) -> ApiResult {
-    let wanted: NetworkRequest = request.json().await?;
+    let mut wanted: NetworkRequest = request.json().await?;
     set_object_name(&request, &wanted.name);
     let node = Arc::clone(server.node());
     if wanted.is_cluster_scoped() {
@@ -233,6 +238,7 @@ pub(crate) async fn create(server: ApiServer, mut request: ApiRequest) -> ApiRes
         let body = docker_api::json(&wanted).into_body();
         return server.ask_cluster(&cluster, question, body, request.headers()).await;
     }
+    let warning = wanted.normalize().join("; ");
     let spec = wanted.spec()?;
     let name = spec.name.clone();
     let driver = spec.driver.name();
@@ -244,7 +250,7 @@ pub(crate) async fn create(server: ApiServer, mut request: ApiRequest) -> ApiRes
     .await?
     .to_string();
     emit(&server, "create", &id, (&name, driver));
-    Ok(docker_api::created(&json!({ "Id": id, "Warning": "" })))
+    Ok(docker_api::created(&json!({ "Id": id, "Warning": warning })))
 }
 
 pub(crate) async fn remove(server: ApiServer, request: ApiRequest) -> ApiResult {

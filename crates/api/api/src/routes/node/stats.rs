@@ -113,6 +113,7 @@ fn cpu(usage: &ContainerUsage) -> Cpu {
     Cpu {
         cpu_usage: CpuUsage {
             total_usage: usage.cpu_ns,
+            percpu_usage: usage.per_cpu_ns.clone(),
             usage_in_kernelmode: usage.kernel_ns,
             usage_in_usermode: usage.user_ns,
         },

@@ -25,6 +25,12 @@ pub(super) fn sets() -> Vec<Set> {
         let address = address_part(family);
         sets.push(members(for_family(family, set::NODES4, set::NODES6), &[address]));
         sets.push(members(for_family(family, set::MANAGERS4, set::MANAGERS6), &[address]));
+        sets.push(members(for_family(family, set::ROUTED4, set::ROUTED6), &[LINK_PART]));
+        sets.push(members(for_family(family, set::UNPROTECTED4, set::UNPROTECTED6), &[LINK_PART]));
+        let direct = for_family(family, set::DIRECT4, set::DIRECT6);
+        sets.push(members(direct, &[address, PROTOCOL_PART, PORT_PART]));
+        let outbound = for_family(family, set::OUTBOUND4, set::OUTBOUND6);
+        sets.push(bytes(outbound, &[LINK_PART], &[address]));
         let target = [address, PORT_PART];
         let everywhere = for_family(family, set::BRIDGED4, set::BRIDGED6);
         sets.push(bytes(everywhere, &[PROTOCOL_PART, PORT_PART], &target));
@@ -93,12 +99,23 @@ fn from_rules(gateway: &str, vxlan_port: Option<u16>) -> Vec<Rule> {
 
 /// Returns the rules for packets that enter a bridge from elsewhere.
 fn to_rules() -> Vec<Rule> {
-    vec![
+    let mut rules = vec![
         to_bridge(set::CLOSED).drop(),
         Rule::new().state(ESTABLISHED | RELATED).accept(),
         Rule::new().match_dnat().accept(),
-        Rule::new().drop(),
-    ]
+    ];
+    for family in Family::ALL {
+        let to_one_of = |v4, v6| {
+            Rule::for_family(family).meta(Meta::OutLink, 0).in_set(for_family(family, v4, v6), 0)
+        };
+        let routed = to_one_of(set::ROUTED4, set::ROUTED6)
+            .destination(family, 0)
+            .load_protocol_and_port(family.registers())
+            .in_set(for_family(family, set::DIRECT4, set::DIRECT6), 0);
+        rules.extend([routed, to_one_of(set::UNPROTECTED4, set::UNPROTECTED6)].map(Rule::accept));
+    }
+    rules.push(Rule::new().drop());
+    rules
 }
 
 /// Returns the rules that protect the node's own ports from containers.
@@ -125,16 +142,26 @@ pub(super) fn loopback_guards() -> [Rule; 2] {
 
 /// Returns the rules that masquerade outbound traffic, and that make the host and other local
 /// containers appear as the gateway when they use a published port.
-pub(super) fn masquerade_rules(gateway: &str) -> [Rule; 3] {
-    let outbound = from_bridge(set::MASKED)
-        .meta(Meta::InLink, 0)
-        .meta(Meta::OutLink, 4)
-        .not_in_set(set::WITHIN, 0)
-        .not_out_link(gateway);
+pub(super) fn masquerade_rules(gateway: &str) -> Vec<Rule> {
+    let outbound = |rule: Rule| {
+        rule.meta(Meta::InLink, 0)
+            .in_set(set::MASKED, 0)
+            .meta(Meta::OutLink, 4)
+            .not_in_set(set::WITHIN, 0)
+            .not_out_link(gateway)
+    };
     let published = || to_bridge(set::BRIDGES).match_dnat();
     // The host's own packets have no input link. Neither have those that `br_netfilter` translated
     // and then kept on their bridge.
     let from_host = published().meta(Meta::InIndex, 0).equals(0, &[0; 4]);
     let from_container = published().meta(Meta::InLink, 0).in_set(set::BRIDGES, 0);
-    [outbound, from_host, from_container].map(Rule::masquerade)
+    let mut rules = vec![from_host.masquerade(), from_container.masquerade()];
+    for family in Family::ALL {
+        let link = || outbound(Rule::for_family(family)).meta(Meta::InLink, 0);
+        rules.push(link().in_set(for_family(family, set::ROUTED4, set::ROUTED6), 0).accept());
+        let chosen = link().map(for_family(family, set::OUTBOUND4, set::OUTBOUND6), 0, 0);
+        rules.push(chosen.snat(family, 0));
+    }
+    rules.push(outbound(Rule::new()).masquerade());
+    rules
 }

@@ -48,7 +48,11 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResul
     let wanted = CreateRequest::parse(request.document().await?)?;
     node.image_sharing.provide_image(&wanted.config.image).await?;
     let platforms = images::platforms(&request)?;
-    let (variant, mismatch) = choose_variant(&node, &wanted.config.image, platforms).await?;
+    let image = node.image_sharing.local_reference(&wanted.config.image);
+    let (mut variant, mismatch) = choose_variant(&node, &image, platforms).await?;
+    if variant.is_none() && image != wanted.config.image {
+        variant = node.runtime.images().find(&image).map_err(|error| fault(&error))?;
+    }
     let source = node.image_sharing.worker_image_warning(&wanted.config.image).await;
     let (id, mut warnings) =
         run_to_completion(async move { node.containers.create_from(&name, wanted, variant).await })

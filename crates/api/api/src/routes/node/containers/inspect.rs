@@ -194,10 +194,14 @@ async fn add_task(node: &Node, facts: &ContainerInfo, shown: &mut Value) {
 }
 
 fn requested_mount(mount: &MountInfo) -> Value {
-    let source = if mount.kind == "volume" { &mount.name } else { &mount.source };
-    json!({
-        "Type": mount.kind, "Source": source, "Target": mount.target, "ReadOnly": !mount.writable,
-    })
+    let mut shown =
+        json!({ "Type": mount.kind, "Target": mount.target, "ReadOnly": !mount.writable });
+    match mount.kind {
+        "tmpfs" => {}
+        "volume" => shown["Source"] = json!(mount.name),
+        _ => shown["Source"] = json!(mount.source),
+    }
+    shown
 }
 
 /// The last checks, as Docker shows them.

@@ -136,6 +136,9 @@ impl ContainerView {
             let host = if port.host.parse::<IpAddr>().is_ok() { &port.host } else { "0.0.0.0" };
             let bindings = all.entry((port.target, port.protocol)).or_default();
             bindings.push((host.to_owned(), port.published));
+            if port.host.is_empty() && has_ipv6() {
+                bindings.push(("::".to_owned(), port.published));
+            }
         }
         all
     }
@@ -143,11 +146,17 @@ impl ContainerView {
     /// By their names.
     pub(super) fn networks(&self) -> Map<String, Value> {
         let live = self.network.as_ref().map_or(&[][..], |network| &network.endpoints);
+        let short_id = long_id(&self.facts)[..12].to_owned();
         let Some(settings) = &self.settings else {
-            let shown = |item| endpoint(&EndpointSettings::default(), Some(item));
+            let shown = |item: &EndpointInfo| {
+                let mut shown = endpoint(&EndpointSettings::default(), Some(item));
+                if !item.network.is_predefined() {
+                    shown["Aliases"] = json!([short_id]);
+                }
+                shown
+            };
             return live.iter().map(|item| (item.network_name.clone(), shown(item))).collect();
         };
-        let short_id = long_id(&self.facts)[..12].to_owned();
         let item = |(name, requested): &(String, EndpointSettings)| {
             let mut shown =
                 endpoint(requested, live.iter().find(|item| item.network_name == *name));
@@ -184,6 +193,11 @@ impl ContainerView {
         shown["SizeRw"] = json!(own);
         shown["SizeRootFs"] = json!(own + image);
     }
+}
+
+/// `true` if the host has an IPv6 address on which clients could reach a published port.
+fn has_ipv6() -> bool {
+    std::fs::read("/proc/net/if_inet6").is_ok_and(|addresses| !addresses.is_empty())
 }
 
 pub(super) fn endpoint(requested: &EndpointSettings, live: Option<&EndpointInfo>) -> Value {

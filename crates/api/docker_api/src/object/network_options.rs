@@ -1,0 +1,115 @@
+//! Accepts the loose network requests that Docker accepts, by rewriting them into strict ones.
+//!
+//! Only settings that have no effect in Docker either are dropped, and each of them gets a warning.
+
+use types::{NetworkSpec, local_option as option};
+
+use super::NetworkRequest;
+
+impl NetworkRequest {
+    /// Rewrites the request, and returns a warning for each setting that it drops.
+    pub fn normalize(&mut self) -> Vec<String> {
+        self.normalize_values();
+        let mut warnings = Vec::new();
+        if self.driver == "overlay" {
+            let unused = self.options.extract_if(.., |key, _| !is_meant_for_overlay(key));
+            warnings.extend(unused.map(|(key, _)| {
+                format!("option {key} is ignored, because overlay networks don't use it")
+            }));
+        }
+        let has_ipv6 = self.enable_ipv6 == Some(true);
+        let Some(ipam) = &mut self.ipam else { return warnings };
+        warnings.extend(ipam.options.take().into_iter().flatten().map(|(key, _)| {
+            format!("IPAM option {key} is ignored, because the default driver has no options")
+        }));
+        let is_v6 = |subnet: &str| subnet.parse::<ipnet::Ipv6Net>().is_ok();
+        let unused = ipam.config.extract_if(.., |pool| !has_ipv6 && is_v6(&pool.subnet));
+        warnings.extend(unused.map(|pool| {
+            format!("subnet {} is ignored, because IPv6 is off: add --ipv6 to use it", pool.subnet)
+        }));
+        warnings
+    }
+
+    fn normalize_values(&mut self) {
+        let switches = [
+            option::MASQUERADE,
+            option::ENABLE_ICC,
+            option::ENABLE_IPV4,
+            option::ENABLE_IPV6,
+            option::INHIBIT_IPV4,
+            option::DEFAULT_BRIDGE,
+        ];
+        for (_, value) in self.options.iter_mut().filter(|(key, _)| switches.contains(&&***key)) {
+            match value.as_str() {
+                "1" | "t" | "T" | "TRUE" | "True" => *value = "true".to_owned(),
+                "0" | "f" | "F" | "FALSE" | "False" => *value = "false".to_owned(),
+                _ => {}
+            }
+        }
+        // Version 3 of the Compose format had no other way to turn on IPv6.
+        if self.options.get(option::ENABLE_IPV6).is_some_and(|value| value == "true") {
+            self.enable_ipv6 = Some(true);
+        }
+        // Zero asks for the default.
+        self.options.retain(|key, value| key != NetworkSpec::MTU || value != "0");
+    }
+}
+
+/// A misspelled `encrypted` stays in the request and is rejected, since ignoring it would leave
+/// traffic in the clear.
+fn is_meant_for_overlay(key: &str) -> bool {
+    let lower = key.to_ascii_lowercase();
+    let is_close_to_encrypted = strsim::damerau_levenshtein(&lower, NetworkSpec::ENCRYPTED) <= 3;
+    [NetworkSpec::MTU, NetworkSpec::VNI, NetworkSpec::OVERLAP, NetworkSpec::DSR].contains(&key)
+        || is_close_to_encrypted
+        || ["crypt", "secure"].iter().any(|word| lower.contains(word))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn normalized(request: serde_json::Value) -> (NetworkSpec, Vec<String>) {
+        let mut request: NetworkRequest = crate::decode_value(request).unwrap();
+        let warnings = request.normalize();
+        (request.spec().unwrap(), warnings)
+    }
+
+    #[test]
+    fn settings_without_an_effect_are_dropped_with_a_warning() {
+        let (spec, warnings) = normalized(json!({
+            "Name": "n",
+            "Driver": "overlay",
+            "Options": { "note": "mine", NetworkSpec::MTU: "0", "encrypted": "" },
+            "IPAM": {
+                "Options": { "a": "b" },
+                "Config": [{ "Subnet": "10.1.0.0/24" }, { "Subnet": "fd00:1::/64" }],
+            },
+        }));
+        assert_eq!(types::validate_network_spec(&spec), Ok(()));
+        assert!(spec.is_encrypted() && spec.ipam.len() == 1, "{spec:?}");
+        for (warning, subject) in warnings.iter().zip(["option note", "IPAM option a", "fd00:1::"])
+        {
+            assert!(warning.contains(subject), "{warnings:?}");
+        }
+        assert_eq!(warnings.len(), 3);
+    }
+
+    #[test]
+    fn a_misspelled_request_for_encryption_is_still_rejected() {
+        for key in ["encrypt", "Encrypted", "encyrpted", "secure", "com.example.encryption"] {
+            let request = json!({ "Name": "n", "Driver": "overlay", "Options": { key: "true" } });
+            assert!(types::validate_network_spec(&normalized(request).0).is_err(), "{key}");
+        }
+    }
+
+    #[test]
+    fn switches_are_read_as_go_reads_them() {
+        let options = json!({ option::ENABLE_ICC: "False", option::ENABLE_IPV6: "1" });
+        let (spec, warnings) = normalized(json!({ "Name": "n", "Options": options }));
+        assert_eq!((spec.options[option::ENABLE_ICC].as_str(), spec.ipv6), ("false", true));
+        assert_eq!((types::validate_local_network_spec(&spec), warnings), (Ok(()), Vec::new()));
+    }
+}
