@@ -3,9 +3,9 @@
 //! Symlinks are followed only in the destination path, and never lead out of its tree.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, Metadata};
-use std::io;
-use std::os::unix::fs::{FileTypeExt, MetadataExt, symlink};
+use std::fs::{self, File, Metadata};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use dockerfile::Chmod;
@@ -15,9 +15,9 @@ use nix::sys::time::TimeSpec;
 use runtime::build::{is_archive, unpack_archive};
 use safefs::passwd::resolve_user;
 
-use crate::Result;
 use crate::selection::{Match, select};
 use crate::tree::{Tree, attributes, set_ownership};
+use crate::{Result, parallel};
 
 /// Blocks. `trees` holds the tree of each source.
 pub(crate) fn copy(into: &Tree, copy: &Copy, trees: &[Tree], mut room_bytes: u64) -> Result<()> {
@@ -98,6 +98,9 @@ fn owner(image: &Tree, text: &str) -> Result<Option<(u32, u32)>> {
     )))
 }
 
+/// Up to this size, one read and one write are faster than a copy inside the kernel.
+const SMALL_FILE_BYTES: u64 = 64 * 1024;
+
 struct Writer<'a> {
     into: &'a Tree,
     owner: Option<(u32, u32)>,
@@ -121,8 +124,7 @@ impl Writer<'_> {
             target.push(&found.name);
         }
         target.parent().map_or(Ok(()), |parent| self.create_dirs(parent))?;
-        self.clear(&target)?;
-        Ok(self.write(&found.path, &found.meta, &target)?)
+        self.write(&found.path, &found.meta, &target)
     }
 
     /// `dir` must not contain symlinks.
@@ -151,6 +153,8 @@ impl Writer<'_> {
 
     fn fill(&self, dir: &Path, found: &Match) -> Result<()> {
         let mut dirs = Vec::new();
+        let mut files = Vec::new();
+        let mut links = Vec::new();
         let mut first_names = BTreeMap::<_, PathBuf>::new();
         for entry in found.entries.iter().filter(|entry| !entry.meta.file_type().is_socket()) {
             let from = found.path.join(&entry.relative);
@@ -163,12 +167,17 @@ impl Writer<'_> {
                 }
                 continue;
             }
-            self.clear(&to)?;
-            match first_names.get(&(meta.dev(), meta.ino())) {
-                Some(first) => fs::hard_link(first, &to)?,
-                None => self.write(&from, meta, &to)?,
+            if let Some(first) = first_names.get(&(meta.dev(), meta.ino())) {
+                links.push((first.clone(), to));
+                continue;
             }
-            first_names.extend((meta.nlink() > 1).then(|| ((meta.dev(), meta.ino()), to)));
+            first_names.extend((meta.nlink() > 1).then(|| ((meta.dev(), meta.ino()), to.clone())));
+            files.push((from, meta, to));
+        }
+        parallel::try_map(&files, |(from, meta, to)| self.write(from, meta, to))?;
+        for (first, to) in links {
+            self.clear(&to)?;
+            fs::hard_link(first, to)?;
         }
         // Do this last, because writing inside a directory changes its time.
         Ok(dirs.iter().try_for_each(|(from, meta, to)| self.copy_metadata(from, meta, to))?)
@@ -185,20 +194,55 @@ impl Writer<'_> {
         }
     }
 
-    fn write(&self, from: &Path, meta: &Metadata, to: &Path) -> io::Result<()> {
+    /// Replaces whatever is at `to`, unless it is a directory.
+    fn write(&self, from: &Path, meta: &Metadata, to: &Path) -> Result<()> {
         if meta.is_file() {
-            fs::copy(from, to)?;
-        } else if meta.is_symlink() {
+            return self.write_file(from, meta, to);
+        }
+        self.clear(to)?;
+        if meta.is_symlink() {
             symlink(from.read_link()?, to)?;
         } else {
-            mknod(
-                to,
-                SFlag::from_bits_truncate(meta.mode()),
-                nix::sys::stat::Mode::empty(),
-                meta.rdev(),
-            )?;
+            let kind = SFlag::from_bits_truncate(meta.mode());
+            mknod(to, kind, nix::sys::stat::Mode::empty(), meta.rdev()).map_err(io::Error::from)?;
         }
-        self.copy_metadata(from, meta, to)
+        Ok(self.copy_metadata(from, meta, to)?)
+    }
+
+    /// Every change through an overlay mount is slow, so this skips those that change nothing.
+    fn write_file(&self, from: &Path, meta: &Metadata, to: &Path) -> Result<()> {
+        let mode = self.mode.map_or(meta.mode(), |mode| mode.apply(meta.mode())) & 0o7777;
+        let create = || File::options().write(true).create_new(true).mode(mode & 0o777).open(to);
+        let mut file = match create() {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                self.clear(to)?;
+                create()?
+            }
+            created => created?,
+        };
+        let mut source = File::open(from)?;
+        if meta.len() <= SMALL_FILE_BYTES {
+            let mut content = vec![0; meta.len() as usize];
+            source.read_exact(&mut content)?;
+            file.write_all(&content)?;
+        } else {
+            io::copy(&mut source, &mut file)?;
+        }
+        let created = file.metadata()?;
+        let (uid, gid) = self.owner.unwrap_or((meta.uid(), meta.gid()));
+        if (uid, gid) != (created.uid(), created.gid()) {
+            safefs::set_owner(&file, uid, gid)?;
+        }
+        let attributes = attributes(from);
+        for (name, value) in &attributes {
+            safefs::set_attribute(&file, name.as_bytes(), value)?;
+        }
+        // An ACL among the attributes changes the mode.
+        if mode != created.mode() & 0o7777 || !attributes.is_empty() {
+            safefs::set_mode(&file, mode)?;
+        }
+        let time = TimeSpec::new(meta.mtime(), meta.mtime_nsec());
+        Ok(safefs::set_times(&file, time, time)?)
     }
 
     /// Sets the owner first, because changing it clears the setuid bit and capabilities.

@@ -18,6 +18,7 @@ mod frontend;
 mod git;
 mod inline_cache;
 mod options;
+mod parallel;
 mod run;
 mod selection;
 mod solver;

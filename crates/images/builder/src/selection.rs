@@ -16,8 +16,8 @@ use dockerfile::plan::Selection;
 use dockerfile::{Glob, IgnorePatterns, has_wildcard};
 use ring::digest::{Context, Digest, SHA256};
 
-use crate::Result;
 use crate::tree::{Tree, attributes, is_missing};
+use crate::{Result, parallel};
 
 /// One file or directory that a selection's path matches.
 pub(crate) struct Match {
@@ -144,41 +144,44 @@ fn walk(dir: &Path, include: Option<&Glob>, exclude: &IgnorePatterns) -> io::Res
 /// Blocks.
 pub(crate) fn digest(tree: &Tree, selection: &Selection) -> Result<String> {
     let mut all = Context::new(&SHA256);
-    let mut buffer = vec![0; BUFFER_BYTES];
     for Match { name, path, meta, entries } in select(tree, selection)? {
-        let below = entries
-            .into_iter()
-            .map(|entry| (path.join(&entry.relative), entry.relative, entry.meta));
-        for (path, name, meta) in
-            [(path.clone(), Path::new("/").join(name), meta)].into_iter().chain(below)
-        {
-            let stamp = [
-                meta.ino() as i64,
-                meta.len() as i64,
-                meta.mtime(),
-                meta.mtime_nsec(),
-                meta.ctime(),
-                meta.ctime_nsec(),
-            ];
-            let known =
-                tree.digests.lock().get(path.as_os_str()).copied().filter(|(old, _)| *old == stamp);
-            let own = known.map_or_else(
-                || digest_entry(&path, &meta, &mut buffer),
-                |(_, digest)| Ok(digest),
-            )?;
-            let mut digests = tree.digests.lock();
-            if known.is_none() && digests.len() < DIGESTS_MAX {
-                digests.insert(path.into(), (stamp, own));
+        let top = (path.clone(), Path::new("/").join(name), meta);
+        let below = entries.into_iter().map(|it| (path.join(&it.relative), it.relative, it.meta));
+        let entries: Vec<_> = std::iter::once(top).chain(below).collect();
+        let digests =
+            parallel::try_map(&entries, |(path, _, meta)| known_digest(tree, path, meta))?;
+        for ((_, name, _), own) in entries.iter().zip(digests) {
+            for part in [name.as_os_str().as_bytes(), &[0], own.as_ref()] {
+                all.update(part);
             }
-            [name.as_os_str().as_bytes(), &[0], own.as_ref()]
-                .iter()
-                .for_each(|part| all.update(part));
         }
     }
     Ok(buildkit::hex(all.finish().as_ref()))
 }
 
-fn digest_entry(path: &Path, meta: &Metadata, buffer: &mut [u8]) -> io::Result<Digest> {
+/// Returns an entry's digest, and reads the entry only if it has changed since the last build.
+fn known_digest(tree: &Tree, path: &Path, meta: &Metadata) -> io::Result<Digest> {
+    let stamp = [
+        meta.ino() as i64,
+        meta.len() as i64,
+        meta.mtime(),
+        meta.mtime_nsec(),
+        meta.ctime(),
+        meta.ctime_nsec(),
+    ];
+    let known = tree.digests.lock().get(path.as_os_str()).copied();
+    if let Some((_, digest)) = known.filter(|(old, _)| *old == stamp) {
+        return Ok(digest);
+    }
+    let digest = digest_entry(path, meta)?;
+    let mut digests = tree.digests.lock();
+    if digests.len() < DIGESTS_MAX {
+        digests.insert(path.into(), (stamp, digest));
+    }
+    Ok(digest)
+}
+
+fn digest_entry(path: &Path, meta: &Metadata) -> io::Result<Digest> {
     let mut hash = Context::new(&SHA256);
     hash.update(&serde_json::to_vec(&(
         meta.mode(),
@@ -191,7 +194,8 @@ fn digest_entry(path: &Path, meta: &Metadata, buffer: &mut [u8]) -> io::Result<D
         hash.update(path.read_link()?.as_os_str().as_bytes());
     } else if meta.is_file() {
         let mut file = File::open(path)?;
-        while let count @ 1.. = file.read(buffer)? {
+        let mut buffer = vec![0; (meta.len() as usize).clamp(1, BUFFER_BYTES)];
+        while let count @ 1.. = file.read(&mut buffer)? {
             hash.update(&buffer[..count]);
         }
     }

@@ -21,8 +21,8 @@ use crate::metadata::{
     FileMetadata, OPAQUE_XATTR, attribute, find_at, is_dir, is_whiteout, kind, link_target,
 };
 
-/// Writes the directory of a layer as its archive.
-pub(crate) fn write_layer(files: &Path, out: &mut dyn Write) -> io::Result<()> {
+/// Writes the directory of a layer as its archive. Returns the total size of its files.
+pub(crate) fn write_layer(files: &Path, out: &mut dyn Write) -> io::Result<u64> {
     write(&Subtree::whole(Root::open(files)?), TreeKind::ImageLayer, None, out)
 }
 
@@ -32,12 +32,12 @@ pub(crate) fn write_layer_with_times_until(
     seconds: i64,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    write(&Subtree::whole(Root::open(files)?), TreeKind::ImageLayer, Some(seconds), out)
+    write(&Subtree::whole(Root::open(files)?), TreeKind::ImageLayer, Some(seconds), out).map(drop)
 }
 
 /// Writes a container's writable layer, which may change meanwhile.
 pub(crate) fn write_container_layer(root: Root, out: &mut dyn Write) -> io::Result<()> {
-    write(&Subtree::whole(root), TreeKind::ContainerLayer, None, out)
+    write(&Subtree::whole(root), TreeKind::ContainerLayer, None, out).map(drop)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -115,7 +115,7 @@ impl Subtree {
 
 /// Writes part of the tree that a container sees, which may change meanwhile.
 pub fn write_subtree(subtree: Subtree, out: &mut dyn Write) -> io::Result<()> {
-    write(&subtree, TreeKind::Merged, None, out)
+    write(&subtree, TreeKind::Merged, None, out).map(drop)
 }
 
 fn write(
@@ -123,7 +123,7 @@ fn write(
     source: TreeKind,
     seconds_max: Option<i64>,
     out: &mut dyn Write,
-) -> io::Result<()> {
+) -> io::Result<u64> {
     let is_layer = source != TreeKind::Merged;
     let mut tree = TreeWriter {
         subtree,
@@ -131,9 +131,10 @@ fn write(
         seconds_max,
         archive: Builder::new(out),
         hard_links: BTreeMap::new(),
+        file_bytes: 0,
     };
     subtree.visit(source, |path, fd, stat| tree.add(path, fd, stat))?;
-    tree.archive.into_inner().map(drop)
+    tree.archive.into_inner().map(|_| tree.file_bytes)
 }
 
 struct TreeWriter<'a, 'b> {
@@ -145,6 +146,8 @@ struct TreeWriter<'a, 'b> {
     archive: Builder<&'b mut dyn Write>,
     /// The first name of each file that has several.
     hard_links: BTreeMap<(u64, u64), PathBuf>,
+    /// A file with several names counts once.
+    file_bytes: u64,
 }
 
 impl TreeWriter<'_, '_> {
@@ -181,6 +184,7 @@ impl TreeWriter<'_, '_> {
                 self.describe(&attributes, &mut header, path, None)?;
                 let size = u64::try_from(stat.st_size).unwrap_or_default();
                 header.set_size(size);
+                self.file_bytes = self.file_bytes.saturating_add(size);
                 // Write exactly the size in the header, even if the file changes meanwhile.
                 let content =
                     safefs::open_regular(fd, OFlag::empty())?.chain(io::repeat(0)).take(size);

@@ -125,7 +125,7 @@ fn check(seed: u64, dir: &Path) {
     // Saving and loading it again gives the same result.
     let saved = |files: &PathBuf| {
         let mut archive = Vec::new();
-        write_layer(files, &mut archive).map(|()| archive)
+        write_layer(files, &mut archive).map(|_| archive)
     };
     let saved = below.iter().map(saved).collect::<std::io::Result<Vec<_>>>();
     let again = dir.join("again");

@@ -71,7 +71,7 @@ impl DiskStore {
         let files = self.files_dir(layer);
         match self.archive_of(layer)?.is_replayed {
             true => replay(&self.layer_dir(layer).join(OUTLINE_FILE), &files, out).map(drop),
-            false => write_layer(&files, out),
+            false => write_layer(&files, out).map(drop),
         }
     }
 

@@ -197,17 +197,16 @@ impl DiskStore {
     pub(crate) fn adopt(&self, upper: &Path) -> Result<(StagedLayer, String), RuntimeError> {
         let ingest = self.ingest_path()?;
         let trash = self.trash_dir();
-        let bytes = safefs::size(upper);
-        let staged = StagedLayer {
+        let mut staged = StagedLayer {
             ingest,
             trash,
             needs: LowerDependencies::default(),
-            bytes,
+            bytes: 0,
             gc_guard: None,
         };
         let files = staged.ingest.join(FILES_DIR);
         let mut measure = HashingSink::default();
-        fs::rename(upper, &files)
+        staged.bytes = fs::rename(upper, &files)
             .and_then(|()| write_layer(&files, &mut measure))
             .map_err(io_failed("cannot store a layer", &self.data_dir))?;
         Ok((staged, measure.finish().0))
