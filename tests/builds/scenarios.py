@@ -164,6 +164,9 @@ class Cache(Scenario):
             if text:
                 self.write(text)
             self.assertEqual(self.build(options, DOCKER), first)
+        write(self.dir, {"compose.yaml": f"services: {{app: {{image: '{name}'}}}}"})
+        self.assertRegex(self.shoal("compose -p pinned config --resolve-image-digests --images"),
+                         f"^{name}:latest@sha256:[0-9a-f]{{64}}$")
 
     def test_an_imported_cache_serves_only_the_build_that_names_it(self) -> None:
         first_step = f"FROM busybox\nRUN {RANDOM} >out # imported\n"
@@ -210,6 +213,10 @@ class Steps(Scenario):
                   "--add-host outer:host-gateway"
         self.refused(f"build {options} .", "--allow device=a.test/card=one")
         self.assertEqual(self.build(options + " --allow device", DOCKER), "served 77 1 1 served given".split())
+
+    def test_a_step_on_the_host_network_resolves_its_hostname(self) -> None:
+        self.write("FROM busybox\nRUN grep -w box /etc/hosts >out")
+        self.assertEqual(self.build("--network host --build-arg BUILDKIT_SANDBOX_HOSTNAME=box"), ["127.0.0.1", "box"])
 
     def test_privileges_need_their_entitlement(self) -> None:
         for flag, name in (("--network=host", "network.host"), ("--security=insecure", "security.insecure")):
@@ -267,6 +274,22 @@ class Sources(Scenario):
         git = "git -c user.name=test -c user.email=test@test.invalid -c protocol.file.allow=always"
         must(["sh", "-ec", f"git() {{ command {git} \"$@\"; }}; git init -q\n{script}\ngit add .\n"
                            "git commit -q --allow-empty -m next; git update-server-info"], cwd=self.dir / f"{name}.git")
+
+    def test_a_sha_256_repository_is_a_context_and_sets_the_time(self) -> None:
+        write(self.dir / "long.git", {"Dockerfile": "FROM busybox\nARG SOURCE_DATE_EPOCH\n"
+                                                    "RUN echo at$SOURCE_DATE_EPOCH >out"})
+        must(["git", "init", "-q", "--object-format=sha256"], cwd=self.dir / "long.git")
+        self.commit("long", "export GIT_COMMITTER_DATE='1700000000 +0000'")
+        self.start([must(["git", "--exec-path"]).strip() + "/git-daemon", "--export-all", "--base-path=.",
+                    "--listen=127.0.0.1", "--reuseaddr"])
+        url = "git://127.0.0.1/long.git"
+        self.until(lambda: call(["git", "ls-remote", url])[0] == 0)
+        for client in (DOCKER, SHOAL):
+            self.docker(f"build -t built --build-arg SOURCE_DATE_EPOCH=context {url}", client)
+            self.assertEqual(self.out(), ["at1700000000"])
+            self.assertIn("2023-11-14T22:13:20", self.shoal("image inspect -f {{.Created}} built"))
+        self.shoal("build -t built --build-arg SOURCE_DATE_EPOCH=context long.git")
+        self.assertEqual(self.out(), ["at"])
 
     def test_a_git_login_reaches_only_its_server(self) -> None:
         other_url, other = self.serve(Repositories), self.server
@@ -371,7 +394,7 @@ class Clients(Scenario):
             self.assertEqual(len((self.dir / name / "h").read_text().split()), 200000)
             with tarfile.open(self.dir / f"{name}.tar") as archive:
                 self.assertEqual(archive.getnames(), ["d", "d/f", "h", "s"])
-        self.refused("build --cache-to type=local,dest=c .", "--cache-to", SHOAL)
+        self.refused("build --cache-to type=local .", "--cache-to: type=local needs dest", SHOAL)
         self.refused("build --platform linux/amd64,linux/arm64 -o both .", "one platform", SHOAL)
 
     def test_a_cache_in_a_directory_survives_a_prune(self) -> None:
@@ -383,14 +406,21 @@ class Clients(Scenario):
         self.docker("builder prune -af")
         self.docker("buildx build --cache-from type=local,src=cache --build-arg A=2 -t imported .")
         self.assertEqual(self.out("imported"), first)
+        self.docker("rmi imported")
+        for number, (client, options) in enumerate([
+                (SHOAL, "--cache-from type=local,src=none --cache-from type=local,src=cache "
+                        "--cache-to type=local,dest=ours,mode=max"),
+                (DOCKER, "--cache-from type=local,src=ours")]):
+            self.docker("builder prune -af")
+            self.assertEqual(self.build(f"{options} --build-arg A=next{number}", client), first)
 
     def test_a_layout_has_every_platform_and_is_reproducible(self) -> None:
         self.write("FROM --platform=$BUILDPLATFORM busybox AS one\nARG TARGETARCH\nRUN echo $TARGETARCH >/out\n"
                    "FROM scratch\nCOPY --from=one /out /")
         digests = []
-        for name in ("first", "second"):
-            self.docker("buildx build --no-cache --platform linux/amd64,linux/arm64 --build-arg SOURCE_DATE_EPOCH=1 "
-                        f"-o type=oci,dest={name},tar=false,compression=zstd,rewrite-timestamp=true .")
+        for name, client in (("second", DOCKER), ("first", SHOAL)):
+            self.docker("build --no-cache --platform linux/amd64,linux/arm64 --build-arg SOURCE_DATE_EPOCH=1 "
+                        f"-o type=oci,dest={name},tar=false,compression=zstd,rewrite-timestamp=true .", client)
             digests.append(json.loads((self.dir / name / "index.json").read_text())["manifests"][0]["digest"])
         self.assertEqual(digests[0], digests[1])
         blobs = self.dir / "first" / "blobs" / "sha256"
@@ -421,10 +451,25 @@ class Clients(Scenario):
         old = {"DOCKER_BUILDKIT": "0"}
         log = self.docker("build -t built --build-arg A=old .", env=old)
         self.assertRegex(log, r"Step 4/4 : RUN .*\nold f\nSuccessfully built \w{12}\nSuccessfully tagged built:latest")
-        self.assertEqual(self.docker("build --build-arg A=old .", env=old).count("Using cache"), 2)
+        self.assertEqual(self.docker("build --build-arg A=old .", env=old).count("Using cache"), 3)
+        for image, count in (("built", 3), ("busybox", 0)):
+            log = self.docker(f"build --cache-from {image} --build-arg A=old .", env=old)
+            self.assertEqual(log.count("Using cache"), count, log)
         self.assertEqual(self.build("--build-arg A=older", OLD_DOCKER), ["older", "f"])
         self.write("FROM busybox\nRUN exit 3")
         self.refused("build .", "returned a non-zero code: 3", env=old)
+
+    def test_the_old_builder_creates_volumes_and_joins_containers(self) -> None:
+        old = {"DOCKER_BUILDKIT": "0"}
+        self.shoal("run -d --name peer --add-host known:127.0.0.1 busybox httpd -f -h /etc")
+        self.addCleanup(self.shoal, "rm -f peer")
+        self.write("FROM busybox\nVOLUME /data /etc/passwd\nRUN touch /data/x && wget -qO- known/hostname")
+        log = self.docker("build --network container:peer --build-arg typo=1 .", env=old)
+        self.assertIn(self.shoal("exec peer hostname"), log)
+        self.assertIn("build-args [typo] were not consumed", log)
+        self.refused("build --network container:absent .", "No such container: absent", env=old)
+        self.write("")
+        self.refused("build .", "Error response from daemon: the Dockerfile (Dockerfile) cannot be empty", env=old)
 
 
 unittest.main()

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::error::{DockerfileError, LineRange};
 use crate::flags::parse_bool;
+use crate::lines::first_word;
 
 /// Named as in Docker's documentation, because users write these names in `# check=skip=`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,6 +63,71 @@ impl LintRule {
     #[must_use]
     pub fn name(self) -> String {
         format!("{self:?}")
+    }
+
+    /// The summary in Docker's documentation.
+    #[must_use]
+    pub const fn description(self) -> &'static str {
+        match self {
+            Self::ConsistentInstructionCasing => {
+                "All commands within the Dockerfile should use the same casing (either upper or \
+                 lower)"
+            }
+            Self::CopyIgnoredFile => "Attempting to Copy file that is excluded by .dockerignore",
+            Self::DuplicateStageName => "Stage names should be unique",
+            Self::ExposeInvalidFormat => {
+                "IP address and host-port mapping should not be used in EXPOSE instruction. This \
+                 will become an error in a future release"
+            }
+            Self::ExposeProtoCasing => "Protocol in EXPOSE instruction should be lowercase",
+            Self::FromAsCasing => "The 'as' keyword should match the case of the 'from' keyword",
+            Self::FromPlatformFlagConstDisallowed => {
+                "FROM --platform flag should not use a constant value"
+            }
+            Self::InvalidBaseImagePlatform => {
+                "Base image platform does not match expected target platform"
+            }
+            Self::InvalidDefaultArgInFrom => {
+                "Default value for global ARG results in an empty or invalid base image name"
+            }
+            Self::InvalidDefinitionDescription => {
+                "Comment for build stage or argument should follow the format: `# <arg/stage \
+                 name> <description>`. If this is not intended to be a description comment, add \
+                 an empty line or comment between the instruction and the comment."
+            }
+            Self::JSONArgsRecommended => {
+                "JSON arguments recommended for ENTRYPOINT/CMD to prevent unintended behavior \
+                 related to OS signals"
+            }
+            Self::LegacyKeyValueFormat => {
+                "Legacy key/value format with whitespace separator should not be used"
+            }
+            Self::MaintainerDeprecated => {
+                "The MAINTAINER instruction is deprecated, use a label instead to define an image \
+                 author"
+            }
+            Self::MultipleInstructionsDisallowed => {
+                "Multiple instructions of the same type should not be used in the same stage"
+            }
+            Self::NoEmptyContinuation => {
+                "Empty continuation lines will become errors in a future release"
+            }
+            Self::RedundantTargetPlatform => {
+                "Setting platform to predefined $TARGETPLATFORM in FROM is redundant as this is \
+                 the default behavior"
+            }
+            Self::ReservedStageName => "Reserved words should not be used as stage names",
+            Self::SecretsUsedInArgOrEnv => {
+                "Sensitive data should not be used in the ARG or ENV commands"
+            }
+            Self::StageNameCasing => "Stage names should be lowercase",
+            Self::UndefinedArgInFrom => "FROM command must use declared ARGs",
+            Self::UndefinedVar => "Variables should be defined before their use",
+            Self::WorkdirRelativePath => {
+                "Relative workdir without an absolute workdir declared within the build can have \
+                 unexpected results if the base image changes"
+            }
+        }
     }
 
     #[must_use]
@@ -139,11 +205,13 @@ impl Linter {
 impl LintConfig {
     fn parse(text: &str) -> Result<Self, String> {
         let mut config = Self::default();
+        // A reason may follow the options.
+        let text = text.split(['/', '#']).next().unwrap_or_default();
         for part in text.split(';').map(str::trim).filter(|part| !part.is_empty()) {
             let wrong =
                 || format!("invalid check option {part:?}: use skip=, experimental= or error=true");
             let (key, value) = part.split_once('=').ok_or_else(wrong)?;
-            let list = value.split(',').map(|name| name.trim().to_owned());
+            let list = value.split(',').map(|name| first_word(name.trim()).0.to_owned());
             match key.trim() {
                 "skip" => config.skipped.extend(list),
                 "experimental" => config.experimental.extend(list),

@@ -61,9 +61,13 @@ impl Dockerfile {
             );
         }
         let escape = directives.escape();
-        let all = lines.into_iter().map(|line| Instruction::parse(line, escape));
-        let all = all.collect::<Result<Vec<_>, _>>()?;
-        all.iter().for_each(|instruction| check_instruction(instruction, checks));
+        let mut all = Vec::new();
+        // Each is checked at once, so that the warnings above a syntax error are reported too.
+        for line in lines {
+            let instruction = Instruction::parse(line, escape)?;
+            check_instruction(&instruction, checks);
+            all.push(instruction);
+        }
         check_casing(&all, checks);
         let file = Self::assemble(all, escape)?;
         file.check_names(checks);
@@ -107,6 +111,16 @@ impl Dockerfile {
             }
         }
         Ok(Self { escape, globals, stages })
+    }
+
+    /// The names of all ARG instructions, in any stage.
+    pub(crate) fn declared_args(&self) -> BTreeSet<&str> {
+        let all = self.stages.iter().flat_map(|stage| &stage.instructions).chain(&self.globals);
+        let args = all.flat_map(|instruction| match &instruction.command {
+            InstructionKind::Arg(args) => args.as_slice(),
+            _ => &[],
+        });
+        args.map(|(name, _)| name.as_str()).collect()
     }
 
     fn check_names(&self, checks: &mut Linter) {

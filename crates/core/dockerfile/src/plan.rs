@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::{Chmod, GitSource, LineRange};
+use crate::{Chmod, GitSource, ImageRequest, LineRange};
 
 /// Index into [`BuildPlan::steps`].
 pub type StepNumber = usize;
@@ -28,6 +28,8 @@ pub struct BuildPlan {
     pub instructions: Vec<(String, Option<StepNumber>)>,
     /// Build arguments that the planned stages name.
     pub arguments: BTreeMap<String, BuildArg>,
+    /// Build arguments that were given, but that nothing reads.
+    pub unused_arguments: Vec<String>,
     /// Index of the target among the stages.
     pub stage: usize,
 }
@@ -59,8 +61,11 @@ pub enum Work {
     Scratch,
     Image {
         #[serde(skip)]
-        reference: String,
+        request: ImageRequest,
         id: String,
+        /// The image's configuration.
+        #[serde(skip)]
+        document: Value,
     },
     /// Files of the client, of which only `paths` are needed; `.` is all.
     Context {
@@ -90,7 +95,14 @@ pub enum Work {
 
 #[derive(Clone, Debug, Serialize)]
 pub enum Change {
-    MakeDir { path: String, user: String },
+    MakeDir {
+        path: String,
+        user: String,
+    },
+    /// Creates the directories of a VOLUME, where nothing exists yet.
+    MakeVolumes {
+        paths: Vec<String>,
+    },
     Copy(Copy),
     Run(Run),
 }
@@ -132,7 +144,7 @@ pub struct Run {
     pub user: String,
     pub hostname: String,
     pub mounts: Vec<Mount>,
-    /// `none`, `host`, or the name of a network; empty for the default bridge.
+    /// `none`, `host`, `container:ID` or the name of a network; empty for the default bridge.
     pub network: String,
     pub insecure: bool,
     /// CDI names, with `true` for a required one.
@@ -195,7 +207,7 @@ impl Change {
     #[must_use]
     pub fn sources(&self) -> Vec<&Selection> {
         match self {
-            Self::MakeDir { .. } => Vec::new(),
+            Self::MakeDir { .. } | Self::MakeVolumes { .. } => Vec::new(),
             Self::Copy(copy) => copy.sources.iter().collect(),
             Self::Run(run) => run.mounts.iter().filter_map(Mount::source).collect(),
         }

@@ -38,6 +38,8 @@ pub struct PlannerOptions {
     pub network: String,
     /// Stages that the target does not reach are planned too, for their warnings.
     pub all_stages: bool,
+    /// VOLUME creates its directories, as in the legacy builder.
+    pub creates_volumes: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -112,6 +114,7 @@ pub fn plan_build(
     if !planner.needed.is_empty() && !budget.is_spent() {
         return Ok(PlanOutcome::NeedImages(planner.needed));
     }
+    let unused_arguments = planner.unused_arguments();
     *checks = planner.checks;
     let StageState { mut scope, mut image, history, step, .. } = last?;
     // Some callers ignore a failed expansion, so the plan is only whole if steps are left.
@@ -123,6 +126,7 @@ pub fn plan_build(
         image,
         history,
         stage: target,
+        unused_arguments,
         ..planner.plan
     })))
 }
@@ -177,6 +181,19 @@ impl Planner<'_> {
     ) -> StepNumber {
         let step = self.sources.get(&key).copied().unwrap_or_else(|| self.add(name, lines, work));
         *self.sources.entry(key).or_insert(step)
+    }
+
+    fn unused_arguments(&self) -> Vec<String> {
+        let declared = self.file.declared_args();
+        let is_used = |name: &str| {
+            declared.contains(name)
+                || self.plan.arguments.contains_key(name)
+                || self.globals.variables.get(name).is_some()
+                || !run::proxy_entries(name, "").is_empty()
+                || name.starts_with("BUILDKIT_")
+                || name == "SOURCE_DATE_EPOCH"
+        };
+        self.options.args.keys().filter(|name| !is_used(name)).cloned().collect()
     }
 
     fn label(&self, stage: usize) -> String {
@@ -262,7 +279,8 @@ impl Planner<'_> {
             self.checks.warn(LintRule::InvalidBaseImagePlatform, lines, message);
         }
         let shown = format!("FROM {reference}");
-        let step = self.add_once(id.clone(), shown, Some(lines), Work::Image { reference, id });
+        let work = Work::Image { request, id: id.clone(), document: document.clone() };
+        let step = self.add_once(id, shown, Some(lines), work);
         Ok(ResolvedSource { step, image: Some(document).filter(Value::is_object) })
     }
 

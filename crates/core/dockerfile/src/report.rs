@@ -70,7 +70,10 @@ pub fn lint(
         let message = &warning.message;
         text += &format!("\nWARNING: {name} - {url}\n{message}\n{}", source.excerpt(warning.lines));
         let at = location(warning.lines);
-        warnings.push(json!({ "ruleName": name, "url": url, "detail": message, "location": at }));
+        warnings.push(json!({
+            "ruleName": name, "description": warning.rule.description(), "url": url,
+            "detail": message, "location": at,
+        }));
     }
     let status = u8::from(!warnings.is_empty() || error.is_some());
     let mut json = json!({ "warnings": warnings, "sources": [source.info()] });

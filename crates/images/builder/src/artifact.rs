@@ -30,6 +30,8 @@ pub(crate) struct BuiltImage {
     pub(crate) image: StackImage,
     /// The results of all steps, with the target's last. Empty if another node did the build.
     pub(crate) steps: Vec<StepResult>,
+    /// `SOURCE_DATE_EPOCH`, in seconds.
+    pub(crate) epoch: Option<u32>,
 }
 
 impl BuildOutput {

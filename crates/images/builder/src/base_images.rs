@@ -4,34 +4,17 @@
 //! registry. Layers are pulled only when a step needs them, and always for the image ID that was
 //! planned.
 
-use std::collections::BTreeMap;
-
 use buildkit::{BuildError, BuildInput, Vertex, digest};
 use dockerfile::{BaseImage, ImagePlatform, ImageRequest};
 use futures::TryStreamExt;
 use interfaces::runtime::{ContainerBackend, PullItem, RegistryAuth};
 use runtime::build::LayerStack;
 use runtime::platform;
+use serde_json::Value;
 use types::ImageName;
 
 use crate::artifact::{BuildOutput, BuiltImage};
 use crate::{Build, Result, cache_exchange};
-
-/// The base images of one build that are not for this node's platform, by ID. Each has the platform
-/// that it was found under, and its number of layers.
-#[derive(Default)]
-pub(crate) struct ForeignImages(parking_lot::Mutex<BTreeMap<String, (ImagePlatform, usize)>>);
-
-impl ForeignImages {
-    fn remember(&self, image: &BaseImage, platform: &ImagePlatform) {
-        let count = image.document["rootfs"]["diff_ids"].as_array().map_or(0, Vec::len);
-        self.0.lock().insert(image.id.clone(), (platform.clone(), count));
-    }
-
-    fn get(&self, id: &str) -> Option<(ImagePlatform, usize)> {
-        self.0.lock().get(id).cloned()
-    }
-}
 
 impl<'a> Build<'a> {
     pub(crate) async fn resolve_image(self, request: &ImageRequest) -> Result<BaseImage> {
@@ -92,16 +75,14 @@ impl<'a> Build<'a> {
                 format!("{reference} is for {actual}, and has no {platform} variant").into()
             );
         }
-        if !is_native || !actual.matches_ignoring_variant(platform) {
-            self.foreign_images.remember(&image, platform);
-        }
         Ok(image)
     }
 
     pub(crate) async fn image_layers(
         self,
-        reference: &str,
+        ImageRequest { reference, platform }: &ImageRequest,
         id: &str,
+        document: &Value,
         vertex: &Vertex,
     ) -> Result<LayerStack> {
         if let Some(variants) = self.input(reference)? {
@@ -111,12 +92,15 @@ impl<'a> Build<'a> {
         if let Ok(snapshot) = self.runtime().images().pin_image(id).await {
             return Ok(snapshot);
         }
+        let is_native = platform.matches_ignoring_variant(&self.builder.platform)
+            && ImagePlatform::from_image_config(document).matches_ignoring_variant(platform);
         // The name must keep meaning the image that runs on this node.
-        if let Some((platform, count)) = self.foreign_images.get(id) {
+        if !is_native {
+            let count = document["rootfs"]["diff_ids"].as_array().map_or(0, Vec::len);
             let all = Vec::from_iter(0..count);
             let login = self.login(reference).await?;
             let pulled =
-                self.runtime().images().pull_layers((reference, id), &platform, &all, login);
+                self.runtime().images().pull_layers((reference, id), platform, &all, login);
             return pulled.await.map_err(BuildError::new);
         }
         let mut items = self.runtime().pull_image(reference, self.login(reference).await?);

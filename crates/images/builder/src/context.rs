@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::{Duration, UNIX_EPOCH};
 
-use buildkit::{BuildError, BuildInput, FileFilter, Vertex};
+use buildkit::{BuildError, BuildInput, BuildJob, FileFilter, Vertex};
 use bytes::Bytes;
 use dockerfile::plan::CONTEXT;
 use dockerfile::report::DockerfileSource;
@@ -22,6 +22,18 @@ use crate::{Build, Result, blocking};
 
 /// A context that the client sent as one archive.
 pub struct UploadedContext(pub(crate) Tree);
+
+impl UploadedContext {
+    /// Rejects an empty Dockerfile, which the legacy API reports before the build starts.
+    pub fn check_dockerfile(&self, job: &BuildJob) -> Result<()> {
+        let name = Some(job.attr("filename")).filter(|it| !it.is_empty()).unwrap_or("Dockerfile");
+        let meta = self.0.locate(name).and_then(|path| path.metadata());
+        if meta.is_ok_and(|meta| meta.is_file() && meta.len() == 0) {
+            return Err(format!("the Dockerfile ({name}) cannot be empty").into());
+        }
+        Ok(())
+    }
+}
 
 pub(crate) struct Contexts<'a> {
     build: Build<'a>,
@@ -68,6 +80,11 @@ impl<'a> Contexts<'a> {
         }
         let ignored = own.filter(|_| main.is_none()).unwrap_or(general);
         Ok((Self { build, named, main, ignored }, source, vertex))
+    }
+
+    /// The time of the main context, if it is a Git repository or a download that has one.
+    pub(crate) fn modified(&self) -> Option<u32> {
+        self.main.as_ref()?.modified
     }
 
     pub(crate) async fn load(
@@ -221,7 +238,7 @@ impl<'a> Build<'a> {
             } else {
                 std::fs::rename(file, tree.locate(name)?)
             };
-            done.map(|()| tree)
+            done.map(|()| tree.modified_at(packed.modified))
                 .map_err(|error| BuildError::new(error).with_step("cannot unpack the context"))
         })
         .await
@@ -255,7 +272,8 @@ impl<'a> Build<'a> {
             .map_err(BuildError::new)?;
         let tree = self.save(content, name, checksum, vertex).await?;
         std::fs::File::open(tree.locate(name)?)?.set_modified(modified.unwrap_or(UNIX_EPOCH))?;
-        Ok(tree)
+        let age = modified.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        Ok(tree.modified_at(age.and_then(|age| age.as_secs().try_into().ok())))
     }
 
     pub(crate) async fn secret_text(self, id: &str) -> Result<Option<String>> {

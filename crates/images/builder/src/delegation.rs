@@ -72,7 +72,7 @@ impl Build<'_> {
         };
         let snapshot = self.runtime().images().pin_image(id).await.map_err(BuildError::new)?;
         let image = runtime::StackImage { config_json: image.config_json, stack: snapshot };
-        Ok(Some(BuildOutput::Image(vec![BuiltImage { image, steps: Vec::new() }])))
+        Ok(Some(BuildOutput::Image(vec![BuiltImage { image, steps: Vec::new(), epoch: None }])))
     }
 
     /// Below format level 4 the builder names the image, and it comes back under that name.

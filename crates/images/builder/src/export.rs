@@ -62,7 +62,11 @@ impl Build<'_> {
         let options = ExportOptions::parse(exporter)?;
         let mut variants = Vec::new();
         for variant in built {
-            variants.push(match epoch(self.job, exporter).filter(|_| options.rewrites_times) {
+            let seconds = epoch(self.job, exporter).or(variant.epoch);
+            if options.rewrites_times && seconds.is_none() {
+                vertex.log(2, "WARNING: timestamps are not rewritten: the context has no time\n");
+            }
+            variants.push(match seconds.filter(|_| options.rewrites_times) {
                 Some(seconds) => self.clamp_times(variant, seconds).await?,
                 None => variant.image.clone(),
             });

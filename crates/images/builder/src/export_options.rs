@@ -8,6 +8,7 @@ use runtime::{Encoding, LayerCompression};
 use types::ImageName;
 
 use crate::Result;
+use crate::options::{EPOCH_ATTR, takes_context_time};
 
 /// The highest level of zstd. For gzip, anything above 9 means 9.
 const LEVEL_MAX: u8 = 22;
@@ -42,7 +43,7 @@ pub(crate) fn check(job: &BuildJob, platforms: usize) -> Result<()> {
                 format!("--output type={kind} takes one platform: build each separately").into()
             );
         }
-        if options.rewrites_times && epoch(job, exporter).is_none() {
+        if options.rewrites_times && epoch(job, exporter).is_none() && !takes_context_time(job) {
             return Err(BuildError::new(
                 "--output rewrite-timestamp needs a time: set SOURCE_DATE_EPOCH",
             ));
@@ -54,7 +55,7 @@ pub(crate) fn check(job: &BuildJob, platforms: usize) -> Result<()> {
 /// Returns `SOURCE_DATE_EPOCH`, in seconds.
 pub(crate) fn epoch(job: &BuildJob, exporter: &Exporter) -> Option<u32> {
     let own = exporter.attrs.get("source-date-epoch").map(String::as_str);
-    own.unwrap_or(job.attr("build-arg:SOURCE_DATE_EPOCH")).parse().ok()
+    own.unwrap_or(job.attr(EPOCH_ATTR)).parse().ok()
 }
 
 impl ExportOptions {

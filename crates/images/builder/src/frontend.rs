@@ -18,7 +18,7 @@ use runtime::StackImage;
 
 use crate::artifact::{BuildOutput, BuiltImage, configuration};
 use crate::context::{Contexts, UploadedContext};
-use crate::options::JobOptions;
+use crate::options::{JobOptions, takes_context_time};
 use crate::solver::Solver;
 use crate::{Build, Result, blocking};
 
@@ -44,7 +44,7 @@ impl Build<'_> {
         upload: Option<UploadedContext>,
         pace: StepOrder,
     ) -> Result<BuildOutput> {
-        let mut options = JobOptions::parse(self.job, &self.builder.platform)?;
+        let mut options = JobOptions::parse(self.job, &self.builder.platform, pace)?;
         if upload.is_none()
             && pace == StepOrder::Concurrent
             && let Some(outcome) = self.delegate(&options).await?
@@ -52,8 +52,11 @@ impl Build<'_> {
             return Ok(outcome);
         }
         let _running = self.cache().begin_build();
-        let (contexts, source, vertex) =
-            Contexts::open(self, &options.plan.contexts, upload).await?;
+        let named = options.plan.contexts.clone();
+        let (contexts, source, vertex) = Contexts::open(self, &named, upload).await?;
+        if takes_context_time(self.job) {
+            options.set_epoch(contexts.modified());
+        }
         let mut checks = Linter::default();
         let file = Dockerfile::parse(&source.text, &options.plan.args, &mut checks).map(Arc::new);
         // Errors and warnings quote the source, and end up in the logs of CI systems.
@@ -121,10 +124,11 @@ impl Build<'_> {
         let steps =
             Solver::new(self, &plan, source, &options.sandbox, contexts).solve(pace).await?;
         let target = steps.last().cloned().unwrap_or_default();
-        let mut config = configuration(&plan, &target, options.epoch_ns);
-        self.embed_cache(&mut config, &target, options.epoch_ns);
+        let epoch_ns = options.epoch.map(|seconds| u64::from(seconds) * 1_000_000_000);
+        let mut config = configuration(&plan, &target, epoch_ns);
+        self.embed_cache(&mut config, &target, epoch_ns);
         let image = StackImage { config_json: config.to_string(), stack: target.snapshot };
-        Ok(BuiltImage { image, steps })
+        Ok(BuiltImage { image, steps, epoch: options.epoch })
     }
 
     async fn plan(

@@ -41,6 +41,7 @@ impl Build<'_> {
             let commit = ids.lines().next().unwrap_or_default();
             return Err(format!("expected checksum to match {checksum}, got {commit}").into());
         }
+        let time = git.run(&["log", "-1", "--format=%ct"]).await?;
         if source.keep_git_dir {
             // These hold times, and would change the cache key at every build.
             ["FETCH_HEAD", "index"]
@@ -51,7 +52,7 @@ impl Build<'_> {
             let git_dir = tree.root.join(".git");
             crate::blocking(move || Ok(safefs::remove(&git_dir)?)).await?;
         }
-        tree.below(&source.subdir)
+        tree.modified_at(time.trim().parse().ok()).below(&source.subdir)
     }
 
     /// A secret of the build takes precedence over the login that the URL had.
@@ -77,20 +78,15 @@ impl Git<'_> {
         if reference.starts_with(['-', '+']) || reference.contains([':', '*']) {
             return Err(format!("invalid git ref {reference:?}").into());
         }
-        self.run(&["init", "-q", "--template="]).await?;
-        self.run(&["remote", "add", "--", "origin", remote]).await?;
-        let mut commit = "FETCH_HEAD";
-        // Dumb servers don't support shallow fetches, and old ones can't fetch a commit by its ID.
-        if !self.succeeds(&["fetch", "-q", "--depth=1", "origin", reference]).await? {
-            let may_be_commit = reference.bytes().all(|byte| byte.is_ascii_hexdigit());
-            match self.run(&["fetch", "-q", "origin", reference]).await {
-                Err(GitError::Failed { .. }) if may_be_commit => {
-                    self.run(&["fetch", "-q", "--tags", "origin"]).await?;
-                    commit = reference;
-                }
-                fetched => drop(fetched?),
+        let commit = match self.fetch(remote, reference, &[]).await {
+            // A repository can't change its hash function, and only the server knows which it is.
+            Err(GitError::Failed { .. }) if self.remote_uses_sha256().await => {
+                let git_dir = self.dir.join(".git");
+                crate::blocking(move || Ok(safefs::remove(&git_dir)?)).await?;
+                self.fetch(remote, reference, &["--object-format=sha256"]).await?
             }
-        }
+            fetched => fetched?,
+        };
         self.run(&["checkout", "-q", "--detach", commit]).await?;
         // From here on it names what was checked out.
         if commit == reference {
@@ -100,6 +96,33 @@ impl Git<'_> {
             self.check_out_submodules().await?;
         }
         Ok(())
+    }
+
+    /// Creates the repository with these options. Returns the name of the commit to check out.
+    async fn fetch<'r>(
+        &self,
+        remote: &str,
+        reference: &'r str,
+        options: &[&str],
+    ) -> std::result::Result<&'r str, GitError> {
+        self.run(&[&["init", "-q", "--template="], options].concat()).await?;
+        self.run(&["remote", "add", "--", "origin", remote]).await?;
+        // Dumb servers don't support shallow fetches, and old ones can't fetch a commit by its ID.
+        if self.succeeds(&["fetch", "-q", "--depth=1", "origin", reference]).await? {
+            return Ok("FETCH_HEAD");
+        }
+        let may_be_commit = reference.bytes().all(|byte| byte.is_ascii_hexdigit());
+        match self.run(&["fetch", "-q", "origin", reference]).await {
+            Err(GitError::Failed { .. }) if may_be_commit => {
+                self.run(&["fetch", "-q", "--tags", "origin"]).await.map(|_| reference)
+            }
+            fetched => fetched.map(|_| "FETCH_HEAD"),
+        }
+    }
+
+    async fn remote_uses_sha256(&self) -> bool {
+        let listed = self.run(&["ls-remote", "origin"]).await.unwrap_or_default();
+        listed.split_whitespace().next().is_some_and(|id| id.len() == 64)
     }
 
     async fn check_out_submodules(&self) -> Result<()> {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use buildkit::{BuildError, Vertex};
 use dockerfile::{ImagePlatform, ImageRequest};
+use interfaces::runtime::ContainerBackend;
 use runtime::build::LayerStack;
 use serde_json::{Value, json};
 use types::ImageOrigin;
@@ -79,6 +80,22 @@ impl Build<'_> {
         imported
     }
 
+    /// Returns the layers of each local image that `--cache-from` names, or `None` without that
+    /// option.
+    pub(crate) async fn named_cache_layers(self) -> Option<Vec<Vec<String>>> {
+        let names = list(self.job, "cache-from");
+        let mut all = Vec::new();
+        for name in &names {
+            if let Ok(Some(image)) = self.runtime().find_image(name).await {
+                let mut config: Value =
+                    serde_json::from_str(&image.config_json).unwrap_or_default();
+                let layers = config.pointer_mut("/rootfs/diff_ids").map(Value::take);
+                all.extend(layers.and_then(|layers| serde_json::from_value(layers).ok()));
+            }
+        }
+        (!names.is_empty()).then_some(all)
+    }
+
     /// `built` is the cluster's ID for an image that the user has not named.
     async fn import(
         self,
@@ -101,7 +118,7 @@ impl Build<'_> {
         {
             return Ok(Imported::new());
         }
-        let whole = self.image_layers(&request.reference, &image.id, vertex).await?;
+        let whole = self.image_layers(&request, &image.id, &image.document, vertex).await?;
         self.adopt(&whole, &stamps, wanted, &format!("imported from {}", request.reference)).await
     }
 

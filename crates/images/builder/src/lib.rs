@@ -39,7 +39,6 @@ use node_network::NetworkAttacher;
 use runtime::ContainerRuntime;
 use tokio::sync::Semaphore;
 
-use crate::base_images::ForeignImages;
 pub use crate::cache::BuildCache;
 use crate::cache_key::key_of;
 pub use crate::context::UploadedContext;
@@ -101,7 +100,7 @@ impl Builder {
         job: &BuildJob,
         archive: BoxStream<'static, std::io::Result<bytes::Bytes>>,
     ) -> Result<UploadedContext> {
-        let build = Build { builder: self, job, foreign_images: &ForeignImages::default() };
+        let build = Build { builder: self, job };
         let packed = build.save(archive, dockerfile::plan::CONTEXT, "", &job.vertex("")).await?;
         build.unpack(packed).await.map(UploadedContext)
     }
@@ -113,7 +112,7 @@ impl Builder {
         context: Option<UploadedContext>,
         pace: StepOrder,
     ) -> Result<BTreeMap<String, String>> {
-        let build = Build { builder: self, job, foreign_images: &ForeignImages::default() };
+        let build = Build { builder: self, job };
         build.export(&build.solve(context, pace).await?).await
     }
 }
@@ -132,7 +131,7 @@ impl BuildBackend for Builder {
 
     fn solve<'a>(&'a self, job: &'a BuildJob) -> BoxFuture<'a, Result<Arc<dyn Artifact>>> {
         Box::pin(async move {
-            let build = Build { builder: self, job, foreign_images: &ForeignImages::default() };
+            let build = Build { builder: self, job };
             Ok(Arc::new(build.solve(None, StepOrder::Concurrent).await?) as _)
         })
     }
@@ -144,7 +143,7 @@ impl BuildBackend for Builder {
         name: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Arc<dyn Artifact>>> {
         Box::pin(async move {
-            let build = Build { builder: self, job, foreign_images: &ForeignImages::default() };
+            let build = Build { builder: self, job };
             let tree = match name {
                 Some(name) => build.fetch(url, name).await?,
                 None => build.remote_context(url).await?,
@@ -159,7 +158,7 @@ impl BuildBackend for Builder {
         artifact: Arc<dyn Artifact>,
     ) -> BoxFuture<'a, Result<BTreeMap<String, String>>> {
         Box::pin(async move {
-            let build = Build { builder: self, job, foreign_images: &ForeignImages::default() };
+            let build = Build { builder: self, job };
             build.export(artifact::BuildOutput::of(&*artifact)?).await
         })
     }
@@ -184,7 +183,6 @@ impl BuildBackend for Builder {
 struct Build<'a> {
     builder: &'a Builder,
     job: &'a BuildJob,
-    foreign_images: &'a ForeignImages,
 }
 
 impl<'a> Build<'a> {

@@ -8,17 +8,19 @@ use dockerfile::{ImagePlatform, StageSelection};
 use runtime::ResourceLimits;
 use types::Ulimit;
 
-use crate::Result;
+use crate::{Result, StepOrder};
 
 const PLATFORMS_MAX: usize = 32;
+const EPOCH_ARG: &str = "SOURCE_DATE_EPOCH";
+pub(crate) const EPOCH_ATTR: &str = "build-arg:SOURCE_DATE_EPOCH";
 
 pub(crate) struct JobOptions {
     pub(crate) plan: dockerfile::PlannerOptions,
     /// The platforms to build for. `plan` has the first.
     pub(crate) platforms: Vec<ImagePlatform>,
     pub(crate) sandbox: Sandbox,
-    /// `SOURCE_DATE_EPOCH`.
-    pub(crate) epoch_ns: Option<u64>,
+    /// `SOURCE_DATE_EPOCH`, in seconds.
+    pub(crate) epoch: Option<u32>,
 }
 
 /// Settings for all RUN steps. They are not part of any cache key.
@@ -31,7 +33,7 @@ pub(crate) struct Sandbox {
 }
 
 impl JobOptions {
-    pub(crate) fn parse(job: &BuildJob, own: &ImagePlatform) -> Result<Self> {
+    pub(crate) fn parse(job: &BuildJob, own: &ImagePlatform, pace: StepOrder) -> Result<Self> {
         check_supported(job)?;
         let mut platforms = Vec::new();
         for text in list(job, "platform") {
@@ -72,14 +74,17 @@ impl JobOptions {
                 other => other.to_owned(),
             },
             all_stages: job.attr("requestid") == "frontend.lint" && job.attr("target").is_empty(),
+            creates_volumes: pace == StepOrder::Sequential,
         };
-        let epoch: Option<u32> = number(job, "build-arg:SOURCE_DATE_EPOCH")?;
-        Ok(Self {
-            plan,
-            platforms,
-            sandbox: Sandbox::parse(job)?,
-            epoch_ns: epoch.map(|seconds| u64::from(seconds) * 1_000_000_000),
-        })
+        let epoch = if takes_context_time(job) { None } else { number(job, EPOCH_ATTR)? };
+        Ok(Self { plan, platforms, sandbox: Sandbox::parse(job)?, epoch })
+    }
+
+    /// Resolves `SOURCE_DATE_EPOCH=context`. Without a time, the argument is unset.
+    pub(crate) fn set_epoch(&mut self, seconds: Option<u32>) {
+        self.epoch = seconds;
+        self.plan.args.remove(EPOCH_ARG);
+        self.plan.args.extend(seconds.map(|seconds| (EPOCH_ARG.to_owned(), seconds.to_string())));
     }
 }
 
@@ -134,6 +139,10 @@ fn with_prefix(job: &BuildJob, prefix: &str) -> BTreeMap<String, String> {
 
 pub(crate) fn list(job: &BuildJob, key: &str) -> Vec<String> {
     job.attr(key).split(',').filter(|item| !item.is_empty()).map(str::to_owned).collect()
+}
+
+pub(crate) fn takes_context_time(job: &BuildJob) -> bool {
+    job.attr(EPOCH_ATTR) == "context"
 }
 
 pub(crate) fn is_on(job: &BuildJob, key: &str) -> bool {

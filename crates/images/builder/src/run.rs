@@ -16,6 +16,7 @@ use types::{ContainerSpec, DeviceRequest};
 
 use self::mask::SecretMask;
 use self::mounts::Mounts;
+use self::network::Namespace;
 pub(crate) use self::network::NamespacePool;
 pub(crate) use self::ssh_agent::AgentSocket;
 use crate::Result;
@@ -37,7 +38,10 @@ impl Solver<'_> {
         let Mounts { mut config, held, secrets, .. } =
             Mounts::prepare(self, config, &run.mounts).await?;
         let _slot = self.build.builder.slots.acquire().await;
-        let network = self.networks.take(run, &self.sandbox.hosts).await?;
+        let network = match run.network.strip_prefix("container:") {
+            Some(id) => Namespace::of_container(self.build, id).await?,
+            None => self.networks.take(run, &self.sandbox.hosts).await?,
+        };
         let container = &mut config.container;
         let setup = network.setup.clone();
         container.netns = setup.netns;

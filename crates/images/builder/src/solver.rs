@@ -34,6 +34,8 @@ pub(crate) struct Solver<'a> {
     contexts: &'a Contexts<'a>,
     states: Vec<StepState>,
     imported: Imported,
+    /// With `--cache-from`, the legacy builder uses only the layers of those images.
+    allowed_layers: Option<Vec<Vec<String>>>,
 }
 
 #[derive(Default)]
@@ -70,6 +72,7 @@ impl<'a> Solver<'a> {
             contexts,
             states,
             imported: Imported::new(),
+            allowed_layers: None,
         }
     }
 
@@ -80,6 +83,9 @@ impl<'a> Solver<'a> {
             .await?;
         for at in all.clone() {
             self.compute_definition_key(at).await?;
+        }
+        if pace == StepOrder::Sequential {
+            self.allowed_layers = self.build.named_cache_layers().await;
         }
         self.find_hits();
         let missed = self.states.iter().filter(|state| state.hit.is_none() && !state.is_fresh);
@@ -198,12 +204,21 @@ impl<'a> Solver<'a> {
 
     fn find_hits(&mut self) {
         let mut freshness = cache_key::Freshness::default();
-        for (step, state) in self.plan.steps.iter().zip(&mut self.states) {
-            let cached = self.build.cache().find(&state.definition_key).filter(|_| !state.is_fresh);
+        for (at, step) in self.plan.steps.iter().enumerate() {
+            let cached = self.build.cache().find(self.definition_key(at));
+            let cached =
+                cached.filter(|(stack, _)| !self.states[at].is_fresh && self.is_allowed(stack));
             let stored_ns = cached.as_ref().map(|(_, stored_ns)| *stored_ns);
             let is_usable = freshness.add_step(&step.work.inputs(), stored_ns);
-            state.hit = cached.filter(|_| is_usable).map(|(stack, _)| stack);
+            self.states[at].hit = cached.filter(|_| is_usable).map(|(stack, _)| stack);
         }
+    }
+
+    fn is_allowed(&self, cached: &StepResult) -> bool {
+        let Some(images) = &self.allowed_layers else { return true };
+        let own = cached.snapshot.diff_ids();
+        images.iter().any(|layers| layers.len() >= own.len() && layers[..own.len()] == own[..])
+            || cached.stamps.last().is_some_and(|top| self.imported.contains_key(&top.content))
     }
 
     /// As in BuildKit, `--no-cache` also applies to cache mounts.
@@ -240,13 +255,31 @@ impl<'a> Solver<'a> {
         for (count, (text, step)) in (1..).zip(&self.plan.instructions) {
             log.log(1, format!("Step {count}/{total} : {text}"));
             log.log(1, "\n");
-            let Some(step) = *step else { continue };
+            let Some(step) = *step else {
+                if self.precedes_cached_step(count, needed) {
+                    log.log(1, " ---> Using cache\n");
+                }
+                continue;
+            };
             if !needed.contains(&step) && matches!(self.work(step), Work::Layer { .. }) {
                 self.vertex(step).cached();
             }
             self.perform_all(needed.range(..=step).copied().collect()).await?;
         }
+        if !self.plan.unused_arguments.is_empty() {
+            let names = self.plan.unused_arguments.join(" ");
+            log.log(1, format!("[Warning] One or more build-args [{names}] were not consumed\n"));
+        }
         self.perform_all(needed.clone()).await
+    }
+
+    /// An instruction such as ENV has no step. It counts as cached if the next layer is.
+    fn precedes_cached_step(&self, next: usize, needed: &BTreeSet<StepNumber>) -> bool {
+        let step = self.plan.instructions[next..].iter().find_map(|(_, step)| *step);
+        step.filter(|step| matches!(self.work(*step), Work::Layer { .. })).is_some_and(|step| {
+            let state = &self.states[step];
+            !state.stack.initialized() && (state.hit.is_some() || !needed.contains(&step))
+        })
     }
 
     async fn perform(&self, at: StepNumber) -> Result<()> {
@@ -274,8 +307,9 @@ impl<'a> Solver<'a> {
             Work::Layer { base, change } => {
                 return self.layer(at, self.stack(*base).await, change).await;
             }
-            Work::Image { reference, id } => {
-                let snapshot = vertex.run(build.image_layers(reference, id, &vertex)).await?;
+            Work::Image { request, id, document } => {
+                let snapshot =
+                    vertex.run(build.image_layers(request, id, document, &vertex)).await?;
                 return Ok(StepResult { snapshot, stamps: Vec::new() });
             }
             Work::Context { name, paths } => {
@@ -316,6 +350,7 @@ impl<'a> Solver<'a> {
         let guard = cache.lock_step(&content_key).await;
         let may_use_cache = !step.no_cache || guard.is_result_new;
         let cached = cache.find(&content_key).map(|(stack, _)| stack);
+        let cached = cached.filter(|stack| self.is_allowed(stack));
         let cached = cached.or_else(|| self.imported.get(&content_key).cloned());
         // Overlayfs rejects a stack that has the same directory twice.
         let reusable = cached
@@ -372,6 +407,14 @@ impl<'a> Solver<'a> {
             Change::MakeDir { path, user } => {
                 Box::new(move |into| copy::create_dir(into, &path, &user))
             }
+            Change::MakeVolumes { paths } => Box::new(move |into| {
+                for path in &paths {
+                    if !into.locate(path)?.exists() {
+                        copy::create_dir(into, path, "")?;
+                    }
+                }
+                Ok(())
+            }),
             Change::Copy(copy) => {
                 for source in &copy.sources {
                     trees.push(self.tree(source.step).await?);

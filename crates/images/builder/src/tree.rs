@@ -18,6 +18,8 @@ use crate::Result;
 pub(crate) struct Tree {
     pub(crate) root: PathBuf,
     pub(crate) digests: Digests,
+    /// When a remote source last changed, in seconds since the epoch.
+    pub(crate) modified: Option<u32>,
     /// Keeps the directory alive.
     _owner: Arc<dyn Any + Send + Sync>,
 }
@@ -28,7 +30,7 @@ pub(crate) type Digests =
 
 impl Tree {
     pub(crate) fn new(root: PathBuf, owner: impl Any + Send + Sync) -> Self {
-        Self { root, digests: Digests::default(), _owner: Arc::new(owner) }
+        Self { root, digests: Digests::default(), modified: None, _owner: Arc::new(owner) }
     }
 
     /// An empty tree that is deleted with its last clone. Container users can read it.
@@ -36,6 +38,10 @@ impl Tree {
         let dir = runtime.images().scratch().map_err(BuildError::new)?;
         set_mode(dir.path(), 0o755)?;
         Ok(Self::new(dir.path().to_owned(), dir))
+    }
+
+    pub(crate) fn modified_at(self, modified: Option<u32>) -> Self {
+        Self { modified, ..self }
     }
 
     /// Returns a subdirectory as a tree.

@@ -1,8 +1,9 @@
 //! A BuildKit client, for `shoal build` and for a node that delegates a build.
 //!
 //! A build is three calls: the session, the progress stream and the solve. The daemon can reach
-//! only the directories, secrets and agents in the options.
+//! only the directories, caches, secrets and agents in the options.
 
+mod layouts;
 mod services;
 
 use std::collections::BTreeMap;
@@ -13,6 +14,7 @@ use futures::{FutureExt, StreamExt};
 use http::HeaderMap;
 use tonic::Status;
 
+pub use self::layouts::is_directory;
 use crate::grpc::{self, Channel, Connection, Services};
 use crate::progress::to_events;
 use crate::proto::{CacheOptions, Credentials, Exporter, Name, SolveRequest, SolveResponse};
@@ -34,7 +36,8 @@ pub struct BuildOptions {
     pub agents: BTreeMap<String, PathBuf>,
     pub logins: Option<Logins>,
     pub entitlements: Vec<String>,
-    /// The `dest` attribute is not sent. It is a directory for `local`, and otherwise a file.
+    /// The `dest` attribute is not sent. It is a directory for `local` and with `tar=false`, and
+    /// otherwise a file.
     pub exporters: Vec<Exporter>,
     pub cache: CacheOptions,
 }
@@ -42,16 +45,20 @@ pub struct BuildOptions {
 /// Builds over a connection that `POST /grpc` has upgraded, and returns the exporters' response.
 pub async fn build(
     stream: Box<dyn Connection>,
-    options: BuildOptions,
+    mut options: BuildOptions,
     on_event: &mut (dyn FnMut(ProgressEvent) + Send),
 ) -> Result<BTreeMap<String, String>, BuildError> {
     let dirs = options.directories.iter().filter(|(name, _)| *name != "dockerfile");
     let dirs: Vec<_> = dirs.map(|(_, dir)| dir.canonicalize().ok()).collect();
     let shared_key = crate::digest(format!("{:?} {dirs:?}", nix::unistd::gethostname()).as_bytes());
+    layouts::prepare(&mut options).await?;
     let request = solve_request(&options);
     let options = Arc::new(options);
-    let services = Box::new(move |call| services::serve(Arc::clone(&options), call).boxed());
-    solve(stream, request, (shared_key, services), on_event).await
+    let offered = Arc::clone(&options);
+    let services = Box::new(move |call| services::serve(Arc::clone(&offered), call).boxed());
+    let response = solve(stream, request, (shared_key, services), on_event).await?;
+    layouts::write_indexes(&options, &response).await?;
+    Ok(response)
 }
 
 /// Runs a job on a remote builder, and forwards that builder's calls to the job's client. `attrs`

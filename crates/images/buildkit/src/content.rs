@@ -15,7 +15,7 @@ use crate::proto::{Empty, ReadContentRequest, ReadContentResponse, WriteContentR
 use crate::{BuildError, ClientSession, files, method};
 
 const WRITE: i32 = 1;
-const COMMIT: i32 = 2;
+pub(crate) const COMMIT: i32 = 2;
 
 impl ClientSession {
     /// Streams a blob from the client's store with this ID.

@@ -193,7 +193,7 @@ impl Vertex {
             vertex: self.planned.digest.clone(),
             level: 1,
             short: warning.to_string(),
-            detail: Vec::new(),
+            detail: vec![warning.rule.description().into()],
             url: warning.rule.url(),
             info: (source.text.len() <= SOURCE_BYTES_MAX).then(info),
             ranges: lines.map(|line| proto::Range { start: at(line), end: at(line) }).collect(),

@@ -77,10 +77,11 @@ pub(crate) struct Request {
     /// Do not use the build cache for these stages
     #[arg(long, value_name = "STAGE", conflicts_with = "no_cache")]
     pub(crate) no_cache_filter: Vec<String>,
-    /// Use a cache in a registry, or an image built with --cache-to type=inline
+    /// Import a cache: type=local,src=DIR, a cache in a registry, or an image with an inline cache
     #[arg(long, value_name = "IMAGE")]
     pub(crate) cache_from: Vec<String>,
-    /// Export the cache, as type=inline or type=registry,ref=NAME[,mode=max]
+    /// Export the cache, as type=inline, type=registry,ref=NAME or type=local,dest=DIR; add
+    /// mode=max for all stages
     #[arg(long, value_name = "CACHE")]
     pub(crate) cache_to: Vec<String>,
     /// Platforms of the image, such as linux/amd64,linux/arm64
@@ -137,8 +138,9 @@ impl Request {
             exporters: self.exporters()?,
             ..BuildOptions::default()
         };
-        options.cache.imports = parse_all("--cache-from", &self.cache_from, values::parse_cache)?;
-        options.cache.exports = parse_all("--cache-to", &self.cache_to, values::parse_cache)?;
+        options.cache.imports =
+            parse_all("--cache-from", &self.cache_from, values::parse_cache_from)?;
+        options.cache.exports = parse_all("--cache-to", &self.cache_to, values::parse_cache_to)?;
         let contents = self.secret_contents.iter();
         options.secrets.extend(contents.map(|(id, content)| (id.clone(), content.0.clone())));
         if self.network.as_deref() == Some("host") {

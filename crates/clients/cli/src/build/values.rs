@@ -29,18 +29,28 @@ fn typed(text: &str, kind: &str, key: &str) -> Result<Exporter, String> {
     Ok(Exporter { kind: attrs.remove("type").ok_or("type=… is missing")?, attrs })
 }
 
-pub(super) fn parse_cache(text: &str) -> Result<Exporter, String> {
+pub(super) fn parse_cache_from(text: &str) -> Result<Exporter, String> {
+    parse_cache(text, "src")
+}
+
+pub(super) fn parse_cache_to(text: &str) -> Result<Exporter, String> {
+    parse_cache(text, "dest")
+}
+
+/// `key` is the option that names the directory of a local cache.
+fn parse_cache(text: &str, key: &str) -> Result<Exporter, String> {
     let cache = typed(text, "registry", "ref")?;
-    match cache.kind.as_str() {
-        "local" => Err("type=local needs docker buildx: use type=registry or type=inline".into()),
-        _ => Ok(cache),
+    if cache.kind == "local" && cache.attrs.get(key).is_none_or(String::is_empty) {
+        return Err(format!("type=local needs {key}=DIRECTORY"));
     }
+    Ok(cache)
 }
 
 pub(super) fn parse_output(text: &str) -> Result<Exporter, String> {
     let mut output = typed(text, if text == "-" { "tar" } else { "local" }, "dest")?;
-    if output.attrs.get("tar").is_some_and(|tar| tar == "false") {
-        return Err("tar=false needs docker buildx: write an archive instead".into());
+    let has_path = output.attrs.get("dest").is_some_and(|dest| !matches!(&**dest, "" | "-"));
+    if buildkit::client::is_directory(&output) && !has_path {
+        return Err("tar=false needs dest=DIRECTORY".into());
     }
     match (output.kind.as_str(), output.attrs.get("dest").map(String::as_str)) {
         ("image" | "docker", None) => output.kind = "moby".into(),

@@ -88,11 +88,7 @@ impl Planner<'_> {
         let step = self.source(&args.from, state, lines)?;
         let mut selection = self.select(step, source);
         let relative = &selection.path[1..];
-        if args.from.is_empty()
-            && !relative.is_empty()
-            && !has_wildcard(relative)
-            && self.is_ignored(relative)
-        {
+        if args.from.is_empty() && !has_wildcard(relative) && self.is_ignored(relative) {
             let verb = if keyword == "ADD" { "Add" } else { "Copy" };
             let message =
                 format!("Attempting to {verb} file {source:?} that is excluded by .dockerignore");
@@ -109,6 +105,9 @@ impl Planner<'_> {
     }
 
     fn is_ignored(&mut self, path: &str) -> bool {
+        if path.is_empty() {
+            return self.facts.ignored.excludes_everything();
+        }
         if self.ignore_steps_left == 0 {
             return false;
         }

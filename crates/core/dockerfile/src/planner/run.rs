@@ -57,6 +57,9 @@ impl Planner<'_> {
                 .map(|text| parse_device(text))
                 .collect::<Result<_, _>>()?,
         };
+        if run.args.is_empty() {
+            return Err("RUN has no command: name a program in the list".into());
+        }
         let mut shown =
             Vec::from_iter((!state.args.is_empty()).then(|| format!("|{}", state.args.len())));
         for name in &state.args {
@@ -119,7 +122,7 @@ impl Planner<'_> {
 }
 
 /// Programs read either spelling.
-fn proxy_entries(name: &str, value: &str) -> Vec<String> {
+pub(super) fn proxy_entries(name: &str, value: &str) -> Vec<String> {
     let names = [name.to_uppercase(), name.to_lowercase()];
     match names[1].strip_suffix("_proxy") {
         Some("http" | "https" | "ftp" | "no" | "all") => {

@@ -272,6 +272,14 @@ impl Planner<'_> {
                     .for_each(|(name, _)| self.checks.check_secret_name("ENV", name, line.lines));
             }
             Setting::Cmd(_) => state.scope.set("ArgsEscaped", json!(true)),
+            Setting::Volume(paths) if self.options.creates_volumes => {
+                let mut absolute = Vec::new();
+                for path in paths {
+                    let path = state.scope.expand(path.trim())?;
+                    absolute.push(base::path::clean(&format!("/{path}")));
+                }
+                return Ok((shown, Some(Change::MakeVolumes { paths: absolute })));
+            }
             Setting::Workdir(path) => {
                 let path = state.scope.expand(path)?;
                 if !std::mem::replace(&mut state.has_workdir, true) && !path.starts_with('/') {

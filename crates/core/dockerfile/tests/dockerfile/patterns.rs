@@ -57,4 +57,6 @@ fn ignore_files_read_the_same_however_they_are_saved() {
             && !patterns.excludes("docs2")
     );
     assert!(IgnorePatterns::new(&["[a".into()]).is_err());
+    let error = IgnorePatterns::new(&parse_ignore_file(b"a\n! \n")).unwrap_err();
+    assert!(error.starts_with("illegal exclusion pattern"), "{error}");
 }

@@ -97,6 +97,8 @@ fn additional_lint_rules_warn() {
         ("# check=experimental=all\n\n# The base\nFROM a AS base", "InvalidDefinitionDescription"),
         ("# check=experimental=all\n\n# base is it\nFROM a AS base", ""),
         ("FROM a\n# check=skip=JSONArgsRecommended\nCMD a\nENTRYPOINT b", "JSONArgsRecommended"),
+        ("FROM a\n# check=skip=SecretsUsedInArgOrEnv // wanted; see above\nARG password", ""),
+        ("# check=skip=SecretsUsedInArgOrEnv for tests\nFROM a\nARG password", ""),
     ] {
         let mut checks = Linter::default();
         plan_with(text, &[], &mut checks).unwrap();
@@ -106,6 +108,41 @@ fn additional_lint_rules_warn() {
             "{text}"
         );
     }
+}
+
+#[test]
+fn warnings_above_a_syntax_error_are_reported_with_their_description() {
+    let mut checks = Linter::default();
+    let error = plan_with("FROM scratch as x\nBAD", &[], &mut checks).unwrap_err();
+    let report = dockerfile::report::lint(&<_>::default(), &checks, Some(&error)).json;
+    let expected = "The 'as' keyword should match the case of the 'from' keyword";
+    assert_eq!(report["warnings"][0]["description"], expected);
+}
+
+#[test]
+fn copying_a_context_that_is_wholly_ignored_warns() {
+    for (ignored, count) in [("*", 1), ("*\n!src", 0), (".*", 0), ("", 0)] {
+        let mut checks = Linter::default();
+        let options = PlannerOptions::default();
+        let file = Dockerfile::parse("FROM scratch\nCOPY . .", &options.args, &mut checks).unwrap();
+        let patterns = dockerfile::parse_ignore_file(ignored.as_bytes());
+        let ignored = dockerfile::IgnorePatterns::new(&patterns).unwrap();
+        let facts = PlanInputs { ignored, ..PlanInputs::default() };
+        plan_build(&file, &options, &facts, &mut checks, &PlanningBudget::default()).unwrap();
+        assert_eq!(checks.warnings().count(), count, "{patterns:?}");
+    }
+}
+
+#[test]
+fn only_arguments_that_nothing_reads_are_unused() {
+    let args = ["A", "B", "typo", "http_proxy", "TARGETARCH"].map(|name| (name, "1"));
+    let text = "ARG A\nFROM unused\nARG B\nFROM a";
+    assert_eq!(plan_with(text, &args, &mut Linter::default()).unwrap().unused_arguments, ["typo"]);
+}
+
+#[test]
+fn a_run_without_a_command_is_refused() {
+    assert!(plan("FROM a\nRUN []").unwrap_err().message.starts_with("RUN has no command"));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use futures::{FutureExt, StreamExt, TryFutureExt};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::BuildOptions;
+use super::{BuildOptions, layouts};
 use crate::files::{self, Destination};
 use crate::grpc::{
     self, Call, Reply, replies, replies_with_work, reply, request, requests, value, values,
@@ -34,6 +34,8 @@ pub(super) async fn serve(options: Arc<BuildOptions>, call: Call) -> Result<Repl
             )
         }
         method::FILES_OUT => receive_output(&options, call).await?,
+        method::READ_CONTENT => layouts::read_blob(&options, call).await?,
+        method::WRITE_CONTENT => layouts::write_blob(&options, call).await?,
         method::UPLOAD => replies(grpc::read_data(
             tokio::fs::File::open(offered(options.upload.as_ref())?).await?,
         )),
@@ -82,6 +84,6 @@ async fn receive_output(options: &BuildOptions, call: Call) -> Result<Reply, Sta
     ))
 }
 
-fn offered<T>(found: Option<T>) -> Result<T, Status> {
+pub(super) fn offered<T>(found: Option<T>) -> Result<T, Status> {
     found.ok_or_else(|| Status::not_found("the client does not provide it"))
 }

@@ -34,9 +34,14 @@ pub(crate) async fn build(server: ApiServer, request: ApiRequest) -> ApiResult {
     let pace =
         if query.get("version") == "2" { StepOrder::Concurrent } else { StepOrder::Sequential };
     let is_quiet = query.flag("q");
+    let mut attrs = attributes(query)?;
+    if let Some(name) = query.get("networkmode").strip_prefix("container:") {
+        let id = standalone::find(&server.node().runtime, name)?.id;
+        attrs.insert("force-network-mode".into(), format!("container:{id}"));
+    }
     let job = BuildJob {
         id: buildkit::random_id(),
-        attrs: attributes(query)?,
+        attrs,
         entitlements: Vec::from_iter(
             (query.get("networkmode") == "host").then(|| "network.host".into()),
         ),
@@ -49,7 +54,11 @@ pub(crate) async fn build(server: ApiServer, request: ApiRequest) -> ApiResult {
     let mut context = None;
     if query.get("remote").is_empty() {
         let body = request.into_body().into_data_stream().map_err(std::io::Error::other);
-        context = Some(builds.builder.upload(&job, body.boxed()).await.map_err(build_fault)?);
+        let uploaded = builds.builder.upload(&job, body.boxed()).await.map_err(build_fault)?;
+        if pace == StepOrder::Sequential {
+            uploaded.check_dockerfile(&job).map_err(build_fault)?;
+        }
+        context = Some(uploaded);
     }
     let progress = job
         .progress
