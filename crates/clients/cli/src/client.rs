@@ -32,6 +32,8 @@ pub(crate) struct Daemon {
     connection: HttpConnection,
     /// Marks every request as part of one deploy.
     deploy: Option<HeaderValue>,
+    /// Requests that could change something fail without being sent.
+    is_read_only: bool,
 }
 
 /// Filters of a list: several values of a key mean any of them.
@@ -162,6 +164,7 @@ impl Daemon {
         path: &str,
         body: Option<&Json>,
     ) -> Result<(String, HijackedStream), CliError> {
+        self.check_allowed(&Method::POST, path)?;
         // A body that the daemon doesn't read would become the process's first input.
         let body = body.map(Json::to_string).unwrap_or_default();
         let mut request = request(Method::POST, path, docker_api::text(body).into_body())?;
@@ -205,6 +208,7 @@ impl Daemon {
         &mut self,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, CliError> {
+        self.check_allowed(request.method(), request.uri().path())?;
         if let Some(deploy) = &self.deploy {
             request.headers_mut().insert(docker_api::object::DEPLOY_HEADER, deploy.clone());
         }
@@ -252,6 +256,19 @@ impl Daemon {
         self.deploy = HeaderValue::try_from(id).ok();
     }
 
+    /// Rejects all further changes. This is the safeguard behind `--dry-run`.
+    pub(crate) fn make_read_only(&mut self) {
+        self.is_read_only = true;
+    }
+
+    fn check_allowed(&self, method: &Method, path: &str) -> Result<(), CliError> {
+        let is_wait = method == Method::POST && path.ends_with("/wait");
+        if self.is_read_only && !method.is_safe() && !is_wait {
+            return Err(CliError::failed(format!("--dry-run cannot simulate {method} {path}")));
+        }
+        Ok(())
+    }
+
     /// Opens a second connection to a local daemon. Returns `None` for other hosts, since ssh may
     /// prompt the user.
     pub(crate) async fn parallel(&self) -> Option<Self> {
@@ -261,7 +278,9 @@ impl Daemon {
 
     /// Opens another connection, to any kind of host.
     pub(crate) async fn reconnect(&self) -> Result<Self, CliError> {
-        Ok(Self { host: self.host.clone(), connection: self.host.open().await?, deploy: None })
+        let host = self.host.clone();
+        let connection = host.open().await?;
+        Ok(Self { host, connection, deploy: None, is_read_only: self.is_read_only })
     }
 }
 
@@ -356,7 +375,8 @@ fn warn_when_stale(headers: &HeaderMap) {
 
 /// Connects, within [`CONNECT_TIMEOUT`].
 pub(crate) async fn connect(host: &Host) -> Result<Daemon, CliError> {
-    let mut daemon = Daemon { host: host.clone(), connection: host.open().await?, deploy: None };
+    let connection = host.open().await?;
+    let mut daemon = Daemon { host: host.clone(), connection, deploy: None, is_read_only: false };
     if let Host::Ssh { target, .. } = host {
         check_ssh(&mut daemon, target).await?;
     }

@@ -60,9 +60,7 @@ impl ProjectOptions {
         let name = name.unwrap_or_default().to_owned();
         let dir = dir.unwrap_or_default();
         let profiles = self.profile.clone();
-        let services = Vec::new();
-        let is_stack = false;
-        Ok(LoadOptions { files, dir, name, environment, env_files, profiles, services, is_stack })
+        Ok(LoadOptions { files, dir, name, environment, env_files, profiles, ..<_>::default() })
     }
 }
 

@@ -5,6 +5,7 @@ use std::fmt::Write;
 
 use clap::{Arg, Command, Subcommand};
 
+use crate::args::Global;
 use crate::commands::container::Common;
 use crate::examples;
 
@@ -54,9 +55,7 @@ fn write_command(page: &mut String, command: &Command, path: &str) -> std::fmt::
         command.get_positionals().filter(|arg| !arg.is_hide_set()).collect();
     let options: Vec<&Arg> =
         command.get_arguments().filter(|arg| !arg.is_positional() && !arg.is_hide_set()).collect();
-    if children.is_empty() || path == "shoal" {
-        write_args(page, &positionals, &options, path)?;
-    }
+    write_args(page, &positionals, &options, path)?;
     let examples = examples::of(path);
     if !examples.is_empty() {
         writeln!(
@@ -81,9 +80,13 @@ fn write_args(
     options: &[&Arg],
     path: &str,
 ) -> std::fmt::Result {
+    // A global option is described once: at the top level, or at the group that defines it.
+    let top_level = <Global as clap::Args>::augment_args(Command::new("shoal"));
     let is_common = |arg: &Arg| {
+        let is_top_level = top_level.get_arguments().any(|other| other.get_id() == arg.get_id());
+        let depth = if is_top_level { 1 } else { 2 };
         matches!(arg.get_id().as_str(), "help" | "version")
-            || (path != "shoal" && arg.is_global_set())
+            || (arg.is_global_set() && path.split(' ').count() > depth)
     };
     let mut rows = Vec::new();
     for arg in positionals {

@@ -45,6 +45,24 @@ impl Project {
         Ok(rounds)
     }
 
+    /// Lists the fields of a service's `build` that have no effect. Compose ignores them too.
+    #[must_use]
+    pub fn build_warnings(&self, name: &str) -> Vec<ComposeError> {
+        let build = &self.any_service(name)["build"];
+        let mut all = Vec::new();
+        if !matches!(build["isolation"].text(), "" | "default") {
+            let text = "build.isolation is ignored: it only applies on Windows";
+            all.push(build["isolation"].error(text));
+        }
+        for secret in build["secrets"].items() {
+            for key in ["uid", "gid", "mode"].into_iter().filter(|key| secret[key].is_present()) {
+                let advice = "set it in the Dockerfile's RUN --mount instead";
+                all.push(secret[key].error(format!("build.secrets.{key} is ignored: {advice}")));
+            }
+        }
+        all
+    }
+
     fn bases<'a>(&self, build: &'a YamlNode) -> Result<Vec<&'a str>, ComposeError> {
         let base = |(_, source): (_, &'a YamlNode)| {
             let name = source.text().strip_prefix("service:")?;
@@ -68,11 +86,6 @@ impl Project {
             if !source["file"].is_set() && !source["environment"].is_set() {
                 return Err(item.error("a build secret needs `file` or `environment`"));
             }
-            if let Some(key) = ["uid", "gid", "mode"].into_iter().find(|key| item[key].is_present())
-            {
-                return Err(item[key]
-                    .error(format!("{key}: set it in the Dockerfile's RUN --mount instead")));
-            }
             let id = item.get("target").filter(|id| id.is_set()).unwrap_or(&item["source"]);
             Ok((id.text().to_owned(), translate::content(self, source, read)?))
         };
@@ -81,7 +94,7 @@ impl Project {
 }
 
 fn check_fields(build: &YamlNode) -> Result<(), ComposeError> {
-    for (key, only) in [("provenance", "false"), ("sbom", "false"), ("isolation", "default")] {
+    for (key, only) in [("provenance", "false"), ("sbom", "false")] {
         if build[key].is_set() && build[key].text() != only {
             return Err(build[key].error(format!("build.{key}: only `{only}` is supported")));
         }

@@ -13,6 +13,8 @@ use crate::{ComposeError, YamlNode, YamlValue, merge, path};
 pub(crate) struct BaseDirs<'a> {
     pub(crate) dir: &'a str,
     pub(crate) home: &'a str,
+    /// Variables have not been replaced, so a value that has one can't be checked or converted.
+    pub(crate) keeps_variables: bool,
 }
 
 impl BaseDirs<'_> {
@@ -31,6 +33,9 @@ impl BaseDirs<'_> {
             message: format!("{name}: {}", error.message),
             ..error
         };
+        if self.is_unresolved(node, form) {
+            return Ok(());
+        }
         match (form, &mut node.value) {
             (_, YamlValue::Null) => Ok(()),
             (FieldForm::Short(expand, long), _) => {
@@ -40,7 +45,14 @@ impl BaseDirs<'_> {
                 self.convert(node, long, name, budget)
             }
             (FieldForm::Many(expand, long), _) => {
+                let mut unresolved = Vec::new();
+                if let YamlValue::List(items) = &mut node.value {
+                    unresolved.extend(items.extract_if(.., |item| self.is_unresolved(item, form)));
+                }
                 expand(node, budget).map_err(named)?;
+                if let YamlValue::List(items) = &mut node.value {
+                    items.append(&mut unresolved);
+                }
                 self.convert(node, long, name, budget)
             }
             (
@@ -74,6 +86,15 @@ impl BaseDirs<'_> {
                 budget.spend(node.text().len().saturating_sub(before), &node.location)
             }
         }
+    }
+
+    fn is_unresolved(self, node: &YamlNode, form: &FieldForm) -> bool {
+        self.keeps_variables
+            && match form {
+                FieldForm::Main(..) => false,
+                FieldForm::Path | FieldForm::Context => node.text().starts_with('$'),
+                _ => node.text().contains('$'),
+            }
     }
 
     fn object(

@@ -7,10 +7,11 @@ use crate::node::MemoryBudget;
 use crate::{ComposeError, Environment, YamlNode, YamlValue, short_syntax};
 
 /// Fills in the defaults that depend on the directory and variables of the service's own project.
+/// Without an `environment`, variables that have no value stay as they are.
 pub(crate) fn fill_from_scope(
     service: &mut YamlNode,
     dir: &str,
-    environment: &Environment,
+    environment: Option<&Environment>,
     budget: &mut MemoryBudget,
 ) -> Result<(), ComposeError> {
     inherit(service.entry("environment"), environment, budget)?;
@@ -19,16 +20,17 @@ pub(crate) fn fill_from_scope(
         budget.spend(dir.len(), &build.location)?;
         build.set_default("context", dir);
         inherit(build.entry("args"), environment, budget)?;
-        build.entry("args").map_mut().retain(|_, item| item.is_present());
+        build.entry("args").map_mut().retain(|_, item| item.is_present() || environment.is_none());
     }
     Ok(())
 }
 
 fn inherit(
     variables: &mut YamlNode,
-    outer: &Environment,
+    outer: Option<&Environment>,
     budget: &mut MemoryBudget,
 ) -> Result<(), ComposeError> {
+    let Some(outer) = outer else { return Ok(()) };
     for (name, item) in variables.map_mut().iter_mut().filter(|(_, item)| !item.is_present()) {
         item.value = outer.get(name).cloned().map(YamlValue::Text).unwrap_or_default();
         budget.spend(item.text().len(), &item.location)?;
@@ -39,6 +41,7 @@ fn inherit(
 pub(crate) fn fill_project(
     root: &mut YamlNode,
     project: &str,
+    separator: &str,
     budget: &mut MemoryBudget,
 ) -> Result<(), ComposeError> {
     root.set("name", project);
@@ -47,7 +50,7 @@ pub(crate) fn fill_project(
         let image_bytes = service["image"].text().len().max(project.len() + name.len());
         let copies = 1 + service["pre_start"].items().len();
         budget.spend(image_bytes.saturating_mul(copies), &service.location)?;
-        fill_service(service, &format!("{project}-{name}"));
+        fill_service(service, &format!("{project}{separator}{name}"));
         add_dependencies(service);
     }
     if root["services"].entries().any(|(_, item)| item["networks"].get("default").is_some()) {

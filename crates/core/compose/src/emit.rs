@@ -11,8 +11,27 @@ impl Project {
     #[must_use]
     pub fn to_yaml(&self) -> String {
         let mut text = String::new();
-        write_value(&mut text, &self.to_json(), &mut Vec::new());
+        write_value(&mut text, &self.to_file_json(), &mut Vec::new());
         format!("{}\n", text.trim_start())
+    }
+
+    /// The model with each literal `$` doubled, as a file must have it.
+    #[must_use]
+    pub fn to_file_json(&self) -> Json {
+        let mut model = self.to_json();
+        if self.variables.is_none() {
+            escape_dollars(&mut model);
+        }
+        model
+    }
+}
+
+fn escape_dollars(value: &mut Json) {
+    match value {
+        Json::String(text) => *text = text.replace('$', "$$"),
+        Json::Array(items) => items.iter_mut().for_each(escape_dollars),
+        Json::Object(map) => map.values_mut().for_each(escape_dollars),
+        _ => {}
     }
 }
 
@@ -27,7 +46,7 @@ fn write_value<'a>(text: &mut String, value: &'a Json, path: &mut Vec<&'a str>) 
     let field = if let ["services", _, field, ..] = path[..] { field } else { "" };
     if children.is_empty() {
         let shown = match value {
-            Json::String(word) => scalar(&word.replace('$', "$$")),
+            Json::String(word) => scalar(word),
             Json::Object(_) if field == "ulimits" => "0".to_owned(),
             other => other.to_string(),
         };

@@ -2,9 +2,49 @@
 //!
 //! A variable's value is never expanded again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// What the files say about a variable.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Variable {
+    pub is_required: bool,
+    /// The text that is used if the variable is not set.
+    pub default: String,
+    /// The text that is used if the variable is set.
+    pub alternate: String,
+}
+
+/// Adds the variables that a text refers to, including those in defaults.
+pub(crate) fn collect(text: &str, found: &mut BTreeMap<String, Variable>) {
+    let mut open = vec![(text, 0)];
+    while let Some((text, depth)) = open.pop() {
+        let Some((_, after)) = text.split_once('$') else { continue };
+        let braced = after.strip_prefix('{');
+        let (inner, rest) = match braced.map(|inner| (inner, closing_brace(inner))) {
+            Some((inner, Some(end))) => (&inner[..end], &inner[end + 1..]),
+            Some((_, None)) => continue,
+            None => after.strip_prefix('$').map_or((leading_name(after), after), |rest| ("", rest)),
+        };
+        open.push((rest, depth));
+        let name = leading_name(inner);
+        if name.is_empty() {
+            continue;
+        }
+        let variable = found.entry(name.to_owned()).or_default();
+        let rule = &inner[name.len()..];
+        let (sign, word) =
+            rule.strip_prefix(':').unwrap_or(rule).split_at_checked(1).unwrap_or_default();
+        match sign {
+            "?" => variable.is_required = true,
+            "-" => word.clone_into(&mut variable.default),
+            "+" => word.clone_into(&mut variable.alternate),
+            _ => {}
+        }
+        open.extend((depth < DEPTH_MAX).then_some((word, depth + 1)));
+    }
+}
 
 /// Replaces the variables of a text. Names that are not set, and have no default, go to `unset`.
 pub(crate) fn expand(
@@ -65,7 +105,7 @@ impl Expansion<'_> {
             (Some(("?", word)), None) => {
                 let reason = self.text(word, depth + 1)?;
                 let colon = if word.is_empty() { "" } else { ": " };
-                Err(format!("required variable {name} is missing a value{colon}{reason}"))
+                Err(format!("{REQUIRED} {name} is missing a value{colon}{reason}"))
             }
             _ => Err(malformed(inner)),
         }
@@ -95,5 +135,7 @@ fn malformed(inner: &str) -> String {
     )
 }
 
+/// The start of the error for `${NAME:?}`.
+pub(crate) const REQUIRED: &str = "required variable";
 const DEPTH_MAX: usize = 32;
 const VALUE_BYTES_MAX: usize = 1 << 20;

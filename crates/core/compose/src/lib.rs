@@ -20,12 +20,14 @@ mod project;
 mod render;
 mod short_syntax;
 pub mod stack;
+mod stack_compat;
 mod translate;
 mod validate;
 mod yaml;
 
 pub use base::path;
 pub use error::{ComposeError, Location};
+pub use interpolate::Variable;
 pub use load::{LoadOptions, ReadFile, environment, load};
 pub use node::{YamlNode, YamlValue};
 pub use project::{DeployTarget, Project};

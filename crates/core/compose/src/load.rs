@@ -6,12 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::canonical::BaseDirs;
 use crate::error::suggestion;
 use crate::fields::{MergeRule, PROJECT, SERVICE};
-use crate::interpolate::expand;
+use crate::interpolate::{self, Lookup, Variable, expand};
 use crate::merge::{merge, strip_tags};
 use crate::node::MemoryBudget;
+use crate::project::separator;
 use crate::{
     ComposeError, Environment, Location, Project, YamlNode, YamlValue, defaults, dotenv, path,
-    validate, yaml,
+    stack_compat, validate, yaml,
 };
 
 /// Reads the file at an absolute path; `None` if there is none.
@@ -33,8 +34,12 @@ pub struct LoadOptions {
     pub profiles: Vec<String>,
     /// Services that a command names: their profiles are active too.
     pub services: Vec<String>,
-    /// The project is for a stack, in which a `container_name` is an alias that replicas can share.
+    /// The project is for a stack, so anything that `docker stack deploy` takes is accepted.
     pub is_stack: bool,
+    /// Containers and images are named with `_` instead of `-`, as in Compose 1.
+    pub has_v1_names: bool,
+    /// Variables are left in place and listed. Such a project can only be printed.
+    pub keeps_variables: bool,
 }
 
 /// Reads a project.
@@ -45,26 +50,46 @@ pub fn load(options: &LoadOptions, read: ReadFile<'_>) -> Result<Project, Compos
     let nowhere = Location::default();
     let first = options.files.first().ok_or_else(|| nowhere.error("specify a Compose file"))?;
     let dir = if options.dir.is_empty() { path::parent(first) } else { options.dir.clone() };
-    let mut loader = Loader::new(read);
+    let mut loader = Loader { is_stack: options.is_stack, ..Loader::new(read) };
     let mut environment = loader.environment(&options.environment, &options.env_files, &dir)?;
     let name = loader.name(options, &environment, &dir)?;
     environment.insert(NAME_VARIABLE.to_owned(), name.clone());
-    let scope = Scope { dir: &dir, environment: &environment };
+    let keeps_variables = options.keeps_variables;
+    let scope = Scope { dir: &dir, environment: &environment, keeps_variables };
     let mut root = loader.files(&options.files, scope, &nowhere)?;
     if !root.entries().any(|(_, part)| part.is_present()) {
         return Err(Location::of_file(first).error("the file is empty: start it with `services:`"));
     }
     validate::validate_shape(&root)?;
-    defaults::fill_project(&mut root, &name, &mut loader.budget)?;
+    if options.is_stack {
+        stack_compat::adapt_services(&mut root, &mut loader.warnings);
+    }
+    let has_v1_names = options.has_v1_names
+        || environment.get("COMPOSE_COMPATIBILITY").is_some_and(|it| it == "true" || it == "1");
+    defaults::fill_project(&mut root, &name, separator(has_v1_names), &mut loader.budget)?;
     let unset = |name| format!("The \"{name}\" variable is not set. Defaulting to a blank string.");
-    let warnings = loader.unset.iter().map(unset).collect();
-    let files = options.files.clone();
-    let disabled = YamlNode::default();
-    let mut project = Project { name, dir, files, environment, root, disabled, warnings };
+    let mut project = Project {
+        name,
+        dir,
+        files: options.files.clone(),
+        environment,
+        root,
+        disabled: YamlNode::default(),
+        warnings: loader.unset.iter().map(unset).collect(),
+        has_v1_names,
+        variables: None,
+    };
+    if keeps_variables {
+        return Ok(Project { variables: Some(loader.variables), ..project });
+    }
     project.apply_profiles(options);
+    if options.is_stack {
+        stack_compat::relax_dependencies(&mut project);
+    }
     for service in project.root.entry("services").children_mut() {
         loader.add_variables(service, &project.environment)?;
     }
+    project.warnings.extend(loader.warnings.iter().map(ToString::to_string));
     validate::validate_project(&project)?;
     if !options.is_stack {
         validate::validate_container_names(&project)?;
@@ -96,12 +121,12 @@ impl Project {
         fields: &serde_json::Value,
         dir: &str,
     ) -> Result<(), ComposeError> {
-        let scope = Scope { dir, environment: &self.environment };
+        let scope = Scope { dir, environment: &self.environment, keeps_variables: false };
         let mut budget = MemoryBudget::new();
         let mut over = yaml::parse("", &fields.to_string(), &mut budget)?.remove(0);
         let converted = scope.base_dirs().convert(&mut over, &SERVICE, "", &mut budget);
         converted.map_err(|error| Location::default().error(error.message))?;
-        defaults::fill_from_scope(&mut over, dir, scope.environment, &mut budget)?;
+        defaults::fill_from_scope(&mut over, dir, Some(scope.environment), &mut budget)?;
         // A volume that the files do not have is taken by its own name.
         for (kind, volume, _) in crate::project::references(&over) {
             self.root.entry(kind).entry(volume).set_default("name", volume);
@@ -116,11 +141,13 @@ impl Project {
 struct Scope<'a> {
     dir: &'a str,
     environment: &'a Environment,
+    keeps_variables: bool,
 }
 
 impl<'a> Scope<'a> {
     fn base_dirs(self) -> BaseDirs<'a> {
-        BaseDirs { dir: self.dir, home: self.environment.get("HOME").map_or("", String::as_str) }
+        let home = self.environment.get("HOME").map_or("", String::as_str);
+        BaseDirs { dir: self.dir, home, keeps_variables: self.keeps_variables }
     }
 }
 
@@ -132,12 +159,17 @@ struct Loader<'a> {
     documents: BTreeMap<String, Vec<YamlNode>>,
     /// Files and services that are being resolved, to find cycles.
     chain: Vec<String>,
+    /// The variables that were left in place.
+    variables: BTreeMap<String, Variable>,
+    is_stack: bool,
+    warnings: Vec<ComposeError>,
 }
 
 impl<'a> Loader<'a> {
     fn new(read: ReadFile<'a>) -> Self {
-        let (unset, documents, chain) = Default::default();
-        Self { read, budget: MemoryBudget::new(), unset, documents, chain }
+        let (unset, documents, chain, variables, warnings) = Default::default();
+        let budget = MemoryBudget::new();
+        Self { read, budget, unset, documents, chain, variables, is_stack: false, warnings }
     }
 
     fn text(&mut self, path: &str, at: &Location) -> Result<Option<String>, ComposeError> {
@@ -204,8 +236,10 @@ impl<'a> Loader<'a> {
             normalize_name(of_files.text()),
             normalize_name(dir.rsplit('/').next().unwrap_or_default()),
         ];
+        // Docker allows capital letters in the name of a stack.
+        let folded = |name: &str| if self.is_stack { name.to_lowercase() } else { name.to_owned() };
         match names.into_iter().find(|name| !name.is_empty()).unwrap_or_default() {
-            name if !name.is_empty() && name == normalize_name(&name) => Ok(name),
+            name if !name.is_empty() && folded(&name) == normalize_name(&name) => Ok(name),
             name => Err(nowhere.error(format!(
                 "invalid project name \"{name}\": use lowercase letters, digits, - and _, and \
                  begin with a letter or digit"
@@ -224,6 +258,29 @@ impl<'a> Loader<'a> {
         }
         self.budget.spend(node.text().len(), &node.location)?;
         node.children_mut().try_for_each(|child| self.interpolate(child, environment))
+    }
+
+    fn collect_variables(&mut self, node: &mut YamlNode) {
+        interpolate::collect(node.text(), &mut self.variables);
+        node.children_mut().for_each(|child| self.collect_variables(child));
+    }
+
+    /// Replaces or lists the variables of a service, or of a whole document.
+    fn resolve(&mut self, node: &mut YamlNode, scope: Scope<'_>) -> Result<(), ComposeError> {
+        if !scope.keeps_variables {
+            return self.interpolate(node, scope.environment);
+        }
+        self.collect_variables(node);
+        let YamlValue::Map(fields) = &mut node.value else { return Ok(()) };
+        for (key, field) in fields {
+            match key.as_str() {
+                // Other files can only be found by their real paths.
+                "include" | "extends" => self.interpolate(field, scope.environment)?,
+                "services" => field.children_mut().try_for_each(|it| self.resolve(it, scope))?,
+                _ => {}
+            }
+        }
+        Ok(())
     }
 
     fn enter(&mut self, step: String, at: &Location) -> Result<(), ComposeError> {
@@ -257,7 +314,8 @@ impl<'a> Loader<'a> {
             self.chain.pop();
         }
         for service in root.entry("services").children_mut().filter(|item| item.is_present()) {
-            defaults::fill_from_scope(service, scope.dir, scope.environment, &mut self.budget)?;
+            let environment = (!scope.keeps_variables).then_some(scope.environment);
+            defaults::fill_from_scope(service, scope.dir, environment, &mut self.budget)?;
         }
         Ok(root)
     }
@@ -271,7 +329,10 @@ impl<'a> Loader<'a> {
         if !matches!(own.value, YamlValue::Map(_) | YamlValue::Null) {
             return Err(own.error("a Compose file must be a mapping: start it with `services:`"));
         }
-        self.interpolate(&mut own, scope.environment)?;
+        self.resolve(&mut own, scope)?;
+        if self.is_stack {
+            stack_compat::remove_swarm_fields(&mut own, &mut self.warnings);
+        }
         // A copy of the budget stops the conversion early. The result is paid for as a whole.
         scope.base_dirs().convert(&mut own, &PROJECT, "", &mut self.budget.clone())?;
         self.budget.spend(own.size_estimate(), &own.location)?;
@@ -293,7 +354,7 @@ impl<'a> Loader<'a> {
         let first = files.first().ok_or_else(|| entry.error("include: `path` is missing"))?;
         let dir = entry["project_directory"].scalar().unwrap_or_else(|| path::parent(first));
         let environment = self.environment(scope.environment, &paths("env_file"), &dir)?;
-        let scope = Scope { dir: &dir, environment: &environment };
+        let scope = Scope { dir: &dir, environment: &environment, ..scope };
         let mut included = self.files(&files, scope, &entry.location)?;
         included.map_mut().retain(|key, _| !key.starts_with("x-"));
         Ok(included)
@@ -346,10 +407,29 @@ impl<'a> Loader<'a> {
             let hint = suggestion(name, all.flat_map(YamlNode::keys));
             return Err(at.error(format!("extends: {file} has no service `{name}`{hint}")));
         };
-        self.interpolate(&mut base, scope.environment)?;
+        self.resolve(&mut base, scope)?;
         let path = format!("services.{name}");
         scope.base_dirs().convert(&mut base, &SERVICE, &path, &mut self.budget.clone())?;
         Ok(base)
+    }
+
+    /// Swarm takes every value literally, so a stack's file may have text that Compose rejects.
+    fn parse_env_file(
+        &mut self,
+        path: &str,
+        text: &str,
+        lookup: Lookup<'_>,
+        variables: &mut Environment,
+    ) -> Result<(), ComposeError> {
+        let Err(error) = dotenv::parse(path, text, lookup, variables) else { return Ok(()) };
+        // `${NAME:?}` is a check that the author wants to fail.
+        if !self.is_stack || error.message.contains(interpolate::REQUIRED) {
+            return Err(error);
+        }
+        let message = format!("{}; this file's values are taken literally", error.message);
+        self.warnings.push(error.location.error(message));
+        dotenv::parse_raw(text, lookup, variables);
+        Ok(())
     }
 
     /// Adds `env_file` to a service's environment, and `label_file` to its labels.
@@ -369,7 +449,7 @@ impl<'a> Loader<'a> {
                 };
                 match file["format"].text() {
                     "raw" => dotenv::parse_raw(&text, &lookup, &mut variables),
-                    _ => dotenv::parse(path, &text, &lookup, &mut variables)?,
+                    _ => self.parse_env_file(path, &text, &lookup, &mut variables)?,
                 }
             }
             for (name, value) in variables {

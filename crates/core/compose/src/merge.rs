@@ -91,12 +91,17 @@ pub(crate) fn by_name(item: &YamlNode) -> String {
 
 /// A secret or config without a target gets one from its name.
 pub(crate) fn by_target(item: &YamlNode, dir: &str) -> String {
-    item["target"].scalar().unwrap_or_else(|| format!("{dir}/{}", item["source"].text()))
+    // An item keeps its short form if it has a variable that was left in place.
+    let target = item.scalar().or_else(|| item["target"].scalar());
+    target.unwrap_or_else(|| format!("{dir}/{}", item["source"].text()))
 }
 
 pub(crate) fn by_port(port: &YamlNode) -> String {
+    if let Some(short) = port.scalar() {
+        return short;
+    }
     let address = if port["host_ip"].is_set() { port["host_ip"].text() } else { "0.0.0.0" };
     let published = port["published"].text();
     let protocol = port["protocol"].text();
-    format!("{address}:{published}:{}/{protocol}", port["target"].int())
+    format!("{address}:{published}:{}/{protocol}", port["target"].scalar().unwrap_or_default())
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::error::suggestion;
 use crate::fields::{self, FieldEffect, PROJECT, RESOURCES};
-use crate::{ComposeError, Environment, LoadOptions, Location, YamlNode, render};
+use crate::{ComposeError, Environment, LoadOptions, Location, Variable, YamlNode, render};
 
 #[derive(Clone, Debug, Default)]
 pub struct Project {
@@ -20,6 +20,10 @@ pub struct Project {
     /// Services that a profile or a selection leaves out.
     pub disabled: YamlNode,
     pub warnings: Vec<String>,
+    /// See [`LoadOptions::has_v1_names`].
+    pub has_v1_names: bool,
+    /// The variables that the files refer to. It is `Some` only if they were left in place.
+    pub variables: Option<BTreeMap<String, Variable>>,
 }
 
 /// What a project is deployed as.
@@ -47,7 +51,13 @@ impl Project {
     #[must_use]
     pub fn image(&self, name: &str) -> String {
         let image = self.any_service(name)["image"].scalar();
-        image.unwrap_or_else(|| format!("{}-{name}", self.name))
+        image.unwrap_or_else(|| self.scoped_name(&[name]))
+    }
+
+    /// Joins the project's name and these parts into the name of a container or an image.
+    #[must_use]
+    pub fn scoped_name(&self, parts: &[&str]) -> String {
+        [&[self.name.as_str()], parts].concat().join(separator(self.has_v1_names))
     }
 
     /// `None` if the files don't specify a number.
@@ -69,7 +79,14 @@ impl Project {
     /// The model as `docker compose config --format json` has it, before it doubles each `$`.
     #[must_use]
     pub fn to_json(&self) -> serde_json::Value {
-        render::project(&self.root)
+        let mut shown = render::project(&self.root);
+        // If variables are left in place, these files have not been read.
+        for (name, service) in self.services().filter(|_| self.variables.is_some()) {
+            if service["env_file"].is_set() {
+                shown["services"][name]["env_file"] = service["env_file"].to_json();
+            }
+        }
+        shown
     }
 
     pub(crate) fn apply_profiles(&mut self, options: &LoadOptions) {
@@ -196,6 +213,10 @@ impl Project {
         });
         all
     }
+}
+
+pub(crate) const fn separator(has_v1_names: bool) -> &'static str {
+    if has_v1_names { "_" } else { "-" }
 }
 
 /// Kind, name and place of each top-level resource that a service names.

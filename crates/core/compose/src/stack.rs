@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value as Json, json};
-use types::{Privileges, SecretOrConfigId};
+use types::{PortRange, Privileges, SecretOrConfigId};
 
 use crate::fields::SERVICE;
 use crate::translate::{self, copied_of, nano_cpus, push, resource_limit};
@@ -43,6 +43,11 @@ pub fn service_request(
         "RollbackConfig": rollout(&deploy["rollback_config"]),
         "EndpointSpec": { "Mode": deploy["endpoint_mode"].to_json(), "Ports": ports(service)? },
     });
+    // A service that became a job because others wait for it is never updated in steps.
+    if project.is_awaited(name) && !deploy["mode"].is_set() {
+        spec["UpdateConfig"] = Json::Null;
+        spec["RollbackConfig"] = Json::Null;
+    }
     if service["logging"].is_set() {
         let [name, options] = ["driver", "options"].map(|key| service["logging"][key].to_json());
         spec["TaskTemplate"]["LogDriver"] = json!({ "Name": name, "Options": options });
@@ -81,6 +86,9 @@ fn container(
     if service["dns_search"].texts().any(str::is_empty) {
         let domains = service["dns_search"].texts().map(|it| if it.is_empty() { "." } else { it });
         spec["DNSConfig"]["Search"] = domains.collect();
+    }
+    if service["stop_signal"].is_set() {
+        spec["StopSignal"] = json!(service["stop_signal"].text().to_uppercase());
     }
     spec["Labels"][NAMESPACE] = json!(project.name);
     let mut variables = translate::variables(&service["environment"]);
@@ -173,7 +181,7 @@ fn resources(service: &YamlNode) -> Json {
     };
     json!({
         "Limits": {
-            "NanoCPUs": nano_cpus(resource_limit(service, "cpus", "limits.cpus")),
+            "NanoCPUs": cpu_limit(service),
             "MemoryBytes": memory,
             "Pids": resource_limit(service, "pids_limit", "limits.pids").int().max(0),
         },
@@ -185,6 +193,15 @@ fn resources(service: &YamlNode) -> Json {
         "SwapBytes": swap,
         "MemorySwappiness": service["mem_swappiness"].to_json(),
     })
+}
+
+/// In billionths of a CPU. If the service has both `cpus` and a quota, the lower one applies.
+fn cpu_limit(service: &YamlNode) -> i64 {
+    let period = Some(service["cpu_period"].int()).filter(|period| *period > 0);
+    let quota = service["cpu_quota"].int().saturating_mul(1_000_000_000);
+    let by_quota = quota / period.unwrap_or(CPU_PERIOD_DEFAULT_US);
+    let by_count = nano_cpus(resource_limit(service, "cpus", "limits.cpus"));
+    if by_quota > 0 && (by_count == 0 || by_quota < by_count) { by_quota } else { by_count }
 }
 
 fn restart_policy(service: &YamlNode, mode: &Json) -> Result<Json, ComposeError> {
@@ -219,8 +236,8 @@ fn placement(service: &YamlNode) -> Json {
 
 fn networks(project: &Project, name: &str) -> Result<Json, ComposeError> {
     let service = &project.root["services"][name];
-    let shared = ["network_mode", "pid", "ipc"].map(|key| &service[key]);
-    if let Some(mode) = shared.into_iter().find(|mode| mode.text().contains(':')) {
+    let mode = &service["network_mode"];
+    if mode.text().contains(':') {
         return Err(
             mode.error("tasks may run on different nodes: connect them with `networks` instead")
         );
@@ -247,6 +264,7 @@ fn networks(project: &Project, name: &str) -> Result<Json, ComposeError> {
 /// A service's `container_name`, and the names that other services give it in their `links`.
 fn other_names<'a>(project: &'a Project, name: &'a str) -> impl Iterator<Item = &'a str> {
     let container = project.root["services"][name]["container_name"].text();
+    let container = container.trim_start_matches('/');
     let links = project.services().flat_map(|(_, other)| other["links"].texts());
     let aliases = links.filter_map(move |link| link.strip_prefix(name)?.strip_prefix(':'));
     std::iter::once(container).chain(aliases).filter(|alias| !alias.is_empty())
@@ -269,19 +287,28 @@ fn rollout(config: &YamlNode) -> Json {
 }
 
 fn ports(service: &YamlNode) -> Result<Json, ComposeError> {
-    let item = |port: &YamlNode| {
+    let mut all = Vec::new();
+    for port in service["ports"].items() {
         let mut spec = copied_of(port, &SERVICE, &["ports"], DeployTarget::Stack);
-        if port["published"].is_set() {
-            let wrong =
-                |_| port.error("all replicas share one published port: use a single number");
-            spec["PublishedPort"] = json!(port["published"].text().parse::<u16>().map_err(wrong)?);
-        }
         if port["host_ip"].text() != "0.0.0.0" {
             spec["HostAddress"] = port["host_ip"].to_json();
         }
-        Ok(spec)
-    };
-    service["ports"].items().iter().map(item).collect()
+        if matches!(port["published"].text(), "" | "0") {
+            all.push(spec);
+            continue;
+        }
+        let wrong = |_| port.error("`published` must be a port, or a range such as 8000-8010");
+        let range = PortRange::parse(port["published"].text()).map_err(wrong)?;
+        // As in Swarm, every port of a range leads to the target.
+        for published in range.first()..=range.last() {
+            spec["PublishedPort"] = json!(published);
+            all.push(spec.clone());
+        }
+        if all.len() > PORTS_MAX {
+            return Err(port.error(format!("a service can have at most {PORTS_MAX} ports")));
+        }
+    }
+    Ok(all.into())
 }
 
 /// The body that creates one of the stack's `networks`, `secrets` or `configs`.
@@ -311,4 +338,6 @@ pub fn resource_request(
     Ok(body)
 }
 
+const CPU_PERIOD_DEFAULT_US: i64 = 100_000;
+const PORTS_MAX: usize = 65_535;
 const DEPENDS_ON: &str = "shoal.depends-on";

@@ -353,7 +353,8 @@ fn each_service_field_has_an_effect_or_is_reported() {
     let web = project.root["services"]["web"].clone();
     // The loader and the commands obey these, and tests of their own show it.
     let elsewhere = |target| match target {
-        DeployTarget::Stack => "env_file label_file image links",
+        // `cpu_period` only has an effect together with `cpu_quota`.
+        DeployTarget::Stack => "env_file label_file image links cpu_period",
         DeployTarget::Containers => {
             "env_file label_file image attach build develop configs container_name links platform \
              pull_policy pre_start post_start pre_stop"
@@ -398,4 +399,129 @@ fn container_names_and_links_become_aliases_in_a_stack() {
     let task = &compose::stack::service_request(&project, "db", &read).unwrap()["TaskTemplate"];
     assert_eq!(task["Networks"][0]["Aliases"], serde_json::json!(["shop-db", "store", "db"]));
     assert_eq!(task["ContainerSpec"]["DNSConfig"]["Search"][0], ".");
+}
+
+fn stack_of(text: &str) -> Result<Project, ComposeError> {
+    let stack = LoadOptions { is_stack: true, ..options(&["/p/c.yml"], "Shop") };
+    compose::load(&stack, &|path| Ok((path == "/p/c.yml").then(|| text.into())))
+}
+
+#[test]
+fn a_stack_warns_of_the_settings_that_swarm_ignores() {
+    for (fields, warning) in [
+        ("cgroupns_mode: host", "services.web.cgroupns_mode is ignored"),
+        ("build: {context: ., squash: true}", "services.web.build.squash is ignored"),
+        ("volumes: [{type: tmpfs, target: /t, tmpfs: {uid: 1}}]", "volumes.tmpfs.uid is ignored"),
+        ("ipc: 'service:other'", "services.web.ipc is ignored"),
+        ("pid: 'container:other'", "services.web.pid is ignored"),
+        ("network_mode: host, networks: [default]", "services.web.network_mode is ignored"),
+        ("entrypoint: []", "services.web.entrypoint is ignored"),
+        ("runtime: nvidia, gpus: all", "services.web.runtime is ignored"),
+        ("network_mode: host, ports: ['80:80']", "services.web.ports is ignored"),
+        ("restart: never", "services.web.restart is ignored"),
+        ("deploy: {mode: global, placement: {max_replicas_per_node: 1}}", "per_node is ignored"),
+        ("dns: ''", "services.web.dns is ignored"),
+        ("security_opt: [systempaths=unconfined]", "services.web.security_opt is ignored"),
+        ("depends_on: [other]", "the files have no such service"),
+        ("depends_on: [web]", "the dependencies form a cycle"),
+    ] {
+        let project = stack_of(&format!("services: {{web: {{image: a, {fields}}}}}")).unwrap();
+        assert!(matches!(&project.warnings[..], [only] if only.contains(warning)), "{fields}");
+        assert!(project.unsupported_fields(DeployTarget::Stack).is_empty(), "{fields}");
+        assert_eq!(translated(&project, DeployTarget::Stack)["Name"], "Shop_web", "{fields}");
+    }
+}
+
+#[test]
+fn a_stack_reads_commands_and_env_files_that_only_swarm_takes() {
+    let text = "services:
+      web: {image: a, command: find ( -name '(a)' ) ;, env_file: e, stop_signal: sigint,
+            container_name: /front}";
+    let load = |variables: &str| {
+        let stack = LoadOptions { is_stack: true, ..options(&["/p/c.yml"], "") };
+        compose::load(&stack, &|path| {
+            let files = [("/p/c.yml", text), ("/p/e", variables)];
+            Ok(files.into_iter().find(|(name, _)| *name == path).map(|(_, text)| text.into()))
+        })
+    };
+    assert!(load("A=${UNSET:?}").unwrap_err().message.contains("UNSET"));
+    let project = load("A='b").unwrap();
+    assert!(project.warnings[0].contains("taken literally"));
+    let task = &translated(&project, DeployTarget::Stack)["TaskTemplate"];
+    assert_eq!(task["ContainerSpec"]["Args"], json!(["find", "(", "-name", "(a)", ")", ";"]));
+    assert_eq!(task["ContainerSpec"]["Env"], json!(["A='b"]));
+    assert_eq!(task["ContainerSpec"]["StopSignal"], "SIGINT");
+    assert_eq!(task["Networks"][0]["Aliases"], json!(["front", "web"]));
+}
+
+#[test]
+fn a_stack_rejects_the_settings_that_are_unsafe_to_ignore() {
+    for fields in [
+        "network_mode: 'service:vpn'",
+        "network_mode: none, networks: [default]",
+        "runtime: runsc",
+        "depends_on: {other: {condition: service_healthy}}",
+    ] {
+        let text = format!("services: {{vpn: {{image: a}}, web: {{image: a, {fields}}}}}");
+        let is_taken = stack_of(&text).is_ok_and(|project| {
+            project.unsupported_fields(DeployTarget::Stack).is_empty()
+                && !translated(&project, DeployTarget::Stack).is_null()
+        });
+        assert!(!is_taken, "{fields}");
+    }
+}
+
+#[test]
+fn a_stack_translates_quotas_port_ranges_and_implied_jobs() {
+    let text = "services:
+      web: {image: a, cpu_quota: 25000, cpu_period: 50000, ports: ['81-82:80', '0:90'],
+            deploy: {update_config: {delay: 1s}}}
+      next: {image: a, depends_on: {web: {condition: service_completed_successfully}}}";
+    let spec = translated(&stack_of(text).unwrap(), DeployTarget::Stack);
+    assert_eq!(spec["TaskTemplate"]["Resources"]["Limits"]["NanoCPUs"], 500_000_000);
+    let ports = spec["EndpointSpec"]["Ports"].as_array().unwrap().iter();
+    let ports: Value = ports.map(|it| json!([it["PublishedPort"], it["TargetPort"]])).collect();
+    assert_eq!(ports, json!([[81, 80], [82, 80], [null, 90]]));
+    assert_eq!(spec["UpdateConfig"], Value::Null);
+}
+
+#[test]
+fn build_fields_without_an_effect_only_warn() {
+    let text = b"services: {a: {build: {isolation: hyperv, secrets: [{source: s, uid: '1'}]}}}
+secrets: {s: {environment: KEY}}";
+    let project = of_text(text).unwrap();
+    assert_eq!(project.build_order(vec!["a"]).unwrap(), [["a"]]);
+    let secrets = project.build_secrets(&project.any_service("a")["build"], &|_| Ok(None));
+    assert_eq!(secrets.unwrap(), [("s".to_owned(), b"v".to_vec())]);
+    assert_eq!(project.build_warnings("a").len(), 2);
+}
+
+#[test]
+fn a_model_printed_with_its_variables_resolves_like_the_original() {
+    let text = "services:
+      web:
+        image: web:${TAG:-1}
+        command: echo $$HOME
+        mem_limit: ${MEMORY:-1g}
+        ports: [81, '${A:-82}:80', '${B:-83}:80']
+        volumes: ['./a:/a', '${DIR:-/b}:/b', '${DIR:-/b}:/c']
+        environment: {KEY: , X: '${KEY:?set it}${KEY:+${INNER}}'}
+        env_file: [web.env]";
+    let load = |text: &str, keeps_variables| {
+        let options = LoadOptions { keeps_variables, ..options(&["/p/c.yml"], "") };
+        let read = |path: &str| Ok(Some(if path == "/p/c.yml" { text } else { "Y=secret" }.into()));
+        compose::load(&options, &read).unwrap()
+    };
+    let raw = load(text, true);
+    let printed = raw.to_yaml();
+    assert!(printed.contains("web:${TAG:-1}") && !printed.contains("secret"), "{printed}");
+    assert_eq!(load(&printed, false).to_json(), load(text, false).to_json());
+    let variables = raw.variables.unwrap();
+    assert_eq!(
+        Vec::from_iter(variables.keys()),
+        ["A", "B", "DIR", "INNER", "KEY", "MEMORY", "TAG"]
+    );
+    let key = &variables["KEY"];
+    assert_eq!((key.is_required, &*key.alternate), (true, "${INNER}"));
+    assert_eq!(variables["TAG"].default, "1");
 }

@@ -191,6 +191,85 @@ fn each_command_has_the_same_effect_with_both_tools() {
     }
 }
 
+/// Replaces the project with two services that start and stop at once.
+fn write_small_project(site: &Project<'_>) {
+    fs::remove_file(site.dir.join("compose.override.yml")).unwrap();
+    let file = "x-base: &base {image: 'box:1', command: sleep 600, stop_signal: KILL}\n\
+                services:\n  db: {<<: *base, volumes: ['data:/data']}\n  \
+                web: {<<: *base, depends_on: [db], environment: [V=$VERSION]}\nvolumes: {data: }";
+    site.write("compose.yml", file);
+    site.write(".env", "VERSION=1");
+}
+
+#[test]
+fn a_dry_run_shows_the_steps_and_changes_nothing() {
+    let lab = booted(1).unwrap();
+    let site = Project::new(&lab);
+    write_small_project(&site);
+    site.write("built.yml", "services: {app: {build: {dockerfile_inline: FROM box:1}}}");
+    let state = || {
+        ["ps -a --format {{.ID}}{{.State}}", "network ls -q", "volume ls -q", "images -q"]
+            .map(|line| site.shoal(line))
+    };
+    let check = |line: &str, step: &str| {
+        let before = state();
+        let output = site.run(Tool::Shoal, &format!("compose {line}"));
+        assert!(output.code == 0 && output.err.contains(step), "{line}: {output:?}");
+        assert_eq!(state(), before, "{line}");
+    };
+    check("--dry-run up", "container shop-web-1: Started");
+    check("-f built.yml up --dry-run --wait", "image shop-app: Built");
+    site.shoal("compose up -d");
+    site.write(".env", "VERSION=2");
+    check("--dry-run up -d", "web-1: Recreated\ncontainer shop-db-1: Running");
+    check("--dry-run run web true", "Started");
+    check("--dry-run exec web touch /made", "Ran touch /made");
+    check("--dry-run cp .env web:/made", "Copied");
+    check("--dry-run kill", "container shop-db-1: Killed");
+    check("--dry-run down -v --rmi all", "volume shop_data: Removed");
+    assert_eq!(site.run(Tool::Shoal, "exec shop-web-1 ls /made").code, 1);
+}
+
+#[test]
+fn the_commands_and_options_of_docker_scripts_work() {
+    let lab = booted(1).unwrap();
+    let site = Project::new(&lab);
+    write_small_project(&site);
+    let compose = |line: &str| site.shoal(&format!("compose --compatibility {line}"));
+    assert_eq!(compose("version --short"), "5.5.1");
+    assert!(compose("config --environment").lines().any(|line| line == "VERSION=1"));
+    assert!(compose("config --variables").contains("\nVERSION"));
+    assert!(compose("config --no-interpolate").contains("V: \"$VERSION\""));
+    let started = site.run(Tool::Shoal, "compose --compatibility --parallel 1 up -d --yes");
+    assert!(started.err.contains("container shop_web_1: Started"), "{started:?}");
+    let db = compose("ps -q db");
+    compose("up -d web");
+    assert_eq!(compose("ps -q db"), db);
+    compose("up -d --always-recreate-deps web");
+    assert_ne!(compose("ps -q db"), db);
+    compose("stop web");
+    assert_eq!(compose("ps --filter status=exited --services"), "web");
+    assert_eq!(compose("stats --no-stream --format {{.Name}}"), "shop_db_1");
+    assert_eq!(compose("stats -a --no-stream --format {{.Name}} web"), "shop_web_1");
+    let images: Value = serde_json::from_str(&compose("images --format json db")).unwrap();
+    assert_eq!([&images[0]["Repository"], &images[0]["Tag"]], ["box", "1"]);
+    assert_eq!(images[0]["ID"], format!("sha256:{}", compose("images -q")));
+    let usage = site.shoal("system df -v");
+    assert!(
+        ["\nbox ", "shop_web_1\n", "\nshop_data "].iter().all(|it| usage.contains(it)),
+        "{usage}"
+    );
+
+    let file = "services: {job: {build: {dockerfile_inline: FROM box:1, labels: [old=1]}}}";
+    site.write("compose.yml", file);
+    compose("build --parallel --progress plain");
+    compose("run --rm --quiet-pull --remove-orphans job true");
+    assert_eq!(site.shoal("ps -aq"), "");
+    assert_eq!(site.shoal("images --format {{.Repository}} shop_job"), "shop_job");
+    site.shoal("image prune -af --filter label=old");
+    assert_eq!(site.shoal("images --format {{.Repository}}"), "box");
+}
+
 #[test]
 fn a_stack_changes_what_its_diff_shows_and_nothing_else() {
     let lab = joined(1, 1).unwrap();

@@ -52,7 +52,7 @@ fn size(record: &Json) -> u64 {
     record["Size"].as_u64().unwrap_or_default()
 }
 
-fn row(record: &Json) -> Row {
+pub(super) fn row(record: &Json) -> Row {
     let text = |key: &str| record[key].as_str().unwrap_or_default();
     let used = base::time::parse_rfc3339_ns(text("LastUsedAt"));
     let used = used.map(|ns| human::ago(now(), Timestamp(ns / 1_000_000)));
@@ -78,7 +78,7 @@ async fn prune(daemon: &mut Daemon, args: &Prune) -> Result<(), CliError> {
     print_line(format!("Total reclaimed space: {}", human::size(bytes)))
 }
 
-const RECORDS: ListLayout = ListLayout {
+pub(super) const RECORDS: ListLayout = ListLayout {
     table: "{{.ID}}\t{{.Size}}\t{{.Shared}}\t{{.LastUsedAt}}\t{{.Description}}",
     headers: &[
         ("ID", "ID"),

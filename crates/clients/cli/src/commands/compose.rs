@@ -8,7 +8,9 @@ mod config;
 mod context;
 mod control;
 mod converge;
+mod dry_run;
 mod exec;
+mod images;
 mod logs;
 mod resources;
 mod show;
@@ -41,8 +43,50 @@ struct Source {
     #[command(flatten)]
     options: ProjectOptions,
     /// Progress output style
-    #[arg(long, value_name = "KIND", default_value = "auto")]
+    #[arg(long, global = true, value_name = "KIND", default_value = "auto")]
     progress: Progress,
+    /// When to print colors and other ANSI control characters
+    #[arg(long, value_name = "WHEN", default_value = "auto")]
+    #[arg(env = "COMPOSE_ANSI", hide_env_values = true)]
+    ansi: Ansi,
+    /// Show what the command would do, without changing anything
+    #[arg(long, global = true)]
+    dry_run: bool,
+    /// Maximum number of builds, pulls and container operations at a time, or -1 for no limit
+    #[arg(long, value_name = "NUMBER", default_value = "-1", allow_negative_numbers = true)]
+    #[arg(env = "COMPOSE_PARALLEL_LIMIT", hide_env_values = true, value_parser = parse_parallel)]
+    parallel: usize,
+    /// Name containers and images with _ instead of -, as Compose 1 did
+    #[arg(long)]
+    compatibility: bool,
+}
+
+#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+enum Ansi {
+    Auto,
+    Never,
+    Always,
+}
+
+fn parse_parallel(text: &str) -> Result<usize, &'static str> {
+    match text.parse::<i32>() {
+        Ok(-1 | 0) => Ok(context::UNLIMITED),
+        Ok(count @ 1..) => Ok(count as usize),
+        _ => Err("use a positive number, or -1 for no limit"),
+    }
+}
+
+impl Source {
+    fn apply_ansi(&mut self) {
+        if self.ansi != Ansi::Auto {
+            console::set_colors_enabled(self.ansi == Ansi::Always);
+            console::set_colors_enabled_stderr(self.ansi == Ansi::Always);
+        }
+        // The live display moves the cursor.
+        if self.ansi == Ansi::Never && self.progress != Progress::Quiet {
+            self.progress = Progress::Plain;
+        }
+    }
 }
 
 #[derive(clap::Args, Debug, Default)]
@@ -88,6 +132,10 @@ enum Command {
     Ps(show::Ps),
     /// List the Compose projects on this node
     Ls(show::Ls),
+    /// List the images that the containers use
+    Images(images::Images),
+    /// Show the resource usage of containers
+    Stats(show::Stats),
     /// Show container logs
     Logs(logs::Logs),
     /// Show the processes running in containers
@@ -106,9 +154,16 @@ enum Command {
     Watch(watch::Watch),
     /// Validate the Compose files and print the resolved configuration
     Config(config::Config),
+    /// Show the version of Docker Compose that Shoal is compatible with
+    Version(show::Version),
 }
 
-pub(super) async fn run(host: &Host, Compose { source, command }: Compose) -> Result<(), CliError> {
+pub(super) async fn run(host: &Host, args: Compose) -> Result<(), CliError> {
+    let Compose { mut source, command } = args;
+    source.apply_ansi();
+    if source.dry_run && source.progress != Progress::Quiet {
+        eprintln!("This is a dry run: nothing is changed.");
+    }
     let at = context::ProjectLoader { host, source: &source };
     match command {
         Command::Up(args) => up::up(at, &args).await,
@@ -136,7 +191,10 @@ pub(super) async fn run(host: &Host, Compose { source, command }: Compose) -> Re
         Command::Run(args) => exec::run(at, &args).await,
         Command::Cp(args) => exec::copy(at, &args).await,
         Command::Watch(args) => watch::run(at, &args).await,
-        Command::Config(args) => config::run(at, &args),
+        Command::Config(args) => config::run(at, &args).await,
+        Command::Images(args) => images::run(at, &args).await,
+        Command::Stats(args) => show::stats(at, args).await,
+        Command::Version(args) => show::version(&args),
     }
 }
 

@@ -1,6 +1,7 @@
 //! `shoal image`. Archives are streamed to the daemon, never read into memory.
 
 pub(crate) mod import;
+pub(super) mod prune;
 pub(crate) mod registry;
 pub(super) mod save;
 
@@ -18,15 +19,13 @@ use docker_api::object::{History as Step, ImageSummary, ProgressLine};
 use docker_api::percent_encode;
 use http::{HeaderValue, Method, Response, header};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
-use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use types::ImageName;
 
 use super::batch;
-use super::system_disk::Prune;
-use super::{Failures, confirm, now, print, print_line, unknown_filter};
+use super::{Failures, now, print, print_line, unknown_filter};
 use crate::args::InspectFormat;
 use crate::args::{Filters, ListFormat};
 use crate::client::{Daemon, JsonLines, ListFilters, query, request};
@@ -178,7 +177,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Tag(args) => tag(daemon, &args).await,
         Command::History(args) => history(daemon, &args).await,
         Command::Inspect(args) => inspect(daemon, &args).await,
-        Command::Prune(args) => prune(daemon, &args).await,
+        Command::Prune(args) => prune::run(daemon, &args).await,
     }
 }
 
@@ -416,7 +415,7 @@ async fn ls(daemon: &mut Daemon, args: &Ls) -> Result<(), CliError> {
 }
 
 /// One row per reference, as in Docker. An untagged image gets a row too.
-fn rows(image: &ImageSummary, in_full: bool, now: Timestamp) -> Vec<Row> {
+pub(super) fn rows(image: &ImageSummary, in_full: bool, now: Timestamp) -> Vec<Row> {
     let none = ["<none>".to_owned()];
     let references = match (image.repo_tags.as_slice(), image.repo_digests.as_slice()) {
         ([], []) => &none,
@@ -443,7 +442,7 @@ fn rows(image: &ImageSummary, in_full: bool, now: Timestamp) -> Vec<Row> {
     references.iter().map(row).collect()
 }
 
-fn split_tag(reference: &str) -> (&str, &str) {
+pub(super) fn split_tag(reference: &str) -> (&str, &str) {
     let name = reference.split('@').next().unwrap_or(reference);
     match name.rsplit_once(':') {
         Some((repository, tag)) if !tag.contains('/') => (repository, tag),
@@ -524,37 +523,6 @@ async fn history(daemon: &mut Daemon, args: &History) -> Result<(), CliError> {
 async fn inspect(daemon: &mut Daemon, args: &Inspect) -> Result<(), CliError> {
     let format = InspectFormat { format: args.format.clone(), pretty: false };
     batch::inspect_all(daemon, &args.images, &format, &|name| format!("/images/{name}/json")).await
-}
-
-async fn prune(daemon: &mut Daemon, args: &Prune) -> Result<(), CliError> {
-    let which = if args.all { "that no container uses" } else { "without a name" };
-    if !args.force && !confirm(&format!("WARNING! This will remove all images {which}."))? {
-        return Ok(());
-    }
-    let reclaimed = remove_unused(daemon, args.all, ListFilters::default()).await?;
-    print_line(format!("Total reclaimed space: {}", human::size(reclaimed)))
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct PruneReport {
-    images_deleted: RemovedImages,
-    space_reclaimed: u64,
-}
-
-/// Returns the bytes reclaimed.
-pub(super) async fn remove_unused(
-    daemon: &mut Daemon,
-    all: bool,
-    mut wanted: ListFilters,
-) -> Result<u64, CliError> {
-    wanted.add("dangling", (!all).to_string());
-    let pruned: PruneReport = daemon.post(&wanted.append_to("/images/prune"), &()).await?;
-    if !pruned.images_deleted.is_empty() {
-        print_line("Deleted Images:")?;
-        print_removed(pruned.images_deleted)?;
-    }
-    Ok(pruned.space_reclaimed)
 }
 
 /// Docker's width of a step.

@@ -11,6 +11,7 @@ mod cluster_disk;
 pub(crate) mod compose;
 pub(crate) mod container;
 pub(crate) mod copy;
+mod disk_details;
 pub(crate) mod events;
 pub(crate) mod exec;
 pub(crate) mod explain;

@@ -23,6 +23,9 @@ pub(crate) struct Df {
     /// Show one line for each node of the swarm
     #[arg(long)]
     cluster: bool,
+    /// List every image, container, volume and build cache record
+    #[arg(short, long, conflicts_with = "cluster")]
+    verbose: bool,
 }
 
 #[derive(clap::Args, Debug)]
@@ -33,15 +36,15 @@ pub(crate) struct Prune {
     /// Do not ask for confirmation
     #[arg(short, long)]
     pub(crate) force: bool,
+    /// Only remove objects that match this filter: label, label! or until
+    #[arg(long, value_name = "KEY=VALUE", value_parser = crate::flags::values::parse_filter)]
+    pub(crate) filter: Vec<(String, String)>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct SystemPrune {
     #[command(flatten)]
     common: Prune,
-    /// Only remove objects that match this filter: label, label! or until
-    #[arg(long, value_name = "KEY=VALUE", value_parser = crate::flags::values::parse_filter)]
-    filter: Vec<(String, String)>,
     /// Also remove unused anonymous volumes
     #[arg(long)]
     volumes: bool,
@@ -115,6 +118,9 @@ pub(super) async fn df(daemon: &mut Daemon, args: &Df) -> Result<(), CliError> {
     if args.cluster {
         return super::cluster_disk::df(daemon, &format).await;
     }
+    if args.verbose {
+        return super::disk_details::run(daemon, args.format.as_deref()).await;
+    }
     let usage: Usage = daemon.get("/system/df").await?;
     let mut rows = vec![images(&usage)];
     let cache = &usage.build_cache_usage;
@@ -165,7 +171,7 @@ pub(super) async fn stop(daemon: &mut Daemon) -> Result<(), CliError> {
 
 pub(super) async fn prune(daemon: &mut Daemon, args: &SystemPrune) -> Result<(), CliError> {
     let mut wanted = ListFilters::default();
-    for (key, value) in &args.filter {
+    for (key, value) in &args.common.filter {
         if args.volumes && key == "until" {
             return Err(CliError::usage("--filter", "until cannot be combined with --volumes"));
         }
@@ -195,7 +201,7 @@ pub(super) async fn prune(daemon: &mut Daemon, args: &SystemPrune) -> Result<(),
         reclaimed += volume::remove_unused(daemon, &wanted).await?;
     }
     let cache = wanted.append_to(&format!("/build/prune?all={}", args.common.all));
-    reclaimed += image::remove_unused(daemon, args.common.all, wanted).await?;
+    reclaimed += image::prune::remove_unused(daemon, args.common.all, wanted).await?;
     let pruned: serde_json::Value = daemon.post(&cache, &()).await?;
     reclaimed += pruned["SpaceReclaimed"].as_u64().unwrap_or(0);
     print_line(format!("Total reclaimed space: {}", human::size(reclaimed)))

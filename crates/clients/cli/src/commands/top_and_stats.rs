@@ -28,15 +28,28 @@ pub(crate) struct Top {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Stats {
+    #[command(flatten)]
+    options: StatsOptions,
+    /// Containers, or tasks such as web.1 [default: all running containers on this node]
+    #[arg(value_name = "CONTAINER")]
+    containers: Vec<String>,
+}
+
+/// Options that `compose stats` has too.
+#[derive(clap::Args, Debug)]
+pub(crate) struct StatsOptions {
+    /// Include stopped containers
+    #[arg(short, long)]
+    all: bool,
+    /// Do not truncate the output
+    #[arg(long)]
+    no_trunc: bool,
     /// Print one sample and exit
     #[arg(long)]
     pub(crate) no_stream: bool,
     /// Output format: `table`, `json`, a Go template, or `table TEMPLATE`
     #[arg(long, value_name = "TEMPLATE")]
     pub(crate) format: Option<String>,
-    /// Containers, or tasks such as web.1 [default: all running containers on this node]
-    #[arg(value_name = "CONTAINER")]
-    pub(crate) containers: Vec<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -76,11 +89,28 @@ const STATS: ListLayout = ListLayout {
 const CURSOR_HOME: &str = "\x1b[H\x1b[J";
 
 pub(super) async fn stats(daemon: &mut Daemon, args: &Stats) -> Result<(), CliError> {
+    show_stats(daemon, &args.options, &args.containers, &ListFilters::default()).await
+}
+
+/// Without `names`, shows the containers that match `filters`.
+pub(super) async fn show_stats(
+    daemon: &mut Daemon,
+    args: &StatsOptions,
+    names: &[String],
+    filters: &ListFilters,
+) -> Result<(), CliError> {
     let format = ListFormat { format: args.format.clone(), quiet: false };
     let over = !args.no_stream && std::io::stdout().is_terminal();
     loop {
-        let (read, failures) = read_all(daemon, &args.containers).await?;
-        let rows: Vec<Row> = read.iter().map(|(name, stats)| row(name, stats)).collect();
+        let mut names = names.to_vec();
+        if names.is_empty() {
+            let path = format!("/containers/json?all={}", args.all);
+            let all: Vec<ContainerSummary> = daemon.list(&path, filters).await?;
+            names.extend(all.into_iter().map(|container| container.id));
+        }
+        let (read, failures) = read_all(daemon, &names).await?;
+        let rows: Vec<Row> =
+            read.iter().map(|(name, stats)| row(name, stats, args.no_trunc)).collect();
         if over {
             print(CURSOR_HOME)?;
         }
@@ -97,12 +127,6 @@ async fn read_all(
     daemon: &mut Daemon,
     names: &[String],
 ) -> Result<(Vec<(String, ContainerStats)>, Failures), CliError> {
-    let mut names = names.to_vec();
-    if names.is_empty() {
-        let all: Vec<ContainerSummary> =
-            daemon.list("/containers/json", &ListFilters::default()).await?;
-        names.extend(all.into_iter().map(|container| container.id));
-    }
     let path = |name: &str| format!("/containers/{}/stats?stream=false", percent_encode(name));
     let mut read = Vec::new();
     let mut failures = Failures::default();
@@ -124,13 +148,14 @@ async fn read_all(
 
 const CONCURRENCY_MAX: usize = 64;
 
-fn row(requested: &str, stats: &ContainerStats) -> Row {
+fn row(requested: &str, stats: &ContainerStats, in_full: bool) -> Row {
     let used = stats.memory_used();
     let limit = stats.memory_stats.limit;
     let share = if limit == 0 { 0.0 } else { 100.0 * used as f64 / limit as f64 };
     let both = |(a, b): (u64, u64)| format!("{} / {}", human::size(a), human::size(b));
     row_of(json!({
-        "Container": requested, "ID": human::short_id(&stats.id),
+        "Container": requested,
+        "ID": if in_full { stats.id.clone() } else { human::short_id(&stats.id) },
         "Name": stats.name.trim_start_matches('/'),
         "CPUPerc": format!("{:.2}%", stats.cpu_percent()),
         "MemUsage": format!("{} / {}", human::memory(used), human::memory(limit)),

@@ -50,8 +50,8 @@ pub const SERVICE: FieldForm = Object(&[
     row("cgroup", Word(&["host", "private"])).to(Copied("HostConfig.CgroupnsMode"), ONE_HOST),
     row("cpu_count", Int).both(WINDOWS),
     row("cpu_percent", Float).both(WINDOWS),
-    row("cpu_period", Int).to(Copied("HostConfig.CpuPeriod"), LIMITS),
-    row("cpu_quota", Int).to(Copied("HostConfig.CpuQuota"), LIMITS),
+    row("cpu_period", Int).to(Copied("HostConfig.CpuPeriod"), Translated),
+    row("cpu_quota", Int).to(Copied("HostConfig.CpuQuota"), Translated),
     row("cpu_rt_period", Int).both(REAL_TIME),
     row("cpu_rt_runtime", Int).both(REAL_TIME),
     row("cpus", Float),
@@ -111,7 +111,7 @@ pub const SERVICE: FieldForm = Object(&[
     row("mem_reservation", Bytes).to(Copied("HostConfig.MemoryReservation"), Translated),
     row("memswap_limit", Bytes).to(Copied("HostConfig.MemorySwap"), Translated),
     row("mem_swappiness", Bytes).to(Copied("HostConfig.MemorySwappiness"), Translated),
-    row("mac_address", Text).to(Translated, Ignored("tasks get their MAC addresses automatically")),
+    row("mac_address", Text).to(Translated, MAC_ADDRESS),
     row("models", Short(short_syntax::pairs, &Map(&MODEL_USE))).both(PLUGIN),
     row("network_mode", Text),
     row("networks", Short(short_syntax::pairs, &Map(&ENDPOINT))),
@@ -124,7 +124,7 @@ pub const SERVICE: FieldForm = Object(&[
     row("ports", FieldForm::Many(short_syntax::ports, &List(&PORT))).merge(Unique(by_port)),
     row("privileged", Flag).both(Copied("HostConfig.Privileged")),
     row("pull_policy", Text).to(Translated, Unused),
-    row("pull_refresh_after", Text).output(Never).both(REFRESH),
+    row("pull_refresh_after", Text).output(Never).to(REFRESH, Unused),
     row("read_only", Flag).to(Copied("HostConfig.ReadonlyRootfs"), Copied("ReadOnly")),
     row("restart", Text),
     row("runtime", Text).to(
@@ -354,7 +354,7 @@ const ENDPOINT: FieldForm = Object(&[
     row("link_local_ips", TEXTS)
         .merge(Unique(by_text))
         .to(Copied("IPAMConfig.LinkLocalIPs"), ADDRESS),
-    row("mac_address", Text).to(Copied("MacAddress"), ADDRESS),
+    row("mac_address", Text).to(Copied("MacAddress"), MAC_ADDRESS),
     row("priority", Int),
 ]);
 
@@ -429,7 +429,7 @@ const NETWORK: FieldForm = Short(
 const IPAM: FieldForm = Object(&[
     row("driver", Text).both(Copied("IPAM.Driver")),
     row("config", List(&POOL)).merge(Join(|one| by_text(&one["subnet"]))),
-    row("options", LABELS).both(DRIVER_OPTIONS),
+    row("options", LABELS).both(Ignored("the default IPAM driver has no options")),
 ]);
 
 const POOL: FieldForm = Object(&[
@@ -459,7 +459,7 @@ const SECRET: FieldForm = Short(
         row("external", Flag).to(CLUSTER, Translated),
         row("labels", LABELS).to(Unused, Copied("Labels")),
         row("driver", Text).both(SECRET_DRIVER),
-        row("driver_opts", LABELS).both(SECRET_DRIVER),
+        row("driver_opts", LABELS).both(Ignored("only a secret driver would read them")),
         row("template_driver", Text).to(CLUSTER, Copied("Templating.Name")),
     ]),
 );
@@ -500,12 +500,13 @@ const LIMITS: FieldEffect =
     Unsupported("not supported for stack services: use `deploy.resources.limits`");
 const EXTERNAL_LINKS: FieldEffect =
     Ignored("to reach another stack, share an external network with it");
+const MAC_ADDRESS: FieldEffect = Ignored("tasks get their MAC addresses automatically");
 const ONE_HOST: FieldEffect =
     Unsupported("not supported for stack services: remove it, or use `shoal compose up`");
 const PLUGIN: FieldEffect =
     Unsupported("providers and models are not supported: run a service with an `image`");
 const REAL_TIME: FieldEffect = Unsupported("real-time scheduling is not supported: use `cpus`");
-const REFRESH: FieldEffect = Unsupported("use `pull_policy: always`");
+const REFRESH: FieldEffect = Ignored("`pull_policy: refresh` checks the registry every time");
 const SECRET_DRIVER: FieldEffect =
     Unsupported("plugins are not supported: use `file` or `environment`");
 const SOCKET: FieldEffect = Unsupported("mount /var/run/docker.sock under `volumes`");

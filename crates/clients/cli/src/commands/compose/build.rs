@@ -25,6 +25,9 @@ pub(super) struct Build {
     /// Push the images after building
     #[arg(long)]
     push: bool,
+    /// Accepted for compatibility; images are built in parallel by default
+    #[arg(long)]
+    parallel: bool,
     #[command(flatten)]
     selection: Selection,
 }
@@ -110,15 +113,16 @@ impl ComposeContext<'_> {
         let mut rounds = Vec::new();
         let mut responses = Responses::new();
         for round in self.project.build_order(names)? {
+            let warnings = round.iter().flat_map(|name| self.project.build_warnings(name));
+            warnings.for_each(|warning| self.board.warn(&warning.to_string()));
             let request =
                 |name| request(&self.project, name, overrides).map(|request| (name, request));
             rounds.push(round.into_iter().map(request).collect::<Result<Vec<_>, _>>()?);
         }
         let display = BuildDisplay::new(self.board.finish_lines());
         let item = async |(name, request): (&str, Request)| {
-            let built = self.with_daemon(async |daemon| {
-                build::run_build(daemon, &request, (&display, name)).await
-            });
+            let built = self
+                .change(async |daemon| build::run_build(daemon, &request, (&display, name)).await);
             built.await.map(|response| (name.to_owned(), response))
         };
         for round in rounds {
@@ -142,8 +146,7 @@ impl ComposeContext<'_> {
             self.board.warn("no service has both `build` and `image`");
         }
         let push = async |name: &str| {
-            let pushed =
-                self.with_daemon(async |daemon| registry::upload(daemon, name, true).await);
+            let pushed = self.change(async |daemon| registry::upload(daemon, name, true).await);
             self.board.step(&format!("image {name}"), ("Pushing", "Pushed"), pushed).await.map(drop)
         };
         for_each_concurrent(names, push).await

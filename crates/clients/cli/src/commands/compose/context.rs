@@ -4,6 +4,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::time::Duration;
 
 use compose::container::label;
@@ -15,8 +16,10 @@ use http::Method;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value as Json;
+use tokio::sync::Semaphore;
 
 use super::Source;
+use super::dry_run::DryRun;
 use crate::client::{Daemon, Host, ListFilters, connect};
 use crate::compose_files;
 use crate::error::CliError;
@@ -26,6 +29,8 @@ use crate::output::board::{Progress, ProgressBoard};
 pub(super) const POLL_PERIOD: Duration = Duration::from_millis(100);
 /// Requests at a time; each has a connection.
 pub(super) const PARALLEL_MAX: usize = 8;
+/// The value of `--parallel` that sets no limit.
+pub(super) const UNLIMITED: usize = Semaphore::MAX_PERMITS;
 
 #[derive(Clone, Copy)]
 pub(super) struct ProjectLoader<'a> {
@@ -41,6 +46,10 @@ pub(super) struct ComposeContext<'a> {
     /// The services that the command applies to.
     pub(super) selected: BTreeSet<String>,
     pub(super) board: ProgressBoard,
+    /// `Some` if changes are only shown.
+    pub(super) dry_run: Option<Rc<DryRun>>,
+    /// A permit for each change that may be in progress.
+    permits: Rc<Semaphore>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -100,6 +109,8 @@ impl<'a> ComposeContext<'a> {
             project,
             selected,
             board: ProgressBoard::new(progress),
+            dry_run: None,
+            permits: Rc::new(Semaphore::new(UNLIMITED)),
         }
     }
 }
@@ -107,7 +118,11 @@ impl<'a> ComposeContext<'a> {
 impl<'a> ProjectLoader<'a> {
     pub(super) fn options(self, names: &[String]) -> Result<LoadOptions, CliError> {
         let Source { file, project_name, options, .. } = self.source;
-        Ok(LoadOptions { services: names.to_vec(), ..options.find(file, project_name.as_deref())? })
+        Ok(LoadOptions {
+            services: names.to_vec(),
+            has_v1_names: self.source.compatibility,
+            ..options.find(file, project_name.as_deref())?
+        })
     }
 
     /// For commands that need the files.
@@ -138,12 +153,20 @@ impl<'a> ProjectLoader<'a> {
         self.context(project, names)
     }
 
-    fn context(self, project: Project, names: &[String]) -> Result<ComposeContext<'a>, CliError> {
+    pub(super) fn context(
+        self,
+        project: Project,
+        names: &[String],
+    ) -> Result<ComposeContext<'a>, CliError> {
         names.iter().try_for_each(|name| project.service(name).map(drop))?;
         let all = project.services().map(|(name, _)| name.to_owned());
         let selected = all.filter(|name| names.is_empty() || names.contains(name)).collect();
-        let board = ProgressBoard::new(self.source.progress);
-        Ok(ComposeContext { host: self.host, idle: RefCell::default(), project, selected, board })
+        Ok(ComposeContext {
+            selected,
+            dry_run: self.source.dry_run.then(Rc::default),
+            permits: Rc::new(Semaphore::new(self.source.parallel)),
+            ..ComposeContext::for_project(self.host, project, self.source.progress)
+        })
     }
 
     /// A board that does not redraw, for progress between other output.
@@ -165,16 +188,22 @@ impl ComposeContext<'_> {
 
     /// The same project for one service alone.
     pub(super) fn for_service(&self, service: &str) -> Self {
-        let project = self.project.clone();
-        let selected = [service.to_owned()].into();
-        let board = ProgressBoard::new(self.board.finish_lines());
-        Self { host: self.host, idle: RefCell::default(), project, selected, board }
+        Self {
+            selected: [service.to_owned()].into(),
+            dry_run: self.dry_run.clone(),
+            permits: Rc::clone(&self.permits),
+            ..Self::for_project(self.host, self.project.clone(), self.board.finish_lines())
+        }
     }
 
     /// Opens a dedicated connection.
     pub(super) async fn daemon(&self) -> Result<Daemon, CliError> {
         let idle = self.idle.borrow_mut().pop();
-        if let Some(daemon) = idle { Ok(daemon) } else { connect(self.host).await }
+        let mut daemon = if let Some(daemon) = idle { daemon } else { connect(self.host).await? };
+        if self.dry_run.is_some() {
+            daemon.make_read_only();
+        }
+        Ok(daemon)
     }
 
     /// Lends a pooled connection for requests that don't stream.
@@ -186,6 +215,18 @@ impl ComposeContext<'_> {
         let result = work(&mut daemon).await;
         self.idle.borrow_mut().push(daemon);
         result
+    }
+
+    /// Makes one change within the limit of `--parallel`. A dry run skips it.
+    pub(super) async fn change<T: Default>(
+        &self,
+        work: impl AsyncFnOnce(&mut Daemon) -> Result<T, CliError>,
+    ) -> Result<T, CliError> {
+        if self.dry_run.is_some() {
+            return Ok(T::default());
+        }
+        let _permit = self.permits.acquire().await;
+        self.with_daemon(work).await
     }
 
     pub(super) async fn get<T: DeserializeOwned + Default>(
@@ -204,17 +245,16 @@ impl ComposeContext<'_> {
     }
 
     pub(super) async fn post(&self, path: &str, body: &Json) -> Result<Json, CliError> {
-        self.with_daemon(async |daemon| daemon.post(path, body).await).await
+        self.change(async |daemon| daemon.post(path, body).await).await
     }
 
     pub(super) async fn execute(&self, path: &str) -> Result<(), CliError> {
-        self.with_daemon(async |daemon| daemon.execute(Method::POST, path).await).await
+        self.change(async |daemon| daemon.execute(Method::POST, path).await).await
     }
 
     /// An object that is gone already is no error.
     pub(super) async fn delete(&self, path: &str) -> Result<(), CliError> {
-        let result =
-            self.with_daemon(async |daemon| daemon.execute(Method::DELETE, path).await).await;
+        let result = self.change(async |daemon| daemon.execute(Method::DELETE, path).await).await;
         result.or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })
     }
 
@@ -227,6 +267,7 @@ impl ComposeContext<'_> {
         filters.add("label", label::HASH);
         let mut all: Vec<Container> =
             self.get(&filters.append_to("/containers/json?all=1")).await?;
+        self.dry_run.iter().for_each(|changes| changes.apply(&mut all));
         all.sort_by_cached_key(|item| (item.service().to_owned(), item.number()));
         Ok(all)
     }
@@ -241,7 +282,10 @@ impl ComposeContext<'_> {
         let mut filters = self.filters();
         filters.add("label", format!("{}={service}", label::SERVICE));
         filters.add("label", format!("{}=False", label::ONE_OFF));
-        self.list(filters).await
+        let mut all = self.list(filters).await?;
+        // The daemon's filters don't cover the containers of a dry run.
+        all.retain(|item| item.service() == service && !item.is_one_off());
+        Ok(all)
     }
 
     /// The replicas of the chosen services.

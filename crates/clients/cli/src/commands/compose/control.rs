@@ -224,7 +224,9 @@ impl ComposeContext<'_> {
     pub(super) async fn exit_code(&self, containers: &[Container]) -> Result<i32, CliError> {
         let mut first = 0;
         for item in containers {
-            let code = self.post(&item.path("/wait"), &Json::Null).await?["StatusCode"].as_i64();
+            let path = item.path("/wait");
+            let end: Json = self.with_daemon(async |daemon| daemon.post(&path, &()).await).await?;
+            let code = end["StatusCode"].as_i64();
             first = if first == 0 { code.unwrap_or(1) as i32 } else { first };
         }
         Ok(first)

@@ -18,6 +18,9 @@ pub(super) struct Policy {
     /// Recreate containers even if nothing has changed
     #[arg(long)]
     force_recreate: bool,
+    /// Also recreate the containers of the named services' dependencies
+    #[arg(long, conflicts_with = "no_recreate")]
+    always_recreate_deps: bool,
     /// Do not recreate existing containers
     #[arg(long, conflicts_with_all = ["force_recreate", "renew_anon_volumes"])]
     pub(super) no_recreate: bool,
@@ -26,7 +29,7 @@ pub(super) struct Policy {
     renew_anon_volumes: bool,
     /// Remove containers of services that are no longer in the Compose files
     #[arg(long)]
-    remove_orphans: bool,
+    pub(super) remove_orphans: bool,
     #[command(flatten)]
     pub(super) images: ImagePolicy,
     /// Number of containers to run for a service
@@ -35,10 +38,9 @@ pub(super) struct Policy {
     /// Seconds to wait for a container to stop before killing it
     #[arg(short, long, value_name = "SECONDS")]
     pub(super) timeout: Option<i64>,
-    // Scripts for docker have it; it describes the only behaviour here.
-    /// Accepted for compatibility with Docker Compose
-    #[arg(long, hide = true)]
-    quiet_pull: bool,
+    /// Accepted for compatibility; Shoal asks no questions, and never recreates a volume
+    #[arg(short, long)]
+    yes: bool,
 }
 
 pub(super) fn parse_scale(text: &str) -> Result<(String, u64), &'static str> {
@@ -136,7 +138,10 @@ impl ComposeContext<'_> {
             let next = old.last().map_or(1, |last| last.number() + 1);
             let new = (next..).take(count - old.len());
             let is_named = named.is_empty() || named.iter().any(|item| item == name);
-            let is_forced = is_named && (policy.force_recreate || policy.renew_anon_volumes);
+            let is_forced = match is_named {
+                true => policy.force_recreate || policy.renew_anon_volumes,
+                false => policy.always_recreate_deps,
+            };
             old.retain(|item| {
                 !policy.no_recreate && (is_forced || self.has_changed(&template, item))
             });
@@ -168,7 +173,7 @@ impl ComposeContext<'_> {
 
     fn name_of(&self, service: &str, number: u64) -> String {
         match self.service(service)["container_name"].text() {
-            "" => format!("{}-{service}-{number}", self.project.name),
+            "" => self.project.scoped_name(&[service, &number.to_string()]),
             name => name.to_owned(),
         }
     }
@@ -272,6 +277,7 @@ impl ComposeContext<'_> {
         name: &str,
         body: &Json,
     ) -> Result<String, CliError> {
+        self.dry_run.iter().for_each(|changes| changes.create(name, body));
         let platform = percent_encode(self.service(service)["platform"].text());
         let path = format!("/containers/create?name={}&platform={platform}", percent_encode(name));
         let created = self.post(&path, body).await?;
@@ -288,6 +294,11 @@ impl ComposeContext<'_> {
         timeout: Option<i64>,
     ) -> Result<(), CliError> {
         let name = self.name_of(old.service(), old.number());
+        if let Some(changes) = &self.dry_run {
+            changes.remove(old);
+            changes.create(&name, body);
+            return Ok(());
+        }
         let new = self.create(old.service(), &format!("{:.12}_{name}", old.0.id), body).await?;
         self.stop_container(old, timeout).await?;
         self.delete(&old.path("?force=1")).await?;

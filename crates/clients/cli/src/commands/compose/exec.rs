@@ -71,6 +71,9 @@ pub(super) struct Run {
     /// Do not start the service's dependencies
     #[arg(long)]
     no_deps: bool,
+    /// Remove containers of services that are no longer in the Compose files
+    #[arg(long)]
+    remove_orphans: bool,
     /// Override the service's entrypoint
     #[arg(long, value_name = "COMMAND")]
     entrypoint: Option<String>,
@@ -135,8 +138,13 @@ pub(super) async fn exec(
     }
     let context = at.open(service).await?;
     let streams = program.streams();
+    let container = context.running(&service[0], index).await?;
+    if context.dry_run.is_some() {
+        context.board.done(&container.progress_label(), &format!("Ran {}", command.join(" ")));
+        return Ok(());
+    }
     let args = exec::Exec {
-        container: context.running(&service[0], index).await?.0.id,
+        container: container.0.id,
         command: command.to_vec(),
         detach: program.detach,
         detach_keys: program.detach_keys,
@@ -157,6 +165,7 @@ pub(super) async fn run(at: ProjectLoader<'_>, args: &Run) -> Result<(), CliErro
     let mut context = at.load(&program.words[..1])?;
     let mut policy = Policy::default();
     policy.images = args.images.clone();
+    policy.remove_orphans = args.remove_orphans;
     override_service(&mut context, args)?;
     if !args.no_deps {
         context.add_dependencies()?;
@@ -170,10 +179,14 @@ pub(super) async fn run(at: ProjectLoader<'_>, args: &Run) -> Result<(), CliErro
     let seed = u128::from(crate::commands::now().0) << 64 | u128::from(std::process::id());
     let slug = base::IdGenerator::new(seed).generate().as_u128();
     let slug = (slug ^ slug >> 64) as u64 >> 16;
-    let name = format!("{}-{service}-run-{slug:012x}", context.project.name);
+    let name = context.project.scoped_name(&[service, "run", &format!("{slug:012x}")]);
     let name = args.name.clone().unwrap_or(name);
     let path = context.create(service, &name, &one_off(&context, args, &name).await?).await?;
     context.copy_inline_files(service, &path).await?;
+    if context.dry_run.is_some() {
+        context.board.done(&format!("container {name}"), "Started");
+        return Ok(());
+    }
     if program.detach {
         context.execute(&format!("{path}/start")).await?;
         return print_line(name);
@@ -251,6 +264,10 @@ pub(super) async fn copy(at: ProjectLoader<'_>, args: &Copy) -> Result<(), CliEr
         let inside = format!("{}:{path}", item.name());
         let (from, to) =
             if from.is_some() { (inside, args.to.clone()) } else { (args.from.clone(), inside) };
+        if context.dry_run.is_some() {
+            context.board.done(&item.progress_label(), &format!("Copied {from} to {to}"));
+            continue;
+        }
         let args = copy::Copy { archive: args.archive, follow_link: args.follow_link, from, to };
         copy::run(&mut context.daemon().await?, &args).await?;
     }

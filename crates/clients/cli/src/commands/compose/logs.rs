@@ -130,7 +130,7 @@ impl<'a> Follower<'a> {
     }
 
     fn name<'c>(&self, container: &'c Container) -> &'c str {
-        let short = container.name().strip_prefix(&format!("{}-", self.context.project.name));
+        let short = container.name().strip_prefix(&self.context.project.scoped_name(&[""]));
         short.unwrap_or(container.name())
     }
 

@@ -13,7 +13,7 @@ use docker_api::percent_encode;
 use super::build::Selection;
 use super::context::{ComposeContext, ProjectLoader, for_each_concurrent};
 use crate::build::Overrides;
-use crate::commands::image;
+use crate::commands::image::{self, registry};
 use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
@@ -42,6 +42,9 @@ pub(super) struct ImagePolicy {
     /// Do not build images, even if they are missing
     #[arg(long, conflicts_with = "build")]
     pub(super) no_build: bool,
+    /// Accepted for compatibility; the progress of a pull is always a single line
+    #[arg(long)]
+    quiet_pull: bool,
 }
 
 pub(super) async fn pull(at: ProjectLoader<'_>, args: &Pull) -> Result<(), CliError> {
@@ -52,7 +55,7 @@ pub(super) async fn pull(at: ProjectLoader<'_>, args: &Pull) -> Result<(), CliEr
         let is_local = matches!(service["pull_policy"].text(), "never" | "build");
         service["image"].is_set() && !is_built && !is_local
     });
-    let policy = ImagePolicy { pull: Some(args.policy.clone()), build: false, no_build: true };
+    let policy = ImagePolicy { pull: Some(args.policy.clone()), no_build: true, ..<_>::default() };
     match context.ensure_images(&policy).await {
         Err(error) if args.ignore_pull_failures => context.board.warn(&error.message),
         result => result?,
@@ -114,8 +117,13 @@ impl ComposeContext<'_> {
         let is_there = self.image_id(name).await?.is_some();
         let result = if should_pull(policy, service, is_there)? && service["image"].is_set() {
             let platform = service["platform"].is_set().then(|| service["platform"].text());
-            let pulled =
-                self.with_daemon(async |daemon| image::fetch(daemon, name, platform, true).await);
+            let pulled = async {
+                // Whether the registry has the image decides if it would be built instead.
+                if self.dry_run.is_some() {
+                    self.with_daemon(async |daemon| registry::digest(daemon, name).await).await?;
+                }
+                self.change(async |daemon| image::fetch(daemon, name, platform, true).await).await
+            };
             self.board.step(&format!("image {name}"), ("Pulling", "Pulled"), pulled).await.map(drop)
         } else if is_there {
             Ok(())

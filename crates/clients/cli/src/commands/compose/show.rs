@@ -1,8 +1,8 @@
-//! The read-only Compose commands: `ps`, `ls`, `top`, `port` and `events`.
+//! The read-only Compose commands: `ps`, `ls`, `top`, `stats`, `port`, `events` and `version`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use compose::container::label;
+use compose::container::{COMPOSE_VERSION, label};
 use docker_api::object::Event;
 use http::Method;
 use serde_json::{Value as Json, json};
@@ -25,6 +25,9 @@ pub(super) struct Ps {
     #[arg(long, value_name = "STATE")]
     #[arg(value_parser = STATES)]
     status: Vec<String>,
+    /// Only list containers that match this filter: status=STATE
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_filter)]
+    filter: Vec<String>,
     /// Print only the service names
     #[arg(long)]
     services: bool,
@@ -76,6 +79,30 @@ pub(super) struct Events {
     services: Services,
 }
 
+#[derive(clap::Args, Debug)]
+pub(super) struct Stats {
+    #[command(flatten)]
+    options: top_and_stats::StatsOptions,
+    /// Service to show [default: all]
+    service: Option<String>,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Version {
+    /// Output format
+    #[arg(short, long, default_value = "pretty", value_parser = ["pretty", "json"])]
+    format: String,
+    /// Print only the version number
+    #[arg(long)]
+    short: bool,
+}
+
+/// Returns the state that the filter names.
+fn parse_filter(text: &str) -> Result<String, String> {
+    let state = text.strip_prefix("status=").filter(|state| STATES.contains(state));
+    state.map(str::to_owned).ok_or_else(|| format!("use status={}", STATES.join("|")))
+}
+
 const STATES: [&str; 7] =
     ["created", "running", "paused", "restarting", "removing", "exited", "dead"];
 
@@ -102,11 +129,12 @@ const CONTAINERS: ListLayout = ListLayout {
 pub(super) async fn ps(at: ProjectLoader<'_>, args: &Ps) -> Result<(), CliError> {
     let context = at.open(&args.only.names).await?;
     let mut all = context.all().await?;
+    let states = [&args.status[..], &args.filter].concat();
     all.retain(|item| {
         let by_default = args.all || item.is_active();
         (args.only.names.is_empty() || context.selected.contains(item.service()))
             && (args.all || !item.is_one_off())
-            && if args.status.is_empty() { by_default } else { args.status.contains(&item.0.state) }
+            && if states.is_empty() { by_default } else { states.contains(&item.0.state) }
     });
     if args.services {
         return all
@@ -173,6 +201,25 @@ pub(super) async fn top(at: ProjectLoader<'_>, services: &Services) -> Result<()
         context.with_daemon(async |daemon| top_and_stats::top(daemon, &args).await).await?;
     }
     Ok(())
+}
+
+pub(super) async fn stats(at: ProjectLoader<'_>, args: Stats) -> Result<(), CliError> {
+    let context = at.open(args.service.as_slice()).await?;
+    let mut filters = context.filters();
+    filters.add("label", label::HASH);
+    if let Some(service) = args.service {
+        filters.add("label", format!("{}={service}", label::SERVICE));
+    }
+    top_and_stats::show_stats(&mut context.daemon().await?, &args.options, &[], &filters).await
+}
+
+/// Scripts look for Docker's wording, and compare the number to decide which options to use.
+pub(super) fn version(args: &Version) -> Result<(), CliError> {
+    match (args.short, args.format.as_str()) {
+        (true, _) => print_line(COMPOSE_VERSION),
+        (false, "json") => print_line(json!({ "version": format!("v{COMPOSE_VERSION}") })),
+        (false, _) => print_line(format!("Docker Compose version v{COMPOSE_VERSION}-shoal")),
+    }
 }
 
 pub(super) async fn port(at: ProjectLoader<'_>, args: &Port) -> Result<(), CliError> {

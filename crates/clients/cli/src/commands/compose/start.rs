@@ -81,6 +81,9 @@ impl ComposeContext<'_> {
     }
 
     pub(super) async fn wait_for_service(&self, service: &str, goal: Goal) -> Result<(), CliError> {
+        if self.dry_run.is_some() {
+            return Ok(());
+        }
         for item in self.replicas(service).await? {
             let result = loop {
                 match goal.evaluate(&self.get::<Json>(&item.path("/json")).await?["State"]) {
@@ -130,7 +133,7 @@ impl ComposeContext<'_> {
             archive.append_data(&mut header, path.trim_start_matches('/'), &content[..])?;
         }
         let requested = request(Method::PUT, path, docker_api::full(archive.into_inner()?))?;
-        self.with_daemon(async |daemon| read_json(daemon.send(requested).await?).await).await
+        self.change(async |daemon| read_json(daemon.send(requested).await?).await).await
     }
 
     pub(super) async fn run_hooks(
@@ -151,6 +154,9 @@ impl ComposeContext<'_> {
         step: &str,
         mut body: Json,
     ) -> Result<(), CliError> {
+        if self.dry_run.is_some() {
+            return Ok(());
+        }
         body["AttachStdout"] = json!(true);
         body["AttachStderr"] = json!(true);
         let created = self.post(&container.path("/exec"), &body).await?;
@@ -172,6 +178,9 @@ impl ComposeContext<'_> {
 
     /// A `pre_start` hook: a container of its own, with the networks and volumes of `container`.
     async fn run_before(&self, container: &Container, hook: &YamlNode) -> Result<(), CliError> {
+        if self.dry_run.is_some() {
+            return Ok(());
+        }
         let name = format!("{}-pre-start", container.name());
         let service = container.service();
         let like = self.body(&self.template(service).await?, &name, None)?;
@@ -220,6 +229,7 @@ impl ComposeContext<'_> {
         if !item.is_active() {
             return Ok(());
         }
+        self.dry_run.iter().for_each(|changes| changes.stop(item));
         self.board
             .step(&item.progress_label(), ("Stopping", "Stopped"), self.end(item, "stop", timeout))
             .await
@@ -261,6 +271,7 @@ impl ComposeContext<'_> {
         query: &str,
     ) -> Result<(), CliError> {
         self.stop_container(item, timeout).await?;
+        self.dry_run.iter().for_each(|changes| changes.remove(item));
         let path = item.path(&format!("?force=1&{query}"));
         self.board.step(&item.progress_label(), ("Removing", "Removed"), self.delete(&path)).await
     }

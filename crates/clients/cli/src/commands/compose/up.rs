@@ -134,7 +134,7 @@ pub(super) async fn up(at: ProjectLoader<'_>, args: &Up) -> Result<(), CliError>
     if args.no_start {
         return Ok(());
     }
-    if args.detach || args.wait {
+    if args.detach || args.wait || context.dry_run.is_some() {
         return start(&context, args).await;
     }
     context.board = at.plain_board();

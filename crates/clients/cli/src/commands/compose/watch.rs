@@ -34,6 +34,9 @@ pub(super) struct Watch {
 type Scan = BTreeMap<PathBuf, ((i64, i64), u64, u32)>;
 
 pub(super) async fn run(at: ProjectLoader<'_>, args: &Watch) -> Result<(), CliError> {
+    if at.source.dry_run {
+        return Err(CliError::usage("--dry-run", "watch does not support it: use it with `up`"));
+    }
     let mut create = Create::of(args.services.names.clone());
     let mut context = create.load(at)?;
     check(&context)?;

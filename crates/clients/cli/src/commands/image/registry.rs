@@ -102,6 +102,14 @@ pub(crate) async fn search(daemon: &mut Daemon, args: &Search) -> Result<(), Cli
     RESULTS.print(&args.format, &rows)
 }
 
+/// Asks the image's registry for the digest that the name has now.
+pub(crate) async fn digest(daemon: &mut Daemon, image: &str) -> Result<String, CliError> {
+    let path = format!("/distribution/{}/json", docker_api::percent_encode(image));
+    let response = send_with_login(daemon, Method::GET, &path, image).await?;
+    let found: docker_api::object::Distribution = crate::client::read_json(response).await?;
+    Ok(found.descriptor.digest)
+}
+
 /// Sends a request with the user's login for the registry of `image`.
 pub(super) async fn send_with_login(
     daemon: &mut Daemon,
