@@ -78,10 +78,6 @@ impl Build<'_> {
         response.extend((!names.is_empty()).then(|| ("image.name".to_owned(), names.join(","))));
         if options.stores {
             self.record(variants.clone(), names, vertex).await?;
-            let is_local = variants.len() > 1 && options.push == Push::No;
-            if is_local && self.image_sharing().is_in_cluster() {
-                vertex.log(2, "WARNING: nodes of other architectures need this image pushed\n");
-            }
         }
         let descriptor = match exporter.kind.as_str() {
             "docker" | "oci" => Some(self.send_layout(number, variants, &options).await?),
