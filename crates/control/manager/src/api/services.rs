@@ -112,7 +112,10 @@ fn validated(view: &Snapshot, spec: ServiceSpec) -> Result<ServiceSpec, Fault> {
 fn resolve_networks(view: &Snapshot, spec: &mut ServiceSpec) -> Result<(), Fault> {
     let mut seen = Vec::new();
     for attached in &mut spec.task.networks {
-        let id = match NetworkId::from_predefined_name(&attached.target) {
+        // Docker's CLI sends the ID that it has looked up, which differs from the stored one.
+        let mut predefined = [NetworkId::BRIDGE, NetworkId::HOST, NetworkId::NONE].into_iter();
+        let by_client_id = predefined.find(|id| id.for_clients() == attached.target);
+        let id = match NetworkId::from_predefined_name(&attached.target).or(by_client_id) {
             Some(id) => id,
             None if attached.network().is_some_and(NetworkId::is_predefined) => continue,
             None => {
