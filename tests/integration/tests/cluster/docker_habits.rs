@@ -27,6 +27,8 @@ fn a_network_with_any_name_resolves_names_and_sets_the_default_host_address() {
     let name = format!("ci.{}_", "0123456789".repeat(8));
     let binding = "com.docker.network.bridge.host_binding_ipv4=127.0.0.1";
     host.run(&format!("network create -o {binding} -o note=mine {name}")).unwrap();
+    let loose = host.attempt("network create --ipam-opt a=b loose").unwrap();
+    assert!(loose.code == 0 && loose.err.contains("IPAM option a is ignored"), "{}", loose.err);
     let ports = format!("-p 8080:80 -p {}:8081:81", host.address());
     host.run(&format!("run -d --name web --network {name} {ports} {IMAGE}")).unwrap();
     host.stop().unwrap();

@@ -6,7 +6,7 @@ use std::io;
 use std::net::IpAddr;
 
 use clap::Subcommand;
-use docker_api::object::{self, Created, Network, NetworkRequest};
+use docker_api::object::{self, Network, NetworkRequest};
 use docker_api::percent_encode;
 use ipnet::IpNet;
 use serde::Deserialize;
@@ -204,8 +204,22 @@ async fn create(daemon: &mut Daemon, args: &Create) -> Result<(), CliError> {
         NetworkScope::Cluster => "swarm",
         NetworkScope::Node => "local",
     };
-    let request = NetworkRequest { scope: scope.into(), ..NetworkRequest::from(&spec) };
-    print_line(daemon.post::<Created>("/networks/create", &request).await?.id)
+    let mut request = NetworkRequest { scope: scope.into(), ..NetworkRequest::from(&spec) };
+    if let Some(ipam) = request.ipam.as_mut().filter(|_| !args.ipam_opt.is_empty()) {
+        ipam.options = Some(args.ipam_opt.iter().cloned().collect());
+    }
+    let created: CreatedNetwork = daemon.post("/networks/create", &request).await?;
+    if !created.warning.is_empty() {
+        eprintln!("WARNING: {}", created.warning);
+    }
+    print_line(created.id)
+}
+
+#[derive(Default, serde::Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct CreatedNetwork {
+    id: String,
+    warning: String,
 }
 
 /// Owner of a network: the cluster or a node.

@@ -28,10 +28,6 @@ pub(super) fn from_args(args: &Create) -> Result<(NetworkSpec, NetworkScope), Cl
         let message = format!("unknown driver {}: only default is supported", args.ipam_driver);
         return Err(CliError::usage("--ipam-driver", message));
     }
-    if let Some((key, _)) = args.ipam_opt.first() {
-        let message = format!("unknown option {key}: the default IPAM driver has no options");
-        return Err(CliError::usage("--ipam-opt", message));
-    }
     let spec = NetworkSpec {
         name: args.name.clone(),
         labels: labels(&args.label),
@@ -150,7 +146,6 @@ mod tests {
             ("-d weave lan", "could not find plugin weave"),
             ("--scope global lan", "--scope: unknown scope"),
             ("--ipam-driver dhcp lan", "--ipam-driver"),
-            ("--ipam-opt a=b lan", "--ipam-opt"),
         ] {
             let error = made(line).unwrap_err();
             assert!(error.contains(part), "{line}: {error}");
