@@ -5,11 +5,11 @@
 //! endless wait.
 
 mod client;
+mod client_stream;
 mod decode;
 pub mod detach_keys;
 mod error;
 mod frame;
-mod half_close;
 mod hijack;
 mod human;
 mod limits;

@@ -5,10 +5,8 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Request, Response, Version, header};
 use http_body_util::BodyExt;
@@ -16,11 +14,11 @@ use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::timeout;
 
 use crate::client::Transport;
-use crate::half_close::HalfClosable;
+use crate::client_stream::ClientStream;
 use crate::hijack::Takeover;
 use crate::limits::{FIRST_BYTES_TIMEOUT, IDLE_MAX, KEEP_ALIVE};
 use crate::response::Body;
@@ -57,7 +55,7 @@ async fn serve_connection(mut stream: Box<dyn Transport>, answer: Handler) -> io
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a request");
     let (head, is_http2) =
         timeout(FIRST_BYTES_TIMEOUT, sniff_protocol(&mut stream)).await.map_err(late)??;
-    let (stream, pending) = HalfClosable::new(PeekedStream { head, stream });
+    let (stream, pending) = ClientStream::new(head, stream);
     let stream = TokioIo::new(stream);
     let (takeovers, mut requested) = tokio::sync::mpsc::channel::<Takeover>(1);
     let service = service_fn(move |request: Request<Incoming>| {
@@ -101,8 +99,7 @@ async fn serve_connection(mut stream: Box<dyn Transport>, answer: Handler) -> io
             biased;
             Some(takeover) = requested.recv() => {
                 if let Some(parts) = connection.into_parts() {
-                    let stream = parts.io.into_inner();
-                    takeover.hand_over(Box::new(PeekedStream { head: parts.read_buf, stream }));
+                    takeover.hand_over(Box::new(parts.io.into_inner().unread(&parts.read_buf)));
                 }
                 Ok(())
             }
@@ -136,58 +133,6 @@ async fn sniff_protocol(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(By
         }
     }
     Ok((head.into(), true))
-}
-
-/// A stream whose first bytes were read already.
-struct PeekedStream<S> {
-    head: Bytes,
-    stream: S,
-}
-
-impl<S: AsyncRead + Unpin> AsyncRead for PeekedStream<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        if self.head.is_empty() {
-            return Pin::new(&mut self.stream).poll_read(cx, buffer);
-        }
-        let count = self.head.len().min(buffer.remaining());
-        buffer.put_slice(&self.head[..count]);
-        self.head.advance(count);
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for PeekedStream<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bytes)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
 }
 
 #[cfg(test)]

@@ -36,6 +36,9 @@ pub struct NetworkSpec {
 }
 
 impl NetworkSpec {
+    /// The options that an overlay network supports, under Docker's names.
+    pub const OVERLAY_OPTIONS: [&str; 5] =
+        [Self::MTU, Self::VNI, Self::ENCRYPTED, Self::OVERLAP, Self::DSR];
     /// The option that sets the MTU.
     pub const MTU: &str = "com.docker.network.driver.mtu";
     /// Option of the VXLAN network identifier.

@@ -46,8 +46,7 @@ impl<'a> Build<'a> {
             let variants = self.runtime().images().variants(reference).map_err(BuildError::new)?;
             let found = platform::choose(&variants, platform, |image| &image.config_json);
             // An image that exists only here is used whatever its platform, as in BuildKit.
-            let is_only_choice =
-                is_native && record.digests.iter().all(|it| it.ends_with(&record.id));
+            let is_only_choice = is_native && !image_sharing::is_from_registry(&record);
             if let Some(found) = found.or(is_only_choice.then_some(&record)) {
                 let image = base_image(found.config_json.as_bytes())?;
                 return Ok(BaseImage { id: found.id.clone(), ..image });

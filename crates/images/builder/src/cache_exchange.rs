@@ -90,7 +90,8 @@ impl Build<'_> {
             match vertex.run(self.export_cache(cache, built)).await {
                 // The client writes this into the directory's index.
                 Ok(descriptor) if cache.kind == "local" => {
-                    response.insert("cache.manifest".to_owned(), descriptor.to_string());
+                    response
+                        .insert(buildkit::CACHE_DESCRIPTOR_KEY.to_owned(), descriptor.to_string());
                 }
                 Ok(_) => {}
                 Err(_) if flag(OPTION, &cache.attrs, "ignore-error", false)? => {}

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use buildkit::proto::Exporter;
-use buildkit::{Artifact as _, BuildError, Vertex, digest};
+use buildkit::{Artifact as _, BuildError, IMAGE_DESCRIPTOR_KEY, OUTPUT_STORE, Vertex, digest};
 use runtime::build::{LayerStack, pack_directory};
 use runtime::{StackImage, platform};
 use serde_json::Value;
@@ -20,9 +20,6 @@ use crate::{Build, Result};
 
 /// What the client learns about the exports.
 pub(crate) type ExportResponse = BTreeMap<String, String>;
-
-/// The ID under which buildx offers the directory of an output with `tar=false`.
-const LAYOUT_STORE: &str = "export";
 
 impl Build<'_> {
     pub(crate) async fn export(self, outcome: &BuildOutput) -> Result<ExportResponse> {
@@ -45,7 +42,9 @@ impl Build<'_> {
             };
             let own = vertex.run(self.export_image((number, exporter), built, &vertex)).await?;
             // A manifest's digest is what pipelines go on with, so an image ID never replaces it.
-            if own.contains_key(DESCRIPTOR_KEY) || !response.contains_key(DESCRIPTOR_KEY) {
+            if own.contains_key(IMAGE_DESCRIPTOR_KEY)
+                || !response.contains_key(IMAGE_DESCRIPTOR_KEY)
+            {
                 response.extend(own);
             }
         }
@@ -86,8 +85,10 @@ impl Build<'_> {
         if let Some(descriptor) = descriptor {
             let digest = descriptor["digest"].as_str().unwrap_or_default().to_owned();
             let encoded = base64::engine::general_purpose::STANDARD.encode(descriptor.to_string());
-            response
-                .extend([(ID_KEYS[0].to_owned(), digest), (DESCRIPTOR_KEY.to_owned(), encoded)]);
+            response.extend([
+                (ID_KEYS[0].to_owned(), digest),
+                (IMAGE_DESCRIPTOR_KEY.to_owned(), encoded),
+            ]);
         }
         Ok(response)
     }
@@ -145,7 +146,7 @@ impl Build<'_> {
         let layout = layout.await.map_err(BuildError::new)?;
         match options.is_archive {
             true => client.send_file(exporter, layout.archive()?).await?,
-            false => client.write_blobs(LAYOUT_STORE, layout.dir.path()).await?,
+            false => client.write_blobs(OUTPUT_STORE, layout.dir.path()).await?,
         }
         Ok(layout.descriptor)
     }
@@ -197,4 +198,3 @@ impl Build<'_> {
 }
 
 pub(crate) const ID_KEYS: [&str; 2] = ["containerimage.digest", "containerimage.config.digest"];
-const DESCRIPTOR_KEY: &str = "containerimage.descriptor";

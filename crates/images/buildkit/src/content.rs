@@ -14,6 +14,13 @@ use crate::grpc::{self, metadata};
 use crate::proto::{Empty, ReadContentRequest, ReadContentResponse, WriteContentRequest};
 use crate::{BuildError, ClientSession, files, method};
 
+/// The ID under which a client offers the directory of an output with `tar=false`.
+pub const OUTPUT_STORE: &str = "export";
+/// The key in a build's response that describes the manifest of the exported image.
+pub const IMAGE_DESCRIPTOR_KEY: &str = "containerimage.descriptor";
+/// The same for the manifest of a local cache.
+pub const CACHE_DESCRIPTOR_KEY: &str = "cache.manifest";
+
 const WRITE: i32 = 1;
 pub(crate) const COMMIT: i32 = 2;
 

@@ -138,7 +138,9 @@ impl ImageSharing {
     }
 }
 
-fn is_from_registry(image: &ImageRecord) -> bool {
+/// `true` if the image has a registry's digest, and not just its own ID as a pin.
+#[must_use]
+pub fn is_from_registry(image: &ImageRecord) -> bool {
     image.digests.iter().any(|pinned| !pinned.ends_with(&image.id))
 }
 

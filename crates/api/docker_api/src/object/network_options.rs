@@ -60,7 +60,7 @@ impl NetworkRequest {
 fn is_meant_for_overlay(key: &str) -> bool {
     let lower = key.to_ascii_lowercase();
     let is_close_to_encrypted = strsim::damerau_levenshtein(&lower, NetworkSpec::ENCRYPTED) <= 3;
-    [NetworkSpec::MTU, NetworkSpec::VNI, NetworkSpec::OVERLAP, NetworkSpec::DSR].contains(&key)
+    NetworkSpec::OVERLAY_OPTIONS.contains(&key)
         || is_close_to_encrypted
         || ["crypt", "secure"].iter().any(|word| lower.contains(word))
 }

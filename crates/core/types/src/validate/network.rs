@@ -18,14 +18,6 @@ use crate::{
     nets_overlap,
 };
 
-/// The supported network options, under Docker's names.
-const OPTIONS: [&str; 5] = [
-    NetworkSpec::MTU,
-    NetworkSpec::VNI,
-    NetworkSpec::ENCRYPTED,
-    NetworkSpec::OVERLAP,
-    NetworkSpec::DSR,
-];
 /// From this format level on, aliases and host entries need not be valid DNS names.
 const FREE_NAMES_LEVEL: u32 = 4;
 /// From this format level on, a service on the host's network may list its ports.
@@ -203,7 +195,7 @@ fn validate_options(spec: &NetworkSpec) -> Result<(), Fault> {
                 }
             }
             _ => {
-                let known = OPTIONS.join(", ");
+                let known = NetworkSpec::OVERLAY_OPTIONS.join(", ");
                 return bad(format!("unknown option {key}: overlay networks support {known}"));
             }
         }

@@ -16,7 +16,7 @@ use tonic::Status;
 
 use super::BuildOptions;
 use super::services::offered;
-use crate::content::COMMIT;
+use crate::content::{CACHE_DESCRIPTOR_KEY, COMMIT, IMAGE_DESCRIPTOR_KEY, OUTPUT_STORE};
 use crate::grpc::{self, Call, Reply};
 use crate::proto::{Empty, Exporter, ReadContentRequest, ReadContentResponse, WriteContentRequest};
 use crate::{BuildError, method};
@@ -91,12 +91,14 @@ pub(super) async fn write_indexes(
         let descriptor = serde_json::from_slice::<serde_json::Map<_, _>>(bytes);
         descriptor.map(Value::Object).map_err(BuildError::new)
     };
-    if let Some((cache, text)) = local(&options.cache.exports).next().zip(response.get(CACHE_KEY)) {
+    if let Some((cache, text)) =
+        local(&options.cache.exports).next().zip(response.get(CACHE_DESCRIPTOR_KEY))
+    {
         let mut entry = parse(text.as_bytes())?;
         entry["annotations"] = json!({ TAG: cache_tag(cache) });
         add_to_index(Path::new(attr(cache, "dest")), vec![entry]).await?;
     }
-    if let Some((exporter, text)) = output(options).zip(response.get(IMAGE_KEY)) {
+    if let Some((exporter, text)) = output(options).zip(response.get(IMAGE_DESCRIPTOR_KEY)) {
         let descriptor = parse(&STANDARD.decode(text).map_err(BuildError::new)?)?;
         let entry = |name: &str| {
             let mut entry = descriptor.clone();
@@ -194,10 +196,6 @@ const BLOBS: &str = "blobs/sha256";
 const INDEX: &str = "index.json";
 const INDEX_TYPE: &str = "application/vnd.oci.image.index.v1+json";
 const TAG: &str = "org.opencontainers.image.ref.name";
-/// The ID of the store for an output with `tar=false`.
-const OUTPUT_STORE: &str = "export";
-const CACHE_KEY: &str = "cache.manifest";
-const IMAGE_KEY: &str = "containerimage.descriptor";
 
 #[cfg(test)]
 mod tests {

@@ -131,12 +131,13 @@ impl ContainerView {
         let exposed =
             self.settings.iter().flat_map(|all| standalone::request::ports::exposed(&all.config));
         let mut all: Ports = exposed.map(|port| (port, Vec::new())).collect();
+        let has_ipv6 = std::cell::LazyCell::new(has_ipv6);
         for port in &network.ports {
             // Clients fail at anything but an address, and a service may name an interface.
             let host = if port.host.parse::<IpAddr>().is_ok() { &port.host } else { "0.0.0.0" };
             let bindings = all.entry((port.target, port.protocol)).or_default();
             bindings.push((host.to_owned(), port.published));
-            if port.host.is_empty() && has_ipv6() {
+            if port.host.is_empty() && *has_ipv6 {
                 bindings.push(("::".to_owned(), port.published));
             }
         }

@@ -1,4 +1,5 @@
-//! Lets a client close its sending side after the request, as `nc` and `socat` do.
+//! A client's connection as the server reads it. It replays bytes that were read ahead, and lets
+//! the client close its sending side after the request, as `nc` and `socat` do.
 //!
 //! hyper takes the end of input for a client that has left, and cancels the request. That is how
 //! builds and streams end, so it can't be turned off. Instead, the end of input is withheld while a
@@ -10,6 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::{Buf, Bytes};
 use http_body_util::BodyExt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
@@ -36,29 +38,42 @@ impl PendingResponse {
     }
 }
 
-pub(crate) struct HalfClosable<S> {
+pub(crate) struct ClientStream<S> {
+    /// Bytes that were already read from `stream`.
+    head: Bytes,
     stream: S,
     pending: std::sync::Weak<()>,
     /// When the input ended, and the time until the next check.
     ended: Option<(Instant, Pin<Box<Sleep>>)>,
 }
 
-impl<S> HalfClosable<S> {
+impl<S> ClientStream<S> {
     /// Returns the stream, and the value that each request clones until its response is sent.
-    pub(crate) fn new(stream: S) -> (Self, PendingResponse) {
+    pub(crate) fn new(head: Bytes, stream: S) -> (Self, PendingResponse) {
         let pending = PendingResponse::default();
-        (Self { stream, pending: Arc::downgrade(&pending.0), ended: None }, pending)
+        (Self { head, stream, pending: Arc::downgrade(&pending.0), ended: None }, pending)
+    }
+
+    /// Puts bytes back, so that they are read next.
+    pub(crate) fn unread(self, bytes: &[u8]) -> Self {
+        Self { head: [bytes, &self.head].concat().into(), ..self }
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for HalfClosable<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for ClientStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { stream, pending, ended } = &mut *self;
+        let Self { head, stream, pending, ended } = &mut *self;
         let room = buffer.remaining();
+        if !head.is_empty() {
+            let count = head.len().min(room);
+            buffer.put_slice(&head[..count]);
+            head.advance(count);
+            return Poll::Ready(Ok(()));
+        }
         ready!(Pin::new(&mut *stream).poll_read(cx, buffer))?;
         if room == 0 || buffer.remaining() < room {
             return Poll::Ready(Ok(()));
@@ -81,7 +96,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for HalfClosable<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for HalfClosable<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
