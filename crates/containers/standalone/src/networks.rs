@@ -159,8 +159,7 @@ impl Supervisor {
         let is_shared = others.iter().any(|other| {
             let settings = other.settings();
             let owner = settings.network_of().map(|name| crate::find(self.runtime(), name));
-            // If the name no longer resolves, it may have been this container's before a rename.
-            owner.is_some_and(|owner| owner.ok().is_none_or(|owner| owner.id == container.id))
+            owner.is_some_and(|owner| owner.is_ok_and(|owner| owner.id == container.id))
                 && self.has_process(&other.id)
         });
         // Removing a tunnel from a shared namespace would send the others' traffic around the VPN.

@@ -87,13 +87,19 @@ pub fn choose_subnets(spec: &NetworkSpec, used: &UsedSubnets<'_>) -> Result<Vec<
     Ok(all)
 }
 
+/// Scripts that create networks look for Docker's message, and then try another subnet.
+const POOL_OVERLAPS: &str =
+    "invalid pool request: Pool overlaps with other one on this address space";
+
 fn check_requested(spec: &NetworkSpec, net: IpNet, used: &UsedSubnets<'_>) -> Result<(), Fault> {
     let bad =
         |message| Err(Fault { code: ErrorCode::Conflict, ..Fault::invalid("--subnet", message) });
     for other in &used.networks {
         if let Some(theirs) = other.nets().find(|theirs| nets_overlap(*theirs, net)) {
             let name = &other.spec.name;
-            return bad(format!("subnet {net} overlaps with subnet {theirs} of network {name}"));
+            return bad(format!(
+                "subnet {net} overlaps with subnet {theirs} of network {name} ({POOL_OVERLAPS})"
+            ));
         }
     }
     // A network on top of a host interface uses that interface's subnet.
@@ -288,11 +294,17 @@ mod tests {
         let rejected = |spec: &NetworkSpec| chosen(spec, &used).unwrap_err();
         assert_eq!(
             rejected(&bridge("10.1.2.0/24")),
-            "subnet 10.1.2.0/24 overlaps with subnet 10.1.0.0/16 of network bridge"
+            format!(
+                "subnet 10.1.2.0/24 overlaps with subnet 10.1.0.0/16 of network bridge \
+                 ({POOL_OVERLAPS})"
+            )
         );
         assert_eq!(
             rejected(&bridge("10.0.0.0/8")),
-            "subnet 10.0.0.0/8 overlaps with subnet 10.1.0.0/16 of network bridge"
+            format!(
+                "subnet 10.0.0.0/8 overlaps with subnet 10.1.0.0/16 of network bridge \
+                 ({POOL_OVERLAPS})"
+            )
         );
         assert_eq!(
             rejected(&bridge("10.9.1.0/24")),

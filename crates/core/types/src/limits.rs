@@ -236,3 +236,7 @@ pub const SECRET_AND_CONFIG_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Size of a container's log file, and how many are kept, unless its options say otherwise.
 pub const LOG_FILE_BYTES: u64 = 10 * 1024 * 1024;
 pub const LOG_FILES: u32 = 5;
+
+/// The length of the mesh subnet's prefix. It is fixed, so that a restarted daemon can tell the
+/// subnet in use from the host's address in it.
+pub const MESH_PREFIX: u8 = 20;

@@ -8,6 +8,7 @@ use std::net::Ipv6Addr;
 use interfaces::runtime::RuntimeError;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use netplan::MeshSubnets;
+use types::limits::MESH_PREFIX;
 
 /// The names that are derived from the instance ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,20 +84,17 @@ pub(crate) fn choose_mesh_subnets(
         let chosen = candidates.iter().find(|net| used(net));
         chosen.or_else(|| candidates.iter().find(|net| !overlaps(net))).copied()
     };
-    let v4 = match requested {
-        Some(v4) if used(&v4.into()) => v4,
-        _ => {
-            let mut candidates: Vec<IpNet> =
-                CANDIDATES.iter().filter_map(|text| text.parse().ok()).collect();
-            // Containers may depend on the subnet in use, so a new setting waits for a reboot.
-            candidates.retain(|net| requested.is_none() || used(net));
-            candidates.extend(requested.map(IpNet::V4));
-            match choose(&candidates)? {
-                IpNet::V4(v4) => v4,
-                IpNet::V6(_) => return None,
-            }
-        }
+    let in_use = own.iter().find_map(|address| match address {
+        IpNet::V4(v4) => Some(Ipv4Net::new_assert(v4.addr(), MESH_PREFIX).trunc()),
+        IpNet::V6(_) => None,
+    });
+    let mut candidates = match requested {
+        Some(requested) => vec![requested],
+        None => CANDIDATES.iter().filter_map(|text| text.parse().ok()).collect(),
     };
+    candidates.retain(|net| !overlaps(&IpNet::V4(*net)));
+    // Containers may depend on the subnet in use, so a new setting waits for a reboot.
+    let v4 = in_use.or(candidates.first().copied())?;
     let candidates: Vec<IpNet> = (0..V6_CANDIDATES).map(|n| names.v6(n).into()).collect();
     match choose(&candidates)? {
         IpNet::V6(v6) => Some(MeshSubnets { v4, v6 }),
@@ -180,6 +178,7 @@ mod tests {
             (vec![], vec!["198.19.225.7/32"], second),
             (vec![], vec!["198.18.0.0/15"], "172.30.240.0/20"),
             (vec!["172.29.240.1/30"], vec!["172.29.240.0/30"], "172.29.240.0/20"),
+            (vec!["10.99.0.1/30"], vec![], "10.99.0.0/20"),
         ] {
             let parse = |texts: Vec<&str>| -> Vec<IpNet> {
                 texts.into_iter().map(|text| text.parse().unwrap()).collect()

@@ -63,7 +63,7 @@ pub use crate::tunnel::encryption::{
     RotationProgress, TunnelCheckResult, TunnelKey, TunnelObservation, TunnelPeer, TunnelStatus,
     UserSpaceTunnel,
 };
-pub use netplan::{AttachedBy, LinkOptions, LocalContainer, LocalLink};
+pub use netplan::{AttachedBy, HostPortPlan, LinkOptions, LocalContainer, LocalLink};
 
 /// The settings for opening the data path.
 #[derive(Clone, Debug)]

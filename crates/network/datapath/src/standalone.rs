@@ -65,19 +65,22 @@ impl DataPath {
             created =
                 Some(blocking("cannot create a network namespace", make).await.map_err(internal)?);
         }
-        self.try_with_node("cannot attach the container", move |node| {
+        let attach = move |node: &mut DataPathState| {
             let plan = match node.plan_standalone(&wanted) {
                 Ok(plan) => plan,
                 Err(fault) => return Ok(Err(fault)),
             };
+            let stale = node.flows_to_former_link(&wanted.id, &plan);
             node.reset_namespace(&wanted.id, wanted.reset)?;
             node.apply_standalone(&wanted.id, &plan, created)?;
             if let Err(error) = node.flush_early_flows(&plan) {
                 tracing::warn!(container.id = wanted.id, %error, "cannot flush stale UDP flows");
             }
-            Ok(Ok(plan))
-        })
-        .await
+            Ok(Ok((plan, stale)))
+        };
+        let (plan, stale) = self.try_with_node("cannot attach the container", attach).await?;
+        self.flush_flows_soon(stale);
+        Ok(plan)
     }
 
     /// Disconnects a container from the networks for which `leaves` returns `true`.
@@ -125,6 +128,16 @@ impl DataPath {
 impl DataPathState {
     pub(crate) fn is_standalone(&self, id: &str) -> bool {
         self.planner.containers().get(id).is_some_and(|container| container.standalone)
+    }
+
+    /// Returns the addresses to which UDP flows lead, if the container's ports leave their link.
+    fn flows_to_former_link(&self, id: &str, plan: &LocalContainer) -> TrackedAddresses {
+        let has_flows = plan.host_ports.iter().any(|port| port.protocol == PortProtocol::Udp);
+        let former = self.planner.containers().get(id).and_then(LocalContainer::port_link);
+        let stays =
+            |end: &LocalLink| plan.port_link().is_some_and(|now| plan::is_same_link(end, now));
+        let former = former.filter(|end| has_flows && !stays(end));
+        former.map(|end| (NamespaceId::Host, end.addresses().collect())).into_iter().collect()
     }
 
     /// Removes a container's namespace, and with it whatever its last run did to its network.
@@ -180,6 +193,7 @@ impl DataPathState {
     /// Removes links before creating others, which may reuse their names and addresses.
     fn reshape(&mut self, id: &str, after: &LocalContainer) -> io::Result<()> {
         let mut staying = self.planner.containers().get(id).cloned().unwrap_or_default();
+        self.remember_inside(id, &staying);
         let stays = |end: &LocalLink| after.links.iter().any(|new| plan::is_same_link(end, new));
         let gone: Vec<LocalLink> = staying.links.extract_if(.., |end| !stays(end)).collect();
         if !gone.is_empty() {

@@ -24,6 +24,7 @@ use crate::kernel::sysctl;
 use crate::kernel::uplink::{Uplink, find_link_with_address, find_uplink};
 use crate::namespace::dns_redirect::ResolverPorts;
 use crate::namespace::handle::{NamespaceHandle, Ownership};
+use crate::namespace::inside::InsidePlan;
 use crate::namespace::persistent::{NamespaceDir, enter};
 use crate::namespace::pool::NamespacePool;
 use crate::namespace::record::AttachmentRecords;
@@ -50,6 +51,8 @@ pub(crate) struct DataPathState {
     /// not name may be removed.
     has_full_map: bool,
     pub(crate) resolvers: ResolverPorts,
+    /// What was last configured inside each standalone container.
+    pub(crate) applied: BTreeMap<String, InsidePlan>,
     /// The container that was compared last.
     pub(crate) compared: String,
     pub(crate) next_link: u64,
@@ -129,6 +132,7 @@ impl DataPathState {
             kernel: KernelFeatures { timeouts: true, egress_hook: egress::has_hook() },
             has_full_map: false,
             resolvers: ResolverPorts::default(),
+            applied: BTreeMap::new(),
             compared: String::new(),
             next_link: 1,
             local: BTreeMap::new(),

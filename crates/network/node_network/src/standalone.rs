@@ -8,7 +8,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use base::chain;
 use datapath::{
-    AttachedBy, LocalContainer, LocalLink, NamespaceReset, PortRequest, StandaloneNetworking,
+    AttachedBy, HostPortPlan, LocalContainer, LocalLink, NamespaceReset, PortRequest,
+    StandaloneNetworking,
 };
 use interfaces::network::NetworkSandbox;
 use types::daemon::NESTED_RESOLVER;
@@ -93,7 +94,8 @@ impl NodeNetwork {
             .map_err(|error| Fault::invalid("--add-host", error.to_string()))?;
         self.ensure_local(networks_of(&plan).collect()).await?;
         let before = self.standalone(id);
-        let ports = self.ports_to_publish(wanted, &plan);
+        let published = before.as_ref().map_or(&[][..], |before| &before.host_ports);
+        let ports = self.ports_to_publish(wanted, &plan, published);
         if wanted.reset == NamespaceReset::Replace && before.is_some() {
             // netd's sockets would keep the old namespace alive.
             self.stop_resolver(id).await.map_err(internal)?;
@@ -123,17 +125,35 @@ impl NodeNetwork {
         Ok(NetworkSandbox { netns, hosts, resolv_conf: Some(resolv_conf), host_ports })
     }
 
-    /// Gives the ports that name no host address the default of the container's network, if any.
+    /// Gives the ports that name no host address the default of the container's networks, if any.
+    /// A port in `published` keeps its address, so that a change of networks never exposes it.
     fn ports_to_publish(
         &self,
         wanted: &StandaloneNetwork,
         container: &LocalContainer,
+        published: &[HostPortPlan],
     ) -> Vec<datapath::PortRequest> {
-        let default =
-            networks_of(container).find_map(|id| self.local_networks.get(id)?.host_binding());
+        let default = networks_of(container).find_map(|id| {
+            // The default bridge takes new settings only when it is unused. This one can't wait.
+            let configured = (id == NetworkId::BRIDGE).then(|| self.defaults.default_bridge());
+            let configured = configured.and_then(|bridge| bridge.host_binding());
+            configured.or_else(|| self.local_networks.get(id)?.host_binding())
+        });
+        let is_requested = |kept: &HostPortPlan| {
+            wanted
+                .ports
+                .iter()
+                .any(|port| port.host.is_some() && port.host == kept.host.parse().ok())
+        };
         let mut ports = wanted.ports.clone();
-        for port in &mut ports {
-            port.host = port.host.filter(|host| !host.is_unspecified()).or(default).or(port.host);
+        for port in ports.iter_mut().filter(|it| it.host.is_none_or(|host| host.is_unspecified())) {
+            let kept = published.iter().filter(|kept| {
+                (kept.protocol, kept.target) == (port.protocol, port.target)
+                    && (port.first == 0
+                        || (port.first..=port.last.max(port.first)).contains(&kept.published))
+            });
+            let kept = kept.min_by_key(|kept| (!kept.host.is_empty(), is_requested(kept)));
+            port.host = kept.map_or(default, |kept| kept.host.parse().ok()).or(port.host);
         }
         ports
     }
@@ -181,7 +201,7 @@ impl NodeNetwork {
         container.links.retain(|end| end.network.is_some());
         let ports = match container.host_ports.is_empty() {
             true => Vec::new(),
-            false => self.ports_to_publish(wanted, &container),
+            false => self.ports_to_publish(wanted, &container, &container.host_ports),
         };
         let id = wanted.id.clone();
         let request = StandaloneNetworking { id, container, ports, reset: NamespaceReset::Keep };

@@ -20,9 +20,13 @@ pub(crate) fn idle(host: &Host, options: &str) {
 
 /// Starts a server on 0.0.0.0:80 that replies with the client's address.
 fn serve(host: &Host, container: &str) {
+    serve_on(host, container, "0.0.0.0");
+}
+
+fn serve_on(host: &Host, container: &str, address: &str) {
     let page = "mkdir -p /w/cgi-bin; cd /w/cgi-bin; \
                 printf '#!/bin/busybox sh\\necho; echo -n $REMOTE_ADDR' >a; chmod +x a";
-    script(host, container, &format!("{page}; httpd -h /w -p 0.0.0.0:80")).unwrap();
+    script(host, container, &format!("{page}; httpd -h /w -p {address}:80")).unwrap();
 }
 
 fn fetch(address: &str) -> String {
@@ -210,4 +214,65 @@ fn the_daemons_settings_shape_networks_and_containers() {
     assert!(host.run("inspect app").unwrap().contains(r#""max-size": "1m""#));
     host.run("network create pooled").unwrap();
     assert!(host.run("network inspect pooled").unwrap().contains("10.201.0.0/26"));
+}
+
+#[test]
+fn a_port_keeps_its_address_when_the_networks_change() {
+    let lab = workstation();
+    let host = lab.host(1);
+    host.run("network create -o com.docker.network.bridge.host_binding_ipv4=127.0.0.1 private")
+        .unwrap();
+    idle(host, "--name closed --network private --network bridge -p 8080:80");
+    idle(host, "--name open -p 8081:80");
+    host.run("network disconnect private closed").unwrap();
+    host.run("network connect private open").unwrap();
+    assert_eq!(host.run("port closed 80").unwrap(), "127.0.0.1:8080\n");
+    assert_eq!(host.run("port open 80").unwrap(), "0.0.0.0:8081\n[::]:8081\n");
+    host.run("restart closed open").unwrap();
+}
+
+#[test]
+fn an_ipv6_client_reaches_a_port_on_an_ipv6_bridge() {
+    let mut lab = workstation();
+    lab.add_client().unwrap();
+    let host = lab.host(1);
+    host.run("network create --ipv6 --subnet fd10:1::/64 dual").unwrap();
+    idle(host, "--name web --network dual -p 8080:80");
+    serve_on(host, "web", "[::]");
+    let seen = seen_from(lab.client(), &format!("[{}]", integration::v6_address(1))).unwrap();
+    assert!(seen.starts_with("[fd54:5348::"), "{seen}");
+}
+
+#[test]
+fn a_container_keeps_the_routes_that_it_sets_itself() {
+    let lab = workstation();
+    let host = lab.host(1);
+    host.run("network create other").unwrap();
+    let changes = [
+        (
+            "vpn",
+            "ip link add tun0 type veth && ip link set tun0 up && \
+             ip route replace default dev tun0",
+        ),
+        ("switch", "ip route del default"),
+        ("down", "ip link set eth0 down"),
+    ];
+    for (name, change) in changes {
+        idle(host, &format!("--name {name} --cap-add NET_ADMIN"));
+        script(host, name, change).unwrap();
+    }
+    host.run("network connect other vpn").unwrap();
+    host.stop().unwrap();
+    host.start().unwrap();
+    // The periodic repair runs every five seconds, and there is no event to wait for.
+    std::thread::sleep(Duration::from_secs(7));
+    let default = |name| script(host, name, "ip route | grep default | cut -d ' ' -f 1-3").unwrap();
+    assert_eq!(changes.map(|(name, _)| default(name)), ["default dev tun0\n", "", ""]);
+
+    idle(host, "--name plain --network bridge --network other");
+    host.stop().unwrap();
+    host.start().unwrap();
+    let before = default("plain");
+    host.run("network disconnect bridge plain").unwrap();
+    assert!(![before.as_str(), ""].contains(&default("plain").as_str()), "{before}");
 }

@@ -7,12 +7,10 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use ipnet::{IpNet, Ipv4Net};
 use serde::Deserialize;
 use types::daemon::{ContainerDefaults, NetworkDefaults};
+use types::limits::MESH_PREFIX;
 use types::{DnsConfig, IpamPool, LocalNetwork, NetworkSpec, Ulimit, validate_local_network_spec};
 
 use super::ConfigFile;
-
-/// A smaller subnet has no room for the addresses of ports that are published on one address.
-const MESH_PREFIX_MAX: u8 = 24;
 
 /// Default options for new networks, by driver.
 #[derive(Debug, Default, Deserialize)]
@@ -43,8 +41,8 @@ pub(super) fn for_networks(file: &ConfigFile) -> Result<NetworkDefaults> {
         );
     }
     ensure!(
-        file.mesh_subnet.is_none_or(|net| net.prefix_len() <= MESH_PREFIX_MAX),
-        "mesh_subnet: must be a /{MESH_PREFIX_MAX} or larger"
+        file.mesh_subnet.is_none_or(|net| net.prefix_len() == MESH_PREFIX),
+        "mesh_subnet: must be a /{MESH_PREFIX}"
     );
     let options = file.default_network_opts.as_ref().map(|options| options.bridge.clone());
     let sample = NetworkSpec { options: options.unwrap_or_default(), ..bridge_named("sample") };

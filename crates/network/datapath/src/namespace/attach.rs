@@ -14,12 +14,12 @@ use types::{Attachment, LocalNetwork, NetworkDriver, NetworkId, PortProtocol};
 
 use crate::instance_names::task_link;
 use crate::kernel::devices;
-use crate::kernel::route::{self, V4, V6};
-use crate::kernel::source_rule::{SourceRule, add_source_rule, delete_source_rule};
+use crate::kernel::route;
 use crate::kernel::sysctl;
 use crate::namespace::container::{self, ConnectResult, Interface};
 use crate::namespace::dns_redirect;
 use crate::namespace::handle::{NamespaceHandle, Ownership};
+use crate::namespace::inside::{FarEnd, NamespaceState};
 use crate::namespace::persistent::enter;
 use crate::namespace::pool::{PooledNamespace, PreparedPair, first_network};
 use crate::namespace::veth::VethPair;
@@ -331,10 +331,12 @@ impl DataPathState {
         // Do this first, because one link's new name may be another's old one.
         let claimed = self.claim(prepared, &known, &alias, &mut inside)?;
         let mut laid = claimed.clone();
+        let far_end = if container.standalone && !new { FarEnd::Users } else { FarEnd::Ours };
         for (end, interface) in &known {
             let far = there.iter().find(|link| link.name == interface.name);
             if let Some(network) = self.local_network(end) {
-                if self.create_local_link(id, &network, (end, interface), far, &mut inside)? {
+                let link = (*end, interface);
+                if self.create_local_link(id, &network, link, (far, far_end), &mut inside)? {
                     laid.push(*end);
                 }
                 continue;
@@ -346,14 +348,10 @@ impl DataPathState {
             }
             // A link left from an earlier namespace is detected when its name conflicts.
             let near = if new { None } else { space.index_of(&end.link)? };
-            if near.is_some() && far.is_some_and(|link| link.up) {
+            if near.is_some() && far_end.accepts(far) {
                 continue;
             }
-            if let Some(near) = near {
-                space.route.batch(vec![route::delete_link(near)], route::ABSENT)?;
-            } else if let Some(far) = far {
-                inside.route.batch(vec![route::delete_link(far.index)], route::ABSENT)?;
-            }
+            delete_pair((space, near), (&mut inside, far.map(|link| link.index)))?;
             VethPair { end, interface, alias: &alias }.create(space, &namespace)?;
             laid.push(*end);
         }
@@ -362,20 +360,23 @@ impl DataPathState {
             self.recreate_lost_links(&lost, &known, (&mut inside, &namespace), &alias)?;
             set_sysctls(&namespace, &laid)?;
         }
-        let interfaces: Vec<Interface> = known.into_iter().map(|(_, item)| item).collect();
         let state = match new {
             true => NamespaceState::New,
             false if !laid.is_empty() && there.len() <= 1 => NamespaceState::Empty,
-            false => NamespaceState::Unknown,
+            false if laid.is_empty() => NamespaceState::Unchanged,
+            false => NamespaceState::Extended,
         };
-        let differing = self.configure(&mut inside, &interfaces, container.outward, state)?;
+        let differing = self.configure(id, &container, &mut inside, state)?;
         self.redirect_inbound(&container, &mut inside, &namespace)?;
         dns_redirect::guard_named_links(&container, &namespace)?;
         Ok(ConnectResult { differing, inside: (!laid.is_empty()).then_some(inside) })
     }
 
     /// Returns the container's links whose networks are known on this node.
-    fn interfaces<'a>(&self, container: &'a LocalContainer) -> Vec<(&'a LocalLink, Interface)> {
+    pub(super) fn interfaces<'a>(
+        &self,
+        container: &'a LocalContainer,
+    ) -> Vec<(&'a LocalLink, Interface)> {
         let mtu = self.uplink_mtu();
         let ingress = self.planner.ingress().filter(|_| !container.standalone);
         let interface = |end: &LocalLink| match end.network {
@@ -386,39 +387,6 @@ impl DataPathState {
             },
         };
         container.links.iter().filter_map(|end| Some((end, interface(end)?))).collect()
-    }
-
-    fn configure(
-        &self,
-        inside: &mut NamespaceHandle,
-        interfaces: &[Interface],
-        outward: bool,
-        state: NamespaceState,
-    ) -> io::Result<usize> {
-        let (wanted, rules) =
-            container::desired_state(interfaces, outward, self.host_info.has_v6_route);
-        if state == NamespaceState::New {
-            let rules = rules.iter().map(add_source_rule).collect();
-            return inside.apply_after(rules, &container::additions(&wanted)).map(|()| 0);
-        }
-        for family in [V4, V6] {
-            let wanted: Vec<&SourceRule> =
-                rules.iter().filter(|rule| route::family_of(rule.source) == family).collect();
-            if state == NamespaceState::Empty && wanted.is_empty() {
-                continue;
-            }
-            let there = inside.route.source_rules(family)?;
-            let gone = there.iter().filter(|rule| !wanted.contains(rule)).map(delete_source_rule);
-            inside.route.batch(gone.collect(), route::ABSENT)?;
-            let missing = wanted.iter().filter(|rule| !there.contains(rule));
-            let missing = missing.map(|rule| add_source_rule(rule));
-            inside.route.batch(missing.collect(), route::PRESENT)?;
-        }
-        if state == NamespaceState::Empty {
-            return inside.apply(&container::additions(&wanted)).map(|()| 0);
-        }
-        // Leave alone whatever the container added itself.
-        inside.repair(&wanted, netplan::SurplusPolicy::Keep)
     }
 
     /// Repairs the links of all containers, and the inside of the next few in turn. Returns the
@@ -476,6 +444,7 @@ impl DataPathState {
     pub(crate) fn detach(&mut self, id: &str) -> io::Result<()> {
         self.disconnect(id)?;
         self.resolvers.remove(id);
+        self.applied.remove(id);
         self.containers.remove(id)?;
         self.records.remove(id)
     }
@@ -513,6 +482,19 @@ impl DataPathState {
     }
 }
 
+/// Deletes a veth pair through whichever of its ends exists.
+fn delete_pair(
+    near: (&mut NamespaceHandle, Option<u32>),
+    far: (&mut NamespaceHandle, Option<u32>),
+) -> io::Result<()> {
+    match (near, far) {
+        ((space, Some(index)), _) | (_, (space, Some(index))) => {
+            space.route.batch(vec![route::delete_link(index)], route::ABSENT)
+        }
+        _ => Ok(()),
+    }
+}
+
 fn set_sysctls(namespace: &OwnedFd, ends: &[&LocalLink]) -> io::Result<()> {
     let mut ends = ends.iter().filter(|end| !end.options.sysctls.is_empty());
     ends.try_for_each(|end| {
@@ -540,16 +522,6 @@ pub(crate) enum RouteRestore {
     Here,
     /// The plan's changes, which are applied afterwards.
     Elsewhere,
-}
-
-/// What a container's namespace holds, apart from the links that were just created.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum NamespaceState {
-    /// Nothing.
-    New,
-    /// Neither addresses nor routes.
-    Empty,
-    Unknown,
 }
 
 const ANY: (Ipv4Addr, u16) = (Ipv4Addr::UNSPECIFIED, 0);

@@ -136,7 +136,7 @@ fn what_is_not_published_stays_closed() {
         // A host on the wire has no way in but the published port, even with a route.
         let host = lab.hosts[1].address;
         run_in(&lab.client, &format!("ip route add 10.0.9.0/24 via {host}"));
-        run_in(&lab.client, &format!("ip route add 172.16.0.0/12 via {host}"));
+        run_in(&lab.client, &format!("ip route add 198.18.0.0/15 via {host}"));
         for to in [v4(INGRESS, 20), "198.19.224.2".parse().unwrap()] {
             assert!(request(&lab.client, (to, 81)).is_err());
         }
