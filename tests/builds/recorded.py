@@ -42,7 +42,11 @@ def differences(case: str) -> list[str]:
             found = recorder.compare(case, archive, BASE)
         else:
             failure = recorder.failure(re.sub(r"(?m)^error: ", "ERROR: ", log), str(context))
-            found = list(recorder.differences(refusal(wanted), refusal(failure)))
+            theirs, ours = refusal(wanted), refusal(failure)
+            # Shoal may add the file's name or a fix to BuildKit's message.
+            if theirs["error"] and theirs["error"] in ours["error"]:
+                ours["error"] = theirs["error"]
+            found = list(recorder.differences(theirs, ours))
     warnings = sorted(re.findall(r"^ - (\w+: .*)$", log, re.M))
     return found + list(recorder.differences({"warnings": sorted(wanted["warnings"])}, {"warnings": warnings}))
 

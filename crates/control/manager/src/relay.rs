@@ -95,7 +95,7 @@ impl PeerRelay {
                 let is_manager = view.node(from).is_some_and(|node| node.role == NodeRole::Manager);
                 let is_replica = view
                     .images()
-                    .any(|item| item.id == request.image && item.replicas.contains(&to));
+                    .any(|item| item.has_image(&request.image) && item.replicas.contains(&to));
                 if !is_manager && !is_replica {
                     let reply = refusal("that node is not a replica of the image");
                     return write_frame(&mut stream, &reply.encode_to_vec()).await;

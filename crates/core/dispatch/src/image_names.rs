@@ -49,10 +49,12 @@ pub fn decide_name(
     }))
 }
 
-/// A node reports a multi-platform image under the ID of its own variant, which is all that
-/// managers below format level 4 can store.
+/// A node reports a multi-platform image under the ID of its own variant. That is all that managers
+/// below format level 4 can store, and all that workers below it can fetch.
 fn with_stored_id(view: &Snapshot, reported: SharedImage) -> SharedImage {
-    match view.format_level() >= limits::IMAGE_INDEX_LEVEL {
+    let too_old = limits::PEERS_LEVEL..limits::IMAGE_INDEX_LEVEL;
+    let has_old_node = view.nodes().any(|node| too_old.contains(&node.description.format_level));
+    match view.format_level() >= limits::IMAGE_INDEX_LEVEL && !has_old_node {
         true => SharedImage { id: reported.pinned_id().to_owned(), ..reported },
         false => SharedImage { index: None, ..reported },
     }

@@ -31,8 +31,9 @@ impl ImagePlatform {
         let (architecture, variant) = match (architecture, variant) {
             ("amd64" | "x86_64" | "x86-64", "" | "v1") => ("amd64", ""),
             ("arm64" | "aarch64", "" | "v8") => ("arm64", ""),
-            ("arm" | "armhf", "") => ("arm", "v7"),
-            ("i386", _) => ("386", ""),
+            ("arm" | "armhf" | "armv7l" | "armv8l", "") => ("arm", "v7"),
+            ("armv6l", "") => ("arm", "v6"),
+            ("i386" | "i486" | "i586" | "i686", _) => ("386", ""),
             other => other,
         };
         Ok(Self { os: os.into(), architecture: architecture.into(), variant: variant.into() })

@@ -12,7 +12,7 @@ use buildkit::{BuildError, BuildJob};
 use dockerfile::BaseImage;
 use futures::TryStreamExt;
 use runtime::build::{BuildLayer, LayerStack};
-use runtime::{StackImage, platform};
+use runtime::{LAYERS_MAX, StackImage, platform};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use types::ImageName;
@@ -71,6 +71,10 @@ pub(crate) fn check(job: &BuildJob) -> Result<()> {
     }
 }
 
+pub(crate) fn has_all_stages(cache: &Exporter) -> bool {
+    cache.attrs.get("mode").is_some_and(|mode| mode == "max")
+}
+
 fn cache_name(attrs: &BTreeMap<String, String>) -> Result<ImageName> {
     let name = attrs.get("ref").and_then(|name| ImageName::parse(name).ok());
     let problem = || format!("{OPTION} type=registry needs ref=NAME[:TAG]").into();
@@ -103,9 +107,8 @@ impl Build<'_> {
 
     /// Returns the descriptor of the cache's manifest.
     async fn export_cache(self, cache: &Exporter, built: &[BuiltImage]) -> Result<Value> {
-        let is_max = cache.attrs.get("mode").is_some_and(|mode| mode == "max");
         let results = built.iter().flat_map(|variant| {
-            variant.steps.iter().rev().take(if is_max { usize::MAX } else { 1 })
+            variant.steps.iter().rev().take(if has_all_stages(cache) { usize::MAX } else { 1 })
         });
         let (layers, stages) = describe(results.collect());
         let images = self.runtime().images();
@@ -187,6 +190,9 @@ impl Build<'_> {
         source: &CacheSource<'_>,
         layers: &[usize],
     ) -> Result<LayerStack> {
+        if layers.len() > LAYERS_MAX {
+            return Err(format!("a stage of the cache has more than {LAYERS_MAX} layers").into());
+        }
         let images = self.runtime().images();
         let fetched = match source {
             CacheSource::Registry(reference) => {

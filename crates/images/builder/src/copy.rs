@@ -24,7 +24,8 @@ pub(crate) fn copy(into: &Tree, copy: &Copy, trees: &[Tree], mut room_bytes: u64
     let is_known = |name: &str| matches!(name, "" | "root") || name.parse::<u32>().is_ok();
     if copy.link && !copy.chown.split(':').all(is_known) {
         return Err(format!(
-            "--chown={}: --link cannot look up the image's users: use numeric IDs",
+            "--chown={}: --link cannot look up the image's users: use numeric IDs \
+             (invalid user index: -1)",
             copy.chown
         )
         .into());

@@ -24,7 +24,7 @@ pub(crate) type ExportResponse = BTreeMap<String, String>;
 impl Build<'_> {
     pub(crate) async fn export(self, outcome: &BuildOutput) -> Result<ExportResponse> {
         let BuildOutput::Image(built) = outcome else { return Ok(outcome.metadata()) };
-        let mut response = ExportResponse::new();
+        let mut images = Vec::new();
         for (number, exporter) in self.job.exporters.iter().enumerate() {
             let kind = exporter.kind.as_str();
             if matches!(kind, "local" | "tar") {
@@ -41,13 +41,9 @@ impl Build<'_> {
                 _ => self.job.vertex("exporting to image"),
             };
             let own = vertex.run(self.export_image((number, exporter), built, &vertex)).await?;
-            // A manifest's digest is what pipelines go on with, so an image ID never replaces it.
-            if own.contains_key(IMAGE_DESCRIPTOR_KEY)
-                || !response.contains_key(IMAGE_DESCRIPTOR_KEY)
-            {
-                response.extend(own);
-            }
+            images.push((ExportOptions::parse(exporter)?, own));
         }
+        let mut response = merge(images);
         response.extend(self.export_caches(built).await?);
         Ok(response)
     }
@@ -195,6 +191,19 @@ impl Build<'_> {
         }
         Ok(())
     }
+}
+
+/// The client gets one response, but each exporter may have written a manifest of its own.
+fn merge(mut images: Vec<(ExportOptions, ExportResponse)>) -> ExportResponse {
+    // Pipelines go on with the digest, so one that a registry has wins, and an image ID loses.
+    images.sort_by_key(|(options, own)| {
+        (options.push != Push::No, own.contains_key(IMAGE_DESCRIPTOR_KEY))
+    });
+    // The client writes the descriptor into the index of the directory.
+    let directory = images.iter().find(|(options, _)| !options.is_archive);
+    let descriptor = directory.and_then(|(_, own)| own.get(IMAGE_DESCRIPTOR_KEY).cloned());
+    let descriptor = descriptor.map(|value| (IMAGE_DESCRIPTOR_KEY.to_owned(), value));
+    images.into_iter().flat_map(|(_, own)| own).chain(descriptor).collect()
 }
 
 pub(crate) const ID_KEYS: [&str; 2] = ["containerimage.digest", "containerimage.config.digest"];

@@ -35,8 +35,15 @@ pub(crate) struct ExportOptions {
 }
 
 pub(crate) fn check(job: &BuildJob, platforms: usize) -> Result<()> {
+    let mut directories = 0;
     for exporter in &job.exporters {
         let options = ExportOptions::parse(exporter)?;
+        directories += usize::from(!options.is_archive);
+        if directories > 1 {
+            return Err(BuildError::new(
+                "only one --output can have tar=false: copy the directory",
+            ));
+        }
         let kind = &exporter.kind;
         if platforms > 1 && matches!(kind.as_str(), "local" | "tar") {
             return Err(

@@ -45,12 +45,39 @@ impl Build<'_> {
         pace: StepOrder,
     ) -> Result<BuildOutput> {
         let mut options = JobOptions::parse(self.job, &self.builder.platform, pace)?;
-        if upload.is_none()
-            && pace == StepOrder::Concurrent
-            && let Some(outcome) = self.delegate(&options).await?
-        {
+        if upload.is_some() || pace == StepOrder::Sequential {
+            return self.solve_here(options, upload, pace).await;
+        }
+        if let Some(outcome) = self.delegate(&options).await? {
             return Ok(outcome);
         }
+        let mut delegated = Vec::new();
+        for (at, platform) in std::mem::take(&mut options.platforms).into_iter().enumerate() {
+            match self.delegate_platform(&options, &platform).await? {
+                Some(variant) => delegated.push((at, variant)),
+                None => options.platforms.push(platform),
+            }
+        }
+        let mut variants = Vec::new();
+        if let Some(first) = options.platforms.first() {
+            options.plan.target_platform = first.clone();
+            match self.solve_here(options, None, pace).await? {
+                BuildOutput::Image(own) => variants = own,
+                report => return Ok(report),
+            }
+        }
+        for (at, variant) in delegated {
+            variants.insert(at, variant);
+        }
+        Ok(BuildOutput::Image(variants))
+    }
+
+    async fn solve_here(
+        self,
+        mut options: JobOptions,
+        upload: Option<UploadedContext>,
+        pace: StepOrder,
+    ) -> Result<BuildOutput> {
         let _running = self.cache().begin_build();
         let named = options.plan.contexts.clone();
         let (contexts, source, vertex) = Contexts::open(self, &named, upload).await?;

@@ -18,6 +18,7 @@ use runtime::platform;
 use tokio::sync::{OnceCell, SetOnce};
 
 use crate::cache::{LayerStamp, StepResult};
+use crate::cache_exchange::has_all_stages;
 use crate::context::Contexts;
 use crate::inline_cache::Imported;
 use crate::options::Sandbox;
@@ -90,7 +91,9 @@ impl<'a> Solver<'a> {
         self.find_hits();
         let missed = self.states.iter().filter(|state| state.hit.is_none() && !state.is_fresh);
         let missed = BTreeSet::from_iter(missed.map(|state| &state.definition_key));
-        if self.states[self.plan.target].hit.is_none()
+        // An export of all stages would otherwise replace the cache with one that lacks some.
+        let exports_all = self.build.job.cache_exports.iter().any(has_all_stages);
+        if (self.states[self.plan.target].hit.is_none() || exports_all && !missed.is_empty())
             && self.build.job.attrs.get("no-cache").is_none_or(|stages| !stages.is_empty())
         {
             self.imported = self.build.import_caches(&missed, &self.platform()).await;

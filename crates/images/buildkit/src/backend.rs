@@ -35,7 +35,9 @@ pub struct BuildJob {
 }
 
 /// Finds another node to build.
-pub type Placement = Arc<dyn Fn() -> BackendFuture<'static, Option<RemoteBuilder>> + Send + Sync>;
+/// The argument is the architecture that the node must have, if it differs from this node's.
+pub type Placement =
+    Arc<dyn Fn(Option<String>) -> BackendFuture<'static, Option<RemoteBuilder>> + Send + Sync>;
 
 /// A node that accepts a build, and a connection to its builder.
 pub struct RemoteBuilder {

@@ -67,11 +67,12 @@ pub async fn delegate(
     stream: Box<dyn Connection>,
     job: &BuildJob,
     attrs: BTreeMap<String, String>,
+    exporters: Vec<Exporter>,
 ) -> Result<BTreeMap<String, String>, BuildError> {
     let ClientSession { channel, shared_key } = job.session()?.clone();
     let request = solve_request(&BuildOptions {
         attrs,
-        exporters: job.exporters.clone(),
+        exporters,
         cache: CacheOptions {
             imports: job.cache_imports.clone(),
             exports: job.cache_exports.clone(),

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use interfaces::runtime::{ContainerBackend, RuntimeError};
-use types::{ImageKey, ImageOrigin, SharedImage};
+use types::{ErrorCode, Fault, ImageKey, ImageOrigin, SharedImage};
 
 use crate::ImageSharing;
 use crate::is_from_registry;
@@ -61,11 +61,37 @@ impl ImageSharing {
         }
     }
 
-    /// A replica stores the variants for all platforms, so that the image survives its origin.
-    async fn fetch_replica(&self, record: &SharedImage) -> Result<(), RuntimeError> {
+    /// Fetches the variants of a shared multi-platform image that this node lacks, so that `tag`,
+    /// `save` and `push` keep the image whole.
+    pub async fn complete_variants(&self, reference: &str) -> Result<(), Fault> {
+        let images = self.runtime.images();
+        let local = images.variants(reference).unwrap_or_default();
+        let record = self.shared_image(reference).filter(|record| record.index.is_some());
+        let (Some(record), [only]) = (record, &local[..]) else { return Ok(()) };
+        if !record.has_image(&only.id) || !only.references.contains(&record.name) {
+            return Ok(());
+        }
+        let completed = async {
+            self.fetch_other_variants(&record).await?;
+            let ids = record.image_ids().map(str::to_owned).collect();
+            images.group_variants(record.name.clone(), ids).await
+        };
+        completed.await.map_err(|error| {
+            let message = format!("cannot get all platforms of {reference}: {error}");
+            Fault::new(ErrorCode::Unavailable, message)
+        })
+    }
+
+    async fn fetch_other_variants(&self, record: &SharedImage) -> Result<(), RuntimeError> {
         for id in record.image_ids().filter(|id| *id != record.id) {
             self.fetch_shared(&SharedImage { id: id.to_owned(), ..record.clone() }).await?;
         }
+        Ok(())
+    }
+
+    /// A replica stores the variants for all platforms, so that the image survives its origin.
+    async fn fetch_replica(&self, record: &SharedImage) -> Result<(), RuntimeError> {
+        self.fetch_other_variants(record).await?;
         // A user may be assigning its name to another image here right now.
         if matches!(self.runtime.find_image(&record.id).await, Ok(Some(_))) {
             return Ok(());

@@ -179,6 +179,9 @@ impl ImageSharing {
     async fn make_offer(&self, image: &str) -> Result<ImageOffer, RuntimeError> {
         let may_send = |found: &ImageRecord| match found.id == image {
             true => self.is_shared(found),
+            // The store also finds a pulled image by the digest of its manifest, which any worker
+            // could pass off as the ID of a shared image.
+            false if image.starts_with("sha256:") => false,
             // The receiver trusts a tag because this node sent it.
             false => image.contains('@') || !self.is_copy_from_worker(found),
         };

@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use nix::fcntl::{AtFlags, OFlag};
 use nix::unistd::linkat;
@@ -19,7 +19,7 @@ use crate::compression::decompress;
 use crate::disk_space::SpaceBudget;
 use crate::metadata::{FileMetadata, find_at, is_dir, remove, set_modified};
 use crate::tar::{EntryKind, TarEntry, TarReader};
-use crate::unpack::{attributes, clean_path, create, invalid_data, modified};
+use crate::unpack::{SHOWN_BYTES_MAX, attributes, clean_path, create, invalid_data, modified};
 
 /// Extracts `archive`, which may be compressed, into the directory `base` of `root`. If `owner` is
 /// given, it owns all entries.
@@ -29,21 +29,35 @@ pub fn extract(
     base: &Path,
     owner: Option<(u32, u32)>,
 ) -> io::Result<()> {
-    extract_with(archive, (root, base), owner, FileLocation::check)
+    let prepare = |into: &FileLocation, entry: &mut TarEntry, path: &Path| into.check(entry, path);
+    extract_with(archive, (root, base), owner, prepare).map_err(name_truncation)
 }
 
 /// Extracts an archive as `ADD` does: each entry replaces whatever has its name, except that
 /// directories are merged. Symlinks are resolved as if `dir` were the root. Blocks.
 pub fn unpack_archive(archive: &Path, dir: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
     let mut space = SpaceBudget::new(dir);
-    let clear = |into: &FileLocation, entry: &TarEntry, _: &Path| {
+    let clear = |into: &FileLocation, entry: &mut TarEntry, _: &Path| {
         space.reserve(entry.stored)?;
+        // BuildKit keeps no other extended attribute.
+        entry.attributes.retain(|(name, _)| name == b"security.capability");
         match find_at(&into.parent, &into.name)? {
             Some((_, stat)) if is_dir(&stat) && entry.kind == EntryKind::Directory => Ok(()),
             _ => remove(&into.parent, &into.name),
         }
     };
     extract_with(File::open(archive)?, (&Root::open(dir)?, Path::new("")), owner, clear)
+        .map_err(name_truncation)
+}
+
+/// Each decompressor has its own words for this, and scripts look for Docker's.
+fn name_truncation(error: io::Error) -> io::Error {
+    match error.kind() {
+        kind @ io::ErrorKind::UnexpectedEof => {
+            io::Error::new(kind, "unexpected EOF: the archive is incomplete")
+        }
+        _ => error,
+    }
 }
 
 /// Returns `true` if a regular file starts with a tar entry, compressed or not. Blocks.
@@ -60,15 +74,15 @@ fn extract_with(
     archive: impl Read + 'static,
     (root, base): (&Root, &Path),
     owner: Option<(u32, u32)>,
-    mut clear: impl FnMut(&FileLocation, &TarEntry, &Path) -> io::Result<()>,
+    mut clear: impl FnMut(&FileLocation, &mut TarEntry, &Path) -> io::Result<()>,
 ) -> io::Result<()> {
     let mut reader = TarReader::new(decompress(archive)?);
     // Set last, because creating files in a directory changes its times.
     let mut times = BTreeMap::new();
-    while let Some(entry) = reader.next()? {
+    while let Some(mut entry) = reader.next()? {
         let Some(path) = entry_path(base, &entry.path)? else { continue };
         let into = FileLocation::open(root, &path)?;
-        clear(&into, &entry, &path)?;
+        clear(&into, &mut entry, &path)?;
         if entry.kind == EntryKind::HardLink {
             create_hard_link(root, base, &into, &entry)?;
             continue;
@@ -91,7 +105,19 @@ fn extract_with(
 
 /// Returns `None` for the target directory itself.
 fn entry_path(base: &Path, written: &[u8]) -> io::Result<Option<PathBuf>> {
-    let path = clean_path(Path::new(OsStr::from_bytes(written)))?;
+    let written = Path::new(OsStr::from_bytes(written));
+    let mut path = PathBuf::new();
+    // Like Docker, resolve `..` in the text, without following symlinks.
+    for component in written.components() {
+        if component != Component::ParentDir {
+            path.extend((component != Component::CurDir).then_some(component));
+        } else if !path.pop() {
+            let name = safefs::abbreviate(written, SHOWN_BYTES_MAX);
+            let problem = format!("invalid entry name \"{name}\": it points outside the layer");
+            return Err(invalid_data(problem));
+        }
+    }
+    let path = clean_path(&path)?;
     Ok((!path.as_os_str().is_empty()).then(|| base.join(path)))
 }
 

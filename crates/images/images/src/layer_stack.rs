@@ -214,7 +214,7 @@ impl ImageStore {
                 format!("more than {DOCUMENT_BYTES_MAX} bytes"),
             ));
         }
-        let config = ImageConfig::parse(config_json.as_bytes())?;
+        let config = ImageConfig::parse_any_depth(config_json.as_bytes())?;
         let layers = stack.names();
         Ok(StoredImage {
             variants: BTreeMap::new(),

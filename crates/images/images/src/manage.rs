@@ -81,13 +81,20 @@ impl ImageStore {
         })
     }
 
+    /// Makes a fully qualified tag stand for all of these stored images, one of which has it.
+    pub async fn group_variants(&self, tag: String, ids: Vec<String>) -> Result<(), RuntimeError> {
+        let store = Arc::clone(&self.inner.disk);
+        blocking("cannot record the image", move || store.group_variants(&tag, &ids)).await
+    }
+
     /// Returns the IDs in `among` whose image no container uses. Unless `all` is set, only untagged
     /// images count.
     #[must_use]
     pub fn unused_images(&self, among: &[String], all: bool) -> Vec<String> {
         let unused = |image: &StoredImage| {
+            let mut ids = image.variants.values().flatten().chain([&image.id]);
             among.contains(&image.id)
-                && self.inner.users.container_using(&image.id).is_none()
+                && ids.all(|id| self.inner.users.container_using(id).is_none())
                 && (all || image.references.is_empty())
         };
         self.inner.disk.list().into_iter().filter(unused).map(|image| image.id).collect()

@@ -83,7 +83,8 @@ impl ImageStore {
         repository: &str,
         auth: Option<RegistryAuth>,
     ) -> Result<BTreeSet<String>, RuntimeError> {
-        self.inner.registry.session(&parse_image_name(repository)?, repository, auth).tags().await
+        let list = |session: Arc<RegistrySession>| async move { session.tags().await };
+        from_any_source(&self.inner.registry, repository, None, auth, list).await
     }
 
     /// Pulls layers of the image `id` without recording it or moving its name. `indexes` selects
@@ -106,7 +107,7 @@ impl ImageStore {
                 return Err(refused(STEP, format!("{reference} changed during the build")));
             }
             let config = session.fetch_document(&manifest.config).await?;
-            let diff_ids = ImageConfig::parse(&config)?.rootfs.diff_ids;
+            let diff_ids = ImageConfig::parse_any_depth(&config)?.rootfs.diff_ids;
             let layer =
                 |at: &usize| manifest.layers.get(*at).cloned().zip(diff_ids.get(*at).cloned());
             let wanted: Option<(Vec<_>, Vec<_>)> = indexes.iter().map(layer).collect();
@@ -182,11 +183,10 @@ async fn pull_from(
     }
     let blobs = (manifest.layers, &config.rootfs.diff_ids[..]);
     let (layers, size_bytes) = fetch_layers(store, name, session, blobs, progress, held).await?;
-    let pinned = format!("{}@{digest}", name.repository());
     let image = StoredImage {
         id: digest_of(&config_bytes),
         references: name.tagged().into_iter().collect(),
-        digests: vec![pinned.clone()],
+        digests: vec![format!("{}@{digest}", name.repository())],
         architecture: config.architecture.clone(),
         os: config.os.clone(),
         size_bytes,
@@ -197,10 +197,7 @@ async fn pull_from(
     };
     let store = Arc::clone(store);
     blocking("cannot record the image", move || {
-        let mut variants = store.variants_of(&pinned)?;
-        variants.retain(|known| platform::of_config(&known.config_json) != actual);
-        variants.push(image.clone());
-        let named = store.add_variants(variants, image.references.clone(), vec![pinned])?;
+        let named = store.add_pulled_variant(image.clone())?;
         if named.id != image.id {
             return Ok(image);
         }

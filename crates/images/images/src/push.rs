@@ -29,6 +29,7 @@ use crate::{Encoding, ImageStore, StackImage, StoredImage};
 #[derive(Clone, Debug)]
 pub enum PushItem {
     Progress(ImageProgress),
+    Warning(String),
     /// The tag has been written. `digest` and `size` are those of its manifest.
     Pushed {
         tag: String,
@@ -69,7 +70,8 @@ impl ImageStore {
         Ok(Box::pin(ReceiverStream::new(receiver)))
     }
 
-    fn matching_tags(&self, reference: &str) -> Result<BTreeSet<String>, RuntimeError> {
+    /// Returns the local tags that [`Self::push_image`] pushes for this reference.
+    pub fn matching_tags(&self, reference: &str) -> Result<BTreeSet<String>, RuntimeError> {
         let name = parse_image_name(reference)?;
         let digest = || invalid("tag", format!("`{reference}` has a digest: push a tag instead"));
         let tagged = name.tagged().ok_or_else(digest)?;
@@ -95,6 +97,17 @@ impl ImageStore {
         let _kept = pause_gc(&self.inner).await;
         let name = parse_image_name(text)?;
         let variants = self.inner.variants_for(text, platforms)?;
+        let pinned = variants.iter().flat_map(|image| &image.digests);
+        let listed = pinned.filter_map(|it| self.inner.disk.manifests_of(it)?.platform_count());
+        if let Some(all) = listed.max().filter(|all| platforms.is_empty() && *all > variants.len())
+        {
+            let own = variants.len();
+            let warning = format!(
+                "pushing only {own} of this image's {all} platforms: to include another, fetch it \
+                 first with `pull --platform`"
+            );
+            let _ = progress.send(Ok(PushItem::Warning(warning))).await;
+        }
         let top =
             self.push_variants(&variants, &name, &Encoding::default(), auth, progress).await?;
         let tag = name.tag.unwrap_or_default();

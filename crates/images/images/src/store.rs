@@ -37,6 +37,8 @@ pub(crate) struct DiskStore {
     known: Mutex<StoreIndex>,
     /// Serializes changes to the records, from reading them to writing them.
     changes: Mutex<()>,
+    /// Keeps two pulls from each adding a variant to the same old list.
+    variant_merges: Mutex<()>,
     /// Lets only one task fetch a given layer. The others then find it in the store.
     layer_locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
     next_id: AtomicU64,
@@ -82,6 +84,7 @@ impl DiskStore {
             database: Mutex::new(Some(database)),
             known: Mutex::new(known),
             changes: Mutex::new(()),
+            variant_merges: Mutex::new(()),
             layer_locks: Mutex::new(BTreeMap::new()),
             next_id: AtomicU64::new(0),
         };
@@ -203,7 +206,11 @@ impl DiskStore {
         if is_variant && !image.has_names() {
             return Err(conflict("cannot", "image is part of a multi-platform image".to_owned()));
         }
-        let user = in_use(&image.id);
+        let own_user = in_use(&image.id);
+        let is_running = own_user.as_ref().is_some_and(|user| user.is_running);
+        let variants = self.known().released_variants(&image, None);
+        let users = own_user.into_iter().chain(variants.iter().filter_map(|id| in_use(id)));
+        let user = users.min_by_key(|user| !user.is_running);
         let running = user.as_ref().filter(|user| user.is_running);
         let mut lines = Vec::new();
         match (by_name, running) {
@@ -226,7 +233,7 @@ impl DiskStore {
         }
         image.drop_stale_variants();
         // A running container's image only loses its name, so that tools can still inspect it.
-        let stays = !image.references.is_empty() || running.is_some() || is_variant;
+        let stays = !image.references.is_empty() || is_running || is_variant;
         let kept = stays.then_some(image);
         let mut removed = self.known().released_variants(&before, kept.as_ref());
         removed.retain(|id| in_use(id).is_none());

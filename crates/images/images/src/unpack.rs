@@ -413,7 +413,7 @@ const DEPENDENCIES_MAX: usize = 1_000_000;
 pub(crate) const PATHS_BYTES_MAX: usize = 256 << 20;
 
 /// An archive's path can be a megabyte long, which is too much for an error message.
-const SHOWN_BYTES_MAX: usize = 512;
+pub(crate) const SHOWN_BYTES_MAX: usize = 512;
 
 #[cfg(test)]
 #[path = "unpack_tests.rs"]

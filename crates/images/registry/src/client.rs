@@ -243,7 +243,11 @@ impl RegistrySession {
                     let wanted = platform.map_or(architecture(), |wanted| &wanted.architecture);
                     RuntimeError::ImageMissing {
                         reference: self.display_name.clone(),
-                        detail: format!(": it has no variant for linux/{wanted}"),
+                        detail: format!(
+                            ": it has no variant for linux/{wanted} (no matching manifest for \
+                             linux/{wanted} in the manifest list entries: no match for platform \
+                             in manifest: not found)"
+                        ),
                     }
                 })?;
                 let (next, actual) = self.manifest_bytes(&chosen.digest).await?;
@@ -407,7 +411,10 @@ impl RegistrySession {
         if error.is_missing() && self.step != upload::PUSH_STEP {
             return RuntimeError::ImageMissing {
                 reference: self.display_name.clone(),
-                detail: format!(": the registry {} does not have it", self.host),
+                detail: format!(
+                    ": the registry {} does not have it (manifest unknown: not found)",
+                    self.host
+                ),
             };
         }
         if error.is_denied() {

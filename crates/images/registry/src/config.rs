@@ -50,11 +50,17 @@ pub struct RootFs {
 impl ImageConfig {
     /// Parses a configuration, and checks the number of layers and their digests.
     pub fn parse(json: &[u8]) -> Result<Self, RuntimeError> {
-        let config: Self = serde_json::from_slice(json)
-            .map_err(|error| invalid("image configuration", error.to_string()))?;
+        let config = Self::parse_any_depth(json)?;
         if config.rootfs.diff_ids.len() > LAYERS_MAX {
             return Err(invalid("image configuration", format!("more than {LAYERS_MAX} layers")));
         }
+        Ok(config)
+    }
+
+    /// Like [`Self::parse`], for layers that are never mounted together, as in a build cache.
+    pub fn parse_any_depth(json: &[u8]) -> Result<Self, RuntimeError> {
+        let config: Self = serde_json::from_slice(json)
+            .map_err(|error| invalid("image configuration", error.to_string()))?;
         if let Some(bad) = config.rootfs.diff_ids.iter().find(|id| !is_digest(id)) {
             return Err(invalid("image configuration", format!("{bad:?} is not a layer digest")));
         }

@@ -116,7 +116,8 @@ async fn describe(session: &RegistrySession) -> Result<RemoteImage, RuntimeError
         all.map(|platform| (platform.architecture, platform.os)).collect()
     } else {
         let manifest: Manifest = session.parse(&bytes)?;
-        let config = ImageConfig::parse(&session.fetch_document(&manifest.config).await?)?;
+        let config =
+            ImageConfig::parse_any_depth(&session.fetch_document(&manifest.config).await?)?;
         vec![(config.architecture, config.os)]
     };
     Ok(RemoteImage { media_type, digest, size, platforms })

@@ -19,6 +19,14 @@ impl ManifestChain {
         self.0.first().map(|document| digest_of(document.as_bytes()))
     }
 
+    /// Returns the number of platforms in the index that the chain starts from, if it has one.
+    pub fn platform_count(&self) -> Option<usize> {
+        let index: ManifestIndex = serde_json::from_str(self.0.first()?).ok()?;
+        let platforms = index.manifests.into_iter().filter_map(|entry| entry.platform);
+        // Attestations are listed with the platform `unknown/unknown`.
+        Some(platforms.filter(|platform| platform.os != "unknown").count())
+    }
+
     /// `true` if a pull of `digest` on this machine would give the image `id`.
     pub fn proves(&self, digest: &str, id: &str) -> bool {
         let mut expected = digest.to_owned();

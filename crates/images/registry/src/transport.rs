@@ -135,7 +135,9 @@ impl Connection {
 
     pub(crate) fn url(&self, path: &str) -> Url {
         let mut url = self.root.clone();
+        let (path, query) = path.split_once('?').map_or((path, None), |it| (it.0, Some(it.1)));
         url.set_path(path);
+        url.set_query(query);
         url
     }
 

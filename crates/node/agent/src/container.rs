@@ -99,10 +99,6 @@ impl TaskNetworking {
         container.hostname = hostname(task, spec, &container.attachments);
         let ports = assigned.host_ports.iter().cloned().map(TryInto::try_into);
         container.host_ports = ports.collect::<Result<_, Fault>>()?;
-        // On the host's network, the process listens on these ports itself.
-        if container.attachments.iter().any(|item| item.network == types::NetworkId::HOST) {
-            container.host_ports.clear();
-        }
         let min = Millis(assigned.drain_min_ms);
         let max = Millis(assigned.drain_max_ms);
         let drain = (max > Millis::ZERO).then_some(DrainLimits { min: min.min(max), max });

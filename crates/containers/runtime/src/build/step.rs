@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -85,10 +86,15 @@ impl ContainerRuntime {
                     container.wait_for_shim(lifecycle::SHIM_EXIT_TIMEOUT)?;
                     container.kill_cgroup()?;
                     match followed.map(|()| container.phase())? {
-                        Phase::Exited(exit) if exit.code == 0 => inner
-                            .images
-                            .stack_upper(&container.dir, &config.base, &config.base)
-                            .map(BuildStepOutcome::Done),
+                        Phase::Exited(exit) if exit.code == 0 => {
+                            keep_system_directories(&container.dir)
+                                .map_err(io_failed(STEP, &container.dir))?;
+                            let stack = &config.base;
+                            let images = &inner.images;
+                            images
+                                .stack_upper(&container.dir, stack, stack)
+                                .map(BuildStepOutcome::Done)
+                        }
                         Phase::Exited(exit) => Ok(BuildStepOutcome::Failed {
                             code: exit.code,
                             is_out_of_memory: exit.oom,
@@ -101,6 +107,19 @@ impl ContainerRuntime {
             whole.await.map_err(|_| refused(STEP, "its task stopped unexpectedly"))?
         })
     }
+}
+
+/// BuildKit leaves these mount points in an image that lacked them, so a `chroot` into its files
+/// can rely on them.
+fn keep_system_directories(dir: &Path) -> io::Result<()> {
+    for name in ["dev", "proc", "sys"] {
+        let kept = dir.join("upper").join(name);
+        if dir.join(INIT_LAYER).join(name).is_dir() && fs::symlink_metadata(&kept).is_err() {
+            fs::create_dir(&kept)?;
+            safefs::set_mode(&fs::File::open(&kept)?, 0o755)?;
+        }
+    }
+    Ok(())
 }
 
 async fn forward_output(
@@ -184,7 +203,7 @@ fn mount_points(step: &BuildStepConfig, spec: &OciConfig) -> Vec<(PathBuf, PathK
             .find(|own| mount.destination == clean_path(own.target.as_ref()));
         let is_directory = match own.and_then(|own| step.sources.get(&own.source)) {
             Some(source) => source.is_directory,
-            None => mount.kind != "bind" || std::path::Path::new(&mount.source).is_dir(),
+            None => mount.kind != "bind" || Path::new(&mount.source).is_dir(),
         };
         if !points.iter().any(|(above, _)| mount.destination.starts_with(above)) {
             points.push((

@@ -142,9 +142,13 @@ fn network(view: &Snapshot, task: &Task) -> Option<AssignedNetwork> {
     }
     let service = view.service(task.service);
     let named = service.is_some_and(|s| s.spec.endpoint_mode() == EndpointMode::Dnsrr);
+    // On the host's network, the process listens on its ports itself.
+    let mut attachments = given.iter().flat_map(|given| &given.attachments);
+    let is_on_host = attachments.any(|item| item.network == types::NetworkId::HOST);
+    let forwarded = if is_on_host { &[][..] } else { &revision.host_ports };
     Some(AssignedNetwork {
         network: given.map(Into::into),
-        host_ports: revision.host_ports.iter().map(host_port).collect(),
+        host_ports: forwarded.iter().map(host_port).collect(),
         drain_min_ms: if named { limits::TASK_DNS_TTL.0 } else { 0 },
         drain_max_ms: limits::DRAIN_LIMIT_DEFAULT.0,
         listens: service.map(|service| published_tcp_ports(service)).unwrap_or_default(),

@@ -239,3 +239,28 @@ fn a_lone_node_prunes_only_images_that_no_service_names() {
         assert_eq!(view.images().count() == 0, is_pruned, "{image}");
     }
 }
+
+#[test]
+fn an_index_is_stored_only_when_every_node_can_read_it() {
+    let variant = |digit, architecture: &str| types::ImageVariant {
+        id: id(digit),
+        platform: types::Platform {
+            os: "linux".into(),
+            architecture: architecture.into(),
+            variant: String::new(),
+        },
+    };
+    let index = types::ImageIndex::new(vec![variant('a', "amd64"), variant('b', "arm64")]).unwrap();
+    for (format_level, has_index) in [(3, false), (4, true)] {
+        let mut view = cluster("");
+        for host in ["m", "v", "w"] {
+            let mut description = Box::new(node(&view, host).description);
+            description.format_level = if host == "w" { format_level } else { 4 };
+            let change = Change::DescribeNode { id: node_id(host), description };
+            apply(&mut view, ChangeAuthor::Dispatch, change);
+        }
+        name(&mut view, "m", SharedImage { index: index.clone(), ..report(APP, 'a') }).unwrap();
+        let stored = view.image_named(APP).unwrap();
+        assert_eq!((stored.index.is_some(), stored.id == id('a')), (has_index, !has_index));
+    }
+}

@@ -4,7 +4,7 @@
 //! one, and that record lists the others for each name. Code that knows nothing about platforms
 //! therefore finds the image that runs here.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::refused;
@@ -12,6 +12,10 @@ use registry::parse_image_name;
 
 use super::{DiskStore, StoreIndex};
 use crate::{StoredImage, platform};
+
+/// The key of the variants that an image's ID stands for. Builds that differ only in a foreign
+/// variant have the same ID, which then means the latest of them.
+const BY_ID: &str = "";
 
 impl DiskStore {
     /// Returns all variants behind a name or an ID, starting with the one that has the names. The
@@ -47,11 +51,42 @@ impl DiskStore {
         let mut named = StoredImage { references, digests, ..images.remove(at) };
         images.retain(|image| image.id != id);
         let others: Vec<String> = images.iter().map(|image| image.id.clone()).collect();
-        if !others.is_empty() {
-            let names = named.names().cloned().chain([String::new()]);
-            named.variants = names.map(|name| (name, others.clone())).collect();
-        }
+        // A pull or a push adds a digest, and doesn't change what the ID stands for.
+        let by_id = named.digests.is_empty().then(|| BY_ID.to_owned());
+        let names = named.names().filter(|_| !others.is_empty()).cloned().chain(by_id);
+        named.variants = names.map(|name| (name, others.clone())).collect();
         self.add_images(named, images)
+    }
+
+    /// Adds a pulled image to the variants that came from the same index. It replaces the one for
+    /// its platform. Returns the record that has the names.
+    pub(crate) fn add_pulled_variant(
+        &self,
+        image: StoredImage,
+    ) -> Result<StoredImage, RuntimeError> {
+        let _merge = self.variant_merges.lock();
+        let own = platform::of_config(&image.config_json);
+        let mut variants = Vec::new();
+        for pinned in &image.digests {
+            variants.extend(self.variants_of(pinned)?);
+        }
+        variants.retain(|known| platform::of_config(&known.config_json) != own);
+        let references = image.references.clone();
+        let digests = image.digests.clone();
+        variants.push(image);
+        self.add_variants(variants, references, digests)
+    }
+
+    /// Makes a fully qualified tag stand for all of these stored images, one of which has it.
+    pub(crate) fn group_variants(&self, tag: &str, ids: &[String]) -> Result<(), RuntimeError> {
+        let missing = || refused("cannot record the image", format!("{tag} has just changed"));
+        let named = self.find(tag)?.filter(|image| ids.contains(&image.id));
+        let mut named = named.ok_or_else(missing)?;
+        let others: Vec<String> = ids.iter().filter(|id| **id != named.id).cloned().collect();
+        let variants = others.iter().map(|id| self.find(id)?.ok_or_else(missing));
+        let variants = variants.collect::<Result<_, _>>()?;
+        named.variants.insert(tag.to_owned(), others);
+        self.add_images(named, variants).map(drop)
     }
 
     /// Returns the multi-platform images that have the image with this ID as another variant.
@@ -108,20 +143,31 @@ impl StoredImage {
         let name = parse_image_name(text).ok().and_then(|name| name.pinned().or(name.tagged()));
         let ids = match name.filter(|name| self.names().any(|own| own == name)) {
             Some(name) => self.variants.get(&name),
-            // An ID stands for several platforms only if all of the image's tags do.
-            None if self.references.iter().all(|name| self.variants.contains_key(name)) => {
-                let by_digest = self.digests.iter().find(|name| name.ends_with(text));
-                let name = by_digest.or(self.references.first()).or(self.digests.first());
-                self.variants.get(name.map_or("", String::as_str))
-            }
-            None => None,
+            None => match self.digests.iter().find(|name| name.ends_with(text)) {
+                Some(pinned) => self.variants.get(pinned),
+                None => self.variants.get(BY_ID).or_else(|| self.variants_of_all_tags()),
+            },
         };
         ids.map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the variants behind the first name, if every tag has several platforms.
+    fn variants_of_all_tags(&self) -> Option<&Vec<String>> {
+        let first = self.variants.get(self.names().next()?);
+        first.filter(|_| self.references.iter().all(|name| self.variants.contains_key(name)))
     }
 
     /// Forgets the variants of names that the image no longer has.
     pub(super) fn drop_stale_variants(&mut self) {
         let names: BTreeSet<String> = self.names().cloned().collect();
-        self.variants.retain(|name, _| names.contains(name) || name.is_empty() && names.is_empty());
+        let by_id = self.variants.remove(BY_ID);
+        let is_named = |all: &BTreeMap<_, _>| all.values().any(|ids| Some(ids) == by_id.as_ref());
+        let was_named = is_named(&self.variants);
+        self.variants.retain(|name, _| names.contains(name));
+        let has_lost_names = was_named && !is_named(&self.variants);
+        let is_needed = |ids: &Vec<String>| !ids.is_empty() || !self.variants.is_empty();
+        if let Some(ids) = by_id.filter(|ids| !has_lost_names && is_needed(ids)) {
+            self.variants.insert(BY_ID.to_owned(), ids);
+        }
     }
 }

@@ -15,7 +15,9 @@ use node::Node;
 use runtime::platform::ImagePlatform;
 use types::{ErrorCode, Fault};
 
-use super::images::{emit, emit_with_labels, find, parse_name, platforms, registry_credentials};
+use super::images::{
+    complete_variants, emit, emit_with_labels, find, parse_name, platforms, registry_credentials,
+};
 use super::{fault, image_sharing};
 
 pub(crate) async fn pull(node: Arc<Node>, request: ApiRequest) -> ApiResult {
@@ -57,7 +59,8 @@ fn means_all_tags(request: &ApiRequest, reference: &str) -> bool {
     let agent = request.headers().get(http::header::USER_AGENT).and_then(|it| it.to_str().ok());
     let clients = ["Docker-Client/", "docker-sdk-python/"];
     let is_explicit = agent.is_some_and(|agent| clients.iter().any(|it| agent.starts_with(it)));
-    is_explicit && !reference.rsplit('/').next().is_some_and(|last| last.contains([':', '@']))
+    (is_explicit || request.query.flag("allTags"))
+        && !reference.rsplit('/').next().is_some_and(|last| last.contains([':', '@']))
 }
 
 /// Starts a pull, and returns its progress once the registry has confirmed that it has the image.
@@ -183,6 +186,9 @@ pub(crate) async fn save(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     names.extend((!request.parameter.is_empty()).then(|| request.parameter.clone()));
     if names.is_empty() {
         return Err(Fault::invalid("names", "specify an image"));
+    }
+    for name in &names {
+        complete_variants(&node, name, &platforms).await?;
     }
     let archive =
         node.runtime.images().save_images(&names, &platforms).map_err(|error| match error {

@@ -218,6 +218,14 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     if let (true, Some(fields)) = (request.version() >= (1, 52), shown.as_object_mut()) {
         let rare = ["Author", "Comment", "DockerVersion", "Parent"];
         fields.retain(|name, value| !rare.contains(&name.as_str()) || *value != json!(""));
+    } else if let Some(config) = shown["Config"].as_object_mut() {
+        // Clients of these versions index the fields without checking for them.
+        for name in ["Cmd", "Entrypoint", "Env", "Labels", "OnBuild", "Volumes"] {
+            config.entry(name).or_insert(Value::Null);
+        }
+        for name in ["User", "WorkingDir"] {
+            config.entry(name).or_insert(json!(""));
+        }
     }
     Ok(docker_api::json(&shown))
 }
@@ -293,6 +301,17 @@ pub(super) fn registry_credentials(request: &ApiRequest) -> Option<RegistryAuth>
     RegistryAuth::from_header(request.headers().get("x-registry-auth")?.as_bytes())
 }
 
+/// Fetches the variants of a shared image that only other nodes have. If the request selects
+/// platforms, the variant on this node may be enough, and the store reports any that is missing.
+pub(super) async fn complete_variants(
+    node: &Node,
+    reference: &str,
+    platforms: &[ImagePlatform],
+) -> Result<(), Fault> {
+    let completed = node.image_sharing.complete_variants(reference).await;
+    if platforms.is_empty() { completed } else { Ok(()) }
+}
+
 pub(crate) async fn tag(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let image = find(&node, &request.parameter).await?;
     let repository = request.query.get("repo");
@@ -303,6 +322,7 @@ pub(crate) async fn tag(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         return Err(Fault::new(ErrorCode::Invalid, message));
     }
     let whole_name = parse_name(&name)?.to_string();
+    complete_variants(&node, &request.parameter, &[]).await?;
     node.runtime
         .images()
         .tag_image(&request.parameter, &name)

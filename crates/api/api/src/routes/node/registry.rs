@@ -13,7 +13,7 @@ use serde_json::json;
 use types::{ErrorCode, Fault};
 
 use super::fault;
-use super::images::{emit, parse_name, platforms, registry_credentials};
+use super::images::{complete_variants, emit, parse_name, platforms, registry_credentials};
 
 /// Without a tag, pushes all tags of the repository.
 pub(crate) async fn push(node: Arc<Node>, request: ApiRequest) -> ApiResult {
@@ -22,6 +22,9 @@ pub(crate) async fn push(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let repository = parse_name(&reference)?.repository();
     if !request.query.get("tag").is_empty() {
         reference = format!("{}:{}", familiar_name(&repository), request.query.get("tag"));
+    }
+    for tag in node.runtime.images().matching_tags(&reference).unwrap_or_default() {
+        complete_variants(&node, &tag, &platforms).await?;
     }
     let items =
         node.runtime.images().push_image(&reference, platforms, registry_credentials(&request));
@@ -38,6 +41,9 @@ pub(crate) async fn push(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         futures::stream::iter(match item {
             Ok(PushItem::Progress(step)) => {
                 vec![json!(ProgressLine::for_layer(step.id, step.status, step.current, step.total))]
+            }
+            Ok(PushItem::Warning(text)) => {
+                vec![json!(ProgressLine::status(format!("WARNING: {text}")))]
             }
             Ok(PushItem::Pushed { tag, digest, size }) => {
                 emit(&node, "push", &format!("{}:{tag}", familiar_name(&repository)), &repository);

@@ -14,7 +14,7 @@ use interfaces::membership::MembershipView as _;
 use manager::ClusterRequest;
 use membership::MembershipStatus;
 use types::labels::BUILDER;
-use types::{Caller, ErrorCode, Fault, Node};
+use types::{Caller, ErrorCode, Fault, Node, Platform};
 
 use crate::caller::caller_of;
 use crate::routes::node_queries::{ANSWER_BYTES_MAX, ask_nodes};
@@ -25,8 +25,8 @@ type Candidate = (f64, String, String);
 
 pub(super) fn for_request(server: ApiServer, request: &ApiRequest) -> Placement {
     let caller = Arc::new(caller_of(request.extensions()));
-    Arc::new(move || {
-        let placed = place(server.clone(), caller.clone());
+    Arc::new(move |architecture| {
+        let placed = place(server.clone(), caller.clone(), architecture);
         let failed = |error| {
             BuildError::new(error)
                 .with_step(&format!("no node with the label {BUILDER} can run the build"))
@@ -35,13 +35,19 @@ pub(super) fn for_request(server: ApiServer, request: &ApiRequest) -> Placement 
     })
 }
 
-async fn place(server: ApiServer, caller: Arc<Caller>) -> anyhow::Result<Option<RemoteBuilder>> {
+async fn place(
+    server: ApiServer,
+    caller: Arc<Caller>,
+    architecture: Option<String>,
+) -> anyhow::Result<Option<RemoteBuilder>> {
     let MembershipStatus::Manager(cluster) = server.node().status.get_now() else {
         return Ok(None);
     };
     let view = cluster.snapshot();
     let own = server.node().status.info().await.node.and_then(|id| view.node(id));
-    let Some(own) = own.filter(|own| view.nodes().any(|node| builds_for(node, own))) else {
+    let architecture = architecture.unwrap_or_default();
+    let has_builder = |own: &&Arc<Node>| view.nodes().any(|it| builds_for(it, own, &architecture));
+    let Some(own) = own.filter(has_builder) else {
         return Ok(None);
     };
     // As a client of this node, so that the requests take their usual way with their caller.
@@ -52,7 +58,9 @@ async fn place(server: ApiServer, caller: Arc<Caller>) -> anyhow::Result<Option<
         async move { server.handle(caller, request).await }
     }));
     let mut line = HttpConnection::open(near).await?;
-    let list = Request::get(format!("/shoal/builders?for={}", own.id)).body(Body::default())?;
+    let query =
+        format!("for={}&architecture={}", own.id, docker_api::percent_encode(&architecture));
+    let list = Request::get(format!("/shoal/builders?{query}")).body(Body::default())?;
     let candidates = body_of(line.send(list).await.map_err(|unsent| unsent.error)?).await?;
     let Some((_, name, id)) = least_loaded(serde_json::from_slice(&candidates)?) else {
         anyhow::bail!("none of them responded")
@@ -80,10 +88,14 @@ async fn body_of(response: http::Response<Body>) -> anyhow::Result<bytes::Bytes>
     Ok(bytes)
 }
 
-fn builds_for(node: &Node, requested: &Node) -> bool {
-    node.spec.is_builder()
-        && node.is_schedulable()
-        && node.description.platform == requested.description.platform
+/// An empty `architecture` means that of the node which received the build.
+fn builds_for(node: &Node, requested: &Node, architecture: &str) -> bool {
+    let platform = &node.description.platform;
+    let fits = match architecture {
+        "" => *platform == requested.description.platform,
+        wanted => Platform::normalize_architecture(&platform.architecture) == wanted,
+    };
+    fits && node.spec.is_builder() && node.is_schedulable()
 }
 
 /// Among nodes with similar load, always picks the same one, which has the cache.
@@ -95,7 +107,8 @@ fn least_loaded(candidates: Vec<Candidate>) -> Option<Candidate> {
 pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let requested = manager::api::find::node(&cluster.view, request.query.get("for"))?;
     let mut surveys = futures::stream::SelectAll::new();
-    for node in cluster.view.nodes().filter(|node| builds_for(node, requested)) {
+    let architecture = request.query.get("architecture");
+    for node in cluster.view.nodes().filter(|node| builds_for(node, requested, architecture)) {
         surveys.push(ask_nodes::<f64>(&cluster, &node.id.to_string(), NODE_PATH.into())?);
     }
     let loads = surveys.collect::<Vec<_>>().await.into_iter().flatten();
