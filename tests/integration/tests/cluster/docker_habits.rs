@@ -99,7 +99,7 @@ fn mounts_propagate_and_fill_as_with_docker() {
 }
 
 /// Sends a request, and returns the head of the response and the connection.
-fn raw_request(host: &Host, request: &[u8]) -> (String, BufReader<UnixStream>) {
+pub(crate) fn raw_request(host: &Host, request: &[u8]) -> (String, BufReader<UnixStream>) {
     let mut stream = UnixStream::connect(host.socket()).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
     stream.write_all(request).unwrap();

@@ -23,6 +23,7 @@ mod dns;
 mod docker;
 mod docker_habits;
 mod encryption;
+mod engine_details;
 mod harness;
 mod host_changes;
 mod hostile;

@@ -29,6 +29,14 @@ pub fn has_substitute(source: &str) -> bool {
     DOCKER_SOCKETS.contains(&source) || matches!(below, Some("" | "containers" | "volumes"))
 }
 
+/// Returns `true` if the host has this path for a reason other than Shoal's own link. That link may
+/// lead to another daemon on the same host.
+pub(super) fn exists_on_host(source: &str) -> bool {
+    let path = Path::new(source);
+    let leads_to_shoal = || path.read_link().is_ok_and(|to| to.ends_with(crate::API_SOCKET));
+    path.exists() && !(DOCKER_SOCKETS.contains(&source) && leads_to_shoal())
+}
+
 /// Returns the mounts that replace the missing path `source`: first the one for the path itself,
 /// then those inside it. The result is empty if there is no substitute.
 pub(super) fn substitute(source: &str, sources: &dyn MountSources) -> Vec<SubstituteMount> {

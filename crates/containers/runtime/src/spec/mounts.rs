@@ -12,7 +12,7 @@ use shim::oci::Mount as OciMount;
 use shim::secrets;
 use types::{BindOptions, FileReference, Mount, MountKind, TmpfsOptions, VolumeOptions};
 
-use super::docker_paths::substitute;
+use super::docker_paths::{exists_on_host, substitute};
 use crate::kernel;
 
 /// Finds the volumes and images that mounts refer to.
@@ -119,7 +119,7 @@ impl MountPlan {
     ) -> Result<(String, Vec<String>), RuntimeError> {
         let none = BindOptions::default();
         let options = mount.bind.as_ref().unwrap_or(&none);
-        let shown = match Path::new(&mount.source).exists() {
+        let shown = match exists_on_host(&mount.source) {
             true => Vec::new(),
             false => substitute(&mount.source, sources),
         };
@@ -136,6 +136,9 @@ impl MountPlan {
             return Err(invalid("--mount", problem));
         }
         let propagation = match options.propagation.as_str() {
+            // Mounts that the host adds later would arrive writable. Standalone containers accept
+            // that, as in Docker, and have their propagation set when they are created.
+            "" if mount.read_only => "rprivate",
             "" => default_propagation(&mount.source, options, &sources.data_dir()),
             word => word,
         };
@@ -146,6 +149,7 @@ impl MountPlan {
         }
         let mut path = source.display().to_string();
         if propagation.ends_with("shared") {
+            check_shared(source)?;
             self.shared.push(SharedSource { source: source.to_owned(), at: at.to_owned() });
             path = at.display().to_string();
         }
@@ -199,6 +203,21 @@ pub fn default_propagation(source: &str, options: &BindOptions, data_dir: &Path)
     } else {
         "rprivate"
     }
+}
+
+/// Nothing propagates to a host mount that is private, although the container would look healthy.
+fn check_shared(source: &Path) -> Result<(), RuntimeError> {
+    let mount = kernel::mount_of(source).map_err(io_failed("cannot inspect a mount", source))?;
+    if mount.is_shared {
+        return Ok(());
+    }
+    let source = source.display();
+    let point = mount.point;
+    let problem = format!(
+        "path {source} is mounted on {point} but it is not a shared mount: run `mount \
+         --make-shared {point}`"
+    );
+    Err(invalid("bind-propagation", problem))
 }
 
 fn split_options(text: &str) -> Vec<String> {

@@ -53,7 +53,10 @@ pub(super) fn restrict(
     become_user(process).map_err(SpawnError::at("cannot switch to the container's user"))?;
     // Some directories can only be entered by their owner.
     let entered = entered.or_else(|_| enter_workdir(&process.cwd));
-    entered.map_err(SpawnError::at(format_args!("chdir to cwd ({:?})", process.cwd)))?;
+    entered.map_err(SpawnError::at(format_args!(
+        "chdir to cwd ({:?}) set in config.json failed",
+        process.cwd
+    )))?;
     prctl(libc::PR_SET_KEEPCAPS, 0)
         .map_err(SpawnError::at("cannot clear the keep-capabilities flag"))?;
     let sets = CapabilitySets {
