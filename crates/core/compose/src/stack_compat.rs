@@ -3,7 +3,7 @@
 //! Docker ignores most of these settings in a stack. Shoal removes them from the model, with a
 //! warning, so that a file from Swarm keeps running.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::fields::{FieldForm, SERVICE};
 use crate::{ComposeError, Project, YamlNode, YamlValue, split_words, translate};
@@ -38,6 +38,7 @@ pub(crate) fn remove_swarm_fields(document: &mut YamlNode, warnings: &mut Vec<Co
 
 /// Removes the settings that have no meaning for a task, after the files are merged.
 pub(crate) fn adapt_services(root: &mut YamlNode, warnings: &mut Vec<ComposeError>) {
+    remove_ambiguous_links(root, warnings);
     for (name, service) in root.entry("services").map_mut() {
         let path = format!("services.{name}");
         for key in ["ipc", "pid"] {
@@ -62,6 +63,39 @@ pub(crate) fn adapt_services(root: &mut YamlNode, warnings: &mut Vec<ComposeErro
             ignore(service, &path, "runtime", "nodes have only one runtime", warnings);
         }
         remove_without_effect(service, &path, warnings);
+    }
+}
+
+/// In a stack, every service can resolve the alias of a link. If the alias also means another
+/// service, the requests for each would be spread over both.
+fn remove_ambiguous_links(root: &mut YamlNode, warnings: &mut Vec<ComposeError>) {
+    let mut meanings: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for (name, service) in root["services"].entries() {
+        let aliases = service["networks"].entries().flat_map(|(_, it)| it["aliases"].texts());
+        let own = aliases.chain([name, service["container_name"].text()]).map(|it| (name, it));
+        let linked = service["links"].texts().filter_map(|link| link.split_once(':'));
+        for (target, alias) in own.chain(linked) {
+            meanings.entry(alias.to_owned()).or_default().insert(target.to_owned());
+        }
+    }
+    for (name, service) in root.entry("services").map_mut() {
+        let Some(YamlValue::List(links)) = child(service, "links").map(|list| &mut list.value)
+        else {
+            continue;
+        };
+        for link in links {
+            let text = link.text().to_owned();
+            let Some((target, alias)) = text.split_once(':') else { continue };
+            let Some(other) = meanings[alias].iter().find(|it| *it != target && alias != target)
+            else {
+                continue;
+            };
+            warnings.push(link.error(format!(
+                "the alias in services.{name}.links is ignored: \"{alias}\" also means service \
+                 {other}, so use the name {target} instead"
+            )));
+            link.value = YamlValue::Text(target.to_owned());
+        }
     }
 }
 

@@ -401,6 +401,19 @@ fn container_names_and_links_become_aliases_in_a_stack() {
     assert_eq!(task["ContainerSpec"]["DNSConfig"]["Search"][0], ".");
 }
 
+#[test]
+fn a_link_never_takes_the_name_of_another_service() {
+    let text = "services:
+      db: {image: db}
+      testdb: {image: db}
+      tests: {image: web, links: ['testdb:db', 'testdb:scratch']}";
+    let project = stack_of(text).unwrap();
+    assert!(project.warnings.concat().contains("\"db\" also means service db"));
+    let request = compose::stack::service_request(&project, "testdb", &|_| Ok(None)).unwrap();
+    let aliases = &request["TaskTemplate"]["Networks"][0]["Aliases"];
+    assert_eq!(*aliases, serde_json::json!(["scratch", "testdb"]));
+}
+
 fn stack_of(text: &str) -> Result<Project, ComposeError> {
     let stack = LoadOptions { is_stack: true, ..options(&["/p/c.yml"], "Shop") };
     compose::load(&stack, &|path| Ok((path == "/p/c.yml").then(|| text.into())))

@@ -374,3 +374,26 @@ fn public_examples_come_up_with_all_three_commands() {
     }
     assert!(count > 0);
 }
+
+#[test]
+fn container_commands_take_the_name_of_a_service() {
+    let lab = booted(1).unwrap();
+    let site = Project::new(&lab);
+    site.write("compose.override.yml", "");
+    site.write(
+        "compose.yml",
+        "services:
+  app: {image: 'box:1', volumes: ['data:/data'], command: [sh, -c, 'echo text >/note']}
+volumes: {data: {}}",
+    );
+    site.shoal("volume create other");
+    site.shoal("compose up");
+    assert_eq!(site.shoal("compose volumes -q"), "shop_data");
+    site.shoal("compose commit app saved");
+    assert_eq!(site.shoal("run --rm saved cat /note"), "text");
+    site.shoal("compose export -o files.tar app");
+    site.shoal("import files.tar exported");
+    assert_eq!(site.shoal("run --rm exported cat /note"), "text");
+    let stopped = site.run(Tool::Shoal, "compose attach app").failure().unwrap();
+    assert!(stopped.contains("its state is exited"), "{stopped}");
+}

@@ -13,11 +13,14 @@ mod exec;
 mod images;
 mod logs;
 mod resources;
+mod shortcuts;
 mod show;
 mod start;
 mod up;
 mod watch;
 
+use self::shortcuts::ForService;
+use super::container::{attach, files};
 use crate::client::Host;
 use crate::compose_files::ProjectOptions;
 use crate::error::CliError;
@@ -150,6 +153,14 @@ enum Command {
     Run(exec::Run),
     /// Copy files between a service's containers and this host
     Cp(exec::Copy),
+    /// Attach to a service's container
+    Attach(ForService<attach::Attach>),
+    /// Create an image from a service's container
+    Commit(ForService<files::Commit>),
+    /// Export the filesystem of a service's container as a tar archive
+    Export(ForService<files::Export>),
+    /// List the project's volumes
+    Volumes(shortcuts::Volumes),
     /// Sync files or rebuild when files change, as configured in `develop.watch`
     Watch(watch::Watch),
     /// Validate the Compose files and print the resolved configuration
@@ -190,6 +201,10 @@ pub(super) async fn run(host: &Host, args: Compose) -> Result<(), CliError> {
         Command::Exec(args) => exec::exec(at, args).await,
         Command::Run(args) => exec::run(at, &args).await,
         Command::Cp(args) => exec::copy(at, &args).await,
+        Command::Attach(args) => shortcuts::attach(at, args).await,
+        Command::Commit(args) => shortcuts::commit(at, args).await,
+        Command::Export(args) => shortcuts::export(at, args).await,
+        Command::Volumes(args) => shortcuts::volumes(at, args).await,
         Command::Watch(args) => watch::run(at, &args).await,
         Command::Config(args) => config::run(at, &args).await,
         Command::Images(args) => images::run(at, &args).await,

@@ -2,7 +2,7 @@
 
 pub(super) mod attach;
 mod control;
-mod files;
+pub(super) mod files;
 pub(crate) mod list;
 pub(super) mod logs;
 mod port;

@@ -27,6 +27,9 @@ pub(crate) struct Copy {
     /// Follow a symbolic link in the source path
     #[arg(short = 'L', long)]
     pub(crate) follow_link: bool,
+    /// Accepted for compatibility with Docker; Shoal shows no progress
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
     /// Source: CONTAINER:PATH, a local path, or - to read a tar archive from standard input
     #[arg(value_name = "FROM")]
     pub(crate) from: String,

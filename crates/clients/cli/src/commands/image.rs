@@ -74,6 +74,9 @@ pub(crate) struct Save {
     /// Write to this file instead of standard output
     #[arg(short, long, value_name = "FILE")]
     pub(crate) output: Option<PathBuf>,
+    /// Only save the variants for these platforms, such as linux/amd64,linux/arm64
+    #[arg(long, value_delimiter = ',')]
+    pub(crate) platform: Vec<String>,
     /// Image names or IDs
     #[arg(value_name = "IMAGE", required = true)]
     pub(crate) images: Vec<String>,
@@ -143,6 +146,9 @@ pub(crate) struct Ls {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Pull {
+    /// Pull all of the repository's tags
+    #[arg(short, long)]
+    pub(crate) all_tags: bool,
     /// Do not show progress
     #[arg(short, long)]
     pub(crate) quiet: bool,
@@ -156,6 +162,9 @@ pub(crate) struct Pull {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Rm {
+    /// Accepted for compatibility with Docker; Shoal has no parent images
+    #[arg(long)]
+    pub(crate) no_prune: bool,
     /// Remove an image even if it has other tags or a container uses it
     #[arg(short, long)]
     pub(crate) force: bool,
@@ -321,6 +330,9 @@ fn style() -> ProgressStyle {
 }
 
 async fn pull(daemon: &mut Daemon, args: &Pull) -> Result<(), CliError> {
+    if args.all_tags {
+        return registry::pull_all_tags(daemon, args).await;
+    }
     let reference = tagged(&args.reference);
     if reference != args.reference && !args.quiet {
         print_line("Using default tag: latest")?;

@@ -139,7 +139,7 @@ const VOLUMES: ListLayout = ListLayout {
     id: "Name",
 };
 
-async fn ls(daemon: &mut Daemon, args: &Ls) -> Result<(), CliError> {
+pub(super) async fn ls(daemon: &mut Daemon, args: &Ls) -> Result<(), CliError> {
     let path = list_filters(&args.filters).append_to("/volumes");
     let mut all = daemon.get::<Volumes>(&path).await?.volumes;
     all.sort_by(|a, b| human::natural_cmp(&a.name, &b.name));

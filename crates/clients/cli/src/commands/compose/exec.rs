@@ -268,7 +268,13 @@ pub(super) async fn copy(at: ProjectLoader<'_>, args: &Copy) -> Result<(), CliEr
             context.board.done(&item.progress_label(), &format!("Copied {from} to {to}"));
             continue;
         }
-        let args = copy::Copy { archive: args.archive, follow_link: args.follow_link, from, to };
+        let args = copy::Copy {
+            archive: args.archive,
+            follow_link: args.follow_link,
+            quiet: true,
+            from,
+            to,
+        };
         copy::run(&mut context.daemon().await?, &args).await?;
     }
     Ok(())

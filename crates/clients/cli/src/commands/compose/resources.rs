@@ -184,7 +184,11 @@ impl ComposeContext<'_> {
             self.board.step(&line, ("Removing", "Removed"), self.delete(&path)).await?;
         }
         let path = format!("/{kind}/create");
-        self.board.step(&line, ("Creating", "Created"), self.post(&path, &body)).await.map(drop)
+        let created = self.board.step(&line, ("Creating", "Created"), self.post(&path, &body));
+        if let Some(text) = created.await?["Warning"].as_str().filter(|text| !text.is_empty()) {
+            self.board.warn(&format!("{line}: {text}"));
+        }
+        Ok(())
     }
 }
 

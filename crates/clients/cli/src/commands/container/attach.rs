@@ -51,7 +51,7 @@ pub(crate) struct Attach {
     sig_proxy: bool,
     /// A container, a task such as web.1, or a service that has one task
     #[arg(value_name = "CONTAINER")]
-    container: String,
+    pub(crate) container: String,
 }
 
 pub(super) async fn start(daemon: &mut Daemon, args: &Start) -> Result<(), CliError> {
@@ -68,7 +68,7 @@ pub(super) async fn start(daemon: &mut Daemon, args: &Start) -> Result<(), CliEr
     exit_with(foreground.start(daemon).await?)
 }
 
-pub(super) async fn attach(daemon: &mut Daemon, args: &Attach) -> Result<(), CliError> {
+pub(crate) async fn attach(daemon: &mut Daemon, args: &Attach) -> Result<(), CliError> {
     let path = path_of(&args.container);
     let details = daemon.get_raw(&format!("{path}/json")).await?;
     if details["Config"]["Labels"]["com.docker.swarm.task.id"].is_string() {

@@ -26,7 +26,7 @@ pub(crate) struct Export {
     output: Option<PathBuf>,
     /// Container name or ID
     #[arg(value_name = "CONTAINER")]
-    container: String,
+    pub(crate) container: String,
 }
 
 #[derive(clap::Args, Debug)]
@@ -44,7 +44,7 @@ pub(crate) struct Commit {
     pause: Option<bool>,
     /// Container name or ID
     #[arg(value_name = "CONTAINER")]
-    container: String,
+    pub(crate) container: String,
     #[command(flatten)]
     image: NewImage,
 }
@@ -63,11 +63,11 @@ pub(super) async fn diff(daemon: &mut Daemon, args: &Diff) -> Result<(), CliErro
     })
 }
 
-pub(super) async fn export(daemon: &mut Daemon, args: &Export) -> Result<(), CliError> {
+pub(crate) async fn export(daemon: &mut Daemon, args: &Export) -> Result<(), CliError> {
     download(daemon, &format!("{}/export", path_of(&args.container)), args.output.as_deref()).await
 }
 
-pub(super) async fn commit(daemon: &mut Daemon, args: &Commit) -> Result<(), CliError> {
+pub(crate) async fn commit(daemon: &mut Daemon, args: &Commit) -> Result<(), CliError> {
     let pause = args.pause.unwrap_or(!args.no_pause);
     let own = query([("container", Some(&*args.container)), ("author", args.author.as_deref())]);
     let path = format!("/commit?pause={pause}&{own}&{}", args.image.query("comment")?);

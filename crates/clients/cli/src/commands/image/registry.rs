@@ -1,13 +1,13 @@
-//! `shoal push` and `shoal search`. A request only carries the credentials of the registry that it
-//! names.
+//! `shoal push`, `shoal pull --all-tags` and `shoal search`. A request only carries the credentials
+//! of the registry that it names.
 
 use docker_api::percent_encode;
 use http::{Method, Response};
 use serde_json::{Value, json};
 
-use super::{login, show_progress, tagged};
+use super::{Pull, login, show_progress, tagged};
 use crate::args::{Filters, ListFormat};
-use crate::client::{Daemon, JsonLines, ListFilters, REGISTRY_LOGIN, request};
+use crate::client::{Daemon, JsonLines, ListFilters, REGISTRY_LOGIN, query, request};
 use crate::commands::print_line;
 use crate::error::CliError;
 use crate::output::{ListLayout, Row, human, row_of};
@@ -17,6 +17,9 @@ pub(crate) struct Push {
     /// Push all of the repository's tags on this node
     #[arg(short, long)]
     pub(crate) all_tags: bool,
+    /// Only push the variant for this platform, such as linux/arm64
+    #[arg(long)]
+    pub(crate) platform: Option<String>,
     /// Only print the image name
     #[arg(short, long)]
     pub(crate) quiet: bool,
@@ -52,7 +55,7 @@ pub(crate) async fn push(daemon: &mut Daemon, args: &Push) -> Result<(), CliErro
         (false, false) if !args.quiet => print_line("Using default tag: latest")?,
         (false, _) => {}
     }
-    let digests = send(daemon, &reference, args.quiet).await?;
+    let digests = send(daemon, &reference, args.platform.as_deref(), args.quiet).await?;
     if args.quiet { print_line(reference) } else { digests.iter().try_for_each(print_line) }
 }
 
@@ -62,15 +65,36 @@ pub(crate) async fn upload(
     name: &str,
     quiet: bool,
 ) -> Result<Vec<String>, CliError> {
-    send(daemon, &tagged(name), quiet).await
+    send(daemon, &tagged(name), None, quiet).await
 }
 
-async fn send(daemon: &mut Daemon, reference: &str, quiet: bool) -> Result<Vec<String>, CliError> {
-    let path = format!("/images/{}/push", percent_encode(reference));
+async fn send(
+    daemon: &mut Daemon,
+    reference: &str,
+    platform: Option<&str>,
+    quiet: bool,
+) -> Result<Vec<String>, CliError> {
+    let mut path = format!("/images/{}/push", percent_encode(reference));
+    path.extend(platform.map(|platform| format!("?platform={}", percent_encode(platform))));
     let lines =
         show_progress(send_with_login(daemon, Method::POST, &path, reference).await?, quiet)
             .await?;
+    for warning in lines.iter().filter(|line| line.starts_with("WARNING: ")) {
+        eprintln!("{warning}");
+    }
     Ok(lines.into_iter().filter(|line| line.contains(": digest: ")).collect())
+}
+
+pub(super) async fn pull_all_tags(daemon: &mut Daemon, args: &Pull) -> Result<(), CliError> {
+    let name = args.reference.as_str();
+    if tagged(name) == name {
+        return Err(CliError::usage("--all-tags", "specify the name without a tag"));
+    }
+    let platform = args.platform.as_deref();
+    let query = query([("fromImage", Some(name)), ("platform", platform), ("allTags", Some("1"))]);
+    let path = format!("/images/create?{query}");
+    show_progress(send_with_login(daemon, Method::POST, &path, name).await?, args.quiet).await?;
+    print_line(name)
 }
 
 pub(crate) async fn search(daemon: &mut Daemon, args: &Search) -> Result<(), CliError> {

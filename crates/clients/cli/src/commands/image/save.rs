@@ -4,17 +4,17 @@ use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
-use docker_api::{Body, percent_encode};
+use docker_api::Body;
 use http::Method;
 
-use crate::client::{Daemon, next_chunk, request};
+use crate::client::{Daemon, next_chunk, query, request};
 use crate::commands::image::Save;
 use crate::error::CliError;
 
 pub(super) async fn run(daemon: &mut Daemon, args: &Save) -> Result<(), CliError> {
-    let names: Vec<String> =
-        args.images.iter().map(|name| format!("names={}", percent_encode(name))).collect();
-    let path = format!("/images/get?{}", names.join("&"));
+    let names = args.images.iter().map(|name| ("names", Some(name.as_str())));
+    let platforms = args.platform.iter().map(|platform| ("platform", Some(platform.as_str())));
+    let path = format!("/images/get?{}", query(names.chain(platforms)));
     download(daemon, &path, args.output.as_deref()).await
 }
 
