@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use cli::DaemonArgs;
 use serde_json::{Map, Value, json};
 
-use super::DaemonConfig;
+use super::{ConfigFile, DaemonConfig, defaults};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -21,7 +21,6 @@ const SAME: &[&str] = &[
     "default-address-pools",
     "default-cgroupns-mode",
     "default-ipc-mode",
-    "default-network-opts",
     "default-shm-size",
     "dns",
     "dns-opts",
@@ -77,6 +76,10 @@ fn convert(json: &str) -> Result<String> {
             }
         }
     }
+    let drivers = docker.get("default-network-opts").and_then(Value::as_object);
+    for driver in drivers.into_iter().flat_map(Map::keys).filter(|driver| *driver != "bridge") {
+        text += &format!("# The default options for {driver:?} networks were not converted.\n");
+    }
     Ok(text + &toml::to_string(&settings)?)
 }
 
@@ -95,6 +98,15 @@ fn translate(key: &str, value: &Value, docker: &Map<String, Value>) -> Result<Tr
     let has_level = docker.get("log-level").is_some_and(|level| !is_unset(level));
     Ok(match key {
         "log-level" if value == "fatal" => setting("log_level", json!("error")),
+        "log-driver" | "log-opts" if !has_log_driver(docker) => {
+            Translation::Omitted("Shoal doesn't have this log driver")
+        }
+        "default-network-opts" if value.get("bridge").is_none() => {
+            Translation::Omitted("only bridge networks have default options")
+        }
+        "default-network-opts" => {
+            setting("default_network_opts", json!({ "bridge": value["bridge"] }))
+        }
         _ if SAME.contains(&key) => setting(&key.replace('-', "_"), value.clone()),
         "debug" if value == true && !has_level => setting("log_level", json!("debug")),
         "labels" => setting("labels", labels(value)?),
@@ -109,6 +121,11 @@ fn translate(key: &str, value: &Value, docker: &Map<String, Value>) -> Result<Tr
         },
         _ => Translation::Omitted(reason(key)),
     })
+}
+
+fn has_log_driver(docker: &Map<String, Value>) -> bool {
+    let log_driver = docker.get("log-driver").and_then(Value::as_str).map(str::to_owned);
+    defaults::for_containers(&ConfigFile { log_driver, ..ConfigFile::default() }).is_ok()
 }
 
 fn labels(list: &Value) -> Result<Value> {
@@ -167,7 +184,6 @@ fn reason(key: &str) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{ConfigFile, defaults};
     use super::*;
 
     #[test]
@@ -188,6 +204,20 @@ mod tests {
         assert_eq!(defaults::for_networks(&file).unwrap().address_pools[0].size, 24);
         assert_eq!(defaults::for_containers(&file).unwrap().ulimits[0].soft, 8);
         assert!(text.contains("# \"userns-remap\" was not converted"), "{text}");
+    }
+
+    #[test]
+    fn drivers_that_shoal_lacks_leave_the_rest_of_the_file_usable() {
+        let text = convert(
+            r#"{"log-driver": "awslogs", "log-opts": {"awslogs-region": "x"}, "icc": false,
+                "default-network-opts": {"bridge": {"note": "a"}, "overlay": {"a": "b"}}}"#,
+        )
+        .unwrap();
+        let file: ConfigFile = toml::from_str(&text).unwrap();
+        defaults::for_containers(&file).unwrap();
+        assert_eq!(file.icc, Some(false));
+        assert_eq!(defaults::for_networks(&file).unwrap().bridge_options["note"], "a");
+        assert_eq!(text.matches("not converted").count(), 3, "{text}");
     }
 
     #[test]
