@@ -3,7 +3,8 @@
 //! An option that is not a generic flag is passed to the file system, which accepts or rejects it.
 
 use std::io;
-use std::path::Path;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
 
 use nix::mount::MsFlags;
 
@@ -114,6 +115,60 @@ const FLAGS: &[(&str, bool, MsFlags)] = &[
     ("sync", true, MsFlags::MS_SYNCHRONOUS),
 ];
 
+/// A row of this process's mount table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MountEntry {
+    /// The kernel has resolved every symlink in it.
+    pub point: PathBuf,
+    /// The type of the file system, such as `ext4` or `fuse.rclone`.
+    pub kind: String,
+}
+
+impl MountEntry {
+    /// Returns `true` if a process serves the file system, which stops working when it exits.
+    #[must_use]
+    pub fn is_fuse(&self) -> bool {
+        self.kind.starts_with("fuse")
+    }
+}
+
+/// Lists this process's mounts, without touching any of their file systems.
+pub fn mount_table() -> io::Result<Vec<MountEntry>> {
+    let table = std::fs::read("/proc/self/mountinfo")?;
+    Ok(table.split(|byte| *byte == b'\n').filter_map(parse_mount_entry).collect())
+}
+
+/// Returns `true` if something is mounted at `path`, which may lead through symlinks.
+#[must_use]
+pub fn is_mounted(path: &Path) -> bool {
+    // Only a symlink is followed to its end, because a mount whose server is down would block.
+    let resolved = match (path.parent(), path.file_name()) {
+        (Some(parent), Some(name)) if path.read_link().is_err() => {
+            parent.canonicalize().map(|parent| parent.join(name))
+        }
+        _ => path.canonicalize(),
+    };
+    let Ok(resolved) = resolved else { return false };
+    mount_table().is_ok_and(|table| table.iter().any(|entry| entry.point == resolved))
+}
+
+fn parse_mount_entry(line: &[u8]) -> Option<MountEntry> {
+    let mut fields = line.split(|byte| *byte == b' ');
+    let mut escaped = fields.nth(4)?;
+    let kind = fields.skip_while(|field| *field != b"-").nth(1)?;
+    let mut point = Vec::with_capacity(escaped.len());
+    // The kernel writes white space and backslashes as a backslash and three octal digits.
+    while let [byte, rest @ ..] = escaped {
+        let digits = rest.get(..3).filter(|_| *byte == b'\\');
+        let code =
+            digits.and_then(|digits| u8::from_str_radix(str::from_utf8(digits).ok()?, 8).ok());
+        point.push(code.unwrap_or(*byte));
+        escaped = if code.is_some() { &rest[3..] } else { rest };
+    }
+    let point = std::ffi::OsString::from_vec(point).into();
+    Some(MountEntry { point, kind: String::from_utf8_lossy(kind).into_owned() })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -132,5 +187,23 @@ mod tests {
         assert_eq!(bind.propagation, [MsFlags::MS_PRIVATE | MsFlags::MS_REC]);
         assert!(parse("bind,rro").recursive_readonly);
         assert_eq!(parse_propagation("relatime"), None);
+    }
+
+    #[test]
+    fn the_mount_table_is_unescaped() {
+        let line = br"9 1 0:5 / /a\040b\134c rw shared:3 master:1 - fuse.rclone remote: rw";
+        let entry = parse_mount_entry(line).unwrap();
+        assert_eq!(entry.point, Path::new(r"/a b\c"));
+        assert!(entry.is_fuse());
+    }
+
+    #[test]
+    fn a_mount_is_found_through_symlinks() {
+        let dir = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("/", dir.path().join("root")).unwrap();
+        std::os::unix::fs::symlink("/proc", dir.path().join("direct")).unwrap();
+        assert!(is_mounted(&dir.path().join("root/proc")));
+        assert!(is_mounted(&dir.path().join("direct")));
+        assert!(!is_mounted(&dir.path().join("root/proc/sys/kernel/ostype")));
     }
 }

@@ -13,9 +13,9 @@ use std::time::UNIX_EPOCH;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, statfs};
+use safefs::mount::is_mounted;
 use serde::{Deserialize, Serialize};
 
-use crate::mount::is_mounted;
 use crate::store::{CONTENT_DIR, RECORD_FILE, VolumeStore, read_record};
 
 /// Identifies a volume's directory across reboots and renames.

@@ -3,13 +3,13 @@
 //! The options are those of Docker's `local` driver. A volume without them is a plain directory.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::ToSocketAddrs;
 use std::path::Path;
-use std::{fs, io};
 
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{invalid, io_failed, refused};
-use safefs::mount::{mount_at, parse_propagation};
+use safefs::mount::{is_mounted, mount_at, parse_propagation};
 
 use crate::{Volume, VolumeStore};
 
@@ -123,14 +123,6 @@ fn mount_with_options(path: &Path, kind: &str, device: &str, options: &[String])
     finish().inspect_err(|_| {
         let _ = nix::mount::umount2(path, nix::mount::MntFlags::MNT_DETACH);
     })
-}
-
-pub(crate) fn is_mounted(path: &Path) -> bool {
-    let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    // The kernel escapes spaces in paths as octal.
-    let written = path.display().to_string().replace('\\', r"\134").replace(' ', r"\040");
-    let written = written.replace('\t', r"\011").replace('\n', r"\012");
-    table.lines().filter_map(|line| line.split(' ').nth(4)).any(|target| target == written)
 }
 
 #[cfg(test)]

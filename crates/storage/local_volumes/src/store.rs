@@ -15,12 +15,13 @@ use futures::future::BoxFuture;
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
 use parking_lot::{Mutex, MutexGuard};
+use safefs::mount::is_mounted;
 use serde::{Deserialize, Serialize};
 use types::Labels;
 use types::last_copy::DeletionPermit;
 
 use crate::identity::DirectoryIdentity;
-use crate::mount::{check_options, is_mounted};
+use crate::mount::check_options;
 use crate::tracker::{WriteTracker, WriteWatch};
 
 /// The record of a volume on this node.
