@@ -27,7 +27,7 @@ pub(crate) use node::{fault, run_to_completion};
 /// The first matching route wins.
 pub(crate) fn table() -> RouteTable {
     let table = operations_routes(recovery_routes(RouteTable::default()));
-    container_routes(cluster_routes(node_routes(table)))
+    container_routes(cluster_routes(node_routes(plugin_routes(table))))
 }
 
 fn node_routes(table: RouteTable) -> RouteTable {
@@ -40,7 +40,6 @@ fn node_routes(table: RouteTable) -> RouteTable {
         .on(GET, "/shoal/node/volumes", Node, View, node_queries::node_volumes)
         .on(POST, "/auth", Here, View, system::auth)
         .on(GET, "/system/df", Here, View, disk_usage::disk_usage)
-        .on(GET, "/plugins", Here, View, system::no_plugins)
         .on(POST, "/build/prune", Here, Admin, builds::prune)
         .on(POST, "/build", Here, Admin, builds::classic::build)
         .on(POST, "/grpc", Here, Admin, builds::grpc)
@@ -124,6 +123,28 @@ fn cluster_routes(table: RouteTable) -> RouteTable {
         .on(POST, "/shoal/configs/{}/compare", Write, Deploy, secrets_and_configs::configs::compare)
         .on(DELETE, "/configs/{}", Write, Deploy, secrets_and_configs::configs::remove)
         .on(GET, "/shoal/networks/check", Leader, View, network_check::paths)
+}
+
+fn plugin_routes(table: RouteTable) -> RouteTable {
+    table
+        .on(GET, "/plugins", Here, View, node::plugins::list)
+        .on(GET, "/plugins/privileges", Here, Admin, node::plugins::privileges)
+        .on(POST, "/plugins/pull", Here, Admin, node::plugins::pull)
+        .on(POST, "/plugins/create", Here, Admin, node::plugins::create)
+        .on(GET, "/plugins/{}/json", Here, View, node::plugins::get)
+        .on(POST, "/plugins/{}/enable", Here, Admin, node::plugins::enable)
+        .on(POST, "/plugins/{}/disable", Here, Admin, node::plugins::disable)
+        .on(POST, "/plugins/{}/upgrade", Here, Admin, node::plugins::upgrade)
+        .on(POST, "/plugins/{}/push", Here, Admin, node::plugins::push)
+        .on(POST, "/plugins/{}/set", Here, Admin, node::plugins::set)
+        .on(DELETE, "/plugins/{}", Here, Admin, node::plugins::remove)
+        .on(GET, "/shoal/plugins/{}/logs", Here, Admin, node::plugins::logs)
+        .on(POST, "/shoal/plugins/resolve", Here, Admin, node::plugins::resolve)
+        .on(GET, "/shoal/node/plugins", Node, View, node::plugins::cluster_status)
+        .on(GET, "/shoal/plugins", Leader, View, cluster::plugins::list)
+        .on(POST, "/shoal/plugins/create", Write, Admin, cluster::plugins::create)
+        .on(POST, "/shoal/plugins/{}/update", Write, Admin, cluster::plugins::update)
+        .on(DELETE, "/shoal/plugins/{}", Write, Admin, cluster::plugins::remove)
 }
 
 fn operations_routes(table: RouteTable) -> RouteTable {

@@ -426,7 +426,7 @@ const CLUSTER_ROOTS: &[&str] =
 
 /// Path prefixes of Docker's API that this version doesn't fully support.
 const UNSUPPORTED_ROOTS: &[&str] =
-    &["/build", "/configs", "/containers", "/exec", "/images", "/plugins", "/secrets"];
+    &["/build", "/configs", "/containers", "/exec", "/images", "/secrets"];
 
 #[cfg(test)]
 mod tests {

@@ -19,6 +19,9 @@ use types::daemon::{AddressPool, ContainerDefaults, NetworkDefaults};
 const FILE_DEFAULT: &str = "/etc/shoal/shoal.toml";
 /// The CDI specification's directories for installed and for generated files.
 const CDI_DIRS_DEFAULT: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
+/// Where Docker looks for plugins. `plugins` in the run directory comes before them.
+const DOCKER_PLUGIN_DIRS: [&str; 3] =
+    ["/run/docker/plugins", "/etc/docker/plugins", "/usr/lib/docker/plugins"];
 const DATA_DIR_DEFAULT: &str = "/var/lib/shoal";
 const RUN_DIR_DEFAULT: &str = "/run/shoal";
 
@@ -41,6 +44,8 @@ struct ConfigFile {
     registry_mirrors: Option<Vec<String>>,
     /// Folders where drivers describe devices with a name; docker's `cdi-spec-dirs`.
     cdi_spec_dirs: Option<Vec<PathBuf>>,
+    /// Directories with the sockets and spec files of plugins.
+    plugin_dirs: Option<Vec<PathBuf>>,
     /// `true` if managers may enter containers of this node, which is the default.
     remote_exec: Option<bool>,
     /// Most that the build cache keeps, such as `20GB`.
@@ -104,6 +109,8 @@ pub(crate) struct DaemonConfig {
     pub insecure_registries: Vec<String>,
     pub registry_mirrors: Vec<String>,
     pub cdi_spec_dirs: Vec<PathBuf>,
+    /// `None` selects the defaults.
+    plugin_dirs: Option<Vec<PathBuf>>,
     pub remote_exec: bool,
     pub builds: builder::BuilderConfig,
     pub disk: node::DiskThresholds,
@@ -120,6 +127,12 @@ pub(crate) struct DaemonConfig {
 }
 
 impl DaemonConfig {
+    pub(crate) fn plugin_dirs(&self) -> Vec<PathBuf> {
+        let own = self.run_dir.join("plugins");
+        let defaults = || [own].into_iter().chain(DOCKER_PLUGIN_DIRS.map(PathBuf::from)).collect();
+        self.plugin_dirs.clone().unwrap_or_else(defaults)
+    }
+
     /// Reads the file and lays the arguments over it.
     pub(crate) fn load(args: &DaemonArgs) -> Result<Self> {
         Self::new(args, read_file(args.config.as_deref())?)
@@ -177,6 +190,7 @@ impl DaemonConfig {
             cdi_spec_dirs: file
                 .cdi_spec_dirs
                 .unwrap_or_else(|| CDI_DIRS_DEFAULT.map(PathBuf::from).to_vec()),
+            plugin_dirs: file.plugin_dirs,
             remote_exec: file.remote_exec.unwrap_or(true),
             builds: builder_config(file.build_cache_size.as_deref(), file.build_insecure)?,
             disk: disk_thresholds(file.image_gc_threshold, file.disk_warning_threshold)?,

@@ -11,6 +11,7 @@ use interfaces::SharedIds;
 use membership::SwarmDir;
 use node::Node;
 use node_network::NodeNetwork;
+use plugin_client::PluginRegistry;
 use runtime::ContainerRuntime;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
@@ -73,7 +74,8 @@ async fn run(mut config: DaemonConfig, kept: api::InheritedSocket) -> Result<()>
         .await
         .context("build cache")?;
     let caching = tokio::spawn(Arc::clone(&cache).run_maintenance());
-    let network = NodeNetwork::open(network_options(&config, &instance)).await?;
+    let plugins = containers.options().plugins.clone();
+    let network = NodeNetwork::open(network_options(&config, &instance, plugins)).await?;
     let port = api::TlsPort::bind(config.api.as_ref()).await?;
     let socket_path = config.run_dir.join(runtime::API_SOCKET);
     let listener = api::bind(&socket_path, kept)?;
@@ -127,10 +129,15 @@ fn runtime_options(config: &DaemonConfig, instance: &Instance) -> Result<runtime
         registry_mirrors: config.registry_mirrors.clone(),
         cdi_dirs: config.cdi_spec_dirs.clone(),
         defaults: config.containers.clone(),
+        plugins: PluginRegistry::new(config.plugin_dirs()),
     })
 }
 
-fn network_options(config: &DaemonConfig, instance: &Instance) -> node_network::NodeNetworkOptions {
+fn network_options(
+    config: &DaemonConfig,
+    instance: &Instance,
+    plugins: PluginRegistry,
+) -> node_network::NodeNetworkOptions {
     node_network::NodeNetworkOptions {
         data_dir: config.data_dir.clone(),
         run_dir: config.run_dir.clone(),
@@ -139,6 +146,7 @@ fn network_options(config: &DaemonConfig, instance: &Instance) -> node_network::
         encryption: config.encryption,
         build: format!("{}-{}", BUILD.version, BUILD.commit),
         defaults: config.networks.clone(),
+        plugins,
     }
 }
 

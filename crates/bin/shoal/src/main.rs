@@ -43,6 +43,7 @@ fn main() -> ExitCode {
     {
         shim::run_if_shim();
         netd::run_if_netd();
+        plugin_client::detached::run_if_child();
     }
     match cli::parse(BUILD) {
         Ok(Invocation::Daemon(args)) => run_daemon(&args),

@@ -6,41 +6,30 @@
 
 mod connection;
 mod format;
+mod plugin;
+mod plugin_session;
+mod position;
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base::Timestamp;
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use interfaces::runtime::{LogLine, LogOptions};
+use interfaces::runtime::LogLine;
 use registry::tls::TlsSettings;
 use rustls::ClientConfig;
-use serde::{Deserialize, Serialize};
+
 use shim::files;
 use shim::oci::OciConfig;
 use types::{LogAddress, LogDriver};
 
 use self::connection::{AckSource, LogConnection};
 use self::format::LogFormatter;
+pub use self::plugin::PluginForwarder;
+use self::position::ForwardPosition;
 use crate::{ContainerMetadata, LogSource};
-
-/// How far a container's log has been delivered.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-struct ForwardPosition {
-    /// The timestamp of the last delivered line, in nanoseconds.
-    at_ns: u64,
-    /// The container has exited and all of its lines were delivered.
-    #[serde(default)]
-    is_over: bool,
-    /// The last finished run of a standalone container.
-    #[serde(default)]
-    run: u64,
-}
-
-const POSITION_FILE: &str = "sent.json";
 
 /// Fills the container's names into `template`, the value of the log option `tag`.
 #[must_use]
@@ -62,17 +51,14 @@ pub fn forward(
     Box::pin(async move {
         let mut forwarder = LogForwarder {
             formatter: LogFormatter::new(&driver, &metadata, &environment(&*container), &address),
-            position: safefs::read_record(&container.dir().join(POSITION_FILE))
-                .ok()
-                .flatten()
-                .unwrap_or_default(),
+            position: ForwardPosition::load(&*container),
             saved_at: Instant::now(),
             container,
             container_id: metadata.id,
             driver,
             address,
         };
-        if !forwarder.resume() {
+        if !forwarder.position.resume(&*forwarder.container) {
             return;
         }
         let mut pause = BACKOFF_MIN;
@@ -123,26 +109,11 @@ struct LogForwarder {
 }
 
 impl LogForwarder {
-    /// Continues after the last line of an earlier run. Returns `false` if there is nothing left to
-    /// send.
-    fn resume(&mut self) -> bool {
-        let run = self.container.run();
-        if self.position.is_over {
-            if self.position.run == run {
-                return false;
-            }
-            self.position = ForwardPosition { at_ns: self.position.at_ns + 1, is_over: false, run };
-        }
-        !self.container.is_replaced()
-    }
-
     /// Returns once the container has exited and every line has been delivered.
     async fn run(&mut self) -> io::Result<()> {
         let mut connection = self.connect().await?;
         self.formatter.reset();
-        let since = (self.position.at_ns > 0).then_some(Timestamp(self.position.at_ns / 1_000_000));
-        let options = LogOptions { follow: true, since, ..LogOptions::default() };
-        let mut lines = crate::read(Arc::clone(&self.container), options);
+        let mut lines = self.position.follow(&self.container);
         let resumed_at = self.position.at_ns;
         let mut is_over = false;
         while !(is_over && connection.is_idle()) {
@@ -175,9 +146,7 @@ impl LogForwarder {
                 self.save_position();
             }
         }
-        self.position.is_over = true;
-        // A run whose program was never executed may be prepared again.
-        self.position.run = if self.container.has_started() { self.container.run() } else { 0 };
+        self.position.finish(&*self.container);
         Ok(())
     }
 
@@ -206,10 +175,9 @@ impl LogForwarder {
         connection.checkpoint(self.formatter.place(), &self.formatter.last_message_id())
     }
 
-    /// Errors are ignored, because a removed container no longer has a directory.
     fn save_position(&mut self) {
         self.saved_at = Instant::now();
-        let _ = safefs::write_record(&self.container.dir().join(POSITION_FILE), &self.position);
+        self.position.save(&*self.container);
     }
 
     fn log_failure(&self, error: &io::Error) {

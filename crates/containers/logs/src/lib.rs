@@ -1,4 +1,5 @@
-//! Reads container logs, and forwards them to log drivers such as syslog, GELF and Fluentd.
+//! Reads container logs, and forwards them to log drivers such as syslog, GELF and Fluentd,
+//! or to a log plugin.
 //!
 //! The shim writes each container's output to files. [`read`] streams those files, and [`forward`]
 //! sends them to a driver's receiver. Both see the container only through [`LogSource`].
@@ -12,7 +13,7 @@ use std::path::Path;
 
 use futures::future::BoxFuture;
 
-pub use crate::driver::{expand_tag, forward};
+pub use crate::driver::{PluginForwarder, expand_tag, forward};
 pub use crate::stream::read;
 
 /// One run of a container whose log is read.

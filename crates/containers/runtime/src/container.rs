@@ -121,6 +121,8 @@ pub(crate) struct Container {
     checks: watch::Sender<Vec<HealthReport>>,
     /// The features that the container's shim reports.
     pub(crate) features: AtomicU32,
+    /// `true` from the start until its plugins' volumes have been released after the exit.
+    pub(crate) holds_plugin_volumes: watch::Sender<bool>,
 }
 
 impl Container {
@@ -153,6 +155,7 @@ impl Container {
             lease: AtomicU64::new(0),
             volume_lease: Mutex::default(),
             volume_mounts: OnceLock::new(),
+            holds_plugin_volumes: watch::Sender::new(false),
             checks: watch::Sender::new(Vec::new()),
             // Shims of the first release never run standalone containers.
             features: AtomicU32::new(u32::from(record.standalone().is_some())),

@@ -32,6 +32,7 @@ use crate::spec::{
     Isolation, MountPlan, MountSources, ProcessConfig, ResolvedSpec, SpecContext, build_spec,
     resolve_process,
 };
+use crate::volume::recorded_volume;
 use crate::{Inner, etc_files, kernel, seccomp};
 
 /// Creates the container unless it exists. Blocks.
@@ -55,7 +56,7 @@ pub(crate) fn create(inner: &Arc<Inner>, config: &ContainerConfig) -> Result<(),
     let written = build_and_write(inner, &config, &image, &program, &record, mounts);
     if written.is_err() {
         own_volumes.iter().for_each(|name| {
-            drop(inner.volumes.remove_blocking(name, DeletionPermit::named_by_user()))
+            drop(inner.volumes.remove_unused(name, DeletionPermit::named_by_user()))
         });
     }
     written?;
@@ -150,14 +151,9 @@ impl MountSources for NodeSources<'_> {
         name: Option<&str>,
         options: &VolumeOptions,
     ) -> Result<(String, PathBuf), RuntimeError> {
-        let driver = options.driver.clone().unwrap_or_default();
-        let volume = self.inner.volumes.get_or_create(&Volume {
-            name: name.map_or_else(random_name, str::to_owned),
-            labels: options.labels.clone(),
-            options: driver.options,
-            anonymous: name.is_none(),
-            ..Volume::default()
-        })?;
+        let wanted = recorded_volume(name.map_or_else(random_name, str::to_owned), options);
+        let volume =
+            self.inner.volumes.get_or_create(&Volume { anonymous: name.is_none(), ..wanted })?;
         self.inner.volumes.mount(&volume)?;
         let path = self.inner.volumes.path(&volume.name);
         Ok((volume.name, path))

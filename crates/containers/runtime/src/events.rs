@@ -15,8 +15,9 @@ use crate::{ContainerInfo, ContainerRuntime};
 pub enum RuntimeEvent {
     /// Carries the container's state after the change.
     Container(Box<ContainerInfo>, ContainerEvent),
-    VolumeCreated(String),
-    VolumeRemoved(String),
+    /// Both have the names of the volume and of its driver.
+    VolumeCreated(String, String),
+    VolumeRemoved(String, String),
 }
 
 /// A change to a container. A failed start has no event.
@@ -55,8 +56,8 @@ impl Events {
         let events = self.clone();
         Box::new(move |event| {
             events.emit(|| match event {
-                VolumeEvent::Created(name) => RuntimeEvent::VolumeCreated(name),
-                VolumeEvent::Removed(name) => RuntimeEvent::VolumeRemoved(name),
+                VolumeEvent::Created(name, driver) => RuntimeEvent::VolumeCreated(name, driver),
+                VolumeEvent::Removed(name, driver) => RuntimeEvent::VolumeRemoved(name, driver),
             });
         })
     }

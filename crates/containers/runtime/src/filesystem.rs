@@ -94,9 +94,15 @@ impl ContainerRuntime {
             let ended =
                 tokio::time::timeout(EXIT_REPORT_TIMEOUT, container.wait_for(Phase::has_ended));
             if opened.is_ok() || ended.await.is_err() {
-                return opened;
+                // The copy may outlast the container.
+                let volumes = self.inner.plugin_volumes.adopt(&container.record.volume_names());
+                return opened.map(|view| view.holding(Box::new(volumes)));
             }
         }
+        let volumes = match scope {
+            ViewScope::Mounts(_) => self.inner.mount_plugin_volumes(&container.record).await?,
+            ViewScope::Layer | ViewScope::Rootfs => Vec::new(),
+        };
         let container = Arc::clone(container);
         let inner = Arc::clone(&self.inner);
         blocking(STEP, move || {
@@ -106,8 +112,8 @@ impl ContainerRuntime {
                     container.wait_for_shim(SHIM_EXIT_TIMEOUT)?;
                 }
             }
-            FilesystemView::of_stopped(&container.dir, scope)
-                .map_err(io_failed(STEP, &container.dir))
+            let view = FilesystemView::of_stopped(&container.dir, scope);
+            Ok(view.map_err(io_failed(STEP, &container.dir))?.holding(Box::new(volumes)))
         })
         .await
     }

@@ -100,15 +100,24 @@ impl Inner {
 }
 
 impl ContainerRuntime {
-    /// Lists all containers of this daemon.
+    /// Lists the containers of this daemon, except those of managed plugins.
     #[must_use]
     pub fn containers(&self) -> Vec<ContainerInfo> {
-        self.inner.all_containers().iter().map(|container| self.inner.inspect(container)).collect()
+        let listed = self.inner.all_containers().into_iter().filter(|it| !it.record.is_plugin());
+        listed.map(|container| self.inner.inspect(&container)).collect()
     }
 
     #[must_use]
     pub fn inspect(&self, id: &str) -> Option<ContainerInfo> {
-        self.inner.container(id).map(|container| self.inner.inspect(&container))
+        let container = self.inner.container(id).filter(|container| !container.record.is_plugin());
+        container.map(|container| self.inner.inspect(&container))
+    }
+
+    /// Like [`Self::inspect`], for the container of a managed plugin.
+    #[must_use]
+    pub fn inspect_plugin(&self, id: &str) -> Option<ContainerInfo> {
+        let container = self.inner.container(id).filter(|container| container.record.is_plugin());
+        container.map(|container| self.inner.inspect(&container))
     }
 
     /// Returns the kernel's ID for the current boot.

@@ -47,6 +47,9 @@ impl ContainerBackend for ContainerRuntime {
     }
 
     async fn create(&self, config: &ContainerConfig) -> Result<(), RuntimeError> {
+        if self.inner.container(&config.id).is_none() {
+            self.inner.create_plugin_volumes(&config.spec).await?;
+        }
         // GC must not remove the layers before the container holds them.
         let kept = self.inner.images.pause_gc().await;
         let inner = Arc::clone(&self.inner);
@@ -99,7 +102,11 @@ impl ContainerBackend for ContainerRuntime {
     }
 
     async fn stop(&self, id: &str, grace: base::Millis) -> Result<(), RuntimeError> {
-        lifecycle::stop(&self.container(id)?, grace).await
+        let container = self.container(id)?;
+        lifecycle::stop(&container, grace).await?;
+        // The task's successor may need the same disk on another node.
+        container.plugin_volumes_released().await;
+        Ok(())
     }
 
     async fn set_volume_lease(&self, id: &str, lease: Option<interfaces::volumes::VolumeLease>) {
@@ -120,6 +127,7 @@ impl ContainerBackend for ContainerRuntime {
             let ended = container.wait_for(Phase::has_ended).await;
             // A run that was replaced before it started has no exit status.
             if container.phase().has_ended() || !container.is_replaced() {
+                container.plugin_volumes_released().await;
                 return Ok(ended.state());
             }
         }

@@ -32,6 +32,7 @@ mod kernel;
 mod lifecycle;
 mod listening_ports;
 mod log_driver;
+
 mod processes;
 mod record;
 mod recovery;
@@ -60,7 +61,7 @@ pub use images::{
 use images::{ImageStore, ImageUsers};
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{blocking, io_failed};
-use local_volumes::VolumeStore;
+use local_volumes::{PluginVolumes, VolumeStore};
 pub use local_volumes::{Volume, VolumeDirError, VolumeMark};
 use parking_lot::{Mutex, RwLock};
 use registry::RegistryClient;
@@ -88,7 +89,7 @@ pub use crate::spec::parse_signal as signal_number;
 pub use crate::spec::{MASKED_PATHS, READONLY_PATHS, ResourceLimits};
 pub use crate::standalone::StandaloneConfig;
 pub use crate::usage::{BlockIoUsage, ContainerUsage, InterfaceUsage};
-pub use crate::volume::VolumeWriters;
+pub use crate::volume::{VolumeWriters, requested_volume};
 
 /// The socket of the node's API, in the run directory.
 pub const API_SOCKET: &str = "shoal.sock";
@@ -114,6 +115,7 @@ pub struct RuntimeOptions {
     /// The directories with CDI files. Later ones take precedence.
     pub cdi_dirs: Vec<PathBuf>,
     pub defaults: types::daemon::ContainerDefaults,
+    pub plugins: plugin_client::PluginRegistry,
 }
 
 impl RuntimeOptions {
@@ -137,6 +139,7 @@ struct Inner {
     boot_id: String,
     images: ImageStore,
     volumes: Arc<VolumeStore>,
+    plugin_volumes: PluginVolumes,
     execs: ExecTable,
     events: Events,
     features: OnceLock<HostFeatures>,
@@ -192,9 +195,10 @@ impl ContainerRuntime {
             let inner = Arc::clone(&runtime.inner);
             let found =
                 blocking("cannot look for containers", move || inner.load_containers()).await?;
+            runtime.inner.adopt_plugin_volumes(&found);
             for container in &found {
                 if container.phase() != Phase::Created {
-                    log_driver::start_forwarding(container);
+                    log_driver::resume_forwarding(&runtime.inner, container);
                 }
                 match container.phase() {
                     Phase::Starting | Phase::Running { .. } => container.adopt(),
@@ -285,10 +289,18 @@ impl Inner {
         let events = Events::default();
         let volumes = Arc::new(VolumeStore::open(&options.data_dir, events.volume_listener())?);
         let docker_log_links = DockerLogLinks::new(&options.data_dir);
+        let private_dirs = vec![options.data_dir.clone(), options.run_dir.clone()];
+        let plugin_volumes = PluginVolumes::new(
+            Arc::clone(&volumes),
+            options.plugins.clone(),
+            boot_id.clone(),
+            private_dirs,
+        );
         Ok(Self {
             events,
             features: OnceLock::new(),
             volumes,
+            plugin_volumes,
             execs: ExecTable::default(),
             options,
             binary: Arc::new(binary),
@@ -456,7 +468,7 @@ impl Inner {
     /// Releases the volumes of a removed container. Its anonymous volumes are removed, and the
     /// others are unmounted unless another container uses them.
     fn release_volumes(&self, record: &ContainerRecord) {
-        for name in &record.own_volumes {
+        for name in record.own_volumes.iter().filter(|name| !self.volumes.is_from_plugin(name)) {
             if let Err(error) = self.volumes.remove_blocking(name, DeletionPermit::named_by_user())
             {
                 tracing::warn!(

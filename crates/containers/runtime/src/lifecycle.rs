@@ -29,6 +29,12 @@ pub(crate) async fn start(
     if clients.len() > CLIENTS_MAX {
         return Err(refused(step, format!("more than {CLIENTS_MAX} clients are attached")));
     }
+    // No lock is held while a plugin is called, so that the container can still be removed.
+    let known = inner.existing(id)?;
+    let volumes = match known.phase() {
+        Phase::Created => inner.mount_plugin_volumes(&known.record).await?,
+        _ => Vec::new(),
+    };
     // The layer lock is always taken first. It keeps a start from mounting the layer while a copy
     // or a commit has it mounted.
     let (_, layer) = inner.lock_layer(id).await?;
@@ -36,11 +42,16 @@ pub(crate) async fn start(
     if container.record.standalone().is_some_and(|own| own.run == 0) {
         return Err(refused(step, "it has not been prepared for starting"));
     }
-    let binary = Arc::clone(&inner.binary);
+    let inner = Arc::clone(inner);
     // Keeps running if the caller is cancelled, so that the shim is always monitored.
     let started = tokio::spawn(async move {
         let _layer = layer;
-        launch(&container, &binary, clients.len(), guard).await?;
+        let forwarding = log_driver::prepare_forwarding(&inner, &container).await?;
+        let launched = || {
+            container.hold_until_exit(volumes);
+            forwarding.start();
+        };
+        launch_then(&container, &inner.binary, clients.len(), guard, launched).await?;
         let mut attached = Vec::new();
         for client in clients {
             attached.push(
@@ -58,10 +69,25 @@ pub(crate) async fn launch(
     readers: usize,
     guard: OwnedMutexGuard<()>,
 ) -> Result<(), RuntimeError> {
+    launch_then(container, binary, readers, guard, || {}).await
+}
+
+/// Calls `launched` once the shim exists, unless the container had been started before.
+async fn launch_then(
+    container: &Arc<Container>,
+    binary: &Arc<ShimBinary>,
+    readers: usize,
+    guard: OwnedMutexGuard<()>,
+    launched: impl FnOnce(),
+) -> Result<(), RuntimeError> {
     let own_start = container.phase() == Phase::Created;
     if own_start {
-        container.launch(binary, readers).await?;
-        log_driver::start_forwarding(container);
+        let spawned = container.launch(binary, readers).await;
+        // Handing over the secrets can fail when the shim is already running.
+        if container.phase() != Phase::Created {
+            launched();
+        }
+        spawned?;
     }
     drop(guard);
     let settled = |phase: &Phase| !matches!(phase, Phase::Created | Phase::Starting);
@@ -127,6 +153,7 @@ pub(crate) async fn remove(inner: &Arc<Inner>, id: &str) -> Result<(), RuntimeEr
     let Ok((container, guard)) = inner.lock_container(id).await else { return Ok(()) };
     if container.phase() != Phase::Created {
         kill(&container).await?;
+        container.plugin_volumes_released().await;
     }
     if container.record.standalone().is_some() {
         // With `--rm`, the last lines may still be on their way to a log driver.
@@ -154,6 +181,7 @@ pub(crate) async fn remove(inner: &Arc<Inner>, id: &str) -> Result<(), RuntimeEr
         Ok(())
     })
     .await?;
+    inner.remove_anonymous_plugin_volumes(&container.record).await;
     inner.images.request_gc();
     Ok(())
 }

@@ -1,8 +1,8 @@
 //! Defines the record that the daemon stores for each container.
 //!
-//! Format 1 is a task's container, and format 2 a standalone one. Every field of format 1 must
-//! stay, with its type: an older release refuses to start if it sees a later format, but deletes a
-//! container whose record it cannot parse.
+//! Format 1 is a task's container, format 2 a standalone one, and format 3 that of a managed
+//! plugin. Every field of format 1 must stay, with its type: an older release refuses to start if
+//! it sees a later format, but deletes a container whose record it cannot parse.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -74,6 +74,9 @@ pub(crate) struct StandaloneRecord {
     /// The IDs of mounted images, which can't be removed without force.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) mounted_images: Vec<String>,
+    /// For a managed plugin, the directory that takes the place of an image.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) plugin_rootfs: Option<PathBuf>,
 }
 
 impl ContainerRecord {
@@ -97,7 +100,7 @@ impl ContainerRecord {
             Err(_) => return Ok(None),
         };
         match serde_json::from_slice::<Self>(&bytes) {
-            Ok(record) if record.format <= STANDALONE_FORMAT => Ok(Some(record)),
+            Ok(record) if record.format <= PLUGIN_FORMAT => Ok(Some(record)),
             Ok(record) => {
                 Err(refused(step, format!("{} has format {}", dir.display(), record.format)))
             }
@@ -130,6 +133,16 @@ impl ContainerRecord {
         }
     }
 
+    /// Returns `true` for the container of a managed plugin, which users never see.
+    pub(crate) fn is_plugin(&self) -> bool {
+        self.standalone().is_some_and(|own| own.plugin_rootfs.is_some())
+    }
+
+    /// Returns the names of all of its volumes.
+    pub(crate) fn volume_names(&self) -> Vec<String> {
+        [self.volumes.as_slice(), &self.own_volumes].concat()
+    }
+
     pub(crate) fn is_durable(&self) -> bool {
         self.standalone().is_some_and(|own| own.durable)
     }
@@ -148,6 +161,7 @@ pub(crate) const RECORD_FILE: &str = "container.json";
 /// The file with the opaque settings of a standalone container.
 pub(crate) const SETTINGS_FILE: &str = "settings";
 pub(crate) const STANDALONE_FORMAT: u32 = 2;
+pub(crate) const PLUGIN_FORMAT: u32 = 3;
 
 #[cfg(test)]
 mod tests {

@@ -18,12 +18,12 @@ use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
 use registry::{ExecutionConfig, ImageConfig};
 use types::{Labels, VolumeOptions};
 
-use crate::container::Phase;
+use crate::container::{Container, Phase};
 use crate::record::{SETTINGS_FILE, StandaloneRecord};
 use crate::spec::{MountSources, ProcessConfig, resolve_process};
+use crate::volume::recorded_volume;
 use crate::{
-    AttachOptions, ContainerRuntime, Inner, InputWriter, OutputReader, ResourceLimits, Volume,
-    lifecycle,
+    AttachOptions, ContainerRuntime, Inner, InputWriter, OutputReader, ResourceLimits, lifecycle,
 };
 
 /// Everything needed to create a standalone container, or to prepare one of its runs.
@@ -52,6 +52,8 @@ pub struct StandaloneConfig {
     pub network_of: Option<String>,
     /// The container survives a reboot. Otherwise none of its files are synced.
     pub durable: bool,
+    /// For a managed plugin, the directory that takes the place of an image.
+    pub plugin_rootfs: Option<PathBuf>,
 }
 
 /// A container's ID, and the settings that were saved with it.
@@ -102,7 +104,10 @@ impl ContainerRuntime {
             let all = self.inner.all_containers();
             blocking(step, move || {
                 let mut found = Vec::new();
-                for container in all.iter().filter(|item| item.record.standalone().is_some()) {
+                let is_listed = |item: &&Arc<Container>| {
+                    item.record.standalone().is_some() && !item.record.is_plugin()
+                };
+                for container in all.iter().filter(is_listed) {
                     let path = container.dir.join(SETTINGS_FILE);
                     let settings = match std::fs::read(&path) {
                         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
@@ -130,6 +135,7 @@ impl ContainerRuntime {
             if last.phase().has_ended() {
                 // The last run's exit event must come before the events of the next run.
                 last.wait_for(Phase::has_ended).await;
+                last.plugin_volumes_released().await;
             }
             self.with_container_locked(prepare_run::STEP, id, move |inner, last| {
                 prepare_run::prepare_run(inner, last, config, run)
@@ -171,12 +177,7 @@ impl MountSources for RecordedSources<'_> {
         let name = name.ok_or_else(|| invalid("--mount", "a volume needs a name"))?;
         let volumes = &self.inner.volumes;
         if volumes.find(name)?.is_none() {
-            volumes.get_or_create(&Volume {
-                name: name.to_owned(),
-                labels: options.labels.clone(),
-                options: options.driver.clone().unwrap_or_default().options,
-                ..Volume::default()
-            })?;
+            volumes.get_or_create(&recorded_volume(name.to_owned(), options))?;
         }
         Ok((name.to_owned(), volumes.path(name)))
     }

@@ -4,6 +4,7 @@
 
 mod lease;
 mod nested;
+mod plugins;
 mod writers;
 
 use std::io;
@@ -13,6 +14,8 @@ use std::sync::Arc;
 use local_volumes::{Volume, VolumeStore};
 
 pub(crate) use self::lease::LeaseState;
+pub(crate) use self::plugins::recorded_volume;
+pub use self::plugins::requested_volume;
 pub use self::writers::VolumeWriters;
 use crate::ContainerRuntime;
 

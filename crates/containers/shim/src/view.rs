@@ -4,6 +4,7 @@
 //! that disappears with the [`FilesystemView`]. Only a writable view changes the container's layer,
 //! and the caller must keep the container from starting meanwhile.
 
+use std::fmt::Debug;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -35,15 +36,27 @@ pub struct FilesystemView {
     pub root: Root,
     /// Keeps the mounts below the root alive.
     _namespace: Option<File>,
+    /// Dropped after the mounts.
+    _held: Option<Box<dyn Debug + Send + Sync>>,
 }
 
 impl FilesystemView {
     /// Mounts the files of the container in `dir`. Blocks.
     pub fn of_stopped(dir: &Path, scope: ViewScope) -> io::Result<Self> {
         if scope == ViewScope::Layer && !dir.join(files::QUOTA_IMAGE).exists() {
-            return Ok(Self { root: Root::open(&dir.join("upper"))?, _namespace: None });
+            return Ok(Self {
+                root: Root::open(&dir.join("upper"))?,
+                _namespace: None,
+                _held: None,
+            });
         }
         Self::mounted(|| mount_scope(dir, scope))
+    }
+
+    /// Keeps `value` alive for as long as the view's mounts exist.
+    #[must_use]
+    pub fn holding(self, value: Box<dyn Debug + Send + Sync>) -> Self {
+        Self { _held: Some(value), ..self }
     }
 
     /// Mounts the layers of `launch`, with the upper directory in `dir` as the writable layer.
@@ -58,7 +71,11 @@ impl FilesystemView {
     fn mounted(mount: impl FnOnce() -> io::Result<PathBuf> + Send) -> io::Result<Self> {
         in_private_mount_namespace(|| {
             let root = Root::open(&mount()?)?;
-            Ok(Self { root, _namespace: Some(File::open("/proc/thread-self/ns/mnt")?) })
+            Ok(Self {
+                root,
+                _namespace: Some(File::open("/proc/thread-self/ns/mnt")?),
+                _held: None,
+            })
         })
     }
 
@@ -75,13 +92,17 @@ impl FilesystemView {
         };
         let Some(below) = below else {
             let root = Root::open(Path::new(&format!("/proc/{pid}/root")))?;
-            return Ok(Self { root, _namespace: Some(File::open(format!("/proc/{pid}/ns/mnt"))?) });
+            return Ok(Self {
+                root,
+                _namespace: Some(File::open(format!("/proc/{pid}/ns/mnt"))?),
+                _held: None,
+            });
         };
         let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
         let shim = status.lines().find_map(|line| line.strip_prefix("PPid:"));
         let shim = shim.ok_or(io::ErrorKind::NotFound)?.trim();
         let root = Root::open(Path::new(&format!("/proc/{shim}/root")))?.subdir(&below)?;
-        Ok(Self { root, _namespace: None })
+        Ok(Self { root, _namespace: None, _held: None })
     }
 }
 

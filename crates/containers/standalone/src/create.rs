@@ -5,12 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
-use docker_api::object::create::{CreateRequest, EndpointSettings};
+use docker_api::object::create::{CreateRequest, EndpointSettings, HostConfig};
 use docker_api::object::familiar_name;
 use interfaces::runtime::{ContainerBackend as _, ImageRecord};
-use runtime::Volume;
-use types::{ErrorCode, Fault, ImageName, MountKind, container_id_for_name};
+use plugin_client::PluginError;
+
+use types::{ErrorCode, Fault, ImageName, MountKind, PluginKind, container_id_for_name};
 
 use crate::errors::{self, conflict, invalid};
 use crate::request::{self, endpoints, mounts};
@@ -38,6 +40,7 @@ impl Supervisor {
     ) -> Result<(String, Vec<String>), Fault> {
         request::apply_daemon_defaults(&mut request.host, &self.runtime().options().defaults);
         let mut warnings = request::check(&mut request, &self.runtime().host_features())?;
+        self.check_log_plugin(&request.host).await?;
         let id = self.0.ids.generate().to_string();
         let mut settings = self.resolve(&id, request, variant).await?;
         let network = self.network_config(&id, &settings)?;
@@ -109,6 +112,21 @@ impl Supervisor {
             };
         }
         Ok(settings)
+    }
+
+    /// A log plugin has to exist, but one that is slow or down must not hold up the container.
+    async fn check_log_plugin(&self, host: &HostConfig) -> Result<(), Fault> {
+        let driver = spec::log_driver(host);
+        let Some(name) = driver.plugin() else { return Ok(()) };
+        let found = self.runtime().options().plugins.find_now(name, PluginKind::Log);
+        match tokio::time::timeout(LOG_PLUGIN_TIMEOUT, found).await {
+            Ok(Err(
+                error @ (PluginError::NotFound { .. }
+                | PluginError::Disabled { .. }
+                | PluginError::WrongKind { .. }),
+            )) => Err(invalid(format!("error looking up logging plugin {name}: {error}"))),
+            _ => Ok(()),
+        }
     }
 
     async fn image(&self, reference: &str) -> Result<ImageRecord, Fault> {
@@ -211,14 +229,14 @@ impl Supervisor {
         let runtime = self.runtime();
         for point in settings.mounts.iter_mut().filter(|item| item.mount.kind == MountKind::Volume)
         {
-            let options = point.mount.volume.clone().unwrap_or_default();
-            let volume = Volume {
-                options: options.driver.unwrap_or_default().options,
-                labels: options.labels,
-                ..Volume::default()
-            };
-            let created = runtime.volumes().create(&point.mount.source, volume).await;
-            point.mount.source = created.map_err(errors::from_runtime)?.name;
+            let mut volume =
+                runtime::requested_volume(&point.mount.volume.clone().unwrap_or_default());
+            // The default driver is for new volumes, not for those that other containers have.
+            let is_new = !matches!(runtime.volumes().find(&point.mount.source), Ok(Some(_)));
+            if volume.driver.is_empty() && is_new {
+                volume.driver.clone_from(&settings.host.volume_driver);
+            }
+            point.mount.source = runtime.create_volume(&point.mount.source, volume).await?.name;
         }
         let config = spec::runtime_config(id, settings)?;
         runtime.create_standalone(&config, settings.to_bytes()).await.map_err(errors::from_runtime)
@@ -261,3 +279,4 @@ fn check_bind_source(mount: &types::Mount) -> Result<(), Fault> {
 }
 
 const NAME_TRIES: usize = 10;
+const LOG_PLUGIN_TIMEOUT: Duration = Duration::from_secs(1);

@@ -232,12 +232,9 @@ impl Supervisor {
 
     fn emit_endpoint(&self, container: &StandaloneContainer, action: &str, facts: &EndpointInfo) {
         let network = facts.network.for_clients();
-        let driver = match self.networks().network().find(&network) {
-            Ok(KnownNetwork::Local(own)) => own.spec.driver.name(),
-            Ok(KnownNetwork::Cluster(part)) => part.driver.name(),
-            // The node forgets an overlay network when its last container leaves it.
-            Err(_) => "overlay",
-        };
+        let known = self.networks().network().find(&network);
+        // The node forgets an overlay network when its last container leaves it.
+        let driver = known.as_ref().map_or("overlay", KnownNetwork::driver_name);
         let id = container_id_for_name(&container.id);
         let all = [("container", id.as_str()), ("name", &facts.network_name), ("type", driver)];
         self.events().emit("network", action, &network, &all);

@@ -208,7 +208,7 @@ impl Supervisor {
             if !volume.is_empty()
                 && !runtime.is_volume_used(volume)
                 && let Err(error) =
-                    runtime.volumes().remove(volume, DeletionPermit::named_by_user()).await
+                    runtime.remove_volume(volume, DeletionPermit::named_by_user()).await
             {
                 tracing::warn!(volume, %error, "cannot remove an anonymous volume");
             }

@@ -14,7 +14,7 @@ use std::mem::take;
 use base::Millis;
 use docker_api::object::create::{ContainerCreateConfig, CreateRequest, HostConfig, RestartPolicy};
 use runtime::HostFeatures;
-use types::{Capability, Fault, REMOTE_LOG_DRIVERS, TaskSpec, limits};
+use types::{Capability, Fault, TaskSpec, limits};
 
 pub use defaults::{apply_daemon_defaults, image_config, merge_config};
 
@@ -252,7 +252,7 @@ fn check_logs(host: &HostConfig) -> Result<(), Fault> {
     let mode = option("mode").unwrap_or_default();
     check_rules(&[
         (
-            !matches!(name, "json-file" | "local" | "none") && !REMOTE_LOG_DRIVERS.contains(&name),
+            !matches!(name, "json-file" | "local" | "none") && !spec::log_driver(host).forwards(),
             &format!("error looking up logging plugin {name}: plugin \"{name}\" not found"),
         ),
         (

@@ -176,7 +176,9 @@ impl Supervisor {
     fn emit_mounts(&self, container: &StandaloneContainer, action: &str) {
         let id = container_id_for_name(&container.id);
         for mount in container.settings().volumes().map(|point| &point.mount) {
-            let mut all = vec![("container", id.as_str()), ("driver", "local")];
+            let volume =
+                self.runtime().volumes().find(&mount.source).ok().flatten().unwrap_or_default();
+            let mut all = vec![("container", id.as_str()), ("driver", volume.driver_name())];
             if action == "mount" {
                 let writable = if mount.read_only { "false" } else { "true" };
                 all.push(("destination", &mount.target));

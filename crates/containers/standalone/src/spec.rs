@@ -4,8 +4,7 @@ use docker_api::object::create::{self, ContainerCreateConfig, HostConfig};
 use interfaces::runtime::ContainerConfig;
 use runtime::StandaloneConfig;
 use types::{
-    ContainerSpec, DeviceRequest, DnsConfig, Fault, Healthcheck, HostOptions, LogDriver,
-    Privileges, REMOTE_LOG_DRIVERS,
+    ContainerSpec, DeviceRequest, DnsConfig, Fault, Healthcheck, HostOptions, LogDriver, Privileges,
 };
 
 use crate::ContainerSettings;
@@ -42,7 +41,7 @@ pub(crate) fn runtime_config(
             labels: config.labels.clone(),
             log_file_bytes,
             log_files,
-            log_driver: REMOTE_LOG_DRIVERS.contains(&driver.name.as_str()).then_some(driver),
+            log_driver: driver.forwards().then_some(driver),
             ..ContainerConfig::default()
         },
         image_name: config.image.clone(),
@@ -57,6 +56,7 @@ pub(crate) fn runtime_config(
         stdin_once: config.stdin_once,
         network_of: None,
         durable: !host.auto_remove,
+        plugin_rootfs: None,
     })
 }
 

@@ -12,5 +12,5 @@ pub mod time;
 
 pub use chain::chain;
 pub use id::{Id, IdGenerator, ParseIdError};
-pub use text::decode_text;
+pub use text::{EncodingError, decode_text};
 pub use time::{Millis, Nanos, Timestamp};

@@ -5,6 +5,7 @@
 //! exactly one step, and the reported state never moves backwards.
 
 pub mod lease;
+pub mod plugin_mount;
 pub mod shutdown;
 pub mod standalone;
 pub mod volume_dir;

@@ -35,6 +35,7 @@ pub use node_addresses::{
 pub use overlay::MAIN_TABLE;
 pub use planner::{
     AttachedBy, HostPortPlan, LinkOptions, LocalContainer, LocalLink, NamespaceId, NetworkPlanner,
+    PluginLink,
 };
 pub use state::{
     DesiredState, ElementEdit, ElementValue, Elements, LinkName, MacAddress, RouteKey, RouteTarget,

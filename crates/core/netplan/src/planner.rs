@@ -79,7 +79,7 @@ pub struct LocalLink {
     pub options: LinkOptions,
 }
 
-/// Settings that only the links of standalone containers have.
+/// Settings that only some links have.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LinkOptions {
     /// The network's name, for a daemon that has not reached the managers yet.
@@ -93,6 +93,20 @@ pub struct LinkOptions {
     pub sysctls: Vec<(String, String)>,
     /// The host forwards the container's published ports straight to this link on a bridge.
     pub has_ports: bool,
+    /// Set on a network whose driver is a plugin.
+    pub plugin: Option<Box<PluginLink>>,
+}
+
+/// An interface that a network plugin has created for a container.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PluginLink {
+    /// Its name while it is in the host's namespace.
+    pub host_name: String,
+    /// Its addresses, with their prefix lengths.
+    pub addresses: Vec<ipnet::IpNet>,
+    /// Destinations with their next hops, including the default routes. A destination without a
+    /// next hop is directly on the link.
+    pub routes: Vec<(ipnet::IpNet, Option<IpAddr>)>,
 }
 
 impl LocalContainer {

@@ -1,14 +1,17 @@
-//! Filters nodes by readiness, constraints, platform and devices, and explains why nodes were
+//! Filters nodes by readiness, constraints, platform, devices and plugins, and explains why nodes were
 //! rejected.
 //!
 //! These filters don't depend on placements, so their result is cached per distinct list. A node is
 //! counted under the first filter that it fails.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use state::Snapshot;
-use types::{ImageName, Labels, Node, NodeAttributes, NodeId, Platform, Revision, TaskId};
+use types::{
+    ImageName, Labels, Node, NodeAttributes, NodeId, Platform, PluginKind, PluginRef, Revision,
+    TaskId,
+};
 
 use crate::nodes::NodeTable;
 
@@ -42,6 +45,9 @@ pub(crate) struct FilterMisses {
     pub constraints: usize,
     pub platform: usize,
     pub devices: usize,
+    pub plugins: usize,
+    /// Says which plugin those nodes lack.
+    pub missing_plugin: String,
     pub host_ports: usize,
     pub max_replicas: usize,
     /// A message about the volume that pins the task.
@@ -64,6 +70,10 @@ impl FilterMisses {
             (self.platform, format!("unsupported platform on {}", nodes(self.platform))),
             (self.devices, format!("missing device on {}", nodes(self.devices))),
             (
+                self.plugins,
+                format!("missing plugin on {}: {}", nodes(self.plugins), self.missing_plugin),
+            ),
+            (
                 self.host_ports,
                 format!("host-mode port already in use on {}", nodes(self.host_ports)),
             ),
@@ -82,8 +92,8 @@ impl FilterMisses {
     }
 }
 
-/// Constraints, platforms and devices.
-type FilterKey = (Vec<String>, Vec<Platform>, String);
+/// Constraints, platforms, devices and plugins.
+type FilterKey = (Vec<String>, Vec<Platform>, String, BTreeSet<PluginRef>);
 
 /// Filter results for one plan, by distinct list.
 #[derive(Default)]
@@ -111,17 +121,23 @@ impl FilterCache {
     ) -> Rc<AllowedNodes> {
         let placement = &revision.spec.placement;
         let devices = &revision.spec.container.host.device_requests;
-        let compute = || Rc::new(compute(nodes, revision, &ServicePlacements { view, pairs }));
+        let plugins = required_plugins(view, revision);
+        let compute =
+            || Rc::new(compute(nodes, revision, &plugins, &ServicePlacements { view, pairs }));
         // The result of these constraints changes with every placement.
         if revision.depends_on_other_services() {
             return compute();
         }
-        if placement.constraints.is_empty() && placement.platforms.is_empty() && devices.is_empty()
+        if placement.constraints.is_empty()
+            && placement.platforms.is_empty()
+            && devices.is_empty()
+            && plugins.is_empty()
         {
             return Rc::clone(self.plain.get_or_insert_with(compute));
         }
         let devices = if devices.is_empty() { String::new() } else { format!("{devices:?}") };
-        let key = (placement.constraints.clone(), placement.platforms.clone(), devices);
+        let key =
+            (placement.constraints.clone(), placement.platforms.clone(), devices, plugins.clone());
         Rc::clone(self.allowed.entry(key).or_insert_with(compute))
     }
 
@@ -142,9 +158,25 @@ impl FilterCache {
     }
 }
 
+/// Returns the plugins of a task's volumes, log driver and networks.
+fn required_plugins(view: &Snapshot, revision: &Revision) -> BTreeSet<PluginRef> {
+    let mut plugins = revision.spec.required_plugins();
+    let networks = revision.spec.networks.iter().filter_map(|item| view.network(item.network()?));
+    let drivers = networks.filter_map(|network| network.spec.plugins.driver_plugin());
+    plugins.extend(drivers.map(|name| PluginRef { kind: PluginKind::Network, name: name.into() }));
+    plugins
+}
+
+fn describe_missing(plugin: &PluginRef, nodes: &NodeTable<'_>) -> String {
+    let is_anywhere = nodes.list.iter().any(|it| plugin.is_among(&it.node.description.plugins));
+    let subject = if is_anywhere { "only other nodes have" } else { "no node has" };
+    format!("{subject} the {} plugin {}", plugin.kind.name(), plugin.name)
+}
+
 fn compute(
     nodes: &NodeTable<'_>,
     revision: &Revision,
+    plugins: &BTreeSet<PluginRef>,
     services: &ServicePlacements<'_>,
 ) -> AllowedNodes {
     let count = nodes.list.len();
@@ -166,6 +198,13 @@ fn compute(
             allowed.misses.platform += 1;
         } else if !requests.iter().all(|request| request.resolve(devices()).is_ok()) {
             allowed.misses.devices += 1;
+        } else if let Some(plugin) =
+            plugins.iter().find(|it| !it.is_among(&candidate.node.description.plugins))
+        {
+            if allowed.misses.plugins == 0 {
+                allowed.misses.missing_plugin = describe_missing(plugin, nodes);
+            }
+            allowed.misses.plugins += 1;
         } else {
             let unmet = revision.soft_constraints().filter(|soft| !soft.matches(&place)).count();
             allowed.soft_misses[at] = u8::try_from(unmet).unwrap_or(u8::MAX).min(SOFT_MISSES_MAX);

@@ -6,6 +6,7 @@
 mod connection;
 pub(crate) mod encryption;
 pub(crate) mod network;
+mod plugins;
 mod recovery;
 mod rollback;
 mod secret_or_config;
@@ -151,6 +152,9 @@ impl Snapshot {
             }
             Change::RemoveNode(id) => self.remove_node(stamp, *id, events),
             Change::Alert(change) => self.apply_alert_change(change),
+            Change::SetClusterPlugin { name, expect, plugin } => {
+                self.set_cluster_plugin(stamp, name, expect, plugin.as_deref(), events)
+            }
             other => self.apply_service_change(stamp, origin, other, events),
         }
     }

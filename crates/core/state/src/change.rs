@@ -225,6 +225,13 @@ pub enum Change {
     },
     /// From level 4 on.
     Alert(AlertChange),
+    /// Adds, replaces or removes a cluster plugin, provided that its revision is still `expect`. That
+    /// is empty for a new plugin. From level 4 on.
+    SetClusterPlugin {
+        name: String,
+        expect: String,
+        plugin: Option<Box<types::ClusterPlugin>>,
+    },
 }
 
 /// The component that made a change set.
@@ -279,6 +286,7 @@ impl ChangeAuthor {
             | Change::SetJoinTokens { .. }
             | Change::SetUnlockKey(_)
             | Change::SetClusterBackup { .. }
+            | Change::SetClusterPlugin { .. }
             | Change::BeginCaRotation(_)
             | Change::CreateNode(_)
             | Change::UpdateNode { .. }

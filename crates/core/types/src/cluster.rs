@@ -102,6 +102,8 @@ pub struct Cluster {
     pub backup_key: crate::RedactedString,
     /// The scheduled cluster backup.
     pub backup: Option<Box<crate::ClusterBackup>>,
+    /// The plugins that nodes install, sorted by name.
+    pub plugins: Vec<crate::ClusterPlugin>,
 }
 
 /// A restore from a backup file. Afterwards, nodes may know more than the managers.

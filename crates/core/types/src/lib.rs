@@ -35,6 +35,7 @@ mod network_check;
 mod network_map;
 mod node;
 mod omitted;
+mod plugin;
 mod port_mapping;
 mod random_name;
 pub mod retained;
@@ -82,11 +83,11 @@ pub use ids::{ClusterId, NetworkId, NodeId, SecretOrConfigId, ServiceId, TaskId,
 pub use image_index::{ImageIndex, ImageVariant};
 pub use image_name::ImageName;
 pub use local_network::{GatewayMode, LocalNetwork, local_option};
-pub use log_address::{LogAddress, REMOTE_LOG_DRIVERS};
+pub use log_address::LogAddress;
 pub use network::{
     Attachment, EndpointMode, HostPort, IpFamily, IpamPool, Network, NetworkConnection,
-    NetworkDriver, NetworkSpec, PortBinding, PortProtocol, PruneFilter, PublishMode,
-    ServiceEndpoint, Subnet, TaskNetwork, VirtualAddress, nets_overlap,
+    NetworkDriver, NetworkPlugins, NetworkSpec, PortBinding, PortProtocol, PruneFilter,
+    PublishMode, ServiceEndpoint, Subnet, TaskNetwork, VirtualAddress, nets_overlap,
 };
 pub use network_check::{BadPath, NetworkCheck, PathCheck, PathProblem, TunnelCheck};
 pub use network_map::{
@@ -97,6 +98,10 @@ pub use node::{
     NodeRole, NodeSpec, NodeState, NodeStatus, Platform,
 };
 pub use omitted::OmittedFields;
+pub use plugin::{
+    ClusterPlugin, PluginKind, PluginPrivilege, PluginRef, is_same_plugin, short_plugin_name,
+    validate_plugin_name, volume_plugin,
+};
 pub use port_mapping::{PortRange, PortRangeError, split_port_mapping};
 pub use random_name::random_name;
 pub use schedule::Schedule;

@@ -91,6 +91,15 @@ pub const DEPLOY_ID_BYTES_MAX: usize = 64;
 /// The first format level with alerts, the volume names of nodes, and the node conditions from
 /// `DiskLow` on.
 pub const MONITORING_LEVEL: u32 = 4;
+/// The format level from which specs may name plugins, and nodes report theirs.
+pub const PLUGINS_LEVEL: u32 = 4;
+pub const PLUGIN_NAME_BYTES_MAX: usize = 255;
+/// Plugins of one node. Each is a process that the node has to keep track of.
+pub const PLUGINS_MAX: usize = 128;
+/// Plugins that the cluster installs. All of them fit in one message to a node.
+pub const CLUSTER_PLUGINS_MAX: usize = 32;
+/// The settings, privileges, constraints and credentials of one cluster plugin.
+pub const CLUSTER_PLUGIN_BYTES_MAX: usize = 32 * 1024;
 /// Alert targets of one cluster. The leader sends to all of them at once.
 pub const ALERT_TARGETS_MAX: usize = 32;
 pub const ALERT_URL_BYTES_MAX: usize = 4_096;

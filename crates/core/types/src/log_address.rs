@@ -15,9 +15,26 @@ pub enum LogAddress {
 }
 
 /// Drivers that forward lines, in addition to keeping them for `logs`.
-pub const REMOTE_LOG_DRIVERS: [&str; 4] = ["fluentd", "gelf", "journald", "syslog"];
+const REMOTE_DRIVERS: [&str; 4] = ["fluentd", "gelf", "journald", "syslog"];
+const LOCAL_DRIVERS: [&str; 4] = ["", "json-file", "local", "none"];
+/// Drivers that are built into Docker but not into Shoal. No plugin has these names.
+const MISSING_DRIVERS: [&str; 5] = ["awslogs", "etwlogs", "gcplogs", "logentries", "splunk"];
 
 impl LogDriver {
+    /// Returns the name of the plugin, unless the driver is one of Docker's built-in ones.
+    #[must_use]
+    pub fn plugin(&self) -> Option<&str> {
+        let name = self.name.as_str();
+        let mut built_in = LOCAL_DRIVERS.iter().chain(&REMOTE_DRIVERS).chain(&MISSING_DRIVERS);
+        built_in.all(|known| *known != name).then_some(name)
+    }
+
+    /// Returns `true` if the driver sends the lines to another program.
+    #[must_use]
+    pub fn forwards(&self) -> bool {
+        REMOTE_DRIVERS.contains(&self.name.as_str()) || self.plugin().is_some()
+    }
+
     /// Bytes of one log file, and how many are kept.
     #[must_use]
     pub fn rotation(&self) -> (u64, u32) {

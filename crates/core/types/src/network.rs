@@ -33,6 +33,38 @@ pub struct NetworkSpec {
     pub config_only: bool,
     /// The config-only network that each node creates this network from. Empty if there is none.
     pub config_from: String,
+    pub plugins: NetworkPlugins,
+}
+
+/// The plugins that a network uses in place of Shoal's own drivers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NetworkPlugins {
+    /// The name of the plugin, if the driver is [`NetworkDriver::Plugin`].
+    pub driver: String,
+    /// The IPAM driver. It is empty for the default one.
+    pub ipam: String,
+    pub ipam_options: BTreeMap<String, String>,
+}
+
+impl NetworkPlugins {
+    /// Docker's IPAM driver that assigns no addresses, and leaves that to the network's driver.
+    pub const NULL_IPAM: &str = "null";
+
+    /// Returns `true` if anything but Shoal creates links or assigns addresses.
+    #[must_use]
+    pub fn is_used(&self) -> bool {
+        !self.driver.is_empty() || !self.ipam.is_empty()
+    }
+
+    #[must_use]
+    pub fn driver_plugin(&self) -> Option<&str> {
+        Some(self.driver.as_str()).filter(|name| !name.is_empty())
+    }
+
+    #[must_use]
+    pub fn ipam_plugin(&self) -> Option<&str> {
+        Some(self.ipam.as_str()).filter(|name| !name.is_empty() && *name != Self::NULL_IPAM)
+    }
 }
 
 impl NetworkSpec {
@@ -55,6 +87,12 @@ impl NetworkSpec {
     #[must_use]
     pub fn ingress() -> Self {
         Self { name: "ingress".into(), ingress: true, ipv4: true, ipv6: true, ..Self::default() }
+    }
+
+    /// Returns the name of the built-in driver or of the plugin.
+    #[must_use]
+    pub fn driver_name(&self) -> &str {
+        self.driver.name_or(&self.plugins.driver)
     }
 
     /// The MTU asked for.
@@ -157,16 +195,19 @@ pub enum NetworkDriver {
     None = 4,
     Macvlan = 5,
     Ipvlan = 6,
+    /// A plugin, whose name is stored next to this value.
+    Plugin = 7,
 }
 
 impl NetworkDriver {
+    /// The built-in drivers.
     pub const ALL: [Self; 6] =
         [Self::Overlay, Self::Bridge, Self::Host, Self::None, Self::Macvlan, Self::Ipvlan];
 
     /// `true` if each node creates the network locally, with its own subnets and addresses.
     #[must_use]
     pub const fn is_per_node(self) -> bool {
-        matches!(self, Self::Bridge | Self::Macvlan | Self::Ipvlan)
+        matches!(self, Self::Bridge | Self::Macvlan | Self::Ipvlan | Self::Plugin)
     }
 
     /// Docker's name for it.
@@ -180,7 +221,14 @@ impl NetworkDriver {
             Self::None => "null",
             Self::Macvlan => "macvlan",
             Self::Ipvlan => "ipvlan",
+            Self::Plugin => "plugin",
         }
+    }
+
+    /// Like [`Self::name`], but returns `plugin` if the driver is a plugin.
+    #[must_use]
+    pub fn name_or(self, plugin: &str) -> &str {
+        if self == Self::Plugin { plugin } else { self.name() }
     }
 
     #[must_use]
@@ -190,7 +238,7 @@ impl NetworkDriver {
 
     #[must_use]
     pub fn from_number(number: i32) -> Option<Self> {
-        Self::ALL.into_iter().find(|driver| *driver as i32 == number)
+        Self::ALL.into_iter().chain([Self::Plugin]).find(|driver| *driver as i32 == number)
     }
 }
 

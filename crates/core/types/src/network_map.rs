@@ -30,6 +30,8 @@ pub struct NetworkPart {
     pub options: BTreeMap<String, String>,
     /// For a per-node network, the node's config-only network that it is created from.
     pub config_from: String,
+    /// The name of the driver, if that is a plugin.
+    pub plugin: String,
 }
 
 /// The receiving node, as the cluster sees it.
@@ -237,6 +239,7 @@ mod tests {
             subnets: Vec::new(),
             options: BTreeMap::new(),
             config_from: String::new(),
+            plugin: String::new(),
         }
     }
 

@@ -170,6 +170,8 @@ pub struct NodeDescription {
     pub format_level: u32,
     /// The named volumes on its own disk, sorted. `None` if they are unknown or too many to list.
     pub volumes: Option<Vec<String>>,
+    /// Its plugins that are ready for use, sorted.
+    pub plugins: Vec<crate::PluginRef>,
 }
 
 impl NodeDescription {
@@ -188,6 +190,9 @@ impl NodeDescription {
         }
         if level < crate::limits::MONITORING_LEVEL {
             self.volumes = None;
+        }
+        if level < crate::limits::PLUGINS_LEVEL {
+            self.plugins.clear();
         }
         self
     }

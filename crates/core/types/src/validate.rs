@@ -7,6 +7,7 @@ mod container;
 mod local_network;
 mod log_driver;
 mod network;
+mod network_plugins;
 mod secret_or_config;
 
 use base::Millis;

@@ -15,11 +15,17 @@ impl Mount {
         self.volume.as_ref().map_or(&NONE, |options| &options.labels)
     }
 
+    /// Returns the volume plugin that the mount names, if any.
+    #[must_use]
+    pub fn plugin(&self) -> Option<&str> {
+        crate::volume_plugin(&self.volume.as_ref()?.driver.as_ref()?.name)
+    }
+
     /// `true` if the volume's data is not on the node's own disks.
     #[must_use]
     pub fn is_external(&self) -> bool {
         let driver = self.volume.as_ref().and_then(|options| options.driver.as_ref());
-        driver.is_some_and(|driver| is_external_volume(&driver.options))
+        self.plugin().is_some() || driver.is_some_and(|driver| is_external_volume(&driver.options))
     }
 }
 
@@ -95,6 +101,9 @@ impl ServiceSpec {
     ) -> Result<(), &'static str> {
         if mount.kind != MountKind::Volume || mount.source.is_empty() {
             return Err("requires a named volume");
+        }
+        if mount.plugin().is_some() {
+            return Err("requires a volume of the local driver: a plugin stores its own volumes");
         }
         let driver = mount.volume.as_ref().and_then(|options| options.driver.as_ref());
         if driver.is_some_and(|driver| !driver.options.is_empty()) {

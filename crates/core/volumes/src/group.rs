@@ -125,6 +125,7 @@ impl VolumeGroup {
                 "a service's constraints exclude it"
             }
             FailedFilter::Devices => "it lacks a device that a task needs",
+            FailedFilter::Plugins => "it lacks a plugin that a task needs",
             FailedFilter::Resources => "it lacks the resources that the tasks reserve",
             FailedFilter::MaxReplicas => "it already runs the maximum number of replicas per node",
             FailedFilter::HostPorts => "a host port that a task publishes is in use there",

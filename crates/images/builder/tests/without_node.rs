@@ -77,6 +77,7 @@ async fn open_host(data_dir: &Path, run_dir: &Path) -> BuildHost {
         cgroup_parent: "/shoal-test".into(),
         insecure_registries: Vec::new(),
         registry_mirrors: Vec::new(),
+        plugins: Default::default(),
         cdi_dirs: Vec::new(),
         defaults: types::daemon::ContainerDefaults::default(),
     });
@@ -84,6 +85,7 @@ async fn open_host(data_dir: &Path, run_dir: &Path) -> BuildHost {
     let network = NodeNetwork::open(node_network::NodeNetworkOptions {
         defaults: types::daemon::NetworkDefaults::default(),
         data_dir: data_dir.into(),
+        plugins: Default::default(),
         run_dir: run_dir.into(),
         keys_dir: data_dir.join("keys"),
         instance,

@@ -7,7 +7,7 @@ use interfaces::runtime::ImageRecord;
 use serde::{Deserialize, Serialize};
 
 /// An image as it is stored.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredImage {
     pub id: String,
     pub references: Vec<String>,

@@ -63,7 +63,8 @@ pub use crate::tunnel::encryption::{
     RotationProgress, TunnelCheckResult, TunnelKey, TunnelObservation, TunnelPeer, TunnelStatus,
     UserSpaceTunnel,
 };
-pub use netplan::{AttachedBy, HostPortPlan, LinkOptions, LocalContainer, LocalLink};
+pub use local_networks::PluginEndpoint;
+pub use netplan::{AttachedBy, HostPortPlan, LinkOptions, LocalContainer, LocalLink, PluginLink};
 
 /// The settings for opening the data path.
 #[derive(Clone, Debug)]

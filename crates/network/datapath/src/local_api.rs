@@ -138,7 +138,8 @@ impl DataPathState {
             return Ok(Err(fault));
         }
         let mut after = before.clone();
-        let planned = self.plan_link(&mut after, &before, &options.attachment, AttachedBy::Node);
+        let planned =
+            self.plan_link(id, &mut after, &before, &options.attachment, AttachedBy::Node);
         if let Err(error) = planned {
             return Ok(Err(Fault::new(ErrorCode::Conflict, error.to_string())));
         }
@@ -185,7 +186,8 @@ impl DataPathState {
         let Some(known) = self.local.get(&network) else {
             return Err(Fault::new(ErrorCode::NotFound, format!("network {network} not found")));
         };
-        for address in options.attachment.addresses() {
+        // Plugins have checked the addresses that they provide.
+        for address in options.attachment.addresses().filter(|_| !known.spec.plugins.is_used()) {
             let flag = if address.is_ipv4() { "--ip" } else { "--ip6" };
             if network == NetworkId::BRIDGE {
                 let message =

@@ -5,6 +5,7 @@
 
 mod addresses;
 mod links;
+mod plugins;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,6 +16,7 @@ use netplan::{BridgePolicy, GATEWAY_MAC, LocalLink, MacAddress, UsedSubnets, tas
 use types::daemon::AddressPool;
 use types::{ErrorCode, Fault, LocalNetwork, NetworkDriver, NetworkId, NetworkSpec, Subnet};
 
+pub use self::plugins::PluginEndpoint;
 use crate::kernel::devices::{self, ChildLink, Device};
 use crate::kernel::route::{self, ABSENT, Link, V4, V6};
 use crate::kernel::sysctl;
@@ -82,6 +84,7 @@ impl DataPathState {
         self.local.insert(network.id, network.clone());
         let created = match self.ensure_local(network, &host) {
             Ok(_) if network.spec.driver == NetworkDriver::Bridge => self.sync_bridges().map(Ok),
+            Ok(_) if network.spec.driver == NetworkDriver::Plugin => Ok(Ok(())),
             Ok(_) => self.try_child_link(network),
             Err(error) => Err(error),
         };
@@ -188,6 +191,8 @@ impl DataPathState {
             NetworkDriver::Bridge => {
                 network.bridge_name().map_or_else(|| own('b'), ToOwned::to_owned)
             }
+            // Its `parent` option is the plugin's business.
+            NetworkDriver::Plugin => own('p'),
             _ => network.parent().map_or_else(|| own('d'), ToOwned::to_owned),
         }
     }
@@ -227,6 +232,9 @@ impl DataPathState {
 
     /// Creates a network's device if it is missing, and returns whether anything differed.
     fn ensure_local(&mut self, network: &LocalNetwork, host: &HostLinks) -> io::Result<bool> {
+        if network.spec.driver == NetworkDriver::Plugin {
+            return Ok(false);
+        }
         let HostLinks { links, addresses } = host;
         let name = self.local_device(network);
         let there = links.iter().find(|link| link.name == name);

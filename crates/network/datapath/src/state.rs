@@ -62,6 +62,8 @@ pub(crate) struct DataPathState {
     pub(crate) encryption: EncryptionState,
     pub(crate) pool: NamespacePool,
     pub(crate) departed: ReleasedAddresses,
+    /// What plugins have provided for each container on each of their networks.
+    pub(crate) plugin_endpoints: BTreeMap<(String, types::NetworkId), crate::PluginEndpoint>,
 }
 
 /// The state of the host, apart from Shoal's own links and tables.
@@ -140,6 +142,7 @@ impl DataPathState {
             encryption: EncryptionState::default(),
             pool,
             departed: ReleasedAddresses::default(),
+            plugin_endpoints: BTreeMap::new(),
         };
         node.load_containers()?;
         node.repair_scope(NamespaceId::Mesh)?;

@@ -38,6 +38,7 @@ fn network(number: usize) -> NetworkPart {
         subnets: vec![(v4, v4.hosts().next().unwrap()), (v6, v6.hosts().next().unwrap())],
         options: [].into(),
         config_from: String::new(),
+        plugin: String::new(),
     }
 }
 

@@ -10,8 +10,8 @@ mod tasks;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use interfaces::SharedIds;
 use interfaces::membership::{MembershipView, NoCluster, not_a_member};
+use interfaces::{KeyedLocks, SharedIds};
 use tokio::sync::Mutex;
 use types::{Attachment, ExternalEndpoint, Fault, NetworkId, TaskId};
 
@@ -76,7 +76,8 @@ pub struct NetworkAttacher {
     network: NodeNetwork,
     managers: Arc<dyn NetworkManagers>,
     ids: SharedIds,
-    locks: standalone::ContainerLocks,
+    /// One lock for each standalone container that is being changed.
+    locks: KeyedLocks,
     /// Allows one address request at a time. Concurrent ones would be offered the same address.
     allocation_lock: Mutex<()>,
 }
@@ -84,7 +85,7 @@ pub struct NetworkAttacher {
 impl NetworkAttacher {
     #[must_use]
     pub fn new(network: NodeNetwork, managers: Arc<dyn NetworkManagers>, ids: SharedIds) -> Self {
-        let locks = standalone::ContainerLocks::default();
+        let locks = KeyedLocks::default();
         Self { network, managers, ids, locks, allocation_lock: Mutex::default() }
     }
 

@@ -161,11 +161,20 @@ impl NodeNetwork {
             _ => {}
         }
         let attachment = Attachment { network: network.id, v4: options.v4, v6: options.v6 };
-        self.path
-            .connect_container(id, ConnectOptions { attachment, aliases: options.aliases })
-            .await?;
+        let connected = self
+            .try_connect_local(id, ConnectOptions { attachment, aliases: options.aliases })
+            .await;
+        self.release_plugin_endpoints(id).await;
+        connected
+    }
+
+    async fn try_connect_local(&self, id: &str, options: ConnectOptions) -> Result<(), Fault> {
+        let network = options.attachment.network;
+        let _plugins =
+            self.prepare_plugin_endpoints(id, vec![(&options.attachment).into()]).await?;
+        self.path.connect_container(id, options).await?;
         if let Err(error) = self.update_resolver(id).await {
-            self.path.disconnect_container(id, network.id).await?;
+            self.path.disconnect_container(id, network).await?;
             return Err(internal(&error));
         }
         self.sync_dns().await;
@@ -175,6 +184,7 @@ impl NodeNetwork {
     pub async fn disconnect_local(&self, id: &str, network: &LocalNetwork) -> Result<(), Fault> {
         self.path.disconnect_container(id, network.id).await?;
         self.sync_dns().await;
+        self.release_plugin_endpoints(id).await;
         self.update_resolver(id).await.map_err(|error| internal(&error))
     }
 }

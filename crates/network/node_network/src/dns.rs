@@ -9,7 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::chain;
 use netd::MapSource;
-use types::{EndpointPart, LocalNetwork, NetworkId, NetworkMapUpdate, NetworkPart, NodeId, TaskId};
+use types::{
+    EndpointPart, LocalNetwork, NetworkDriver, NetworkId, NetworkMapUpdate, NetworkPart, NodeId,
+    TaskId,
+};
 
 use super::NodeNetwork;
 
@@ -96,7 +99,11 @@ fn network_map(
     let part = |network: &LocalNetwork| NetworkPart {
         id: network.id,
         name: network.spec.name.clone(),
-        driver: network.spec.driver,
+        // netd may be of an older release, and treats all local networks alike.
+        driver: match network.spec.driver {
+            NetworkDriver::Plugin => NetworkDriver::Macvlan,
+            driver => driver,
+        },
         vni: 0,
         mtu: 0,
         ingress: false,
@@ -105,6 +112,7 @@ fn network_map(
         subnets: network.subnets.iter().map(|subnet| (subnet.net, subnet.gateway)).collect(),
         options: network.spec.options.clone(),
         config_from: network.spec.config_from.clone(),
+        plugin: String::new(),
     };
     let mut update = NetworkMapUpdate {
         full: true,

@@ -165,6 +165,7 @@ impl EndpointConfig {
             aliases: self.aliases.clone(),
             options: LinkOptions {
                 has_ports: false,
+                plugin: None,
                 network_name: target.name.clone(),
                 gateway_priority: self.gateway_priority,
                 link_local: self.link_local.clone(),

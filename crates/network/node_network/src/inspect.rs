@@ -52,7 +52,7 @@ impl NodeNetwork {
         let network = end.network?;
         let own = self.local_networks.get(network);
         let part = self.parts().as_ref().and_then(|parts| parts.get(&network).cloned());
-        let (network_name, nets): (String, Vec<IpNet>) = match (&own, part) {
+        let (network_name, mut nets): (String, Vec<IpNet>) = match (&own, part) {
             (Some(own), _) => (own.spec.name.clone(), own.nets().collect()),
             (None, Some(part)) => (part.name, part.subnets.iter().map(|(net, _)| *net).collect()),
             _ if network == NetworkId::HOST => ("host".into(), Vec::new()),
@@ -60,6 +60,16 @@ impl NodeNetwork {
             // The daemon has not reached the managers since it started.
             _ if end.options.network_name.is_empty() => (network.to_string(), Vec::new()),
             _ => (end.options.network_name.clone(), Vec::new()),
+        };
+        if let Some(link) = &end.options.plugin {
+            nets.clone_from(&link.addresses);
+        }
+        let gateway = |family: IpFamily| match &end.options.plugin {
+            Some(link) => {
+                let mut defaults = link.routes.iter().filter(|(net, _)| net.prefix_len() == 0);
+                defaults.find(|(net, _)| IpFamily::of_net(*net) == family)?.1
+            }
+            None => own.as_ref()?.gateway(family),
         };
         let prefixed = |address: IpAddr| {
             let net = nets.iter().find(|net| net.contains(&address)).copied();
@@ -72,8 +82,8 @@ impl NodeNetwork {
             mac: format_mac(end.hardware),
             v4: end.v4.map(|v4| prefixed(v4.into())),
             v6: end.v6.map(|v6| prefixed(v6.into())),
-            gateway4: own.as_ref().and_then(|own| own.gateway(IpFamily::V4)),
-            gateway6: own.as_ref().and_then(|own| own.gateway(IpFamily::V6)),
+            gateway4: gateway(IpFamily::V4),
+            gateway6: gateway(IpFamily::V6),
         })
     }
 }

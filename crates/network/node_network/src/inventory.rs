@@ -6,8 +6,8 @@
 use base::Timestamp;
 use datapath::{AttachedBy, LocalContainer, TunnelCheckResult};
 use types::{
-    ErrorCode, Fault, Labels, LocalNetwork, NetworkDriver, NetworkId, NetworkPart, NetworkSpec,
-    PruneFilter, Subnet, has_labels,
+    ErrorCode, Fault, Labels, LocalNetwork, NetworkId, NetworkPart, NetworkSpec, PruneFilter,
+    Subnet, has_labels,
 };
 
 use super::NodeNetwork;
@@ -89,10 +89,10 @@ impl KnownNetwork {
         }
     }
 
-    const fn driver(&self) -> NetworkDriver {
+    pub fn driver_name(&self) -> &str {
         match self {
-            Self::Local(network) => network.spec.driver,
-            Self::Cluster(part) => part.driver,
+            Self::Local(network) => network.spec.driver_name(),
+            Self::Cluster(part) => part.driver.name_or(&part.plugin),
         }
     }
 }
@@ -228,7 +228,7 @@ fn is_listed(known: &KnownNetwork, filter: &NetworkFilter, in_use: bool) -> bool
     let kind = if known.id().is_predefined() { "builtin" } else { "custom" };
     (filter.ids.is_empty() || filter.ids.iter().any(prefix))
         && (filter.names.is_empty() || filter.names.iter().any(part))
-        && any(&filter.drivers, known.driver().name())
+        && any(&filter.drivers, known.driver_name())
         && any(&filter.scopes, known.scope())
         && any(&filter.types, kind)
         && has_labels(&known.labels(), &filter.labels)
@@ -266,6 +266,7 @@ fn as_network(part: &NetworkPart) -> LocalNetwork {
         ipv4: part.subnets.iter().any(|(net, _)| net.addr().is_ipv4()),
         ipv6: part.subnets.iter().any(|(net, _)| net.addr().is_ipv6()),
         options: part.options.clone(),
+        plugins: types::NetworkPlugins { driver: part.plugin.clone(), ..Default::default() },
         ..NetworkSpec::default()
     };
     let subnet =
@@ -282,7 +283,8 @@ fn on_network(
         KnownNetwork::Local(network) => network.nets().collect(),
         KnownNetwork::Cluster(part) => part.subnets.iter().map(|(net, _)| *net).collect(),
     };
-    let prefixed = |address: std::net::IpAddr| {
+    let prefixed = |address: std::net::IpAddr, end: &datapath::LocalLink| {
+        let nets = end.options.plugin.as_ref().map_or(&nets, |link| &link.addresses);
         let net = nets.iter().find(|net| net.contains(&address));
         net.map_or_else(|| address.to_string(), |net| format!("{address}/{}", net.prefix_len()))
     };
@@ -295,7 +297,7 @@ fn on_network(
                 id: id.clone(),
                 name: container.names.first().unwrap_or(id).clone(),
                 mac: crate::inspect::format_mac(end.hardware),
-                addresses: own.map(prefixed).collect(),
+                addresses: own.map(|address| prefixed(address, end)).collect(),
                 connected: end.asked_by != AttachedBy::Service,
             });
         }
@@ -328,6 +330,7 @@ mod tests {
             subnets: Vec::new(),
             options: Default::default(),
             config_from: String::new(),
+            plugin: String::new(),
         })
     }
 

@@ -17,11 +17,13 @@ mod inspect;
 mod inventory;
 mod keys;
 mod local_networks;
+mod plugins;
+mod ports;
 mod standalone;
 mod suspicion;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -39,7 +41,7 @@ use tokio::sync::{oneshot, watch};
 use types::daemon::NetworkDefaults;
 use types::{
     ConditionCode, DnsConfig, Fault, NetworkCheck, NetworkId, NetworkMapUpdate, NetworkPart,
-    NodeCondition, PortBinding, PortProtocol,
+    NodeCondition,
 };
 
 pub use attach::{NetworkAttacher, NetworkManagers};
@@ -73,6 +75,7 @@ pub struct NodeNetworkOptions {
     /// The version and commit of this binary.
     pub build: String,
     pub defaults: NetworkDefaults,
+    pub plugins: plugin_client::PluginRegistry,
 }
 
 /// An event from the data path or netd, or the shutdown.
@@ -96,6 +99,7 @@ pub struct NodeNetwork {
     /// This node's data path address. `None` until it joins a cluster.
     address: watch::Sender<Option<IpAddr>>,
     local_networks: LocalNetworks,
+    plugins: Arc<plugins::PluginResources>,
     encryption: EncryptionKeys,
     /// The names on local networks that were last sent to netd.
     local_dns: Arc<tokio::sync::Mutex<Option<NetworkMapUpdate>>>,
@@ -143,6 +147,10 @@ impl NodeNetwork {
             served: Arc::default(),
             address: watch::Sender::new(None),
             local_networks: LocalNetworks::open(db)?,
+            plugins: Arc::new(
+                plugins::PluginResources::open(&options.data_dir, options.plugins)
+                    .context("network plugins")?,
+            ),
             encryption: EncryptionKeys::new(NetworkKeys::new(options.keys_dir)),
             local_dns: Arc::default(),
             attach_results: connect::AttachResults::default(),
@@ -153,6 +161,7 @@ impl NodeNetwork {
             change_lock: Arc::default(),
         };
         this.restore_local().await.context("the node's local networks")?;
+        this.recover_plugin_resources().await.context("network plugins")?;
         this.sync_dns().await;
         this.sync_keys().await.context("network encryption keys")?;
         Ok(this)
@@ -268,49 +277,6 @@ impl NodeNetwork {
         }
     }
 
-    /// Reserves the published ports. Returns those that other processes hold, or `None` on failure.
-    async fn reserve(&self) -> Option<Vec<PortBinding>> {
-        let _reserving = self.reserving.lock().await;
-        let all = self.path.reservations().borrow().clone();
-        // For a port on both loopback addresses, the forwarder's socket reserves it on ::1.
-        let (carried, wanted): (Vec<PortBinding>, Vec<PortBinding>) =
-            all.iter().partition(|item| {
-                item.address == Some(Ipv6Addr::LOCALHOST.into())
-                    && all.contains(&PortBinding {
-                        address: Some(Ipv4Addr::LOCALHOST.into()),
-                        ..**item
-                    })
-            });
-        let missing = match self.netd.reserve(&wanted).await {
-            Ok(missing) => missing,
-            Err(error) => {
-                tracing::warn!(error = %chain(&error), "cannot reserve the published ports");
-                tokio::time::sleep(RETRY_PERIOD).await;
-                return None;
-            }
-        };
-        let held = |binding: &&PortBinding| !missing.contains(binding);
-        let loopback: Vec<(PortProtocol, u16)> = wanted
-            .iter()
-            .filter(held)
-            .filter(|binding| binding.address.is_none())
-            .chain(&carried)
-            .filter(|binding| binding.protocol != PortProtocol::Sctp)
-            .map(|binding| (binding.protocol, binding.port))
-            .collect();
-        if let Err(error) = self.netd.forward_loopback6(&loopback).await {
-            tracing::warn!(error = %chain(&error), "published ports are not reachable on ::1");
-        }
-        if let Err(error) = self.path.set_unavailable(missing.iter().copied().collect()).await {
-            tracing::warn!(
-                error = %chain(&error),
-                "cannot exclude ports that other processes use from publishing"
-            );
-            return None;
-        }
-        Some(missing)
-    }
-
     /// Returns `true` if the container is only on internal networks and publishes no ports.
     fn is_isolated(&self, container: &LocalContainer) -> bool {
         let parts = self.parts();
@@ -390,6 +356,11 @@ impl NodeNetwork {
             step: "cannot set up the network on this node",
             problem: fault.message,
         })?;
+        let requests = wanted.attachments.iter().chain(&wanted.connected).map(Into::into).collect();
+        let _plugins =
+            self.prepare_plugin_endpoints(&wanted.id, requests).await.map_err(|fault| {
+                RuntimeError::Failed { step: "cannot join a network", problem: fault.message }
+            })?;
         let hosts = self.resolve_host_gateway(&wanted.hosts).await;
         let hosts = hosts.map_err(|fault| RuntimeError::Failed {
             step: "cannot resolve host-gateway",
@@ -515,6 +486,7 @@ impl NodeNetworking for NodeNetwork {
 
     async fn attach(&self, wanted: &ContainerNetwork) -> Result<NetworkSandbox, RuntimeError> {
         let attached = self.try_attach(wanted).await;
+        self.release_plugin_endpoints(&wanted.id).await;
         self.attach_results.record(&wanted.id, attached.as_ref().err());
         attached
     }
@@ -531,6 +503,7 @@ impl NodeNetworking for NodeNetwork {
         self.attach_results.forget(id);
         let on_own = self.is_on_local_network(id);
         self.path.detach(id).await?;
+        self.release_plugin_endpoints(id).await;
         if on_own {
             self.sync_dns().await;
             self.release_node_scoped().await;

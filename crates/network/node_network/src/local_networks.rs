@@ -9,11 +9,11 @@ use std::sync::Arc;
 use agent::NetworkDb;
 use base::{Timestamp, chain};
 use clock::SystemClock;
-use interfaces::Clock;
+use interfaces::{Clock, KeyedLocks};
 use parking_lot::{Mutex, MutexGuard};
 use types::{
-    ErrorCode, Fault, LocalNetwork, NetworkDriver, NetworkId, NetworkPart, NetworkSpec,
-    limits::LOCAL_NETWORKS_MAX, merge_config_network, validate_local_network_spec,
+    ErrorCode, Fault, LocalNetwork, NetworkDriver, NetworkId, NetworkPart, NetworkPlugins,
+    NetworkSpec, limits::LOCAL_NETWORKS_MAX, merge_config_network, validate_local_network_spec,
 };
 
 use super::NodeNetwork;
@@ -24,13 +24,20 @@ pub(crate) struct LocalNetworks {
     db: Arc<NetworkDb>,
     all: Arc<Mutex<BTreeMap<NetworkId, LocalNetwork>>>,
     /// Serializes changes.
-    changing: Arc<tokio::sync::Mutex<()>>,
+    pub(super) changing: Arc<tokio::sync::Mutex<()>>,
+    /// One lock for each of the cluster's networks that is being created here.
+    creating: Arc<KeyedLocks>,
 }
 
 impl LocalNetworks {
     pub(super) fn open(db: NetworkDb) -> Result<Self, agent::DbError> {
         let all = db.load()?.into_iter().map(|network| (network.id, network)).collect();
-        Ok(Self { db: Arc::new(db), all: Arc::new(Mutex::new(all)), changing: Arc::default() })
+        Ok(Self {
+            db: Arc::new(db),
+            all: Arc::new(Mutex::new(all)),
+            changing: Arc::default(),
+            creating: Arc::default(),
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NetworkId, LocalNetwork>> {
@@ -114,7 +121,19 @@ impl NodeNetwork {
             }
         }
         validate_local_network_spec(&spec)?;
-        let _changing = self.local_networks.changing.lock().await;
+        self.check_room_for(&spec)?;
+        self.plan_and_create(LocalNetwork {
+            id,
+            created: now,
+            spec,
+            subnets: Vec::new(),
+            swarm: false,
+        })
+        .await
+    }
+
+    /// Fails if the name is taken, or the node has too many networks.
+    pub(super) fn check_room_for(&self, spec: &NetworkSpec) -> Result<(), Fault> {
         let known = self.local_networks.all();
         let same = |name: &str| name.eq_ignore_ascii_case(&spec.name);
         let cluster = self.path.overlays();
@@ -127,17 +146,20 @@ impl NodeNetwork {
             let message = format!("this node already has {LOCAL_NETWORKS_MAX} networks");
             return Err(Fault::new(ErrorCode::FailedPrecondition, message));
         }
-        self.plan_and_create(spec, id, now, false).await
+        Ok(())
     }
 
     /// Creates this node's instance of a network that the cluster defines, but each node creates
     /// locally. Fails if its configuration network is missing here, or if the kernel does not
     /// support it.
     pub(super) async fn ensure_node_scoped(&self, part: &NetworkPart) -> Result<(), Fault> {
-        let _changing = self.local_networks.changing.lock().await;
+        // Several tasks may need the network at once, and only one may have its plugins create it.
+        let _turn = self.local_networks.creating.lock(&part.id.to_string()).await;
+        let changing = self.local_networks.changing.lock().await;
         if let Some(known) = self.local_networks.get(part.id) {
             return self.path.create_local(known).await;
         }
+        drop(changing);
         let spec = NetworkSpec {
             name: part.name.clone(),
             driver: part.driver,
@@ -145,9 +167,18 @@ impl NodeNetwork {
             ipv4: true,
             options: part.options.clone(),
             config_from: part.config_from.clone(),
+            plugins: NetworkPlugins { driver: part.plugin.clone(), ..NetworkPlugins::default() },
             ..NetworkSpec::default()
         };
-        self.plan_and_create(spec, part.id, SystemClock::new().now(), true).await
+        let created = SystemClock::new().now();
+        self.plan_and_create(LocalNetwork {
+            id: part.id,
+            created,
+            spec,
+            subnets: Vec::new(),
+            swarm: true,
+        })
+        .await
     }
 
     /// Removes this node's instances of networks that it has left, unless a container is still on
@@ -159,33 +190,35 @@ impl NodeNetwork {
         let left = |network: &LocalNetwork| network.swarm && !parts.contains(&network.id);
         for network in self.local_networks.recorded().into_iter().filter(left) {
             match self.delete_local(&network).await {
+                // The network map must not wait for a plugin.
+                Ok(()) => self.release_plugin_network_later(network.id),
                 Err(fault) if fault.code != ErrorCode::Conflict => {
                     let name = &network.spec.name;
                     let error = &fault.message;
                     tracing::warn!(name, error, "cannot remove a local network");
                 }
-                _ => {}
+                Err(_) => {}
             }
         }
     }
 
-    async fn plan_and_create(
-        &self,
-        mut spec: NetworkSpec,
-        id: NetworkId,
-        created: Timestamp,
-        swarm: bool,
-    ) -> Result<(), Fault> {
+    async fn plan_and_create(&self, mut network: LocalNetwork) -> Result<(), Fault> {
+        let spec = &mut network.spec;
         if !spec.config_from.is_empty() {
-            spec = merge_config_network(&spec, &self.local_networks.config(&spec.config_from)?)?;
+            *spec = merge_config_network(spec, &self.local_networks.config(&spec.config_from)?)?;
         }
-        let subnets = match spec.config_only {
-            true => Vec::new(),
-            false => {
-                self.path.plan_local(spec.clone(), self.defaults.address_pools.clone()).await?
-            }
-        };
-        self.create_and_store(LocalNetwork { id, created, spec, subnets, swarm }).await
+        if spec.plugins.is_used() && !spec.config_only {
+            return self.create_with_plugins(network).await;
+        }
+        let _changing = self.local_networks.changing.lock().await;
+        if !network.swarm {
+            self.check_room_for(&network.spec)?;
+        }
+        if !network.spec.config_only {
+            let pools = self.defaults.address_pools.clone();
+            network.subnets = self.path.plan_local(network.spec.clone(), pools).await?;
+        }
+        self.create_and_store(network).await
     }
 
     /// A configuration network has nothing in the kernel.
@@ -196,7 +229,7 @@ impl NodeNetwork {
         }
     }
 
-    async fn create_and_store(&self, network: LocalNetwork) -> Result<(), Fault> {
+    pub(super) async fn create_and_store(&self, network: LocalNetwork) -> Result<(), Fault> {
         self.create_in_kernel(&network).await?;
         self.announce_routes();
         if let Err(error) = self.local_networks.db.put(&network) {
@@ -216,14 +249,20 @@ impl NodeNetwork {
             let message = format!("{name} is a pre-defined network and cannot be removed");
             return Err(Fault::new(ErrorCode::PermissionDenied, message));
         }
-        let _changing = self.local_networks.changing.lock().await;
+        let changing = self.local_networks.changing.lock().await;
         if network.spec.config_only
             && let Some(user) = self.local_networks.user_of(name)
         {
             let message = format!("configuration network \"{name}\" is in use by network {user}");
             return Err(Fault::new(ErrorCode::Conflict, message));
         }
-        self.delete_local(network).await
+        self.delete_local(network).await?;
+        drop(changing);
+        self.release_plugin_network(network.id).await.map_err(|fault| {
+            let message =
+                format!("network {name} was removed from this node, but {}", fault.message);
+            Fault::new(ErrorCode::Internal, message).hint(fault.hint)
+        })
     }
 
     async fn delete_local(&self, network: &LocalNetwork) -> Result<(), Fault> {

@@ -17,6 +17,7 @@ use types::limits::NETWORKS_PER_CONTAINER_MAX;
 use types::{DnsConfig, ErrorCode, Fault, NetworkId, is_valid_endpoint_name};
 
 use crate::inspect::format_mac;
+use crate::plugins::EndpointRequest;
 use crate::{EndpointConfig, NodeNetwork, TargetNetwork, networks_of};
 
 /// The network settings of a standalone container.
@@ -89,10 +90,31 @@ impl NodeNetwork {
         wanted: &StandaloneNetwork,
         plan: LocalContainer,
     ) -> Result<NetworkSandbox, Fault> {
+        let has_plugin_link =
+            |known: LocalContainer| known.links.iter().any(|end| end.options.plugin.is_some());
+        if wanted.reset == NamespaceReset::Replace
+            && self.standalone(&wanted.id).is_some_and(has_plugin_link)
+        {
+            // A plugin may have set up the old namespace, so it has to join the container again.
+            self.detach_standalone(&wanted.id).await?;
+        }
+        let attached = self.try_attach_standalone(wanted, plan).await;
+        self.release_plugin_endpoints(&wanted.id).await;
+        attached
+    }
+
+    async fn try_attach_standalone(
+        &self,
+        wanted: &StandaloneNetwork,
+        plan: LocalContainer,
+    ) -> Result<NetworkSandbox, Fault> {
         let id = &wanted.id;
         let mut hosts = datapath::extra_hosts(&self.resolve_host_gateway(&wanted.hosts).await?)
             .map_err(|error| Fault::invalid("--add-host", error.to_string()))?;
         self.ensure_local(networks_of(&plan).collect()).await?;
+        let requests =
+            plan.links.iter().zip(&wanted.endpoints).filter_map(EndpointRequest::for_standalone);
+        let plugins = self.prepare_plugin_endpoints(id, requests.collect()).await?;
         let before = self.standalone(id);
         let published = before.as_ref().map_or(&[][..], |before| &before.host_ports);
         let ports = self.ports_to_publish(wanted, &plan, published);
@@ -104,6 +126,7 @@ impl NodeNetwork {
             StandaloneNetworking { id: id.clone(), container: plan, ports, reset: wanted.reset };
         let (container, host) =
             tokio::join!(self.path.attach_standalone(request), self.host_resolvers());
+        drop(plugins);
         let container = container?;
         if let Err(fault) = self.publish(id, before.as_ref(), &container, &host).await {
             if let Err(fault) = self.roll_back(wanted, before).await {
@@ -221,6 +244,7 @@ impl NodeNetwork {
         if !container.host_ports.is_empty() {
             self.reserve().await;
         }
+        self.release_plugin_endpoints(id).await;
         released.map_err(internal)
     }
 
@@ -238,6 +262,7 @@ impl NodeNetwork {
             return Ok(());
         }
         self.path.disconnect_standalone(id, leaves).await?;
+        self.release_plugin_endpoints(id).await;
         self.release_node_scoped().await;
         self.update_resolver(id).await.map_err(internal)
     }

@@ -8,8 +8,8 @@ use interfaces::network::{ContainerNetwork, DrainLimits, HostPort, NetworkSandbo
 use interfaces::runtime::ContainerConfig;
 use template::TemplateContext;
 use types::{
-    Attachment, ContainerSpec, Fault, Labels, NetworkId, NodeId, Platform, REMOTE_LOG_DRIVERS,
-    ResourceClaims, ServiceId, Slot, TaskId, TaskNetwork, TaskSpec,
+    Attachment, ContainerSpec, Fault, Labels, NetworkId, NodeId, Platform, ResourceClaims,
+    ServiceId, Slot, TaskId, TaskNetwork, TaskSpec,
 };
 use wire::v1;
 
@@ -188,7 +188,7 @@ pub(crate) fn container_config(
         resolv_conf: network.resolv_conf,
         log_file_bytes,
         log_files,
-        log_driver: spec.log_driver.clone().filter(|d| REMOTE_LOG_DRIVERS.contains(&&*d.name)),
+        log_driver: spec.log_driver.clone().filter(types::LogDriver::forwards),
     }
 }
 

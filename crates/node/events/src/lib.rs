@@ -95,10 +95,12 @@ impl EventLog {
     }
 
     fn publish_runtime_event(&self, event: RuntimeEvent) {
-        let volume = |action, name: &str| self.emit("volume", action, name, &[("driver", "local")]);
+        let volume = |action, name: &str, driver: &str| {
+            self.emit("volume", action, name, &[("driver", driver)])
+        };
         match event {
-            RuntimeEvent::VolumeCreated(name) => volume("create", &name),
-            RuntimeEvent::VolumeRemoved(name) => volume("destroy", &name),
+            RuntimeEvent::VolumeCreated(name, driver) => volume("create", &name, &driver),
+            RuntimeEvent::VolumeRemoved(name, driver) => volume("destroy", &name, &driver),
             RuntimeEvent::Container(facts, event) => self.publish_container_event(&facts, event),
         }
     }

@@ -68,6 +68,7 @@ impl InitPlan {
             trust: String::new(),
             ca_rotation: None,
             restored: None,
+            plugins: Vec::new(),
             backup_key: types::RedactedString(manager::new_unlock_key()?),
             backup: None,
             format_level: types::limits::FORMAT_LEVEL,

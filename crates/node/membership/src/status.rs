@@ -15,7 +15,7 @@ use interfaces::membership::{MembershipInfo, MembershipView};
 use manager::ClusterApi;
 use pki::NodeTls;
 use tokio::sync::{MutexGuard, watch};
-use types::{ClusterId, ErrorCode, Fault, NodeId};
+use types::{ClusterId, ClusterPlugin, ErrorCode, Fault, NodeId};
 
 use super::{Active, Member, Membership, copies, unlock};
 use crate::swarm_dir::MemberSettings;
@@ -187,6 +187,28 @@ impl MembershipView for StatusWatch {
 }
 
 impl StatusWatch {
+    /// Waits until the cluster plugins that this node should have differ from `known`, and returns
+    /// them. They are `None` outside a cluster, and until a manager has sent them.
+    pub async fn plugins_changed(
+        &self,
+        known: Option<&[ClusterPlugin]>,
+    ) -> Option<Vec<ClusterPlugin>> {
+        let mut published = self.published.subscribe();
+        loop {
+            let mut orders =
+                published.borrow_and_update().member.as_ref().map(|it| it.orders.clone());
+            let plugins = orders.as_mut().and_then(|it| it.borrow_and_update().plugins.clone());
+            if plugins.as_deref() != known {
+                return plugins;
+            }
+            tokio::select! {
+                biased;
+                _ = published.changed() => {}
+                Some(()) = async { orders.as_mut()?.changed().await.ok() } => {}
+            }
+        }
+    }
+
     /// Returns the status, waiting for a limited time if the membership is starting.
     pub async fn get(&self) -> MembershipStatus {
         settled(&self.published).await.status()

@@ -48,6 +48,9 @@ impl NodeTasks {
         self.reporting.spawn(refresh_description(Arc::clone(node)));
         self.reporting.spawn(Arc::clone(&node.usage).run());
         self.reporting.spawn(Arc::clone(&node.membership).watch_host());
+        self.reporting.spawn(node.runtime.options().plugins.clone().watch());
+        self.reporting.spawn(crate::plugins::follow_cluster(Arc::clone(node)));
+        self.reporting.spawn(crate::plugins::restart_users_of_lost_volumes(Arc::clone(node)));
         let node = Arc::clone(node);
         self.reporting.spawn(async move {
             node.image_sharing
@@ -61,6 +64,7 @@ impl NodeTasks {
         self.reporting.abort_all();
         node.usage.save().await;
         node.containers.close().await;
+        node.plugins.close();
         // The last sync needs the membership's peer streams, and the agent needs the network.
         node.volumes.sync_volumes_before_stop().await;
         node.membership.stop().await;
@@ -69,8 +73,10 @@ impl NodeTasks {
     }
 }
 
-/// Keeps the images, devices, volumes and data path in the node's description up to date.
+/// Keeps the images, devices, volumes, plugins and data path in the node's description up to date.
 async fn refresh_description(node: Arc<Node>) {
+    let plugins = &node.runtime.options().plugins;
+    let mut plugin_changes = plugins.subscribe();
     loop {
         let images = node.runtime.list_images().await.unwrap_or_default();
         let mut references: Vec<String> = images
@@ -85,17 +91,23 @@ async fn refresh_description(node: Arc<Node>) {
         let devices = node.runtime.devices().await;
         let mut description = node.machine.description(&node.options, references, devices);
         description.volumes = volume_names(&node);
+        description.plugins = plugins.available();
         node.membership.update_description(description).await;
         // A new encryption key must not wait for the period, because peers are waiting for it.
-        let _ = tokio::time::timeout(DESCRIBE_PERIOD, node.network.description_changed()).await;
+        tokio::select! {
+            biased;
+            _ = plugin_changes.changed() => {}
+            _ = tokio::time::timeout(DESCRIBE_PERIOD, node.network.description_changed()) => {}
+        }
     }
 }
 
 /// The named volumes whose data is on this node's disk. Returns `None` if they can't all be listed.
 fn volume_names(node: &Node) -> Option<Vec<String>> {
     let volumes = node.runtime.volumes().list().ok()?.into_iter();
-    let local =
-        volumes.filter(|volume| !volume.anonymous && !types::is_external_volume(&volume.options));
+    let local = volumes.filter(|volume| {
+        !volume.anonymous && !volume.is_from_plugin() && !types::is_external_volume(&volume.options)
+    });
     let mut names: Vec<String> = local.map(|volume| volume.name).collect();
     names.sort();
     (names.len() <= types::limits::DESCRIBED_VOLUMES_MAX).then_some(names)

@@ -5,6 +5,7 @@
 
 mod background;
 mod machine;
+mod plugins;
 mod usage;
 
 use std::net::SocketAddr;
@@ -16,6 +17,7 @@ use builder::BuildHost;
 use events::EventLog;
 use image_sharing::ImageSharing;
 use interfaces::{Clock as _, SharedIds};
+use managed_plugins::ManagedPlugins;
 use membership::{MemberParts, Membership, MembershipOptions, StatusWatch};
 use node_network::{NetworkAttacher, NodeNetwork};
 use node_volumes::VolumeService;
@@ -70,6 +72,7 @@ pub struct Node {
     pub runtime: ContainerRuntime,
     /// The standalone containers.
     pub containers: Supervisor,
+    pub plugins: ManagedPlugins,
     pub image_sharing: Arc<ImageSharing>,
     pub network: NodeNetwork,
     pub attacher: Arc<NetworkAttacher>,
@@ -120,6 +123,10 @@ impl Node {
             Membership::new(options.membership(), parts, Arc::clone(&status), description);
         let events = EventLog::default();
         events.subscribe_to(&runtime);
+        // Containers that restart with the daemon may need them.
+        let plugins = ManagedPlugins::open(runtime.clone(), network.clone(), events.clone())
+            .await
+            .context("plugins")?;
         let containers =
             Supervisor::open(runtime.clone(), Arc::clone(&attacher), events.clone(), ids.clone())
                 .await
@@ -133,6 +140,7 @@ impl Node {
             events,
             runtime,
             containers,
+            plugins,
             image_sharing,
             network,
             attacher,

@@ -61,6 +61,7 @@ impl HostInfo {
             named,
             trust: String::new(),
             volumes: None,
+            plugins: Vec::new(),
             format_level: types::limits::FORMAT_LEVEL,
         }
     }

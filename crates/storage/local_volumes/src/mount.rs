@@ -13,10 +13,16 @@ use safefs::mount::{is_mounted, mount_at, parse_propagation};
 
 use crate::{Volume, VolumeStore};
 
+impl Volume {
+    fn has_mount_options(&self) -> bool {
+        !self.is_from_plugin() && !self.options.is_empty()
+    }
+}
+
 impl VolumeStore {
     /// Mounts the file system that the volume's options name, unless it is already mounted.
     pub fn mount(&self, volume: &Volume) -> Result<(), RuntimeError> {
-        if volume.options.is_empty() {
+        if !volume.has_mount_options() {
             return Ok(());
         }
         let _guard = self.turn();
@@ -46,7 +52,7 @@ impl VolumeStore {
     /// Undoes [`Self::mount`] once no container uses the volume. A disk that the user mounted on a
     /// plain volume stays mounted, or the next container would start with the empty mount point.
     pub fn unmount(&self, name: &str) {
-        if self.find(name).is_ok_and(|found| found.is_some_and(|item| !item.options.is_empty())) {
+        if self.find(name).is_ok_and(|found| found.is_some_and(|item| item.has_mount_options())) {
             self.detach(name);
         }
     }

@@ -148,7 +148,7 @@ impl VolumeStore {
         self.unmount(name);
         let kept = self.retained_name(name);
         self.rename_to(&volume_dir, &kept)?;
-        (self.listener)(VolumeEvent::Removed(name.to_owned()));
+        (self.listener)(VolumeEvent::Removed(name.to_owned(), "local".to_owned()));
         let record = Volume { format: FORMAT, ..volume.into_retained(&kept, reason) };
         if let Err(error) =
             safefs::write_record(&self.volume_dir(&kept)?.join(RECORD_FILE), &record)
@@ -163,13 +163,16 @@ impl VolumeStore {
         fs::rename(dir, self.volume_dir(name)?)?;
         File::open(self.dir())?.sync_all()?;
         self.changed.send_replace(());
-        (self.listener)(VolumeEvent::Created(name.to_owned()));
+        (self.listener)(VolumeEvent::Created(name.to_owned(), "local".to_owned()));
         Ok(())
     }
 
     pub(crate) fn volume_dir(&self, name: &str) -> io::Result<PathBuf> {
         types::validate_volume_name("name", name)
             .map_err(|fault| io::Error::other(fault.message))?;
+        if self.is_from_plugin(name) {
+            return Err(io::Error::other(format!("volume {name} belongs to a plugin")));
+        }
         Ok(self.dir().join(name))
     }
 

@@ -30,9 +30,12 @@ pub struct Volume {
     /// The version of the record. The store sets it.
     pub format: u32,
     pub name: String,
+    /// The plugin that provides the volume. It is empty for the `local` driver.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub driver: String,
     #[serde(default)]
     pub labels: Labels,
-    /// The options of the `local` driver: `type`, `device` and `o`, as for mount(8).
+    /// The driver's options. Those of `local` are `type`, `device` and `o`, as for mount(8).
     #[serde(default)]
     pub options: BTreeMap<String, String>,
     pub created_at_ms: u64,
@@ -49,6 +52,39 @@ pub struct Volume {
     pub directory: Option<DirectoryIdentity>,
 }
 
+impl Volume {
+    #[must_use]
+    pub fn is_from_plugin(&self) -> bool {
+        !self.driver.is_empty()
+    }
+
+    /// Returns the name of its plugin, or `local`.
+    #[must_use]
+    pub fn driver_name(&self) -> &str {
+        if self.is_from_plugin() { &self.driver } else { "local" }
+    }
+
+    /// Sets the name. If `name` is empty, the volume becomes an anonymous one.
+    pub(crate) fn named(mut self, name: &str) -> Self {
+        self.anonymous = name.is_empty();
+        self.name = name.to_owned();
+        if self.anonymous {
+            self.name = random_name();
+            self.labels.insert(ANONYMOUS_LABEL.to_owned(), String::new());
+        }
+        self
+    }
+}
+
+/// The content of `volume.json`. A plugin's volume is nested so that older releases see a damaged
+/// record. They would otherwise run containers on an empty local directory.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum RecordFile {
+    Plugin { plugin_volume: Volume },
+    Local(Volume),
+}
+
 /// Identifies the cluster volume whose data a local volume holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeMark {
@@ -58,11 +94,11 @@ pub struct VolumeMark {
     pub job: Option<u64>,
 }
 
-/// A change that the store reports to its listener, with the name of the volume.
+/// A change that the store reports to its listener, with the names of the volume and its driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VolumeEvent {
-    Created(String),
-    Removed(String),
+    Created(String, String),
+    Removed(String, String),
 }
 
 /// The volumes of one node. Methods block unless they return a future.
@@ -135,6 +171,11 @@ impl VolumeStore {
         }))
     }
 
+    /// Returns `true` if this node has a record of the volume, and a plugin provides it.
+    pub fn is_from_plugin(&self, name: &str) -> bool {
+        self.find(name).is_ok_and(|found| found.is_some_and(|volume| volume.is_from_plugin()))
+    }
+
     pub fn list(&self) -> Result<Vec<Volume>, RuntimeError> {
         let entries =
             fs::read_dir(&self.dir).map_err(io_failed("cannot list volumes", &self.dir))?;
@@ -149,10 +190,20 @@ impl VolumeStore {
     pub fn get_or_create(&self, wanted: &Volume) -> Result<Volume, RuntimeError> {
         types::validate_volume_name("name", &wanted.name)
             .map_err(|fault| invalid("name", fault.message))?;
-        check_options(&wanted.options)?;
+        if !wanted.is_from_plugin() {
+            check_options(&wanted.options)?;
+        }
         let guard = self.turn();
         if let Some(known) = self.find(&wanted.name)? {
-            if !wanted.options.is_empty() && wanted.options != known.options {
+            let names_driver = wanted.is_from_plugin() || !wanted.options.is_empty();
+            if names_driver && !types::is_same_plugin(&wanted.driver, &known.driver) {
+                return Err(refused("cannot create the volume", other_driver(&known)));
+            }
+            // A plugin's options may have been given on another node, so they cannot be compared.
+            if !known.is_from_plugin()
+                && !wanted.options.is_empty()
+                && wanted.options != known.options
+            {
                 let name = &wanted.name;
                 let problem =
                     format!("volume {name} already exists with different options: remove it first");
@@ -162,8 +213,14 @@ impl VolumeStore {
         }
         let dir = self.dir.join(&wanted.name);
         let is_empty =
-            || fs::read_dir(dir.join(CONTENT_DIR)).is_ok_and(|mut all| all.next().is_none());
-        if dir.join(RECORD_FILE).exists() && wanted.options.is_empty() && is_empty() {
+            || !fs::read_dir(dir.join(CONTENT_DIR)).is_ok_and(|mut all| all.next().is_some());
+        if wanted.is_from_plugin() && !is_empty() && !is_mounted(&dir.join(CONTENT_DIR)) {
+            let problem =
+                format!("{} holds files of a local volume: move them away", dir.display());
+            return Err(refused("cannot create the volume", problem));
+        }
+        let is_plain = wanted.options.is_empty() && !wanted.is_from_plugin();
+        if dir.join(RECORD_FILE).exists() && is_plain && is_empty() {
             // The record may have named a network share, and the container would get an empty
             // directory.
             let problem =
@@ -172,13 +229,19 @@ impl VolumeStore {
         }
         let volume = Volume { format: FORMAT, created_at_ms: now_ms(), ..wanted.clone() };
         let created = || -> io::Result<()> {
+            if volume.is_from_plugin() {
+                // `_data` exists only while the volume is mounted, so nothing is written to it by mistake.
+                fs::create_dir_all(&dir)?;
+                let record = RecordFile::Plugin { plugin_volume: volume.clone() };
+                return safefs::write_record(&dir.join(RECORD_FILE), &record);
+            }
             fs::create_dir_all(dir.join(CONTENT_DIR))?;
             safefs::write_record(&dir.join(RECORD_FILE), &volume)
         };
         created().map_err(io_failed("cannot create the volume", &dir))?;
         drop(guard);
         self.changed.send_if_modified(|()| !volume.anonymous);
-        (self.listener)(VolumeEvent::Created(volume.name.clone()));
+        (self.listener)(VolumeEvent::Created(volume.name.clone(), volume.driver_name().to_owned()));
         Ok(volume)
     }
 
@@ -186,20 +249,18 @@ impl VolumeStore {
     pub fn create(
         self: &Arc<Self>,
         name: &str,
-        mut volume: Volume,
+        volume: Volume,
     ) -> BoxFuture<'static, Result<Volume, RuntimeError>> {
-        volume.anonymous = name.is_empty();
-        volume.name = name.to_owned();
-        if volume.anonymous {
-            volume.name = random_name();
-            volume.labels.insert(ANONYMOUS_LABEL.to_owned(), String::new());
-        }
+        let volume = volume.named(name);
         let store = Arc::clone(self);
         Box::pin(blocking("cannot create a volume", move || store.get_or_create(&volume)))
     }
 
-    /// Returns the total size of the volume's files.
+    /// Returns the total size of the volume's files. A plugin's volume takes no space on this node.
     pub fn size(&self, name: &str) -> BoxFuture<'static, u64> {
+        if self.is_from_plugin(name) {
+            return Box::pin(std::future::ready(0));
+        }
         let path = self.path(name);
         let size = interfaces::run_blocking(move || safefs::size(&path));
         Box::pin(async { size.await.unwrap_or_default() })
@@ -237,6 +298,21 @@ impl VolumeStore {
 
     /// Removes a volume and all of its files. The caller must make sure that no container uses it.
     pub fn remove_blocking(&self, name: &str, _: DeletionPermit) -> Result<(), RuntimeError> {
+        if let Some(volume) = self.find(name).ok().flatten().filter(Volume::is_from_plugin) {
+            let problem = format!("{name} belongs to the plugin {}", volume.driver);
+            return Err(refused("cannot remove the volume", problem));
+        }
+        self.remove_directory(name)
+    }
+
+    /// Removes an anonymous volume that no container has ever run with. Its plugin, if it has one, has
+    /// not heard of it yet.
+    pub fn remove_unused(&self, name: &str, _: DeletionPermit) -> Result<(), RuntimeError> {
+        self.remove_directory(name)
+    }
+
+    /// Removes the volume's record, and whatever else it has on this node's disk.
+    pub(crate) fn remove_directory(&self, name: &str) -> Result<(), RuntimeError> {
         self.detach(name);
         let guard = self.turn();
         let dir = self.dir.join(name);
@@ -246,6 +322,7 @@ impl VolumeStore {
         }
         let known = self.find(name).ok().flatten();
         let is_named = known.as_ref().is_some_and(|volume| !volume.anonymous);
+        let driver = known.as_ref().map_or("local", Volume::driver_name).to_owned();
         // On a full disk the tombstone may fail, but the removal must still succeed.
         if let Some(mark) = known.and_then(|volume| volume.mark)
             && let Err(error) = self.add_tombstone(&mark.id)
@@ -266,7 +343,7 @@ impl VolumeStore {
         safefs::remove(&if guard.is_some() { dir } else { aside }).map_err(failed)?;
         drop(guard);
         self.changed.send_if_modified(|()| is_named);
-        (self.listener)(VolumeEvent::Removed(name.to_owned()));
+        (self.listener)(VolumeEvent::Removed(name.to_owned(), driver));
         Ok(())
     }
 }
@@ -286,8 +363,19 @@ pub(crate) fn read_record(path: &Path) -> io::Result<Option<Volume>> {
     use io::ErrorKind::{InvalidData, UnexpectedEof};
     match safefs::read_record(path) {
         Err(error) if matches!(error.kind(), InvalidData | UnexpectedEof) => Ok(None),
-        read => read,
+        read => Ok(read?.map(
+            |(RecordFile::Plugin { plugin_volume: volume } | RecordFile::Local(volume))| volume,
+        )),
     }
+}
+
+/// Describes a name that another driver has taken.
+pub(crate) fn other_driver(known: &Volume) -> String {
+    format!(
+        "volume name must be unique: {} already exists with the {} driver",
+        known.name,
+        known.driver_name()
+    )
 }
 
 pub(crate) const FORMAT: u32 = 1;

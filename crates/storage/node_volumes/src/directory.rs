@@ -68,7 +68,7 @@ impl VolumeWorker {
     pub(crate) async fn create_directory(&self) -> io::Result<()> {
         let mut empty = Volume::default();
         empty.labels.clone_from(&self.volume.labels);
-        let created = self.host.runtime.volumes().create(&self.shared.name, empty).await;
+        let created = self.host.runtime.create_volume(&self.shared.name, empty).await;
         created.map(drop).map_err(io::Error::other)
     }
 

@@ -89,7 +89,7 @@ impl VolumeHost {
         all.sort_by_key(|volume| volume.mark.is_none());
         let shown = |volume: runtime::Volume| LocalVolume {
             size_bytes: sizes.get(&volume.name).copied(),
-            is_external: !volume.options.is_empty(),
+            is_external: !volume.options.is_empty() || volume.is_from_plugin(),
             name: volume.name,
             labels: volume.labels,
             retained_reason: volume.kept,

@@ -74,6 +74,7 @@ pub(crate) async fn open(dir: &Path) -> Result<ContainerRuntime> {
         cgroup_parent: PathBuf::from("/shoal-bench"),
         insecure_registries: Vec::new(),
         registry_mirrors: Vec::new(),
+        plugins: Default::default(),
         cdi_dirs: Vec::new(),
         defaults: types::daemon::ContainerDefaults::default(),
     };

@@ -339,6 +339,7 @@ pub(crate) fn network_map() -> NetworkMapUpdate {
             subnets: vec![(subnet, [10, 0, 1, 1].into())],
             options: BTreeMap::new(),
             config_from: String::new(),
+            plugin: String::new(),
         }],
         services: vec![service(2, "web", 2), service(3, "db", 0)],
         endpoints: (3..40).map(endpoint).collect(),

@@ -293,6 +293,7 @@ fn cluster(spec: ClusterSpec) -> Cluster {
         trust: String::new(),
         ca_rotation: None,
         restored: None,
+        plugins: Vec::new(),
         backup_key: types::RedactedString::default(),
         backup: None,
         format_level: types::limits::FORMAT_LEVEL,

@@ -97,7 +97,7 @@ pub(super) fn is_network_listed(
     let named = |part: &String| network.spec.name.contains(part.as_str());
     find::any_prefix(&request.ids, &network.id.to_string())
         && (request.names.is_empty() || request.names.iter().any(named))
-        && one_of(&request.drivers, network.spec.driver.name())
+        && one_of(&request.drivers, network.spec.driver_name())
         && one_of(&request.scopes, "swarm")
         // Docker counts the ingress network as a custom network.
         && one_of(&request.types, "custom")

@@ -15,6 +15,7 @@ pub(crate) mod node_disks;
 pub(crate) mod nodes;
 pub(crate) mod objects;
 pub(crate) mod overview;
+pub(crate) mod plugins;
 pub(crate) mod secrets_and_configs;
 pub(crate) mod services;
 pub(crate) mod settings;

@@ -12,6 +12,7 @@ pub(crate) mod image_transfer;
 pub(crate) mod images;
 pub(crate) mod membership;
 pub(crate) mod networks;
+pub(crate) mod plugins;
 pub(crate) mod registry;
 pub(crate) mod stats;
 pub(crate) mod system;

@@ -14,6 +14,7 @@ mod network;
 mod network_check;
 mod network_options;
 mod node;
+pub mod plugin;
 mod resource;
 mod secret_or_config;
 mod service;

@@ -8,7 +8,8 @@ use base::Timestamp;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use types::{
-    ErrorCode, Fault, IpFamily, IpamPool, Labels, NetworkDriver, NetworkSpec, Subnet, TunnelCheck,
+    ErrorCode, Fault, IpFamily, IpamPool, Labels, NetworkDriver, NetworkPlugins, NetworkSpec,
+    Subnet, TunnelCheck,
 };
 
 use super::{is_default, time};
@@ -62,14 +63,10 @@ impl Network {
         };
         Self {
             name: spec.name.clone(),
-            driver: spec.driver.name().to_owned(),
+            driver: spec.driver_name().to_owned(),
             enable_ipv4: spec.ipv4,
             enable_ipv6: spec.has_family(IpFamily::V6),
-            ipam: Ipam {
-                driver: "default".into(),
-                options: None,
-                config: subnets.iter().map(config).collect(),
-            },
+            ipam: Ipam::new(&spec.plugins, subnets.iter().map(config).collect()),
             internal: spec.internal,
             attachable: spec.attachable,
             ingress: spec.ingress,
@@ -88,6 +85,19 @@ pub struct Ipam {
     pub driver: String,
     pub options: Option<BTreeMap<String, String>>,
     pub config: Vec<IpamConfig>,
+}
+
+impl Ipam {
+    fn new(plugins: &NetworkPlugins, config: Vec<IpamConfig>) -> Self {
+        let driver = if plugins.ipam.is_empty() { "default" } else { &plugins.ipam };
+        let options = Some(plugins.ipam_options.clone()).filter(|options| !options.is_empty());
+        Self { driver: driver.to_owned(), options, config }
+    }
+
+    /// Returns `true` unless it names a plugin, or the null driver.
+    pub(crate) fn is_default(&self) -> bool {
+        matches!(self.driver.as_str(), "" | "default")
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -252,11 +262,11 @@ impl From<&NetworkSpec> for NetworkRequest {
         let config = spec.ipam.iter().map(pool).collect();
         Self {
             name: spec.name.clone(),
-            driver: spec.driver.name().to_owned(),
+            driver: spec.driver_name().to_owned(),
             scope: String::new(),
             enable_ipv4: Some(spec.ipv4),
             enable_ipv6: Some(spec.ipv6),
-            ipam: Some(Ipam { driver: "default".into(), options: None, config }),
+            ipam: Some(Ipam::new(&spec.plugins, config)),
             internal: spec.internal,
             attachable: spec.attachable,
             ingress: spec.ingress,
@@ -285,19 +295,16 @@ impl NetworkRequest {
         let of_cluster = self.is_cluster_scoped();
         let driver = match self.driver.as_str() {
             "" | "default" => NetworkDriver::Bridge,
-            name => NetworkDriver::from_name(name).ok_or_else(|| {
-                // Docker's message.
-                let message = format!("could not find plugin {name} in v1 plugin registry");
-                Fault::invalid("--driver", message)
-            })?,
+            name => NetworkDriver::from_name(name).unwrap_or(NetworkDriver::Plugin),
         };
         let ipam = self.ipam.unwrap_or_default();
-        if !matches!(ipam.driver.as_str(), "" | "default") {
-            let message = format!(
-                "IPAM driver {} is not supported: omit it to use the default driver",
-                ipam.driver
-            );
-            return Err(Fault::invalid("--ipam-driver", message));
+        let mut plugins = NetworkPlugins::default();
+        if driver == NetworkDriver::Plugin {
+            plugins.driver = self.driver;
+        }
+        if !ipam.is_default() {
+            plugins.ipam = ipam.driver;
+            plugins.ipam_options = ipam.options.unwrap_or_default();
         }
         if self.enable_ipv4 == Some(false) && !self.enable_ipv6.unwrap_or(false) && of_cluster {
             // Docker's message, which here applies to networks without IPv6.
@@ -318,6 +325,7 @@ impl NetworkRequest {
             options: self.options,
             config_only: self.config_only,
             config_from: self.config_from.unwrap_or_default().network,
+            plugins,
         })
     }
 }

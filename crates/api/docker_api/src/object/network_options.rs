@@ -19,7 +19,8 @@ impl NetworkRequest {
         }
         let has_ipv6 = self.enable_ipv6 == Some(true);
         let Some(ipam) = &mut self.ipam else { return warnings };
-        warnings.extend(ipam.options.take().into_iter().flatten().map(|(key, _)| {
+        let unused = if ipam.is_default() { ipam.options.take() } else { None };
+        warnings.extend(unused.into_iter().flatten().map(|(key, _)| {
             format!("IPAM option {key} is ignored, because the default driver has no options")
         }));
         let is_v6 = |subnet: &str| subnet.parse::<ipnet::Ipv6Net>().is_ok();

@@ -112,6 +112,9 @@ pub(crate) enum Command {
     Explain(explain::Explain),
     /// List the swarm's current problems, and exit with code 1 if there are any
     Status(crate::commands::status::Status),
+    /// Manage volume, log and network plugins
+    #[command(subcommand)]
+    Plugin(crate::commands::plugin::Command),
     /// Manage the webhooks that are notified of problems
     #[command(subcommand)]
     Alert(crate::commands::alert::Command),

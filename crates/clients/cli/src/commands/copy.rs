@@ -2,7 +2,7 @@
 //!
 //! An archive from a container can't write outside the path that was named.
 
-mod archive;
+pub(super) mod archive;
 
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};

@@ -211,7 +211,7 @@ async fn load(daemon: &mut Daemon, args: &Load) -> Result<(), CliError> {
 }
 
 /// Sends an archive, and returns the result lines.
-async fn upload(
+pub(super) async fn upload(
     daemon: &mut Daemon,
     path: &str,
     source: Box<dyn Read + Send>,
@@ -262,7 +262,7 @@ fn send_chunks(
 }
 
 /// Shows progress until the stream ends, and returns the result lines.
-async fn show_progress(
+pub(super) async fn show_progress(
     response: Response<docker_api::Body>,
     quiet: bool,
 ) -> Result<Vec<String>, CliError> {

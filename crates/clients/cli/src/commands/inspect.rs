@@ -56,9 +56,10 @@ pub(crate) enum Kind {
     Task,
     Node,
     Volume,
+    Plugin,
 }
 
-const KINDS: [Kind; 7] = [
+const KINDS: [Kind; 8] = [
     Kind::Container,
     Kind::Image,
     Kind::Network,
@@ -66,6 +67,7 @@ const KINDS: [Kind; 7] = [
     Kind::Task,
     Kind::Node,
     Kind::Volume,
+    Kind::Plugin,
 ];
 
 pub(super) async fn run(daemon: &mut Daemon, args: &Inspect) -> Result<(), CliError> {
@@ -114,5 +116,6 @@ async fn show(
         Kind::Task => daemon.get_raw(&format!("/tasks/{name}")).await,
         Kind::Volume => daemon.get_raw(&format!("/volumes/{name}")).await,
         Kind::Node => daemon.get_raw(&format!("/nodes/{name}")).await,
+        Kind::Plugin => daemon.get_raw(&format!("/plugins/{name}/json")).await,
     }
 }

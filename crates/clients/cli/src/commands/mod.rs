@@ -23,6 +23,7 @@ pub(crate) mod network;
 mod network_check;
 pub(crate) mod node;
 mod pin_image;
+pub(crate) mod plugin;
 pub(crate) mod secret_and_config;
 pub(crate) mod service;
 mod service_history;
@@ -89,6 +90,7 @@ pub(crate) async fn run(
         Command::Inspect(args) => inspect::run(&mut connect().await?, &args).await,
         Command::Explain(args) => explain::run(&mut connect().await?, &args).await,
         Command::Status(args) => status::run(&mut connect().await?, &args).await,
+        Command::Plugin(command) => plugin::run(&mut connect().await?, command).await,
         Command::Alert(command) => alert::run(&mut connect().await?, command).await,
         Command::Events(args) | Command::System(System::Events(args)) => {
             events::run(&mut connect().await?, &args).await

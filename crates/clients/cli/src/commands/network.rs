@@ -49,7 +49,8 @@ pub(crate) enum Command {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Create {
-    /// Network driver: overlay for a cluster network; bridge, macvlan or ipvlan for a local network
+    /// Network driver: overlay for a cluster network; bridge, macvlan, ipvlan or a plugin for a
+    /// local network
     #[arg(short, long, value_name = "DRIVER", default_value = "bridge")]
     pub(crate) driver: String,
     /// Network scope: swarm or local [default: depends on the driver]
@@ -90,7 +91,7 @@ pub(crate) struct Create {
     /// Reserve an address so that no container gets it (local networks only)
     #[arg(long, value_name = "NAME=ADDRESS", value_parser = parse_label)]
     pub(crate) aux_address: Vec<(String, String)>,
-    /// IP address management (IPAM) driver
+    /// IP address management (IPAM) driver: default, null or the name of a plugin
     #[arg(long, value_name = "DRIVER", default_value = "default")]
     pub(crate) ipam_driver: String,
     /// IPAM driver option; the default driver has none

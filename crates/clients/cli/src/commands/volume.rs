@@ -37,13 +37,13 @@ pub(crate) enum Command {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Create {
-    /// Volume driver; only local is supported
+    /// Volume driver: local, or the name of a plugin
     #[arg(short, long, value_name = "DRIVER", default_value = "local")]
     pub(crate) driver: String,
     /// Set a label on the volume
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) label: Vec<(String, String)>,
-    /// Driver option: type, device or o, as for mount(8)
+    /// Driver option; those of the local driver are type, device and o, as for mount(8)
     #[arg(short, long = "opt", value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) opt: Vec<(String, String)>,
     /// Volume name [default: a random name]
@@ -73,7 +73,7 @@ pub(crate) struct Inspect {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Rm {
-    /// Ignore volumes that do not exist
+    /// Ignore volumes that do not exist, and forget those whose plugin is gone
     #[arg(short, long)]
     pub(crate) force: bool,
     /// Volume names
@@ -115,6 +115,7 @@ struct Volume {
 #[serde(rename_all = "PascalCase", default)]
 struct Volumes {
     volumes: Vec<Volume>,
+    warnings: Vec<String>,
 }
 
 async fn create(daemon: &mut Daemon, args: &Create) -> Result<(), CliError> {
@@ -141,7 +142,8 @@ const VOLUMES: ListLayout = ListLayout {
 
 pub(super) async fn ls(daemon: &mut Daemon, args: &Ls) -> Result<(), CliError> {
     let path = list_filters(&args.filters).append_to("/volumes");
-    let mut all = daemon.get::<Volumes>(&path).await?.volumes;
+    let Volumes { volumes: mut all, warnings } = daemon.get(&path).await?;
+    warnings.iter().for_each(|warning| eprintln!("WARNING: {warning}"));
     all.sort_by(|a, b| human::natural_cmp(&a.name, &b.name));
     let row = |volume: &Volume| -> Row {
         row_of(json!({

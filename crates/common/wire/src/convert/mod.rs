@@ -29,6 +29,7 @@ mod network;
 mod network_check;
 mod network_map;
 mod node;
+mod plugin;
 mod secret_or_config;
 mod service;
 mod spec;

@@ -182,6 +182,9 @@ impl From<&NetworkSpec> for v1::NetworkSpec {
             options: spec.options.clone(),
             config_only: spec.config_only,
             config_from: spec.config_from.clone(),
+            plugin: spec.plugins.driver.clone(),
+            ipam_driver: spec.plugins.ipam.clone(),
+            ipam_options: spec.plugins.ipam_options.clone(),
         }
     }
 }
@@ -192,6 +195,7 @@ impl TryFrom<v1::NetworkSpec> for NetworkSpec {
     fn try_from(spec: v1::NetworkSpec) -> Result<Self, Fault> {
         let driver = match spec.driver.as_str() {
             "" => NetworkDriver::default(),
+            "plugin" if !spec.plugin.is_empty() => NetworkDriver::Plugin,
             name => NetworkDriver::from_name(name)
                 .ok_or_else(|| malformed("--driver", format!("unknown driver `{name}`")))?,
         };
@@ -208,6 +212,11 @@ impl TryFrom<v1::NetworkSpec> for NetworkSpec {
             options: spec.options,
             config_only: spec.config_only,
             config_from: spec.config_from,
+            plugins: types::NetworkPlugins {
+                driver: spec.plugin,
+                ipam: spec.ipam_driver,
+                ipam_options: spec.ipam_options,
+            },
         })
     }
 }

@@ -118,6 +118,7 @@ impl From<&NetworkPart> for v1::NetworkPart {
             subnets: network.subnets.iter().map(subnet).collect(),
             options: network.options.clone(),
             config_from: network.config_from.clone(),
+            plugin: network.plugin.clone(),
         }
     }
 }
@@ -145,6 +146,7 @@ impl TryFrom<v1::NetworkPart> for NetworkPart {
             subnets: network.subnets.into_iter().map(subnet).collect::<Result<_, Fault>>()?,
             options: network.options,
             config_from: network.config_from,
+            plugin: network.plugin,
         })
     }
 }

@@ -95,6 +95,7 @@ impl From<&NodeDescription> for v1::NodeDescription {
             named: names_to_wire(&description.named),
             trust: description.trust.clone(),
             volumes: description.volumes.clone().map(|names| v1::Names { names }),
+            plugins: description.plugins.iter().map(Into::into).collect(),
             format_level: description.format_level,
         }
     }
@@ -114,6 +115,11 @@ impl From<v1::NodeDescription> for NodeDescription {
             named: names_from_wire(description.named),
             trust: description.trust,
             volumes: description.volumes.map(|volumes| volumes.names),
+            plugins: description
+                .plugins
+                .into_iter()
+                .filter_map(super::plugin::known_plugin)
+                .collect(),
             format_level: description.format_level,
         }
     }

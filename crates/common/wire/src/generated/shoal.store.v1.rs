@@ -29,7 +29,7 @@ pub struct ChangeSet {
 pub struct Change {
     #[prost(
         oneof = "change::Change",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61"
     )]
     pub change: ::core::option::Option<change::Change>,
 }
@@ -157,7 +157,18 @@ pub mod change {
         QueueAlert(super::QueueAlert),
         #[prost(message, tag = "60")]
         DequeueAlert(super::DequeueAlert),
+        #[prost(message, tag = "61")]
+        SetClusterPlugin(super::SetClusterPlugin),
     }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetClusterPlugin {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub expect: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub plugin: ::core::option::Option<super::super::v1::ClusterPlugin>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetClusterBackup {

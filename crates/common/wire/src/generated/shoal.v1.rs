@@ -712,6 +712,16 @@ pub struct NetworkSpec {
     pub config_only: bool,
     #[prost(string, tag = "12")]
     pub config_from: ::prost::alloc::string::String,
+    /// Format level 4. With a plugin, `driver` is "plugin", unless the network is config-only.
+    #[prost(string, tag = "13")]
+    pub plugin: ::prost::alloc::string::String,
+    #[prost(string, tag = "14")]
+    pub ipam_driver: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "15")]
+    pub ipam_options: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// A requested subnet. Empty strings are unset.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1013,6 +1023,47 @@ pub struct NodeDescription {
     /// on its own disk; unset if unknown; level 4
     #[prost(message, optional, tag = "12")]
     pub volumes: ::core::option::Option<Names>,
+    /// level 4
+    #[prost(message, repeated, tag = "13")]
+    pub plugins: ::prost::alloc::vec::Vec<PluginRef>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PluginRef {
+    /// 1 volume, 2 log, 3 network, 4 IPAM
+    #[prost(uint32, tag = "1")]
+    pub kind: u32,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PluginPrivilege {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub description: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub value: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// A managed plugin that every matching node installs.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClusterPlugin {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// with a digest
+    #[prost(string, tag = "2")]
+    pub reference: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub revision: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "4")]
+    pub privileges: ::prost::alloc::vec::Vec<PluginPrivilege>,
+    /// secret
+    #[prost(string, repeated, tag = "5")]
+    pub settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "6")]
+    pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// secret
+    #[prost(string, tag = "7")]
+    pub login: ::prost::alloc::string::String,
 }
 /// A node's data path endpoint, and the routes that it must not conflict with.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1234,6 +1285,9 @@ pub struct Cluster {
     pub backup_key: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "24")]
     pub backup: ::core::option::Option<ClusterBackup>,
+    /// level 4
+    #[prost(message, repeated, tag = "25")]
+    pub plugins: ::prost::alloc::vec::Vec<ClusterPlugin>,
 }
 /// The last restore from a file.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4514,6 +4568,9 @@ pub struct NetworkPart {
     >,
     #[prost(string, tag = "11")]
     pub config_from: ::prost::alloc::string::String,
+    /// the name of the driver, if that is a plugin
+    #[prost(string, tag = "12")]
+    pub plugin: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PeerPart {
@@ -4939,7 +4996,7 @@ pub struct Welcome {
     pub incarnation: u64,
 }
 /// Sent at the start of a session and on every change.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Directive {
     /// desired role; renew at once if the certificate's differs
     #[prost(enumeration = "NodeRole", tag = "1")]
@@ -4958,6 +5015,15 @@ pub struct Directive {
     /// the node is marked as ready; unset from older managers
     #[prost(bool, optional, tag = "7")]
     pub ready: ::core::option::Option<bool>,
+    /// unset from older managers
+    #[prost(message, optional, tag = "8")]
+    pub plugins: ::core::option::Option<NodePlugins>,
+}
+/// The cluster plugins that a node should have.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodePlugins {
+    #[prost(message, repeated, tag = "1")]
+    pub plugins: ::prost::alloc::vec::Vec<ClusterPlugin>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Assignments {

@@ -39,6 +39,13 @@ pub(super) fn change_to_wire(change: &Change) -> Form {
                 status: Some(status.into()),
             })
         }
+        Change::SetClusterPlugin { name, expect, plugin } => {
+            Form::SetClusterPlugin(form::SetClusterPlugin {
+                name: name.clone(),
+                expect: expect.clone(),
+                plugin: plugin.as_deref().map(Into::into),
+            })
+        }
         Change::Alert(change) => alerts::change_to_wire(change),
         other => network::change_to_wire(other),
     }
@@ -66,6 +73,11 @@ pub(super) fn change_from_wire(form: Form) -> Result<Change, Fault> {
             expect: f.expect,
             number: f.number,
             status: needed(f.status, "status")?,
+        },
+        Form::SetClusterPlugin(f) => Change::SetClusterPlugin {
+            name: f.name,
+            expect: f.expect,
+            plugin: f.plugin.map(|plugin| Box::new(plugin.into())),
         },
         Form::AddAlert(target) => Change::Alert(AlertChange::Add(target.try_into()?)),
         Form::RemoveAlert(name) => Change::Alert(AlertChange::Remove(name)),

@@ -26,6 +26,7 @@ fn a_cluster_round_trips() {
             index: 9,
             awaited: vec![types::NodeId::MAX],
         }),
+        plugins: Vec::new(),
         backup_key: types::RedactedString("b".into()),
         backup: Some(Box::new(super::log::cluster_backup())),
         ca_rotation: Some(Box::new(CaRotation {

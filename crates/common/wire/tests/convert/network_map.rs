@@ -39,6 +39,7 @@ fn update() -> NetworkMapUpdate {
             subnets: vec![subnet],
             options: [("k".to_owned(), "v".to_owned())].into(),
             config_from: "lan".into(),
+            plugin: String::new(),
         }],
         removed_networks: vec![some(10)],
         peers: vec![PeerPart {

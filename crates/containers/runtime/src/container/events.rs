@@ -23,7 +23,7 @@ impl Container {
     }
 
     pub(crate) fn emit(&self, event: ContainerEvent) {
-        if let Some(inner) = self.runtime.upgrade() {
+        if let Some(inner) = self.runtime.upgrade().filter(|_| !self.record.is_plugin()) {
             inner.events.emit(|| RuntimeEvent::Container(Box::new(inner.inspect(self)), event));
         }
     }

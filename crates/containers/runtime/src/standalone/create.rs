@@ -24,7 +24,8 @@ use super::{INIT_LAYER, RecordedSources, StandaloneConfig, program};
 use crate::Inner;
 use crate::create::{check_id, create_writable_layer, new_record};
 use crate::record::{
-    ContainerRecord, Owner, RECORD_FILE, SETTINGS_FILE, STANDALONE_FORMAT, StandaloneRecord,
+    ContainerRecord, Owner, PLUGIN_FORMAT, RECORD_FILE, SETTINGS_FILE, STANDALONE_FORMAT,
+    StandaloneRecord,
 };
 use crate::spec::{MountPlan, all_mounts, clean_path};
 
@@ -39,7 +40,10 @@ pub(super) fn create(
     if inner.container(id).is_some() {
         return Err(refused(STEP, format!("{id} already exists")));
     }
-    let image = inner.images.get(&config.container.spec.image)?;
+    let image = match config.plugin_rootfs {
+        Some(_) => StoredImage { config_json: "{}".to_owned(), ..StoredImage::default() },
+        None => inner.images.get(&config.container.spec.image)?,
+    };
     let draft = Draft::new(inner, config, &image)?;
     let staging = inner.images.ingest_path()?;
     let dir = inner.container_dir(id);
@@ -75,7 +79,7 @@ impl Draft {
         let sources = RecordedSources { inner, images: &own.images };
         let wanted = MountPlan::new(container, &dir, &[], &sources)?;
         let mut record = ContainerRecord {
-            format: STANDALONE_FORMAT,
+            format: if own.plugin_rootfs.is_some() { PLUGIN_FORMAT } else { STANDALONE_FORMAT },
             layers: own.images.values().flatten().cloned().collect(),
             owner: Owner::User(own),
             ..new_record(inner, container, image, &program, &wanted)
@@ -97,6 +101,7 @@ impl Draft {
             ..OciConfig::default()
         };
         let mut layers = inner.images.layer_links(&image.layers)?;
+        layers.extend(config.plugin_rootfs.iter().map(|dir| dir.display().to_string()));
         layers.push(dir.join(INIT_LAYER).display().to_string());
         let MountPlan { volumes, images, shared, .. } = wanted;
         let launch = LaunchRecord {
@@ -134,8 +139,10 @@ impl Draft {
         }
         let mut volumes = Vec::new();
         for volume in self.launch.more.volumes.iter().filter(|volume| volume.fill) {
-            if lower.kind(&volume.target).map_err(&step)? == PathKind::Directory {
-                inner.volumes.mount_named(inner.volumes.name_of(&volume.path).as_slice())?;
+            let name = inner.volumes.name_of(&volume.path);
+            let is_local = !name.as_ref().is_some_and(|name| inner.volumes.is_from_plugin(name));
+            if is_local && lower.kind(&volume.target).map_err(&step)? == PathKind::Directory {
+                inner.volumes.mount_named(name.as_slice())?;
                 volumes.push(volume.clone());
             }
         }
@@ -190,6 +197,7 @@ fn standalone_record(
         shell: defaults.and_then(|defaults| defaults.shell).unwrap_or_default(),
         images,
         mounted_images,
+        plugin_rootfs: config.plugin_rootfs.clone(),
     })
 }
 

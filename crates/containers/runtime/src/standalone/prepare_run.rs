@@ -55,13 +55,18 @@ pub(super) fn prepare_run(
         ..last.record.clone()
     };
     let mut layers = sources.image(&record.image_id)?;
+    layers.extend(own.plugin_rootfs.iter().map(|dir| dir.display().to_string()));
     layers.push(dir.join(INIT_LAYER).display().to_string());
     let (mut launch, mut spec) = build(inner, container, layers, &program, &record, wanted)?;
     launch.more.run = run;
     launch.more.volatile = !own.durable;
     launch.more.shims_group = Some(inner.options.instance_cgroup().join(shim::SHIMS_CGROUP));
-    // Volumes were filled at creation. One that has been emptied since stays empty.
-    launch.more.volumes.iter_mut().for_each(|volume| volume.fill = false);
+    // Local volumes were filled at creation, and one that has been emptied since stays empty. A
+    // plugin's volume is only mounted while a container runs, so it has to be filled now.
+    for volume in &mut launch.more.volumes {
+        let name = inner.volumes.name_of(&volume.path);
+        volume.fill &= name.is_some_and(|name| inner.volumes.is_from_plugin(&name));
+    }
     add_standalone_settings(inner, &config, &mut spec)?;
     join_namespaces(namespaces, &mut launch, &mut spec);
     remove_shim_files(last, run)?;

@@ -156,6 +156,7 @@ pub(crate) fn options(dir: &Path, instance: &str) -> RuntimeOptions {
         cgroup_parent: PathBuf::from("/shoal-test"),
         insecure_registries: Vec::new(),
         registry_mirrors: Vec::new(),
+        plugins: Default::default(),
         cdi_dirs: vec![dir.join("cdi"), dir.join("cdi-run")],
         defaults: types::daemon::ContainerDefaults::default(),
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use docker_api::object::create::{ContainerCreateConfig, HostConfig};
-use types::{BindOptions, ErrorCode, Fault, Mount, MountKind, TmpfsOptions, VolumeOptions};
+use types::{BindOptions, Fault, Mount, MountKind, TmpfsOptions, VolumeOptions};
 
 use crate::MountPoint;
 use crate::errors::{check_rules, failed, invalid};
@@ -162,11 +162,8 @@ fn check_volume(mount: &Mount, default_driver: &str) -> Result<(), Fault> {
     let name = &mount.source;
     let driver = mount.volume.as_ref().and_then(|volume| volume.driver.as_ref());
     let driver = driver.map_or(default_driver, |driver| &driver.name);
-    if !matches!(driver, "" | "local") {
-        let message = format!(
-            "create {name}: error looking up volume plugin {driver}: plugin \"{driver}\" not found"
-        );
-        return Err(Fault::new(ErrorCode::NotFound, message));
+    if let Some(plugin) = types::volume_plugin(driver) {
+        types::validate_plugin_name("--volume-driver", plugin)?;
     }
     match types::validate_volume_name("", name) {
         Err(reason) if !name.is_empty() => Err(invalid(format!(

@@ -16,6 +16,7 @@ mod network_check;
 mod networks;
 mod node_calls;
 mod nodes;
+mod plugins;
 mod problems;
 mod secrets_and_configs;
 mod services;

@@ -83,7 +83,7 @@ impl ClusterApi {
         };
         if let Some(network) = networks.iter().find(|item| item.spec.driver.is_per_node()) {
             let name = &network.spec.name;
-            let driver = network.spec.driver.name();
+            let driver = network.spec.driver_name();
             let message = format!("network {name} ({driver}) does not connect nodes");
             return Err(Fault::invalid("network", message).hint("specify an overlay network"));
         }

@@ -33,6 +33,9 @@ impl ClusterRequest {
     /// Returns the new network's ID.
     pub async fn create_network(&self, spec: NetworkSpec) -> Result<NetworkId, Fault> {
         types::validate_network_spec(&spec)?;
+        if spec.plugins.is_used() {
+            self.require_level(types::limits::PLUGINS_LEVEL, "network plugins")?;
+        }
         check_routes(&self.view, &spec)?;
         let id = self.api.new_id();
         let change = Change::CreateNetwork { id: NetworkId(id), spec: Arc::new(spec) };

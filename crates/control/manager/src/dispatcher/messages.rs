@@ -252,6 +252,7 @@ pub(crate) fn network_map(view: &Snapshot, update: NetworkMapUpdate) -> Vec<Netw
 pub(crate) fn directive(view: &Snapshot, node: NodeId) -> Option<Directive> {
     let node = view.node(node)?;
     let cluster = view.cluster()?;
+    let plugins = cluster.plugins.iter().filter(|plugin| plugin.matches(node));
     Some(Directive {
         role: node.role as i32,
         managers: manager_addresses(view),
@@ -260,6 +261,7 @@ pub(crate) fn directive(view: &Snapshot, node: NodeId) -> Option<Directive> {
         node_name: node.hostname().to_owned(),
         trust: cluster.trust.clone(),
         ready: Some(node.status.state == types::NodeState::Ready),
+        plugins: Some(wire::v1::NodePlugins { plugins: plugins.map(Into::into).collect() }),
     })
 }
 

@@ -30,6 +30,8 @@ pub(super) fn description(mut form: v1::NodeDescription) -> Option<v1::NodeDescr
     shorten(&mut form.hostname, HOSTNAME_BYTES_MAX);
     form.images.truncate(limits::REPORTED_IMAGES_MAX);
     form.devices.truncate(limits::REPORTED_DEVICES_MAX);
+    form.plugins.retain(|plugin| types::validate_plugin_name("", &plugin.name).is_ok());
+    form.plugins.truncate(limits::PLUGINS_MAX * types::PluginKind::ALL.len());
     form.volumes.take_if(|volumes| volumes.names.len() > limits::DESCRIBED_VOLUMES_MAX);
     if let Some(path) = &mut form.data_path {
         path.routes.truncate(limits::REPORTED_ROUTES_MAX);

@@ -429,7 +429,7 @@ const NETWORK: FieldForm = Short(
 const IPAM: FieldForm = Object(&[
     row("driver", Text).both(Copied("IPAM.Driver")),
     row("config", List(&POOL)).merge(Join(|one| by_text(&one["subnet"]))),
-    row("options", LABELS).both(Ignored("the default IPAM driver has no options")),
+    row("options", LABELS).both(Copied("IPAM.Options")),
 ]);
 
 const POOL: FieldForm = Object(&[

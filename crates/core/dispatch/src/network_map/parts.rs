@@ -58,6 +58,7 @@ pub(super) fn network(network: &Network) -> Option<NetworkPart> {
         subnets: network.subnets.iter().map(|subnet| (subnet.net, subnet.gateway)).collect(),
         options: network.spec.options.clone(),
         config_from: network.spec.config_from.clone(),
+        plugin: network.spec.plugins.driver.clone(),
     })
 }
 

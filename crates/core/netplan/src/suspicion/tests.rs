@@ -27,6 +27,7 @@ fn network(number: u8, ingress: bool) -> NetworkPart {
         subnets: vec![(format!("10.0.{number}.0/24").parse().unwrap(), [10, 0, number, 1].into())],
         options: Default::default(),
         config_from: String::new(),
+        plugin: String::new(),
     }
 }
 

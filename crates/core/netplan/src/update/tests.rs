@@ -32,6 +32,7 @@ fn network(number: u32) -> NetworkPart {
         subnets: vec![("10.0.0.0/8".parse().unwrap(), [10, 0, 0, 1].into())],
         options: Default::default(),
         config_from: String::new(),
+        plugin: String::new(),
     }
 }
 

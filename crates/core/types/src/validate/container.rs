@@ -8,8 +8,7 @@ use std::collections::BTreeSet;
 use base::Nanos;
 
 use super::{
-    needs_upgrade, network, unsupported, validate_duration, validate_labels, validate_list,
-    validate_text,
+    needs_upgrade, network, validate_duration, validate_labels, validate_list, validate_text,
 };
 use crate::limits::{LIST_ENTRIES_MAX, MEMORY_BYTES_MIN};
 use crate::{
@@ -52,6 +51,11 @@ impl ContainerSpec {
         self.dns.as_ref().map_or(Ok(()), network::validate_dns)?;
         self.validate_format_level(level)?;
         validate_mounts(&self.mounts)?;
+        if level < crate::limits::PLUGINS_LEVEL
+            && self.mounts.iter().any(|it| it.plugin().is_some())
+        {
+            return Err(needs_upgrade("--mount"));
+        }
         self.healthcheck.as_ref().map_or(Ok(()), |check| validate_healthcheck(check, level))?;
         validate_files("secret", &self.secrets, level)?;
         validate_files("config", &self.configs, level)?;
@@ -220,9 +224,8 @@ fn validate_bind(options: &BindOptions) -> Result<(), Fault> {
 fn validate_volume(mount: &Mount) -> Result<(), Fault> {
     let options = mount.volume.clone().unwrap_or_default();
     validate_labels("--mount", &options.labels)?;
-    let driver = options.driver.map(|driver| driver.name).unwrap_or_default();
-    if !matches!(driver.as_str(), "" | "local") {
-        return Err(unsupported("--mount", &format!("volume driver `{driver}`: plugins")));
+    if let Some(name) = mount.plugin() {
+        crate::validate_plugin_name("--mount", name)?;
     }
     if options.subpath.split('/').any(|part| part == "..") || options.subpath.starts_with('/') {
         return Err(Fault::invalid(

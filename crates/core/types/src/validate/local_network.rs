@@ -10,7 +10,8 @@ use super::network::{
 use super::validate_labels;
 use crate::local_option as option;
 use crate::{
-    ErrorCode, Fault, GatewayMode, IpFamily, NetworkDriver, NetworkId, NetworkSpec, Subnet,
+    ErrorCode, Fault, GatewayMode, IpFamily, NetworkDriver, NetworkId, NetworkPlugins, NetworkSpec,
+    Subnet,
 };
 
 const NAME_BYTES_MAX: usize = 255;
@@ -58,6 +59,7 @@ pub fn merge_config_network(
         ipv6: config.ipv6,
         ipam: config.ipam.clone(),
         options: config.options.clone(),
+        plugins: NetworkPlugins { driver: spec.plugins.driver.clone(), ..config.plugins.clone() },
         ..spec.clone()
     };
     for (key, value) in &config.labels {
@@ -82,6 +84,14 @@ fn validate_config_only(spec: &NetworkSpec) -> Result<(), Fault> {
         let message = "a configuration network cannot depend on another configuration network";
         return Err(Fault::invalid("--config-from", message));
     }
+    if spec.plugins.driver_plugin().is_some() || spec.plugins.ipam == NetworkPlugins::NULL_IPAM {
+        let plugins = NetworkPlugins { driver: "any".into(), ..spec.plugins.clone() };
+        return validate_complete(&NetworkSpec {
+            driver: NetworkDriver::Plugin,
+            plugins,
+            ..spec.clone()
+        });
+    }
     let drivers = [NetworkDriver::Bridge, NetworkDriver::Macvlan, NetworkDriver::Ipvlan];
     let mut worst = Ok(());
     for driver in drivers {
@@ -99,9 +109,13 @@ fn validate_config_only(spec: &NetworkSpec) -> Result<(), Fault> {
 
 /// Validates a spec that doesn't depend on a config-only network.
 fn validate_complete(spec: &NetworkSpec) -> Result<(), Fault> {
-    let driver = spec.driver.name();
+    let driver = spec.driver_name();
+    super::network_plugins::validate_network_plugins(spec)?;
     match spec.driver {
-        NetworkDriver::Bridge | NetworkDriver::Macvlan | NetworkDriver::Ipvlan => {}
+        NetworkDriver::Bridge
+        | NetworkDriver::Macvlan
+        | NetworkDriver::Ipvlan
+        | NetworkDriver::Plugin => {}
         NetworkDriver::Overlay => {
             let message = "an overlay network must have swarm scope";
             return Err(Fault::invalid("--scope", message));
@@ -181,11 +195,19 @@ fn known_options(driver: NetworkDriver) -> &'static [&'static str] {
         NetworkDriver::Ipvlan => {
             &[NetworkSpec::MTU, option::PARENT, option::IPVLAN_MODE, option::IPVLAN_FLAG]
         }
-        NetworkDriver::Overlay | NetworkDriver::Host | NetworkDriver::None => &[],
+        NetworkDriver::Overlay
+        | NetworkDriver::Host
+        | NetworkDriver::None
+        | NetworkDriver::Plugin => &[],
     }
 }
 
 pub(super) fn validate_options(spec: &NetworkSpec) -> Result<(), Fault> {
+    if spec.driver == NetworkDriver::Plugin {
+        // Only the plugin knows which other options it takes.
+        validate_labels("--opt", &spec.options)?;
+        return spec.options.get(NetworkSpec::MTU).map_or(Ok(()), |mtu| validate_mtu(spec, mtu));
+    }
     let driver = spec.driver.name();
     let known = known_options(spec.driver);
     for (key, value) in &spec.options {

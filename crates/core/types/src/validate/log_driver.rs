@@ -10,6 +10,15 @@ pub(super) fn validate_log_driver(driver: &LogDriver, level: u32) -> Result<(), 
     if level < 2 {
         return Err(needs_upgrade("--log-driver"));
     }
+    if let Some(name) = driver.plugin() {
+        crate::validate_plugin_name("--log-driver", name)?;
+        if level < crate::limits::PLUGINS_LEVEL {
+            return Err(needs_upgrade("--log-driver"));
+        }
+        // Only the plugin knows which other options it takes.
+        super::validate_labels("--log-opt", &driver.options)?;
+        return validate_buffer_options(driver);
+    }
     let Some((_, known, newer)) = DRIVERS.iter().find(|(name, ..)| *name == driver.name) else {
         let name = &driver.name;
         let known = "json-file, local, none, journald, syslog, gelf and fluentd";

@@ -44,6 +44,11 @@ pub fn validate_network_spec(spec: &NetworkSpec) -> Result<(), Fault> {
     if spec.config_only {
         return Err(operator_fields_error("--config-only"));
     }
+    if !spec.plugins.ipam.is_empty() {
+        let message = "a swarm-scoped network cannot name an IPAM driver";
+        return Err(Fault::invalid("--ipam-driver", message)
+            .hint("unless it is an overlay, set the driver on each node's --config-only network"));
+    }
     if spec.driver.is_per_node() {
         return validate_per_node_network(spec);
     }
@@ -82,7 +87,14 @@ pub fn validate_network_spec(spec: &NetworkSpec) -> Result<(), Fault> {
 
 /// Validates a cluster network that each node creates locally.
 fn validate_per_node_network(spec: &NetworkSpec) -> Result<(), Fault> {
-    let driver = spec.driver.name();
+    let driver = spec.driver_name();
+    super::network_plugins::validate_network_plugins(spec)?;
+    if spec.driver == NetworkDriver::Plugin && spec.attachable {
+        // The scheduler keeps tasks off nodes without the plugin, but nothing would keep containers off.
+        let message = "a swarm-scoped network of a plugin cannot be attachable";
+        return Err(Fault::invalid("--attachable", message)
+            .hint("create a local network for standalone containers"));
+    }
     if spec.ingress {
         let message = format!("the ingress network must be an overlay, not a {driver}");
         return Err(Fault::invalid("--ingress", message));
@@ -91,7 +103,7 @@ fn validate_per_node_network(spec: &NetworkSpec) -> Result<(), Fault> {
         return validate_config_from(spec);
     }
     let hint = "create one on each node with --config-only, then pass its name to --config-from";
-    if spec.driver != NetworkDriver::Bridge {
+    if !matches!(spec.driver, NetworkDriver::Bridge | NetworkDriver::Plugin) {
         let message =
             format!("a swarm-scoped {driver} network needs a configuration network on each node");
         return Err(Fault::invalid("--config-from", message).hint(hint));
@@ -115,6 +127,9 @@ pub(super) fn validate_config_from(spec: &NetworkSpec) -> Result<(), Fault> {
     };
     if !spec.options.is_empty() {
         return refuse("--opt", "network driver options");
+    }
+    if !spec.plugins.ipam.is_empty() {
+        return refuse("--ipam-driver", "IPAM drivers");
     }
     if !spec.ipam.is_empty() {
         return refuse("--subnet", "user specified configurations");

@@ -48,6 +48,11 @@ pub(crate) fn rename(link: u32, name: &str) -> Message {
     Message::new(libc::RTM_NEWLINK, 0, &link_header(link, 0)).text(libc::IFLA_IFNAME, name)
 }
 
+/// Moves a link to another namespace, where it is down and has this name.
+pub(crate) fn move_link(link: u32, namespace: &OwnedFd, name: &str) -> Message {
+    rename(link, name).number(libc::IFLA_NET_NS_FD, namespace.as_raw_fd() as u32)
+}
+
 /// Renames a link that is up, which kernels before 6.2 reject.
 pub(crate) fn rename_up(link: u32, name: &str) -> [Message; 2] {
     [route::set_down(link), route::set_up(link).text(libc::IFLA_IFNAME, name)]

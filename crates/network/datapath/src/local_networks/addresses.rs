@@ -17,10 +17,14 @@ impl DataPathState {
     /// Fills in a link's addresses: the requested ones, those that it already has, or free ones.
     pub(crate) fn assign_addresses(
         &self,
+        id: &str,
         network: &LocalNetwork,
         end: &mut LocalLink,
         known: Option<&LocalLink>,
     ) -> io::Result<()> {
+        if network.spec.plugins.is_used() {
+            return self.assign_from_plugins(id, network, end);
+        }
         let mut taken = BTreeSet::new();
         for link in self.planner.containers().values().flat_map(|container| &container.links) {
             if link.network == Some(network.id) {

@@ -8,6 +8,7 @@ use types::{LocalNetwork, NetworkDriver};
 
 use crate::kernel::devices::{self, ChildLink};
 use crate::kernel::route::{self, ABSENT, Link};
+use crate::namespace::attach::delete_pair;
 use crate::namespace::container::Interface;
 use crate::namespace::handle::{NamespaceHandle, Ownership};
 use crate::namespace::inside::FarEnd;
@@ -24,6 +25,9 @@ impl DataPathState {
         (far, far_end): (Option<&Link>, FarEnd),
         inside: &mut NamespaceHandle,
     ) -> io::Result<bool> {
+        if let Some(link) = &end.options.plugin {
+            return self.adopt_plugin_link(id, (end, link), (far, far_end));
+        }
         let near = match end.link.is_empty() {
             true => None,
             false => self.host.index_of(&end.link)?,
@@ -35,11 +39,7 @@ impl DataPathState {
         if is_intact {
             return Ok(false);
         }
-        if let Some(near) = near {
-            self.host.route.batch(vec![route::delete_link(near)], ABSENT)?;
-        } else if let Some(far) = far {
-            inside.route.batch(vec![route::delete_link(far.index)], ABSENT)?;
-        }
+        delete_pair((&mut self.host, near), (inside, far.map(|link| link.index)))?;
         for link in self.departed.take_over(end) {
             // Its container is gone, but it responds for the address until it is deleted.
             self.host
@@ -165,7 +165,8 @@ impl DataPathState {
             }
             None => return Ok(()),
         };
-        for end in gone {
+        self.return_plugin_links(id, gone);
+        for end in gone.iter().filter(|end| end.options.plugin.is_none()) {
             let is_own = end.network.is_some_and(|network| self.local.contains_key(&network));
             let scope = end.network.map_or(NamespaceId::Mesh, NamespaceId::Overlay);
             let space = if is_own { Some(&mut self.host) } else { self.handles.get_mut(&scope) };

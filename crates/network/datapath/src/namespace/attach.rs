@@ -107,7 +107,7 @@ impl DataPathState {
         for attachment in &wanted.attachments {
             outward |= !self.is_local(attachment.network)
                 && !self.known_network(attachment.network)?.internal;
-            self.plan_link(&mut plan, &known, attachment, AttachedBy::Service)?;
+            self.plan_link(&wanted.id, &mut plan, &known, attachment, AttachedBy::Service)?;
         }
         for end in &mut plan.links {
             if let Some(created) = created.and_then(|created| created.link(end.network)) {
@@ -134,7 +134,7 @@ impl DataPathState {
         });
         plan.links.extend(later);
         for attachment in &wanted.connected {
-            self.plan_link(&mut plan, &known, attachment, AttachedBy::Managers)?;
+            self.plan_link(&wanted.id, &mut plan, &known, attachment, AttachedBy::Managers)?;
         }
         Ok(plan)
     }
@@ -160,6 +160,7 @@ impl DataPathState {
     /// Adds a link to one network to the plan, reusing the known one if it matches the request.
     pub(crate) fn plan_link(
         &mut self,
+        id: &str,
         plan: &mut LocalContainer,
         known: &LocalContainer,
         attachment: &Attachment,
@@ -170,7 +171,7 @@ impl DataPathState {
         let mut end = container::local_link(attachment, asked_by);
         let network = self.local.get(&attachment.network).cloned();
         if let Some(network) = &network {
-            self.assign_addresses(network, &mut end, known)?;
+            self.assign_addresses(id, network, &mut end, known)?;
         }
         let same = |a: &LocalLink, b: &LocalLink| (a.v4, a.v6) == (b.v4, b.v6);
         match known.filter(|known| same(known, &end) && known.asked_by == asked_by) {
@@ -442,6 +443,9 @@ impl DataPathState {
 
     /// Removes a container from all of its networks.
     pub(crate) fn detach(&mut self, id: &str) -> io::Result<()> {
+        if let Some(container) = self.planner.containers().get(id) {
+            self.return_plugin_links(id, &container.links);
+        }
         self.disconnect(id)?;
         self.resolvers.remove(id);
         self.applied.remove(id);
@@ -483,7 +487,7 @@ impl DataPathState {
 }
 
 /// Deletes a veth pair through whichever of its ends exists.
-fn delete_pair(
+pub(crate) fn delete_pair(
     near: (&mut NamespaceHandle, Option<u32>),
     far: (&mut NamespaceHandle, Option<u32>),
 ) -> io::Result<()> {

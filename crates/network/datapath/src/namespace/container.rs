@@ -30,6 +30,8 @@ pub(crate) struct Interface {
     routing: Routing,
     gateway_priority: i64,
     link_local: Vec<IpAddr>,
+    /// Further routes that a network plugin has asked for.
+    routes: Vec<(IpNet, RouteTarget)>,
 }
 
 /// How packets leave through an interface.
@@ -55,12 +57,16 @@ impl Interface {
             routing: Routing::Network,
             gateway_priority: 0,
             link_local: Vec::new(),
+            routes: Vec::new(),
         }
     }
 
     /// Creates an interface on a local network. Traffic from a bridge leaves through the node's
     /// uplink.
     pub(crate) fn local(end: &LocalLink, network: &LocalNetwork, uplink_mtu: u32) -> Self {
+        if let Some(link) = &end.options.plugin {
+            return Self::plugin(end, link, network);
+        }
         let own = end.v4.map(IpAddr::V4).into_iter().chain(end.v6.map(IpAddr::V6));
         let placed = |address: IpAddr| {
             let subnet = network.subnet_of(address)?;
@@ -85,6 +91,35 @@ impl Interface {
             routing: Routing::Link(IpFamily::ALL.into_iter().filter_map(out).collect()),
             gateway_priority: end.options.gateway_priority,
             link_local: end.options.link_local.clone(),
+            routes: Vec::new(),
+        }
+    }
+
+    /// Creates an interface with the addresses and routes that a network plugin has chosen.
+    fn plugin(end: &LocalLink, link: &netplan::PluginLink, network: &LocalNetwork) -> Self {
+        let route = |(net, via): &(IpNet, Option<IpAddr>)| {
+            (*net, RouteTarget { via: *via, ..RouteTarget::link(&end.interface) })
+        };
+        let (defaults, routes): (Vec<_>, Vec<_>) =
+            link.routes.iter().map(route).partition(|(net, _)| net.prefix_len() == 0);
+        Self {
+            name: end.interface.clone(),
+            mtu: 0,
+            addresses: link
+                .addresses
+                .iter()
+                .map(|net| (net.addr(), net.prefix_len(), net.addr()))
+                .collect(),
+            nets: link
+                .addresses
+                .iter()
+                .filter(|net| net.prefix_len() < net.max_prefix_len())
+                .map(IpNet::trunc)
+                .collect(),
+            routing: Routing::Link(if network.spec.internal { Vec::new() } else { defaults }),
+            gateway_priority: end.options.gateway_priority,
+            link_local: end.options.link_local.clone(),
+            routes,
         }
     }
 
@@ -114,11 +149,15 @@ impl Interface {
             routing: Routing::Mesh,
             gateway_priority: 0,
             link_local: Vec::new(),
+            routes: Vec::new(),
         }
     }
 
     /// Adds the addresses, neighbours and routes that this interface needs.
     fn add_to(&self, wanted: &mut DesiredState) {
+        for (net, to) in &self.routes {
+            wanted.routes.insert(RouteKey { table: MAIN_TABLE, net: *net }, *to);
+        }
         for own in &self.link_local {
             let net = IpNet::new_assert(*own, if own.is_ipv4() { 16 } else { 64 });
             wanted.addresses.insert((self.name.clone(), net));

@@ -127,6 +127,7 @@ fn encode_options(options: &LinkOptions) -> Vec<String> {
         peer_aliases,
         sysctls,
         has_ports,
+        plugin,
     } = options;
     let mut lines = Vec::new();
     lines.extend((!network_name.is_empty()).then(|| format!("network {network_name}")));
@@ -135,6 +136,13 @@ fn encode_options(options: &LinkOptions) -> Vec<String> {
     lines.extend(peer_aliases.iter().map(|(name, alias)| format!("peer {name} {alias}")));
     lines.extend(sysctls.iter().map(|(path, value)| format!("sysctl {path} {value}")));
     lines.extend(has_ports.then(|| "ports".to_owned()));
+    if let Some(link) = plugin {
+        lines.push(format!("plugin {}", link.host_name));
+        lines.extend(link.addresses.iter().map(|net| format!("plugin-address {net}")));
+        lines.extend(
+            link.routes.iter().map(|(net, via)| format!("plugin-route {net} {}", or_none(*via))),
+        );
+    }
     lines
 }
 
@@ -142,6 +150,11 @@ fn parse_option(words: &[&str], options: &mut LinkOptions) -> Option<()> {
     match *words {
         ["network", ref name @ ..] => options.network_name = name.join(" "),
         ["ports"] => options.has_ports = true,
+        ["plugin", name] => name.clone_into(&mut options.plugin.get_or_insert_default().host_name),
+        ["plugin-address", net] => options.plugin.as_mut()?.addresses.push(net.parse().ok()?),
+        ["plugin-route", net, via] => {
+            options.plugin.as_mut()?.routes.push((net.parse().ok()?, optional(via)?))
+        }
         ["priority", number] => options.gateway_priority = number.parse().ok()?,
         ["address", address] => options.link_local.push(address.parse().ok()?),
         ["peer", name, alias] => options.peer_aliases.push((name.into(), alias.into())),

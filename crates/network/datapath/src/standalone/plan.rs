@@ -34,7 +34,7 @@ impl DataPathState {
         let name = plan.names.first().unwrap_or(&wanted.id).clone();
         name_interfaces(&mut plan, &known, &self.local)?;
         for end in &mut plan.links {
-            self.assign_link(&name, end, known.link(end.network))?;
+            self.assign_link(&wanted.id, &name, end, known.link(end.network))?;
         }
         if let Some(network) = plan.links.first().and_then(|end| end.network) {
             plan.host_ports =
@@ -112,6 +112,7 @@ impl DataPathState {
     /// Fills in the addresses and the name of Shoal's end.
     fn assign_link(
         &mut self,
+        id: &str,
         name: &str,
         end: &mut LocalLink,
         known: Option<&LocalLink>,
@@ -119,13 +120,16 @@ impl DataPathState {
         let requested = end.hardware;
         let own = self.local_network(end);
         match &own {
+            Some(network) if network.spec.plugins.is_used() => {
+                self.assign_from_plugins(id, network, end).map_err(internal)?;
+            }
             Some(network) => {
                 self.check_free(network, end, known)?;
                 let last = self.departed.last_of(network.id, name);
                 let is_free = last
                     .addresses()
                     .all(|address| self.address_owner(network.id, address).is_none());
-                self.assign_addresses(network, end, known.or(is_free.then_some(&last)))
+                self.assign_addresses(id, network, end, known.or(is_free.then_some(&last)))
                     .map_err(internal)?;
             }
             None if known.is_some() || self.is_overlay(end.network) => {

@@ -183,6 +183,7 @@ impl Lab {
             ],
             options: Default::default(),
             config_from: String::new(),
+            plugin: String::new(),
         });
         network
     }

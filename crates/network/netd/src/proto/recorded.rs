@@ -317,6 +317,7 @@ fn parts() -> NetworkMapUpdate {
             ],
             options: [].into(),
             config_from: String::new(),
+            plugin: String::new(),
         }],
         services: vec![plain, turns],
         endpoints: vec![endpoint, attached],

@@ -242,6 +242,7 @@ pub(crate) fn network(number: u128, name: &str, subnet: &str) -> NetworkPart {
         subnets: vec![(net, net.hosts().next().unwrap())],
         options: [].into(),
         config_from: String::new(),
+        plugin: String::new(),
     }
 }
 

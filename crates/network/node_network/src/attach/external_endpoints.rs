@@ -97,7 +97,7 @@ impl NetworkAttacher {
 
     async fn repair_endpoint(&self, endpoint: types::TaskId) {
         let id = endpoint.to_string();
-        let Ok(_guard) = self.locks.get(&id).try_lock_owned() else { return };
+        let Some(_guard) = self.locks.try_lock(&id) else { return };
         let Err(fault) = self.try_report(&id).await else { return };
         // The network was removed, or the address reassigned, while this node was unreachable.
         if matches!(fault.code, ErrorCode::NotFound | ErrorCode::Conflict) {

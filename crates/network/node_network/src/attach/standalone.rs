@@ -3,12 +3,9 @@
 //! Each container is changed by one call at a time. The managers are needed only to add something
 //! on a cluster network.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
-
 use datapath::{AttachedBy, LocalContainer};
 use interfaces::network::NetworkSandbox;
-use tokio::sync::{Mutex, OwnedMutexGuard};
+
 use tokio::time::timeout;
 use types::{ErrorCode, Fault, NetworkId};
 
@@ -16,29 +13,6 @@ use super::NetworkAttacher;
 use super::external_endpoints::{connections, deadline_exceeded};
 use super::tasks::{CONNECT_TIMEOUT, attach_failed, is_final};
 use crate::{ContainerNetworkInfo, EndpointConfig, PortRequest, StandaloneNetwork, TargetNetwork};
-
-/// One lock for each container that is being changed.
-#[derive(Default)]
-pub(super) struct ContainerLocks(parking_lot::Mutex<BTreeMap<String, Weak<Mutex<()>>>>);
-
-impl ContainerLocks {
-    pub(super) fn get(&self, id: &str) -> Arc<Mutex<()>> {
-        let mut all = self.0.lock();
-        all.retain(|_, lock| lock.strong_count() > 0);
-        let lock = all.get(id).and_then(Weak::upgrade).unwrap_or_default();
-        all.insert(id.to_owned(), Arc::downgrade(&lock));
-        lock
-    }
-
-    pub(super) fn is_idle(&self) -> bool {
-        let all = self.0.lock();
-        all.values().all(|lock| lock.strong_count() == 0)
-    }
-
-    async fn lock(&self, id: &str) -> OwnedMutexGuard<()> {
-        self.get(id).lock_owned().await
-    }
-}
 
 impl NetworkAttacher {
     /// Creates the container's network namespace, or brings the existing one to this state.

@@ -81,6 +81,9 @@ where
                 removed: false,
                 connected: true,
                 ready: directive.ready.unwrap_or(true),
+                plugins: directive
+                    .plugins
+                    .map(|list| list.plugins.into_iter().map(Into::into).collect()),
                 ..orders.clone()
             };
             std::mem::replace(orders, new.clone()) != new

@@ -68,6 +68,8 @@ pub struct NodeDirectives {
     pub copy: Option<(String, Millis)>,
     /// All tasks have stopped after [`AgentHandle::halt`] was set.
     pub is_halted: bool,
+    /// The cluster plugins that this node should have. `None` until a manager has sent the list.
+    pub plugins: Option<Vec<types::ClusterPlugin>>,
 }
 
 /// The daemon's handle to its agent.

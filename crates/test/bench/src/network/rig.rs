@@ -117,6 +117,7 @@ pub(crate) fn network_part(number: u8) -> NetworkPart {
         subnets: net.parse().map(|net| vec![(net, gateway.into())]).unwrap_or_default(),
         options: Default::default(),
         config_from: String::new(),
+        plugin: String::new(),
     }
 }
 

@@ -90,6 +90,7 @@ pub(super) fn cluster() -> Cluster {
         trust: String::new(),
         ca_rotation: None,
         restored: None,
+        plugins: Vec::new(),
         backup_key: types::RedactedString("not drawn".into()),
         backup: None,
         format_level: types::limits::FORMAT_LEVEL,

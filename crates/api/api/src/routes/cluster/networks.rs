@@ -35,7 +35,7 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
 fn is_listed(filters: &Filters, network: &Network) -> bool {
     filters.prefix("id", &network.id.to_string())
         && filters.any("name", |part| network.spec.name.contains(part))
-        && filters.exact("driver", network.spec.driver.name())
+        && filters.exact("driver", network.spec.driver_name())
         && filters.exact("scope", "swarm")
         // Docker counts the ingress network as a custom network.
         && filters.exact("type", "custom")

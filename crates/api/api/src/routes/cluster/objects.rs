@@ -212,6 +212,9 @@ pub(super) fn node(node: &Node, facts: NodeFacts, root: &CertificateInfo) -> obj
     let plugin =
         |(kind, name): (&str, &str)| object::Plugin { r#type: kind.into(), name: name.into() };
     let networks = NetworkDriver::ALL.map(|driver| ("Network", driver.name()));
+    let installed = described.plugins.iter().map(|installed| {
+        (installed.kind.interface().trim_end_matches("Driver"), installed.name.as_str())
+    });
     object::Node {
         id: node.id.to_string(),
         version: ObjectVersion { index: node.meta.spec_version },
@@ -226,7 +229,7 @@ pub(super) fn node(node: &Node, facts: NodeFacts, root: &CertificateInfo) -> obj
             engine: object::Engine {
                 engine_version: described.engine_version.clone(),
                 labels: described.engine_labels.clone(),
-                plugins: networks.into_iter().map(plugin).collect(),
+                plugins: networks.into_iter().chain(installed).map(plugin).collect(),
             },
             tls_info,
             encryption: described.data_path.encryption.as_ref().map(object::keys_of),

@@ -135,7 +135,7 @@ fn network(view: &Snapshot, network: &Network) -> Json {
     json!({
         "ID": network.id.to_string(),
         "Name": network.spec.name,
-        "Driver": network.spec.driver.name(),
+        "Driver": network.spec.driver_name(),
         "Ingress": network.spec.ingress,
         "Encrypted": network.spec.is_encrypted(),
         "Subnets": network.subnets.iter().map(|subnet| subnet.net.to_string()).collect::<Json>(),

@@ -7,7 +7,7 @@ use types::{ErrorCode, Fault};
 
 /// Each field's path in the spec, the flag that sets it, and a description.
 const UNSUPPORTED: &[(&str, &str, &str)] = &[
-    ("TaskTemplate.PluginSpec", "PluginSpec", "plugins"),
+    ("TaskTemplate.PluginSpec", "PluginSpec", "services that install plugins"),
     (
         "TaskTemplate.NetworkAttachmentSpec",
         "NetworkAttachmentSpec",

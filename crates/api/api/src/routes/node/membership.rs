@@ -131,7 +131,9 @@ pub(crate) async fn stop_everything(node: Arc<Node>, _: ApiRequest) -> ApiResult
     let is_member = run_to_completion(async move {
         let containers = node.containers.halt_all().await;
         let tasks = node.membership.halt_tasks().await;
-        containers.and(tasks)
+        // Plugins stop last, because stopping the others needs them.
+        let plugins = node.plugins.halt().await;
+        containers.and(plugins).and(tasks)
     });
     Ok(docker_api::json(&json!({ "InCluster": is_member.await? })))
 }

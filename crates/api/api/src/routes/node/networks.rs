@@ -241,7 +241,7 @@ pub(crate) async fn create(server: ApiServer, mut request: ApiRequest) -> ApiRes
     let warning = wanted.normalize().join("; ");
     let spec = wanted.spec()?;
     let name = spec.name.clone();
-    let driver = spec.driver.name();
+    let driver = spec.driver_name().to_owned();
     let name_taken = node_network::name_taken(&name);
     let id = run_to_completion(async move {
         let created = node.attacher.create_network(spec).await;
@@ -249,7 +249,7 @@ pub(crate) async fn create(server: ApiServer, mut request: ApiRequest) -> ApiRes
     })
     .await?
     .to_string();
-    emit(&server, "create", &id, (&name, driver));
+    emit(&server, "create", &id, (&name, &driver));
     Ok(docker_api::created(&json!({ "Id": id, "Warning": warning })))
 }
 

@@ -12,7 +12,7 @@ use interfaces::runtime::{ContainerState, RegistryAuth};
 use membership::MembershipStatus;
 use node::Node;
 use serde_json::json;
-use types::{ErrorCode, Fault, NetworkDriver};
+use types::{ErrorCode, Fault, NetworkDriver, PluginKind};
 
 use super::images;
 use crate::routes::cluster::settings;
@@ -112,7 +112,8 @@ pub(crate) async fn info(node: Arc<Node>, _: ApiRequest) -> ApiResult {
     let paused = containers.iter().filter(|item| item.paused).count() as u64;
     let machine = &node.machine;
     let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-    let (swarm, warnings) = swarm(&node).await;
+    let (swarm, mut warnings) = swarm(&node).await;
+    warnings.extend(node.plugins.warnings());
     let labels = node.options.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
     let cdi_dirs = node.runtime.options().cdi_dirs.iter();
     Ok(docker_api::json(&Info {
@@ -124,12 +125,7 @@ pub(crate) async fn info(node: Arc<Node>, _: ApiRequest) -> ApiResult {
         images: images::count(&node).await,
         driver: "overlay2".into(),
         driver_status: vec![["Backing Filesystem".into(), "overlayfs".into()]],
-        plugins: Plugins {
-            volume: Vec::new(),
-            network: NetworkDriver::ALL.iter().map(|driver| driver.name().to_owned()).collect(),
-            authorization: None,
-            log: names(&["fluentd", "gelf", "journald", "json-file", "local", "none", "syslog"]),
-        },
+        plugins: drivers(&node),
         memory_limit: true,
         cpu_cfs_period: true,
         cpu_cfs_quota: true,
@@ -252,6 +248,18 @@ pub(crate) async fn auth(node: Arc<Node>, mut request: ApiRequest) -> ApiResult 
     Ok(docker_api::json(&json!({ "Status": "Login Succeeded", "IdentityToken": "" })))
 }
 
-pub(crate) async fn no_plugins(_: Arc<Node>, _: ApiRequest) -> ApiResult {
-    Ok(docker_api::json(&json!([])))
+/// Lists the built-in drivers, followed by the plugins that are ready.
+fn drivers(node: &Node) -> Plugins {
+    let available = node.runtime.options().plugins.available();
+    let with_plugins = |built_in: &[&str], kind: PluginKind| {
+        let plugins = available.iter().filter(|it| it.kind == kind).map(|it| it.name.as_str());
+        built_in.iter().copied().chain(plugins).map(str::to_owned).collect()
+    };
+    let log = ["fluentd", "gelf", "journald", "json-file", "local", "none", "syslog"];
+    Plugins {
+        volume: with_plugins(&["local"], PluginKind::Volume),
+        network: with_plugins(&NetworkDriver::ALL.map(NetworkDriver::name), PluginKind::Network),
+        authorization: None,
+        log: with_plugins(&log, PluginKind::Log),
+    }
 }

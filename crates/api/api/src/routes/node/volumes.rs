@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use types::last_copy::{self, Deletion, DeletionPermit};
 use types::{ErrorCode, Fault, Labels, VolumePolicy};
 
-use super::{fault, set_object_name};
+use super::{fault, run_to_completion, set_object_name};
 
 const FILTERS: &[&str] = &["dangling", "driver", "label", "name"];
 const PRUNE_FILTERS: &[&str] = &["all", "label", "label!"];
@@ -21,7 +21,7 @@ const PRUNE_FILTERS: &[&str] = &["all", "label", "label!"];
 pub(crate) fn to_api(node: &Node, volume: &Volume) -> Value {
     json!({
         "CreatedAt": Timestamp(volume.created_at_ms).to_string(),
-        "Driver": "local",
+        "Driver": volume.driver_name(),
         // Never Docker's `null`, which the `shoal` of earlier releases does not read.
         "Labels": volume.labels,
         "Mountpoint": node.runtime.volumes().path(&volume.name),
@@ -36,22 +36,41 @@ pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let dangling = filters.flag("dangling")?;
     let listed = |volume: &&Volume| {
         filters.any("name", |part| volume.name.contains(part))
-            && filters.exact("driver", "local")
+            && filters.any("driver", |driver| types::is_same_plugin(driver, volume.driver_name()))
             && filters.labels("label", &volume.labels)
             && dangling.is_none_or(|wanted| wanted != node.runtime.is_volume_used(&volume.name))
     };
-    let all = node.runtime.volumes().list().map_err(|error| fault(&error))?;
+    let (mut all, warnings) = node.runtime.plugin_volumes().list().await;
+    // Where both have a volume of one name, this node's record decides what the name means.
+    all.splice(..0, node.runtime.volumes().list().map_err(|error| fault(&error))?);
+    all.sort_by(|first, second| first.name.cmp(&second.name));
+    all.dedup_by(|later, first| later.name == first.name);
     let volumes: Vec<Value> = all.iter().filter(listed).map(|item| to_api(&node, item)).collect();
-    Ok(docker_api::json(&json!({ "Volumes": volumes, "Warnings": null })))
+    let warnings = Some(warnings).filter(|warnings| !warnings.is_empty());
+    Ok(docker_api::json(&json!({ "Volumes": volumes, "Warnings": warnings })))
 }
 
-fn find(node: &Node, name: &str) -> Result<Volume, Fault> {
+/// Finds a volume that this node has a record of, or that one of its plugins has.
+async fn find(node: &Node, name: &str) -> Result<Volume, Fault> {
     let missing = || Fault::new(ErrorCode::NotFound, format!("get {name}: no such volume"));
-    node.runtime.volumes().find(name).map_err(|error| fault(&error))?.ok_or_else(missing)
+    match node.runtime.volumes().find(name).map_err(|error| fault(&error))? {
+        Some(volume) => Ok(volume),
+        None => node.runtime.plugin_volumes().search(name).await.ok_or_else(missing),
+    }
 }
 
 pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
-    Ok(docker_api::json(&to_api(&node, &find(&node, &request.parameter)?)))
+    let volume = find(&node, &request.parameter).await?;
+    let mut shown = to_api(&node, &volume);
+    if volume.is_from_plugin()
+        && let Some((scope, status)) = node.runtime.plugin_volumes().describe(&volume).await
+    {
+        shown["Scope"] = scope.into();
+        if !status.is_empty() {
+            shown["Status"] = status.into();
+        }
+    }
+    Ok(docker_api::json(&shown))
 }
 
 #[derive(Default, Deserialize)]
@@ -75,15 +94,15 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResul
                 .into(),
         ));
     }
-    if !matches!(wanted.driver.as_str(), "" | "local") {
-        let message = format!("volume driver `{}`: plugins are not supported", wanted.driver);
-        return Err(Fault::new(ErrorCode::NotFound, message)
-            .hint("the local driver can also mount nfs, cifs and tmpfs"));
+    if let Some(plugin) = types::volume_plugin(&wanted.driver) {
+        types::validate_plugin_name("--driver", plugin)?;
     }
     check_policy(&node, &wanted)?;
-    let volume = Volume { options: wanted.driver_opts, labels: wanted.labels, ..Volume::default() };
-    let created = node.runtime.volumes().create(&wanted.name, volume).await;
-    let created = created.map_err(|error| fault(&error))?;
+    let VolumeRequest { name, driver, driver_opts: options, labels, .. } = wanted;
+    let volume = Volume { driver, options, labels, ..Volume::default() };
+    let runtime = node.runtime.clone();
+    let created =
+        run_to_completion(async move { runtime.create_volume(&name, volume).await }).await?;
     set_object_name(&request, &created.name);
     Ok(docker_api::created(&to_api(&node, &created)))
 }
@@ -92,8 +111,12 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResul
 fn check_policy(node: &Node, wanted: &VolumeRequest) -> Result<(), Fault> {
     let policy = VolumePolicy::parse(&wanted.labels)?;
     let Some(label) = policy.protection() else { return Ok(()) };
-    let known = find(node, &wanted.name).ok().map(|known| VolumePolicy::parse(&known.labels).ok());
+    let known = node.runtime.volumes().find(&wanted.name).ok().flatten();
+    let known = known.map(|known| VolumePolicy::parse(&known.labels).ok());
     let problem = match known {
+        _ if types::volume_plugin(&wanted.driver).is_some() => {
+            "not supported for the volume of a plugin, which stores it itself"
+        }
         _ if node.status.info_now().is_some_and(|facts| !facts.member) => {
             "volume replication and backups need a swarm: run `shoal swarm init` first"
         }
@@ -113,9 +136,11 @@ fn check_policy(node: &Node, wanted: &VolumeRequest) -> Result<(), Fault> {
 pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let name = &request.parameter;
     let force = request.query.flag("force");
-    if let Err(missing) = find(&node, name) {
-        return if force { Ok(docker_api::no_content()) } else { Err(missing) };
-    }
+    let volume = match find(&node, name).await {
+        Ok(volume) => volume,
+        Err(_) if force => return Ok(docker_api::no_content()),
+        Err(missing) => return Err(missing),
+    };
     if let Some(container) = node.runtime.user_of_volume(name) {
         let message = format!(
             "remove {name}: volume is in use - [{}]",
@@ -123,11 +148,14 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         );
         return Err(Fault::new(ErrorCode::Conflict, message));
     }
-    node.runtime
-        .volumes()
-        .remove(name, DeletionPermit::named_by_user())
-        .await
-        .map_err(|error| fault(&error))?;
+    let permit = DeletionPermit::named_by_user();
+    run_to_completion(async move {
+        match volume.is_from_plugin() {
+            true => node.runtime.plugin_volumes().remove(&volume, force, permit).await,
+            false => node.runtime.remove_volume(&volume.name, permit).await,
+        }
+    })
+    .await?;
     Ok(docker_api::no_content())
 }
 
@@ -148,7 +176,9 @@ pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> ApiResult {
             node.volumes.is_volume_followed(&volume.name) || is_unknown && volume.mark.is_some();
         let deletion = Deletion::Prune { is_followed, is_retained: volume.kept.is_some() };
         let Ok(permit) = last_copy::check(deletion) else { continue };
+        // A plugin's volume may be in use on other hosts.
         let wanted = (all || volume.anonymous)
+            && !volume.is_from_plugin()
             && filters.labels("label", &volume.labels)
             && (filters.values("label!").is_empty() || !filters.labels("label!", &volume.labels));
         if wanted && !node.runtime.is_volume_used(&volume.name) {

@@ -20,7 +20,7 @@ use safefs::{Mounts, Root, Walk};
 use tar::{Archive, Builder, Entry, EntryType, Header};
 
 /// Writes an archive of `from`, in which it has the name `top`.
-pub(super) fn pack(from: &Path, top: &Path, out: &mut dyn Write) -> io::Result<()> {
+pub(crate) fn pack(from: &Path, top: &Path, out: &mut dyn Write) -> io::Result<()> {
     let mut archive = Builder::new(out);
     let first = safefs::open(from)?;
     if append(&mut archive, first.try_clone()?, top)? {

@@ -135,7 +135,7 @@ pub(crate) async fn digest(daemon: &mut Daemon, image: &str) -> Result<String, C
 }
 
 /// Sends a request with the user's login for the registry of `image`.
-pub(super) async fn send_with_login(
+pub(crate) async fn send_with_login(
     daemon: &mut Daemon,
     method: Method,
     path: &str,

@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use types::{IpamPool, NetworkDriver, NetworkSpec};
+use types::{IpamPool, NetworkDriver, NetworkPlugins, NetworkSpec};
 
 use super::NetworkScope;
 use crate::commands::network::Create;
@@ -11,10 +11,7 @@ use crate::error::CliError;
 use crate::flags::values::labels;
 
 pub(super) fn from_args(args: &Create) -> Result<(NetworkSpec, NetworkScope), CliError> {
-    let driver = NetworkDriver::from_name(&args.driver).ok_or_else(|| {
-        CliError::usage("--driver", format!("could not find plugin {}", args.driver))
-            .hint("available drivers: overlay, bridge, macvlan, ipvlan")
-    })?;
+    let driver = NetworkDriver::from_name(&args.driver).unwrap_or(NetworkDriver::Plugin);
     let side = match args.scope.as_deref() {
         None if driver == NetworkDriver::Overlay || args.ingress => NetworkScope::Cluster,
         None | Some("local") => NetworkScope::Node,
@@ -24,9 +21,12 @@ pub(super) fn from_args(args: &Create) -> Result<(NetworkSpec, NetworkScope), Cl
             return Err(CliError::usage("--scope", message));
         }
     };
+    let mut plugins = NetworkPlugins::default();
+    if driver == NetworkDriver::Plugin {
+        plugins.driver.clone_from(&args.driver);
+    }
     if args.ipam_driver != "default" {
-        let message = format!("unknown driver {}: only default is supported", args.ipam_driver);
-        return Err(CliError::usage("--ipam-driver", message));
+        plugins.ipam.clone_from(&args.ipam_driver);
     }
     let spec = NetworkSpec {
         name: args.name.clone(),
@@ -41,6 +41,7 @@ pub(super) fn from_args(args: &Create) -> Result<(NetworkSpec, NetworkScope), Cl
         options: args.opt.iter().cloned().collect(),
         config_only: args.config_only,
         config_from: args.config_from.clone().unwrap_or_default(),
+        plugins,
     };
     Ok((spec, side))
 }

@@ -176,12 +176,14 @@ impl ContainerView {
 
     pub(super) async fn mounts(&self, node: &Node) -> Vec<Value> {
         if let Some(settings) = &self.settings {
-            let shown = |point: &MountPoint| mount(&mount_facts(node, point), &point.mode);
+            let shown = |point: &MountPoint| mount(node, &mount_facts(node, point), &point.mode);
             return settings.mounts.iter().map(shown).collect();
         }
         // A container that is gone meanwhile has none.
         let all = node.runtime.mounts(&self.facts.id).await.unwrap_or_default();
-        all.iter().map(|item| mount(item, if item.kind == "volume" { "z" } else { "" })).collect()
+        all.iter()
+            .map(|item| mount(node, item, if item.kind == "volume" { "z" } else { "" }))
+            .collect()
     }
 
     /// Adds the bytes of its own layer, and those with its image.
@@ -246,14 +248,16 @@ fn mount_facts(node: &Node, MountPoint { mount, .. }: &MountPoint) -> MountInfo 
     }
 }
 
-fn mount(mount: &MountInfo, mode: &str) -> Value {
+fn mount(node: &Node, mount: &MountInfo, mode: &str) -> Value {
     let is_volume = mount.kind == "volume";
+    let volume = is_volume
+        .then(|| node.runtime.volumes().find(&mount.name).ok().flatten().unwrap_or_default());
     let mut shown = json!({
         "Type": mount.kind,
         "Name": (!mount.name.is_empty()).then_some(&mount.name),
         "Source": mount.source,
         "Destination": mount.target,
-        "Driver": is_volume.then_some("local"),
+        "Driver": volume.as_ref().map(runtime::Volume::driver_name),
         "Mode": mode,
         "RW": mount.writable,
         "Propagation": if is_volume { "" } else { &mount.propagation },

@@ -1,0 +1,53 @@
+//! Has netd reserve the published ports, so that no process of the host can take them.
+
+use std::net::{Ipv4Addr, Ipv6Addr};
+
+use base::chain;
+use types::{PortBinding, PortProtocol};
+
+use crate::{NodeNetwork, RETRY_PERIOD};
+
+impl NodeNetwork {
+    /// Reserves the published ports. Returns those that other processes hold, or `None` on failure.
+    pub(crate) async fn reserve(&self) -> Option<Vec<PortBinding>> {
+        let _reserving = self.reserving.lock().await;
+        let all = self.path.reservations().borrow().clone();
+        // For a port on both loopback addresses, the forwarder's socket reserves it on ::1.
+        let (carried, wanted): (Vec<PortBinding>, Vec<PortBinding>) =
+            all.iter().partition(|item| {
+                item.address == Some(Ipv6Addr::LOCALHOST.into())
+                    && all.contains(&PortBinding {
+                        address: Some(Ipv4Addr::LOCALHOST.into()),
+                        ..**item
+                    })
+            });
+        let missing = match self.netd.reserve(&wanted).await {
+            Ok(missing) => missing,
+            Err(error) => {
+                tracing::warn!(error = %chain(&error), "cannot reserve the published ports");
+                tokio::time::sleep(RETRY_PERIOD).await;
+                return None;
+            }
+        };
+        let held = |binding: &&PortBinding| !missing.contains(binding);
+        let loopback: Vec<(PortProtocol, u16)> = wanted
+            .iter()
+            .filter(held)
+            .filter(|binding| binding.address.is_none())
+            .chain(&carried)
+            .filter(|binding| binding.protocol != PortProtocol::Sctp)
+            .map(|binding| (binding.protocol, binding.port))
+            .collect();
+        if let Err(error) = self.netd.forward_loopback6(&loopback).await {
+            tracing::warn!(error = %chain(&error), "published ports are not reachable on ::1");
+        }
+        if let Err(error) = self.path.set_unavailable(missing.iter().copied().collect()).await {
+            tracing::warn!(
+                error = %chain(&error),
+                "cannot exclude ports that other processes use from publishing"
+            );
+            return None;
+        }
+        Some(missing)
+    }
+}
