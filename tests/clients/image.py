@@ -4,6 +4,7 @@
   image.py push URL                   the stand-ins for the public images that the tests pull
 """
 
+import gzip
 import hashlib
 import io
 import json
@@ -23,6 +24,12 @@ GROUP = b"root:x:0:\nuser:x:1000:\nnogroup:x:65534:\n"
 PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 CREATED, CREATED_S = "2023-11-14T22:13:20Z", 1700000000
 OCI = "application/vnd.oci.image."
+DOCKER = "application/vnd.docker."
+LISTEN = """
+import signal, socketserver, sys
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+socketserver.UnixStreamServer("/run/docker/plugins/sshfs.sock", socketserver.BaseRequestHandler).serve_forever()
+"""
 
 HELLO = b"#!/bin/sh\necho\necho 'Hello from Docker!'\necho 'This image stands in for hello-world.'\n"
 UHTTPD = {
@@ -114,17 +121,46 @@ def send(method, url, data, kind="application/octet-stream"):
         return answer.headers
 
 
+def plugin():
+    """Returns layer, configuration and manifest of a plugin that only opens its socket."""
+    data = io.BytesIO()
+    with tarfile.open(fileobj=data, mode="w") as archive:
+        for name in ("lib", "lib64"):
+            add(archive, name, mode=0o777, kind=tarfile.SYMTYPE, link="usr/" + name)
+    content = gzip.compress(data.getvalue())
+    config = json.dumps({
+        "Interface": {"Socket": "sshfs.sock", "Types": ["docker.volumedriver/1.0"]},
+        "Entrypoint": ["/usr/bin/python3", "-c", LISTEN],
+        "Env": [{"Name": "DEBUG", "Settable": ["value"], "Value": "0"}],
+        "Mounts": [{"Source": "/usr", "Destination": "/usr", "Type": "bind", "Options": ["ro"]}],
+        "Network": {"Type": "host"},
+        "rootfs": {"type": "layers", "diff_ids": [digest(data.getvalue())]},
+    }).encode()
+    manifest = json.dumps({
+        "schemaVersion": 2,
+        "mediaType": DOCKER + "distribution.manifest.v2+json",
+        "config": {**descriptor("", config), "mediaType": DOCKER + "plugin.v1+json"},
+        "layers": [{**descriptor("", content), "mediaType": DOCKER + "image.rootfs.diff.tar.gzip"}],
+    }).encode()
+    return content, config, manifest
+
+
+def upload(registry, name, content, config, manifest):
+    repository, tag = name.split(":")
+    base = f"{registry}/v2/{repository}"
+    for blob in (content, config):
+        place = urllib.parse.urljoin(registry, send("POST", base + "/blobs/uploads/", b"")["Location"])
+        send("PUT", f"{place}&digest={digest(blob)}", blob)
+    send("PUT", f"{base}/manifests/{tag}", manifest, json.loads(manifest)["mediaType"])
+
+
 def push(registry):
     for names, settings, files in STAND_INS:
-        content, config, manifest = image(settings, files)
+        documents = image(settings, files)
         # A mirror is asked for the long name.
         for name in names + ["library/" + name for name in names if "/" not in name]:
-            repository, tag = name.split(":")
-            base = f"{registry}/v2/{repository}"
-            for blob in (content, config):
-                place = urllib.parse.urljoin(registry, send("POST", base + "/blobs/uploads/", b"")["Location"])
-                send("PUT", f"{place}&digest={digest(blob)}", blob)
-            send("PUT", f"{base}/manifests/{tag}", manifest, OCI + "manifest.v1+json")
+            upload(registry, name, *documents)
+    upload(registry, "vieux/sshfs:latest", *plugin())
 
 
 {"save": save, "push": push}[sys.argv[1]](*sys.argv[2:])

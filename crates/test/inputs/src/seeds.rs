@@ -111,7 +111,9 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
         ]),
         "schedule" => texts(&["*/5 1-3,7 * jan mon-fri\nEurope/Berlin", "@daily", "0 2 29 2 ?"]),
         "cdi_file" => texts(&CDI_FILES),
-        "join_token" => texts(&["SWMTKN-1-\
+        "plugin_config" => texts(&[PLUGIN_CONFIG]),
+"plugin_documents" => texts(&PLUGIN_DOCUMENTS),
+"join_token" => texts(&["SWMTKN-1-\
             3pu6hszjas19xyp7ghgosyx9k8atbfcr8p2is99znpy26u2lkl-1awxwuwd3z9j1z3puu7rcgdbx"]),
         "network_check" => vec![network_check()],
         "tunnel_split" => vec![super_packet(&[]), super_packet(&VXLAN), vec![0; 60]],
@@ -480,4 +482,17 @@ const COMPOSE_FILE: &str = "export A='1'\nB=\"$A\\n\" # b\0services:
 const IMAGE_CHANGES: [&str; 2] = [
     "ENV A=1 B=\"${A:-x} y\"\nCMD [\"a\"]\nEXPOSE 80-81/udp\nWORKDIR $A",
     "HEALTHCHECK --interval=5s CMD true\nLABEL a='b'\nVOLUME /a",
+];
+
+const PLUGIN_CONFIG: &str = r#"{"interface": {"types": ["docker.volumedriver/1.0"], "socket": "a"},
+"entrypoint": ["/a"], "propagatedMount": "/mnt", "network": {"type": "host"}, "pidhost": true,
+"linux": {"capabilities": ["CAP_SYS_ADMIN"], "devices": [{"path": "/dev/fuse"}]},
+"mounts": [{"name": "m", "source": "/a", "destination": "/b", "settable": ["source"]}],
+"env": [{"name": "A", "value": "1", "settable": ["value"]}], "args": {"name": "args"}}"#;
+
+const PLUGIN_DOCUMENTS: [&str; 4] = [
+    "unix:///run/plugin.sock\n",
+    "tcp://[::1]:8080/",
+    r#"{"Addr": "https://host:1", "TLSConfig": {"CAFile": "/a", "CertFile": "", "KeyFile": ""}}"#,
+    r#"{"Err": "", "Implements": ["VolumeDriver"], "Error": "no"}"#,
 ];

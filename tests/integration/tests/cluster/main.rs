@@ -46,6 +46,7 @@ mod network_security;
 mod networks;
 mod node_commands;
 mod page;
+mod plugins;
 mod power_loss;
 mod push;
 mod registry;

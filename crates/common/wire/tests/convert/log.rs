@@ -95,7 +95,8 @@ fn network_changes(service: types::ServiceId, task: TaskId) -> Vec<Change> {
             expect: Some(base::Timestamp(4)),
             backup: Some(Box::new(cluster_backup())),
         },
-        Change::SettleNode {
+        set_cluster_plugin(),
+Change::SettleNode {
             id: types::NodeId::MAX,
             in_use: vec![types::Attachment {
                 network: types::NetworkId::MAX,
@@ -425,4 +426,19 @@ pub(super) fn cluster_backup() -> types::ClusterBackup {
         done: Some(base::Timestamp(8)),
         file: "swarm.shoal".into(),
     }
+}
+
+pub(crate) fn set_cluster_plugin() -> Change {
+    let secret = |text: &str| types::RedactedString(text.into());
+    let privilege = types::PluginPrivilege { name: "device".into(), description: "host device to access".into(), value: vec!["/dev/fuse".into()] };
+    let plugin = types::ClusterPlugin {
+        name: "rclone:latest".into(),
+        reference: format!("docker.io/rclone/plugin:1@sha256:{}", "a".repeat(64)),
+        revision: "first".into(),
+        privileges: vec![privilege],
+        settings: vec![secret("args=-v")],
+        constraints: vec!["node.role==worker".into()],
+        login: secret("e30="),
+    };
+    Change::SetClusterPlugin { name: plugin.name.clone(), expect: String::new(), plugin: Some(Box::new(plugin)) }
 }

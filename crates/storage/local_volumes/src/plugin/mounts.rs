@@ -281,7 +281,10 @@ impl PluginVolumes {
                 Ok(false) if *left.get() > 1 => *left.get_mut() -= 1,
                 // Another unmount has failed meanwhile.
                 Ok(_) if Some(*left.get()) != before => {}
-                Ok(_) => { left.remove(); return; }
+                Ok(_) => {
+                    left.remove();
+                    return;
+                }
             }
         }
     }

@@ -1,0 +1,10 @@
+//! Tests plugins of every kind against a strict mock, and against the real rclone.
+
+mod cluster;
+mod crashes;
+mod logs;
+mod managed;
+mod mock;
+mod networks;
+mod rclone;
+mod volumes;
