@@ -66,6 +66,13 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("shoal secret create", &["shoal secret create db_password password.txt"]),
     ("shoal secret update", &["shoal secret update db_password new-password.txt"]),
     ("shoal config create", &["shoal config create nginx_conf nginx.conf"]),
+    (
+        "shoal plugin install",
+        &[
+            "shoal plugin install --alias loki grafana/loki-docker-driver",
+            "shoal plugin install --cluster --grant-all-permissions vieux/sshfs DEBUG=1",
+        ],
+    ),
     ("shoal volume create", &["shoal volume create --label shoal.copies=1 data"]),
     ("shoal volume ls", &["shoal volume ls --cluster"]),
     ("shoal volume move", &["shoal volume move data node2"]),

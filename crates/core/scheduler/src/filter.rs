@@ -1,5 +1,5 @@
-//! Filters nodes by readiness, constraints, platform, devices and plugins, and explains why nodes were
-//! rejected.
+//! Filters nodes by readiness, constraints, platform, devices and plugins, and explains why nodes
+//! were rejected.
 //!
 //! These filters don't depend on placements, so their result is cached per distinct list. A node is
 //! counted under the first filter that it fails.

@@ -307,6 +307,8 @@ fn on_network(
 
 #[cfg(test)]
 mod tests {
+    use types::NetworkDriver;
+
     use super::*;
 
     fn local(number: u128, name: &str) -> KnownNetwork {

@@ -112,8 +112,8 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
         "schedule" => texts(&["*/5 1-3,7 * jan mon-fri\nEurope/Berlin", "@daily", "0 2 29 2 ?"]),
         "cdi_file" => texts(&CDI_FILES),
         "plugin_config" => texts(&[PLUGIN_CONFIG]),
-"plugin_documents" => texts(&PLUGIN_DOCUMENTS),
-"join_token" => texts(&["SWMTKN-1-\
+        "plugin_documents" => texts(&PLUGIN_DOCUMENTS),
+        "join_token" => texts(&["SWMTKN-1-\
             3pu6hszjas19xyp7ghgosyx9k8atbfcr8p2is99znpy26u2lkl-1awxwuwd3z9j1z3puu7rcgdbx"]),
         "network_check" => vec![network_check()],
         "tunnel_split" => vec![super_packet(&[]), super_packet(&VXLAN), vec![0; 60]],

@@ -21,7 +21,7 @@ pub struct Target {
     pub run: fn(&[u8]),
 }
 
-pub const TARGETS: [Target; 34] = [
+pub const TARGETS: [Target; 36] = [
     Target { name: "api_body", run: api_body },
     Target { name: "dockerfile", run: dockerfile },
     Target { name: "compose_file", run: compose_file },
@@ -53,8 +53,8 @@ pub const TARGETS: [Target; 34] = [
     Target { name: "schedule", run: schedule },
     Target { name: "cdi_file", run: runtime::fuzzing::cdi_file },
     Target { name: "plugin_config", run: managed_plugins::fuzzing::plugin_config },
-Target { name: "plugin_documents", run: plugin_client::fuzzing::documents },
-Target { name: "join_token", run: join_token },
+    Target { name: "plugin_documents", run: plugin_client::fuzzing::documents },
+    Target { name: "join_token", run: join_token },
     Target { name: "network_check", run: network_check },
     Target { name: "tunnel_split", run: tunnel_split },
     Target { name: "tunnel_join", run: tunnel_join },

@@ -96,7 +96,7 @@ fn network_changes(service: types::ServiceId, task: TaskId) -> Vec<Change> {
             backup: Some(Box::new(cluster_backup())),
         },
         set_cluster_plugin(),
-Change::SettleNode {
+        Change::SettleNode {
             id: types::NodeId::MAX,
             in_use: vec![types::Attachment {
                 network: types::NetworkId::MAX,
@@ -430,7 +430,11 @@ pub(super) fn cluster_backup() -> types::ClusterBackup {
 
 pub(crate) fn set_cluster_plugin() -> Change {
     let secret = |text: &str| types::RedactedString(text.into());
-    let privilege = types::PluginPrivilege { name: "device".into(), description: "host device to access".into(), value: vec!["/dev/fuse".into()] };
+    let privilege = types::PluginPrivilege {
+        name: "device".into(),
+        description: "host device to access".into(),
+        value: vec!["/dev/fuse".into()],
+    };
     let plugin = types::ClusterPlugin {
         name: "rclone:latest".into(),
         reference: format!("docker.io/rclone/plugin:1@sha256:{}", "a".repeat(64)),
@@ -440,5 +444,9 @@ pub(crate) fn set_cluster_plugin() -> Change {
         constraints: vec!["node.role==worker".into()],
         login: secret("e30="),
     };
-    Change::SetClusterPlugin { name: plugin.name.clone(), expect: String::new(), plugin: Some(Box::new(plugin)) }
+    Change::SetClusterPlugin {
+        name: plugin.name.clone(),
+        expect: String::new(),
+        plugin: Some(Box::new(plugin)),
+    }
 }

@@ -32,6 +32,7 @@ fn a_node_round_trips() {
             trust: "t".into(),
             format_level: 3,
             volumes: Some(vec!["data".into()]),
+            plugins: vec![types::PluginRef { kind: types::PluginKind::Ipam, name: "a/b:1".into() }],
             ..NodeDescription::default()
         },
         status: NodeStatus {

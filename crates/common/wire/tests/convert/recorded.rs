@@ -105,7 +105,7 @@ fn state() -> Snapshot {
     let backup = Some(Box::new(log::cluster_backup()));
     apply(&mut view, ChangeAuthor::Api, Change::SetClusterBackup { expect: None, backup });
     apply(&mut view, ChangeAuthor::Api, log::set_cluster_plugin());
-let [add, queue, ..] = log::alert_changes();
+    let [add, queue, ..] = log::alert_changes();
     apply(&mut view, ChangeAuthor::Api, Change::Alert(add));
     apply(&mut view, ChangeAuthor::Cluster, Change::Alert(queue));
     replace_secret(&mut view);

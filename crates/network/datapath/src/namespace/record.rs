@@ -268,6 +268,14 @@ mod tests {
             let mut container = LocalContainer { standalone: true, ..LocalContainer::default() };
             for number in 0..ids.random_below(4) {
                 let pair = (ids.generate().to_string(), ids.generate().to_string());
+                let plugin = netplan::PluginLink {
+                    host_name: ids.generate().to_string(),
+                    addresses: vec!["10.1.0.2/24".parse().unwrap(); ids.random_below(3) as usize],
+                    routes: vec![
+                        ("0.0.0.0/0".parse().unwrap(), Some([10, 1, 0, 1].into())),
+                        ("fd00::/64".parse().unwrap(), None),
+                    ],
+                };
                 let options = LinkOptions {
                     network_name: format!("my {}", ids.generate()),
                     has_ports: ids.random_below(2) == 0,
@@ -275,6 +283,7 @@ mod tests {
                     link_local: vec![[169, 254, 0, 1].into(); ids.random_below(3) as usize],
                     peer_aliases: vec![pair.clone(); ids.random_below(3) as usize],
                     sysctls: vec![pair; ids.random_below(3) as usize],
+                    plugin: (ids.random_below(2) == 0).then(|| Box::new(plugin)),
                 };
                 let interface = format!("eth{number}");
                 container.links.push(LocalLink { interface, options, ..LocalLink::default() });

@@ -37,13 +37,19 @@ fn tasks_wait_for_a_node_with_their_plugins_and_release_them_when_they_stop() {
     let mock = SocketPlugin::mock(lab.host(2));
     let tasks = manager.wait_for_running("shop_app", 2, LONG).unwrap();
     assert!(tasks.iter().all(|task| task.node == lab.host(2).name()));
-    assert_eq!(["volumes", "mounts", "streams", "networks", "joins"].map(|it| mock.count(it)), [1, 1, 2, 1, 2]);
+    assert_eq!(
+        ["volumes", "mounts", "streams", "networks", "joins"].map(|it| mock.count(it)),
+        [1, 1, 2, 1, 2]
+    );
     assert_eq!(mock.state()["requests"]["Create"]["Opts"]["size"], "1g");
     let name = tasks[1].name.as_str();
-assert_eq!(lab.host(2).resolve(&tasks[0].id, "A", name).unwrap().len(), 1, "{name}");
+    assert_eq!(lab.host(2).resolve(&tasks[0].id, "A", name).unwrap().len(), 1, "{name}");
     assert_has(&manager.run(&format!("node inspect {}", lab.host(2).name())).unwrap(), "\"mock\"");
     let mount = "--mount source=db,target=/db,volume-driver=mock,volume-label=shoal.copies=2";
-    assert_has(&failure(manager, &format!("service create {mount} {IMAGE}")), "a plugin stores its own volumes");
+    assert_has(
+        &failure(manager, &format!("service create {mount} {IMAGE}")),
+        "a plugin stores its own volumes",
+    );
 
     // A finished task keeps its container, but not its volume or its address.
     manager.run("service update --force --detach --replicas 0 shop_app").unwrap();
@@ -80,7 +86,8 @@ fn a_cluster_plugin_reaches_matching_nodes_and_never_restarts_under_a_user() {
     late.run(&format!("run -d --name user --volume-driver mock -v data:/data {IMAGE}")).unwrap();
     let error = failure(manager, &format!("plugin upgrade {options} mock {REMOTE}:2"));
     assert_has(&error, &format!("{}: cannot restart it yet", late.name()));
-    let version = |host: &integration::Host| host.run("plugin ls --format {{.Description}}").unwrap();
+    let version =
+        |host: &integration::Host| host.run("plugin ls --format {{.Description}}").unwrap();
     assert_eq!([version(manager), version(late)], ["version 2\n", "version 1\n"]);
     late.run("rm --force user").unwrap();
     wait_until("the upgrade", LONG, || Ok(states()? == "ready\nready\n")).unwrap();
@@ -91,5 +98,6 @@ fn a_cluster_plugin_reaches_matching_nodes_and_never_restarts_under_a_user() {
     wait_until("the removal", SHORT, || Ok(version(manager).is_empty())).unwrap();
     assert_has(&failure(manager, "plugin rm --cluster mock"), "in use by volume data");
     late.run("volume rm data").unwrap();
-    wait_until("the removal", SHORT, || Ok(states()?.is_empty() && version(late).is_empty())).unwrap();
+    wait_until("the removal", SHORT, || Ok(states()?.is_empty() && version(late).is_empty()))
+        .unwrap();
 }

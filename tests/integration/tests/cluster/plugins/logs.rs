@@ -9,7 +9,8 @@ use super::mock::{SocketPlugin, assert_has, failure, is_full_run};
 use crate::docker_habits::{BUSYBOX, workstation};
 
 fn lines_of(mock: &SocketPlugin, container: &str) -> Vec<String> {
-    serde_json::from_value(mock.state()["lines"][format!("/{container}")].take()).unwrap_or_default()
+    serde_json::from_value(mock.state()["lines"][format!("/{container}")].take())
+        .unwrap_or_default()
 }
 
 #[test]
@@ -17,13 +18,18 @@ fn a_log_plugin_that_stalls_or_dies_blocks_nothing_and_loses_nothing() {
     let lab = workstation();
     let host = lab.host(1);
     let mock = SocketPlugin::mock(host);
-    let run = |options: &str, count: usize| format!("run {options} --log-driver mock {BUSYBOX} {IMAGE} seq {count}");
+    let run = |options: &str, count: usize| {
+        format!("run {options} --log-driver mock {BUSYBOX} {IMAGE} seq {count}")
+    };
     assert_has(&failure(host, &run("--log-opt bad=1", 1)), "unknown option bad");
 
     mock.configure(json!({ "pause_logs": true }));
     host.run(&run("--name kept --label team=a --log-opt url=x", 20_000)).unwrap();
     let info = mock.state()["requests"]["StartLogging"]["Info"].take();
-    assert_eq!((&info["Config"]["url"], &info["ContainerLabels"]["team"]), (&json!("x"), &json!("a")));
+    assert_eq!(
+        (&info["Config"]["url"], &info["ContainerLabels"]["team"]),
+        (&json!("x"), &json!("a"))
+    );
     assert_eq!(host.run("logs --tail 1 kept").unwrap(), "20000\n");
     host.run(&run("--name removed --rm", 20_000)).unwrap();
     if is_full_run() {
@@ -40,5 +46,6 @@ fn a_log_plugin_that_stalls_or_dies_blocks_nothing_and_loses_nothing() {
     drop(mock);
     host.run(&run("--name late", 3)).unwrap();
     let mock = SocketPlugin::mock(host);
-    wait_until("the lines of the outage", SHORT, || Ok(lines_of(&mock, "late") == all[..3])).unwrap();
+    wait_until("the lines of the outage", SHORT, || Ok(lines_of(&mock, "late") == all[..3]))
+        .unwrap();
 }

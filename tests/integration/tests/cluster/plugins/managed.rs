@@ -25,10 +25,13 @@ fn a_managed_plugin_is_installed_used_upgraded_and_removed() {
     let lab = workstation();
     let host = lab.host(1);
     let _registry = Registry::serve(&lab, None).unwrap();
-    let docker = |line: &str| host.docker(lab.folder(), &line.split(' ').collect::<Vec<_>>()).unwrap();
+    let docker =
+        |line: &str| host.docker(lab.folder(), &line.split(' ').collect::<Vec<_>>()).unwrap();
     publish(host, "1");
     let dir = write_plugin(&lab.folder().join("second"), managed_mock("version 2"));
-    for command in [format!("create {REMOTE}:2 {dir}"), format!("push {REMOTE}:2"), format!("rm {REMOTE}:2")] {
+    for command in
+        [format!("create {REMOTE}:2 {dir}"), format!("push {REMOTE}:2"), format!("rm {REMOTE}:2")]
+    {
         docker(&format!("plugin {command}")).ok().unwrap();
     }
 
@@ -60,7 +63,8 @@ fn a_managed_plugin_is_installed_used_upgraded_and_removed() {
     host.run("system stop").unwrap();
     host.stop().unwrap();
     host.start().unwrap();
-    wait_until("the plugin", SHORT, || Ok(host.run("info")?.contains("local mock:latest"))).unwrap();
+    wait_until("the plugin", SHORT, || Ok(host.run("info")?.contains("local mock:latest")))
+        .unwrap();
     host.run("plugin disable --force mock").unwrap();
     host.run(&format!("plugin upgrade --grant-all-permissions mock {REMOTE}:2")).unwrap();
     host.run("plugin enable mock").unwrap();
@@ -78,8 +82,14 @@ fn a_managed_plugin_is_installed_used_upgraded_and_removed() {
 
     let config = json!({ "interface": { "types": ["docker.authz/1.0"], "socket": "a.sock" } });
     let dir = write_plugin(&lab.folder().join("authz"), config);
-    assert_has(&failure(host, &format!("plugin create guard {dir}")), "authorization plugins are not supported");
+    assert_has(
+        &failure(host, &format!("plugin create guard {dir}")),
+        "authorization plugins are not supported",
+    );
     host.run(&format!("tag {IMAGE} {REMOTE}:image")).unwrap();
     host.run(&format!("push {REMOTE}:image")).unwrap();
-    assert_has(&failure(host, &format!("plugin install {REMOTE}:image")), "is an image, not a plugin");
+    assert_has(
+        &failure(host, &format!("plugin install {REMOTE}:image")),
+        "is an image, not a plugin",
+    );
 }

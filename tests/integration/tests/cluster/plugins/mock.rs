@@ -33,17 +33,21 @@ impl SocketPlugin {
         fs::create_dir_all(&dir).unwrap();
         let socket = dir.join(format!("{name}.sock"));
         let mut command = Command::new("nsenter");
-        command.arg(format!("--net={}", host.netns().display())).args(words(socket.to_str().unwrap()));
+        command
+            .arg(format!("--net={}", host.netns().display()))
+            .args(words(socket.to_str().unwrap()));
         let process = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
         let plugin = Self { process, socket };
-        wait_until("the plugin", SHORT, || Ok(UnixStream::connect(&plugin.socket).is_ok())).unwrap();
+        wait_until("the plugin", SHORT, || Ok(UnixStream::connect(&plugin.socket).is_ok()))
+            .unwrap();
         plugin
     }
 
     pub(super) fn call(&self, method: &str, request: &Value) -> Value {
         let body = request.to_string();
         let mut stream = UnixStream::connect(&self.socket).unwrap();
-        write!(stream, "POST /{method} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
+        write!(stream, "POST /{method} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len())
+            .unwrap();
         let mut response = String::new();
         stream.read_to_string(&mut response).unwrap();
         serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()

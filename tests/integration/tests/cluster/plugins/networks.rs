@@ -53,16 +53,26 @@ fn containers_get_links_addresses_routes_and_names_in_dockers_order() {
     assert_has(&addresses, "10.77.1.253/24");
 
     for (method, response, words) in [
-        ("NetworkDriver.Join", json!({ "InterfaceName": { "SrcName": "lo" } }), "in use by the host"),
+        (
+            "NetworkDriver.Join",
+            json!({ "InterfaceName": { "SrcName": "lo" } }),
+            "in use by the host",
+        ),
         ("NetworkDriver.Join", json!({ "Gateway": "nowhere" }), "Gateway \"nowhere\""),
-        ("NetworkDriver.CreateEndpoint", json!({ "Interface": { "Address": "10.1.1.1/8" } }), "it was given"),
+        (
+            "NetworkDriver.CreateEndpoint",
+            json!({ "Interface": { "Address": "10.1.1.1/8" } }),
+            "it was given",
+        ),
     ] {
         mock.configure(json!({ "override": { method: response } }));
         let error = failure(host, &format!("run --rm --network lan {IMAGE}"));
         assert_has(&error, &format!("plugin mock sent an invalid response to {method}"));
         assert_has(&error, words);
     }
-    mock.configure(json!({ "override": { "NetworkDriver.GetCapabilities": { "Scope": "global" } } }));
+    mock.configure(
+        json!({ "override": { "NetworkDriver.GetCapabilities": { "Scope": "global" } } }),
+    );
     assert_has(&failure(host, "network create -d mock wide"), "only drivers of local scope");
 
     host.run("rm --force web client").unwrap();

@@ -39,7 +39,12 @@ fn rclone_volumes_keep_working_while_the_daemon_restarts() {
     let at = |name: &str| host.folder().join(name).display().to_string();
     fs::create_dir(at("remote")).unwrap();
     let _plugin = SocketPlugin::start(host, "socket", |socket| {
-        let dirs = format!("--base-dir {} --cache-dir {} --config {}", at("mounts"), at("cache"), at("conf"));
+        let dirs = format!(
+            "--base-dir {} --cache-dir {} --config {}",
+            at("mounts"),
+            at("cache"),
+            at("conf")
+        );
         let line = format!("{RCLONE} serve docker --no-spec --socket-addr {socket} {dirs}");
         line.split(' ').map(String::from).collect()
     });
@@ -56,7 +61,9 @@ fn rclone_volumes_keep_working_while_the_daemon_restarts() {
     let writers = ["socket", "managed"];
     for (name, remote) in writers.into_iter().zip([at("remote"), "/tmp".into()]) {
         host.run(&format!("volume create -d {name} -o remote={remote} {name}")).unwrap();
-        let line = format!("run -d --name {name} --stop-timeout 0 -v {name}:/data {BUSYBOX} {IMAGE} sh -c");
+        let line = format!(
+            "run -d --name {name} --stop-timeout 0 -v {name}:/data {BUSYBOX} {IMAGE} sh -c"
+        );
         host.shoal(&[line.split(' ').collect(), vec![WRITER]].concat()).unwrap().ok().unwrap();
     }
 

@@ -18,7 +18,10 @@ fn a_volume_is_mounted_once_and_only_while_containers_run() {
     host.run("volume create -d mock data").unwrap();
     assert_eq!(mock.state()["requests"]["Create"]["Opts"], json!({ "size": "1" }));
     let format = "{{.Driver}}/{{.Scope}}/{{.Status.flavour}}";
-    assert_eq!(host.run(&format!("volume inspect -f {format} data")).unwrap(), "mock/global/mock\n");
+    assert_eq!(
+        host.run(&format!("volume inspect -f {format} data")).unwrap(),
+        "mock/global/mock\n"
+    );
     assert_has(&failure(host, "volume create data"), "already exists with the mock driver");
 
     idle(host, "--name first -v data:/data");
@@ -51,7 +54,9 @@ fn a_volume_is_mounted_once_and_only_while_containers_run() {
     host.run(&format!("run --rm --volume-driver mock -v /data {BUSYBOX} {IMAGE} true")).unwrap();
     mock.wait_for_count("volumes", 1);
 
-    mock.configure(json!({ "override": { "VolumeDriver.Mount": { "Mountpoint": host.data_dir() } } }));
+    mock.configure(
+        json!({ "override": { "VolumeDriver.Mount": { "Mountpoint": host.data_dir() } } }),
+    );
     let error = failure(host, &format!("run --rm -v shared:/data {IMAGE}"));
     assert_has(&error, "plugin mock sent an invalid response to VolumeDriver.Mount");
     mock.wait_for_count("mounts", 0);
@@ -63,7 +68,9 @@ fn a_plugin_that_hangs_or_is_gone_delays_only_its_own_users() {
     let host = lab.host(1);
     let mock = SocketPlugin::mock(host);
     host.run(&format!("create --name stuck --volume-driver mock -v data:/data {IMAGE}")).unwrap();
-    mock.configure(json!({ "hang": ["VolumeDriver.Mount", "VolumeDriver.Get", "VolumeDriver.List"] }));
+    mock.configure(
+        json!({ "hang": ["VolumeDriver.Mount", "VolumeDriver.Get", "VolumeDriver.List"] }),
+    );
     std::thread::scope(|scope| {
         let stuck = scope.spawn(|| host.run("start stuck"));
         host.run(&format!("run --rm -v other:/data {BUSYBOX} {IMAGE} true")).unwrap();
@@ -78,7 +85,8 @@ fn a_plugin_that_hangs_or_is_gone_delays_only_its_own_users() {
     drop(mock);
     fs::remove_file(host.run_dir().join("plugins/mock.sock")).unwrap();
     host.run("rm --force stuck").unwrap();
-    wait_until("the plugin to be unlisted", SHORT, || Ok(!host.run("info")?.contains("mock"))).unwrap();
+    wait_until("the plugin to be unlisted", SHORT, || Ok(!host.run("info")?.contains("mock")))
+        .unwrap();
     assert_has(&failure(host, "volume rm data"), "plugin \"mock\" not found");
     assert_has(&failure(host, "volume create -d mock new"), "plugin \"mock\" not found");
     host.run("volume rm --force data").unwrap();
