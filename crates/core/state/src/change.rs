@@ -225,8 +225,8 @@ pub enum Change {
     },
     /// From level 4 on.
     Alert(AlertChange),
-    /// Adds, replaces or removes a cluster plugin, provided that its revision is still `expect`. That
-    /// is empty for a new plugin. From level 4 on.
+    /// Adds, replaces or removes a cluster plugin, provided that its revision is still `expect`.
+    /// That is empty for a new plugin. From level 4 on.
     SetClusterPlugin {
         name: String,
         expect: String,

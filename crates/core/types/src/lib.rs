@@ -86,8 +86,8 @@ pub use local_network::{GatewayMode, LocalNetwork, local_option};
 pub use log_address::LogAddress;
 pub use network::{
     Attachment, EndpointMode, HostPort, IpFamily, IpamPool, Network, NetworkConnection,
-    NetworkDriver, NetworkPlugins, NetworkSpec, PortBinding, PortProtocol, PruneFilter,
-    PublishMode, ServiceEndpoint, Subnet, TaskNetwork, VirtualAddress, nets_overlap,
+    NetworkDriver, NetworkSpec, PortBinding, PortProtocol, PruneFilter, PublishMode,
+    ServiceEndpoint, Subnet, TaskNetwork, VirtualAddress, nets_overlap,
 };
 pub use network_check::{BadPath, NetworkCheck, PathCheck, PathProblem, TunnelCheck};
 pub use network_map::{
@@ -99,8 +99,8 @@ pub use node::{
 };
 pub use omitted::OmittedFields;
 pub use plugin::{
-    ClusterPlugin, PluginKind, PluginPrivilege, PluginRef, is_same_plugin, short_plugin_name,
-    validate_plugin_name, volume_plugin,
+    ClusterPlugin, NetworkPlugins, PluginKind, PluginPrivilege, PluginRef, is_same_plugin,
+    short_plugin_name, validate_plugin_name, volume_plugin,
 };
 pub use port_mapping::{PortRange, PortRangeError, split_port_mapping};
 pub use random_name::random_name;

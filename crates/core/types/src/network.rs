@@ -33,38 +33,7 @@ pub struct NetworkSpec {
     pub config_only: bool,
     /// The config-only network that each node creates this network from. Empty if there is none.
     pub config_from: String,
-    pub plugins: NetworkPlugins,
-}
-
-/// The plugins that a network uses in place of Shoal's own drivers.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NetworkPlugins {
-    /// The name of the plugin, if the driver is [`NetworkDriver::Plugin`].
-    pub driver: String,
-    /// The IPAM driver. It is empty for the default one.
-    pub ipam: String,
-    pub ipam_options: BTreeMap<String, String>,
-}
-
-impl NetworkPlugins {
-    /// Docker's IPAM driver that assigns no addresses, and leaves that to the network's driver.
-    pub const NULL_IPAM: &str = "null";
-
-    /// Returns `true` if anything but Shoal creates links or assigns addresses.
-    #[must_use]
-    pub fn is_used(&self) -> bool {
-        !self.driver.is_empty() || !self.ipam.is_empty()
-    }
-
-    #[must_use]
-    pub fn driver_plugin(&self) -> Option<&str> {
-        Some(self.driver.as_str()).filter(|name| !name.is_empty())
-    }
-
-    #[must_use]
-    pub fn ipam_plugin(&self) -> Option<&str> {
-        Some(self.ipam.as_str()).filter(|name| !name.is_empty() && *name != Self::NULL_IPAM)
-    }
+    pub plugins: crate::NetworkPlugins,
 }
 
 impl NetworkSpec {

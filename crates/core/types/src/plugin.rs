@@ -1,7 +1,7 @@
 //! Plugins as the cluster sees them: their names, their kinds, and the record of a plugin that is
 //! installed on every matching node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -172,6 +172,37 @@ impl ClusterPlugin {
     pub fn matches(&self, node: &Node) -> bool {
         let is_met = |text: &String| Constraint::parse(text).is_ok_and(|rule| rule.matches(node));
         self.constraints.iter().all(is_met)
+    }
+}
+
+/// The plugins that a network uses in place of Shoal's own drivers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NetworkPlugins {
+    /// The name of the plugin, if the driver is [`crate::NetworkDriver::Plugin`].
+    pub driver: String,
+    /// The IPAM driver. It is empty for the default one.
+    pub ipam: String,
+    pub ipam_options: BTreeMap<String, String>,
+}
+
+impl NetworkPlugins {
+    /// Docker's IPAM driver that assigns no addresses, and leaves that to the network's driver.
+    pub const NULL_IPAM: &str = "null";
+
+    /// Returns `true` if anything but Shoal creates links or assigns addresses.
+    #[must_use]
+    pub fn is_used(&self) -> bool {
+        !self.driver.is_empty() || !self.ipam.is_empty()
+    }
+
+    #[must_use]
+    pub fn driver_plugin(&self) -> Option<&str> {
+        Some(self.driver.as_str()).filter(|name| !name.is_empty())
+    }
+
+    #[must_use]
+    pub fn ipam_plugin(&self) -> Option<&str> {
+        Some(self.ipam.as_str()).filter(|name| !name.is_empty() && *name != Self::NULL_IPAM)
     }
 }
 

@@ -1,9 +1,9 @@
 //! Networks whose links or addresses come from plugins.
 //!
 //! Each network and each endpoint has a record that lists the calls which undo it. A call is added
-//! to the list before the call that it undoes is sent. Whenever a record is not ready, whether after
-//! a failure, a crash or a removal, the list is worked off in reverse. No lock that other containers
-//! or networks need is held while a plugin is called.
+//! to the list before the call that it undoes is sent. Whenever a record is not ready, whether
+//! after a failure, a crash or a removal, the calls are made in reverse order. No lock that other
+//! containers or networks need is held while a plugin is called.
 
 mod endpoints;
 mod ipam;

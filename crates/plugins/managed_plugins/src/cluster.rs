@@ -97,7 +97,7 @@ impl ManagedPlugins {
                     Ok(Outcome::Done) => return drop(self.0.progress.lock().remove(&name)),
                     Ok(Outcome::InUse(message)) => (State::Waiting, message, IN_USE_POLL_PERIOD),
                     Err(fault) => {
-                        tracing::warn!(plugin = name, error = %fault, "cannot set up a cluster plugin");
+                        tracing::warn!(plugin = name, error = %fault, "cannot set up a plugin");
                         delay = (delay * 2).min(RETRY_DELAY_MAX);
                         (State::Failed, fault.to_string(), delay)
                     }

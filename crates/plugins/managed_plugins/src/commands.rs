@@ -127,7 +127,8 @@ impl ManagedPlugins {
         self.0.plugins.lock().remove(&plugin.id);
         self.registry().remove_managed(&plugin.name);
         if let Some(dir) = &kept {
-            tracing::warn!(plugin = plugin.name, path = %dir.display(), "kept the files of a removed plugin");
+            let path = dir.display();
+            tracing::warn!(plugin = plugin.name, %path, "kept the files of a removed plugin");
         }
         self.emit("remove", plugin);
         Ok(kept)

@@ -60,7 +60,8 @@ fn check_kinds(config: &PluginConfig) -> Result<(), Fault> {
     };
     let reason = match name.to_ascii_lowercase().as_str() {
         "authz" => {
-            "authorization plugins are not supported: Shoal decides permissions itself, so the plugin would never be asked"
+            "authorization plugins are not supported: Shoal decides permissions itself, so the \
+             plugin would never be asked"
         }
         "graphdriver" => "graph driver plugins are not supported: Shoal stores images on overlayfs",
         "metricscollector" => {

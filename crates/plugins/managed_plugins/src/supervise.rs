@@ -141,7 +141,8 @@ impl ManagedPlugins {
         runtime.start(id).await.map_err(from_runtime)
     }
 
-    /// Keeps an enabled plugin running. A disabled one is stopped, in case a crash interrupted that.
+    /// Keeps an enabled plugin running. A disabled one is stopped, in case a crash interrupted
+    /// `plugin disable`.
     fn supervise(self, id: String) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut delay = RESTART_DELAY_MIN;

@@ -1,4 +1,4 @@
-//! Moves a plugin's files from and to registries, and reads them from the archive of `plugin create`.
+//! Pulls and pushes a plugin's files, and reads them from the archive of `plugin create`.
 //!
 //! In a registry, a plugin is an image with one layer, whose configuration has its own media type.
 

@@ -31,13 +31,14 @@ impl PluginRegistry {
             let mut period = PERIOD_MIN;
             let mut next_scan = Some(Instant::now());
             loop {
+                let scan_at = next_scan.unwrap_or_else(Instant::now);
                 tokio::select! {
                     biased;
                     Some((name, result)) = probes.next() => {
                         probing.remove(&name);
                         self.note_probe(name, result, &mut failing);
                     }
-                    () = sleep_until(next_scan.unwrap_or_else(Instant::now)), if next_scan.is_some() => {
+                    () = sleep_until(scan_at), if next_scan.is_some() => {
                         watcher.iter().for_each(|watcher| watcher.add(&self.0.dirs));
                         let names = list_names(&self.0.dirs);
                         self.retain_activated(|name| names.iter().any(|known| known == name));

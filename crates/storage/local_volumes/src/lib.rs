@@ -2,8 +2,8 @@
 //!
 //! [`VolumeStore`] creates, mounts, replaces and removes volumes, and tracks writes to them for
 //! replication and backups. It knows nothing about containers: the container runtime makes sure
-//! that a volume is not in use before it is removed or replaced. [`PluginVolumes`] does the same for
-//! the volumes that plugins provide.
+//! that a volume is not in use before it is removed or replaced. [`PluginVolumes`] does the same
+//! for the volumes that plugins provide.
 
 mod identity;
 mod mount;

@@ -230,7 +230,8 @@ impl VolumeStore {
         let volume = Volume { format: FORMAT, created_at_ms: now_ms(), ..wanted.clone() };
         let created = || -> io::Result<()> {
             if volume.is_from_plugin() {
-                // `_data` exists only while the volume is mounted, so nothing is written to it by mistake.
+                // `_data` exists only while the volume is mounted, so nothing is written to it by
+                // mistake.
                 fs::create_dir_all(&dir)?;
                 let record = RecordFile::Plugin { plugin_volume: volume.clone() };
                 return safefs::write_record(&dir.join(RECORD_FILE), &record);
@@ -305,8 +306,8 @@ impl VolumeStore {
         self.remove_directory(name)
     }
 
-    /// Removes an anonymous volume that no container has ever run with. Its plugin, if it has one, has
-    /// not heard of it yet.
+    /// Removes an anonymous volume that no container has ever run with. Its plugin, if it has one,
+    /// has not heard of it yet.
     pub fn remove_unused(&self, name: &str, _: DeletionPermit) -> Result<(), RuntimeError> {
         self.remove_directory(name)
     }

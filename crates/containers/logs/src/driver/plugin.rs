@@ -121,6 +121,7 @@ impl PluginForwarder {
         let mut progress_at = Instant::now();
         while !(is_over && session.is_idle()) {
             let is_waiting = !session.is_idle() || !is_saved;
+            let poll_period = if is_over { DRAIN_POLL_PERIOD } else { ACK_POLL_PERIOD };
             tokio::select! {
                 biased;
                 written = session.write(), if session.has_unwritten() => written?,
@@ -134,7 +135,7 @@ impl PluginForwarder {
                         None => is_over = true,
                     }
                 }
-                () = sleep(if is_over { DRAIN_POLL_PERIOD } else { ACK_POLL_PERIOD }), if is_waiting => {}
+                () = sleep(poll_period), if is_waiting => {}
             }
             if let Some(at_ns) = session.poll_delivered()? {
                 position.at_ns = at_ns;

@@ -105,7 +105,7 @@ impl Inner {
         for volume in volumes.filter(Volume::is_from_plugin).collect::<Vec<_>>() {
             let permit = DeletionPermit::named_by_user();
             if let Err(error) = self.plugin_volumes.remove(&volume, false, permit).await {
-                tracing::warn!(volume = volume.name, %error, "cannot remove a container's anonymous volume");
+                tracing::warn!(volume = volume.name, %error, "cannot remove an anonymous volume");
             }
         }
     }

@@ -90,7 +90,8 @@ fn validate_per_node_network(spec: &NetworkSpec) -> Result<(), Fault> {
     let driver = spec.driver_name();
     super::network_plugins::validate_network_plugins(spec)?;
     if spec.driver == NetworkDriver::Plugin && spec.attachable {
-        // The scheduler keeps tasks off nodes without the plugin, but nothing would keep containers off.
+        // The scheduler keeps tasks off nodes that lack the plugin, but it does not place
+        // standalone containers.
         let message = "a swarm-scoped network of a plugin cannot be attachable";
         return Err(Fault::invalid("--attachable", message)
             .hint("create a local network for standalone containers"));

@@ -120,7 +120,7 @@ impl DataPathState {
             let namespace = self.containers.open_one(id);
             let moved = namespace.and_then(|namespace| self.move_to_host(&namespace, end, link));
             if let Err(error) = moved {
-                tracing::warn!(link = link.host_name, %error, "cannot return an interface to its plugin");
+                tracing::warn!(link = link.host_name, %error, "cannot return a plugin's link");
             }
         }
     }

@@ -253,17 +253,20 @@ fn chunks_v1() -> Vec<(&'static str, NetworkMapUpdate)> {
     ]
 }
 
-fn parts() -> NetworkMapUpdate {
-    let network = NetworkId(id(1));
-    let service = ServiceId(id(2));
-    let port = PortPart {
+fn http_port() -> PortPart {
+    PortPart {
         name: "http".into(),
         protocol: PortProtocol::Tcp,
         target: 80,
         published: 8_080,
         mode: PublishMode::Ingress,
         host: String::new(),
-    };
+    }
+}
+
+fn parts() -> NetworkMapUpdate {
+    let network = NetworkId(id(1));
+    let service = ServiceId(id(2));
     let plain = ServicePart {
         network,
         service,
@@ -272,7 +275,7 @@ fn parts() -> NetworkMapUpdate {
         mode: EndpointMode::Vip,
         v4: Some([10, 0, 1, 2].into()),
         v6: None,
-        ports: vec![port],
+        ports: vec![http_port()],
     };
     let turns = ServicePart {
         service: ServiceId(id(3)),

@@ -356,7 +356,7 @@ pub(super) fn load(dir: &Path) -> io::Result<BTreeMap<String, ResourceRecord>> {
         match safefs::read_record(&path) {
             Ok(record) => records.extend(record.map(|record| (key.to_owned(), record))),
             Err(error) => {
-                tracing::error!(path = %path.display(), %error, "cannot read a network plugin's record");
+                tracing::error!(path = %path.display(), %error, "cannot read a plugin's record");
             }
         }
     }

@@ -79,7 +79,7 @@ impl NodeNetwork {
             plugin.call("NetworkDriver.GetCapabilities", &json!({})).await?;
         if scope != "local" {
             let message = format!(
-                "plugin {name} has the scope {scope:.20?}, but only drivers of local scope are supported"
+                "plugin {name} has the scope {scope:.20?}, but only local scope is supported"
             );
             return Err(
                 Fault::invalid("--driver", message).hint("use an overlay network to connect nodes")

@@ -332,7 +332,7 @@ impl PluginVolumes {
     /// A full disk must not keep a volume mounted. The stale record only repeats an `Unmount`.
     async fn save_if_possible(&self, volume: &Volume, record: &MountRecord) {
         if let Err(fault) = self.save(volume, record).await {
-            tracing::warn!(volume = volume.name, error = %fault, "a volume's record is out of date");
+            tracing::warn!(volume = volume.name, error = %fault, "cannot save a volume's record");
         }
     }
 }

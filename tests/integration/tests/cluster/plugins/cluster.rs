@@ -45,7 +45,7 @@ fn tasks_wait_for_a_node_with_their_plugins_and_release_them_when_they_stop() {
     let name = tasks[1].name.as_str();
     assert_eq!(lab.host(2).resolve(&tasks[0].id, "A", name).unwrap().len(), 1, "{name}");
     assert_has(&manager.run(&format!("node inspect {}", lab.host(2).name())).unwrap(), "\"mock\"");
-    let mount = "--mount source=db,target=/db,volume-driver=mock,volume-label=shoal.copies=2";
+    let mount = "--mount source=db,target=/db,volume-driver=mock,volume-label=shoal.copies=1";
     assert_has(
         &failure(manager, &format!("service create {mount} {IMAGE}")),
         "a plugin stores its own volumes",
@@ -57,7 +57,8 @@ fn tasks_wait_for_a_node_with_their_plugins_and_release_them_when_they_stop() {
         mock.wait_for_count(kind, 0);
     }
     // The name alone is enough, and the cluster does not take the volume for a local one.
-    manager.run(&format!("service create --name plain --constraint node.role==worker --mount source=shop_data,target=/data {IMAGE}")).unwrap();
+    let options = "--constraint node.role==worker --mount source=shop_data,target=/data";
+    manager.run(&format!("service create --name plain {options} {IMAGE}")).unwrap();
     assert_eq!(mock.count("mounts"), 1);
     manager.run("stack rm shop").unwrap();
     mock.wait_for_count("networks", 0);
@@ -75,7 +76,8 @@ fn a_cluster_plugin_reaches_matching_nodes_and_never_restarts_under_a_user() {
     publish(manager, "2");
     manager.run(&format!("swarm init --advertise-addr {}", manager.address())).unwrap();
     let options = "--cluster --grant-all-permissions";
-    manager.run(&format!("plugin install {options} --alias mock --constraint node.labels.no!=1 {REMOTE}:1 DEBUG=secret")).unwrap();
+    let plugin = format!("--alias mock --constraint node.labels.no!=1 {REMOTE}:1 DEBUG=secret");
+    manager.run(&format!("plugin install {options} {plugin}")).unwrap();
     assert_has(&manager.run("plugin logs mock").unwrap(), "DEBUG=secret");
     assert_has(&failure(manager, "plugin disable mock"), "managed by the cluster");
     let states = || manager.run("plugin ls --cluster --format {{.State}}");

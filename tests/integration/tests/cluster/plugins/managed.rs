@@ -42,6 +42,7 @@ fn a_managed_plugin_is_installed_used_upgraded_and_removed() {
     assert_has(&failure(host, &format!("{install} MANAGED=0")), "is not settable");
     let crash = docker(&format!("{install} DEBUG=crash")).failure().unwrap();
     assert_has(&crash, "the configuration is broken");
+    host.run("plugin rm mock").unwrap();
     host.run(&format!("{install} --disable DEBUG=1")).unwrap();
     assert_has(&failure(host, "volume create -d mock data"), "found but disabled");
     docker("plugin set mock args=-v").ok().unwrap();

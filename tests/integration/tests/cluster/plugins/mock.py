@@ -32,10 +32,8 @@ calls = []
 requests = {}
 violations = []
 lines = {}
-held = {
-    kind: set()
-    for kind in ("volumes", "mounts", "streams", "pools", "addresses", "networks", "endpoints", "joins")
-}
+KINDS = ("volumes", "mounts", "streams", "pools", "addresses", "networks", "endpoints", "joins")
+held = {kind: set() for kind in KINDS}
 
 
 class RejectedError(Exception):
@@ -244,7 +242,8 @@ def respond(method, request):
     with lock:
         if method == "Mock.State":
             state = {"calls": calls, "requests": requests, "violations": violations, "lines": lines}
-            return {**settings, **state, "held": {kind: sorted(keys) for kind, keys in held.items()}}
+            state["held"] = {kind: sorted(keys) for kind, keys in held.items()}
+            return {**settings, **state}
         is_change = verb not in QUERIES
         if is_change:
             calls.append(verb)

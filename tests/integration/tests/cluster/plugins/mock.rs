@@ -91,7 +91,9 @@ pub(super) fn write_plugin(dir: &Path, mut config: Value) -> String {
         let _ = symlink(format!("usr/{name}"), rootfs.join(name));
     }
     fs::copy(SCRIPT, rootfs.join("mock.py")).unwrap();
-    config["mounts"] = json!([{ "source": "/usr", "destination": "/usr", "type": "bind", "options": ["rbind", "ro"] }]);
+    config["mounts"] = json!([
+        { "source": "/usr", "destination": "/usr", "type": "bind", "options": ["rbind", "ro"] },
+    ]);
     fs::write(dir.join("config.json"), config.to_string()).unwrap();
     dir.display().to_string()
 }
@@ -100,7 +102,10 @@ pub(super) fn write_plugin(dir: &Path, mut config: Value) -> String {
 pub(super) fn managed_mock(description: &str) -> Value {
     json!({
         "description": description,
-        "interface": { "types": ["docker.volumedriver/1.0", "docker.logdriver/1.0"], "socket": "mock.sock" },
+        "interface": {
+            "types": ["docker.volumedriver/1.0", "docker.logdriver/1.0"],
+            "socket": "mock.sock",
+        },
         "entrypoint": ["/usr/bin/python3", "/mock.py", "/run/docker/plugins/mock.sock", "/mnt"],
         "propagatedMount": "/mnt",
         "linux": { "capabilities": ["CAP_SYS_ADMIN"] },

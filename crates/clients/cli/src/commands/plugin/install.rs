@@ -81,7 +81,8 @@ pub(super) async fn install(daemon: &mut Daemon, args: Install) -> Result<(), Cl
         pull(daemon, &format!("/plugins/pull?{query}"), reference, &resolved.privileges).await?;
         let name = name.split('@').next().unwrap_or(name);
         let left_disabled = |error: CliError| {
-            error.hint(format!("the plugin is installed but disabled: fix the cause, then run `shoal plugin enable {name}`"))
+            let fix = format!("fix the cause, then run `shoal plugin enable {name}`");
+            error.hint(format!("the plugin is installed but disabled: {fix}"))
         };
         if !settings.is_empty() {
             daemon.post::<()>(&path(name, "set"), settings).await.map_err(left_disabled)?;
