@@ -29,7 +29,7 @@ pub(crate) async fn start(
     if clients.len() > CLIENTS_MAX {
         return Err(refused(step, format!("more than {CLIENTS_MAX} clients are attached")));
     }
-    // No lock is held while a plugin is called, so that the container can still be removed.
+    // Other containers may need the layer lock, so it is not held while a plugin is called.
     let known = inner.existing(id)?;
     let volumes = match known.phase() {
         Phase::Created => inner.mount_plugin_volumes(&known.record).await?,

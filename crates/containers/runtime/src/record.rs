@@ -221,7 +221,7 @@ mod tests {
 
     #[test]
     fn only_damage_from_a_power_cut_counts_as_a_leftover() {
-        assert!(read(&FORMAT_2.replace(r#""format":2"#, r#""format":3"#)).is_err());
+        assert!(read(&FORMAT_2.replace(r#""format":2"#, r#""format":4"#)).is_err());
         assert!(read(&FORMAT_2.replace(r#""user""#, r#""builder""#)).is_err());
         for torn in ["", "\0\0\0", &FORMAT_2[..50]] {
             assert_eq!(read(torn), Ok(None));

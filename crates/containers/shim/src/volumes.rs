@@ -41,7 +41,11 @@ pub(crate) fn prepare(root: &Root, volumes: &[VolumeSetup]) -> io::Result<()> {
     volumes.iter().try_for_each(|volume| {
         let done = || {
             if volume.fill {
-                fill(root, volume)?;
+                fill(root, volume).map_err(|error| {
+                    let message =
+                        format!("cannot fill it from the image (`nocopy` skips this): {error}");
+                    io::Error::new(error.kind(), message)
+                })?;
             }
             if !volume.at.as_os_str().is_empty() {
                 let inside = Root::open(&volume.path)?;

@@ -70,6 +70,7 @@ impl Supervisor {
             names: Mutex::default(),
             loops: Mutex::default(),
         }));
+        supervisor.networks().release_endpoints_in_background(true);
         for (id, bytes) in stored {
             supervisor.adopt(&id, &bytes, attached.contains(&id)).await;
         }
@@ -85,6 +86,7 @@ impl Supervisor {
         // Load all goals before the first start, which may have to wait for another container.
         let all = supervisor.all();
         futures::future::join_all(all.iter().map(|item| supervisor.catch_up(item))).await;
+        supervisor.networks().release_endpoints_in_background(false);
         all.into_iter().for_each(|item| supervisor.spawn_loop(item));
         Ok(supervisor)
     }

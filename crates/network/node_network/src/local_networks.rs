@@ -154,7 +154,7 @@ impl NodeNetwork {
     /// support it.
     pub(super) async fn ensure_node_scoped(&self, part: &NetworkPart) -> Result<(), Fault> {
         // Several tasks may need the network at once, and only one may have its plugins create it.
-        let _turn = self.local_networks.creating.lock(&part.id.to_string()).await;
+        let turn = self.local_networks.creating.lock(&part.id.to_string()).await;
         let changing = self.local_networks.changing.lock().await;
         if let Some(known) = self.local_networks.get(part.id) {
             return self.path.create_local(known).await;
@@ -171,14 +171,16 @@ impl NodeNetwork {
             ..NetworkSpec::default()
         };
         let created = SystemClock::new().now();
-        self.plan_and_create(LocalNetwork {
-            id: part.id,
-            created,
-            spec,
-            subnets: Vec::new(),
-            swarm: true,
-        })
-        .await
+        let network = LocalNetwork { id: part.id, created, spec, subnets: Vec::new(), swarm: true };
+        let this = self.clone();
+        // The creation outlives a cancelled caller, so the lock has to as well.
+        let creation = tokio::spawn(Box::pin(async move {
+            let _turn = turn;
+            this.plan_and_create(network).await
+        }));
+        let interrupted =
+            |_| Fault::new(ErrorCode::Internal, "creating the network was interrupted");
+        creation.await.map_err(interrupted)?
     }
 
     /// Removes this node's instances of networks that it has left, unless a container is still on
@@ -254,6 +256,10 @@ impl NodeNetwork {
             && let Some(user) = self.local_networks.user_of(name)
         {
             let message = format!("configuration network \"{name}\" is in use by network {user}");
+            return Err(Fault::new(ErrorCode::Conflict, message));
+        }
+        if self.has_changing_endpoints(network.id) {
+            let message = format!("network {name} has active endpoints");
             return Err(Fault::new(ErrorCode::Conflict, message));
         }
         self.delete_local(network).await?;

@@ -14,6 +14,7 @@ mod responses;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use interfaces::KeyedLocks;
 use interfaces::runtime::RuntimeError;
@@ -36,6 +37,8 @@ pub(crate) struct PluginResources {
     container_locks: KeyedLocks,
     /// The records that are being retried in the background.
     retry_locks: KeyedLocks,
+    /// While this is set, releasing an endpoint doesn't wait for its plugins.
+    is_in_background: AtomicBool,
 }
 
 impl PluginResources {
@@ -48,6 +51,7 @@ impl PluginResources {
             record_locks: KeyedLocks::default(),
             container_locks: KeyedLocks::default(),
             retry_locks: KeyedLocks::default(),
+            is_in_background: AtomicBool::new(false),
         })
     }
 }
@@ -71,6 +75,21 @@ impl NodeNetwork {
         let mut endpoints =
             records.values().filter(|it| it.is_ready && it.owner.container.is_some());
         endpoints.any(|record| record.involves(plugin))
+    }
+
+    /// Sets whether endpoints are released in the background. That is needed while the daemon
+    /// starts, because a plugin may hang, or call an API that isn't served yet.
+    pub fn release_endpoints_in_background(&self, is_on: bool) {
+        self.plugins.is_in_background.store(is_on, Ordering::Relaxed);
+    }
+
+    /// Returns `true` if plugins are still connecting a container to the network, or disconnecting
+    /// it.
+    pub(crate) fn has_changing_endpoints(&self, network: types::NetworkId) -> bool {
+        let records = self.plugins.records.lock();
+        let owners = records.values().map(|it| &it.owner).filter(|it| it.network == network);
+        let mut containers = owners.filter_map(|it| it.container.as_deref());
+        containers.any(|id| self.plugins.container_locks.try_lock(id).is_none())
     }
 
     /// Takes over what an earlier daemon set up, and starts undoing whatever is no longer needed.

@@ -27,6 +27,7 @@ pub(crate) async fn follow_cluster(node: Arc<Node>) {
 pub(crate) async fn restart_users_of_lost_volumes(node: Arc<Node>) {
     let registry = &node.runtime.options().plugins;
     let mut changes = registry.subscribe();
+    let mut replaced = node.runtime.plugin_volumes().subscribe();
     loop {
         let available = registry.available();
         let mut users = node.runtime.users_of_disconnected_volumes().await;
@@ -36,7 +37,12 @@ pub(crate) async fn restart_users_of_lost_volumes(node: Arc<Node>) {
             available.iter().any(|plugin| types::is_same_plugin(&plugin.name, &volume.driver))
         });
         join_all(users.iter().map(|(id, volume)| restart(&node, id, volume))).await;
-        if changes.changed().await.is_err() {
+        let changed = tokio::select! {
+            biased;
+            changed = changes.changed() => changed,
+            changed = replaced.changed() => changed,
+        };
+        if changed.is_err() {
             return;
         }
     }

@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use types::{ClusterPlugin, Fault, ImageName, is_same_plugin};
 
+use crate::errors::conflict;
 use crate::install::{PullRequest, Unpacked};
 use crate::store::PluginRecord;
 use crate::supervise::{START_TIMEOUT, STARTING};
@@ -126,7 +127,12 @@ impl ManagedPlugins {
                     match self.check_unused(&name) {
                         Ok(()) => self.remove_locked(known).await.map(|_| Outcome::Done),
                         Err(fault) => {
-                            Ok(Outcome::InUse(format!("cannot remove it yet: {}", fault.message)))
+                            let hint =
+                                "to keep the volumes' data, run `plugin rm --force` on the node";
+                            Ok(Outcome::InUse(format!(
+                                "cannot remove it yet: {}; {hint}",
+                                fault.message
+                            )))
                         }
                     }
                 }
@@ -144,6 +150,16 @@ impl ManagedPlugins {
     ) -> Result<Outcome, Fault> {
         let digest = ImageName::parse(&wanted.reference)?.digest.unwrap_or_default();
         let is_current = known.as_ref().is_some_and(|known| known.digest == digest);
+        if let Some(own) = known.as_ref().filter(|known| known.cluster_revision.is_none())
+            && (!is_current || configured(own, wanted).plugin != own.plugin)
+        {
+            // Its settings and files may be the only copy.
+            return Err(conflict(format!(
+                "this node has its own plugin {}, with another version or other settings: \
+                 remove it there",
+                wanted.name
+            )));
+        }
         unpacked.take_if(|files| is_current || files.digest != digest);
         if !is_current && unpacked.is_none() {
             let request = PullRequest {

@@ -74,7 +74,9 @@ impl ManagedPlugins {
     ) -> Result<(PluginRecord, OwnedMutexGuard<()>), Fault> {
         let (record, turn) = self.lock(reference).await?;
         let name = &record.plugin.name;
-        if self.0.wanted.lock().iter().flatten().any(|wanted| is_same_plugin(&wanted.name, name)) {
+        let is_wanted =
+            self.0.wanted.lock().iter().flatten().any(|it| is_same_plugin(&it.name, name));
+        if is_wanted && record.cluster_revision.is_some() {
             return Err(conflict(format!("plugin {name} is managed by the cluster"))
                 .hint("use `shoal plugin set`, `upgrade` or `rm` with --cluster on a manager"));
         }
@@ -143,8 +145,9 @@ impl ManagedPlugins {
             .or_else(|| Some(format!("network {}", self.0.network.user_of_plugin(name)?)))
             .or_else(|| self.running_user(name));
         user.map_or(Ok(()), |user| {
-            Err(conflict(format!("plugin {name} is in use by {user}"))
-                .hint("remove that first, or add --force"))
+            Err(conflict(format!("plugin {name} is in use by {user}")).hint(
+                "add --force to go ahead and keep its volumes; `volume rm` deletes their data",
+            ))
         })
     }
 

@@ -192,11 +192,26 @@ impl PluginStore {
 /// in the directory that they share with the host, so that stays unless it holds no files.
 fn remove_unrecorded(dir: &Path) {
     let mounts = dir.join(MOUNTS_DIR);
-    let has_files = is_mounted(&mounts) || safefs::size(&mounts) > 0;
+    let has_files = is_mounted(&mounts) || !has_only_directories(&mounts, EMPTY_DEPTH_MAX);
     for path in entries(dir).filter(|path| !has_files || *path != mounts) {
         let _ = safefs::remove(&path);
     }
     let _ = fs::remove_dir(dir);
+}
+
+/// Returns `false` in case of doubt, such as an error or a tree that is deeper than `depth`.
+fn has_only_directories(dir: &Path, depth: usize) -> bool {
+    let is_empty_tree = |entry: io::Result<fs::DirEntry>| {
+        entry.is_ok_and(|entry| {
+            depth > 0
+                && entry.file_type().is_ok_and(|kind| kind.is_dir())
+                && has_only_directories(&entry.path(), depth - 1)
+        })
+    };
+    match fs::read_dir(dir) {
+        Ok(mut all) => all.all(is_empty_tree),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    }
 }
 
 fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
@@ -211,3 +226,23 @@ pub(crate) const FORMAT: u32 = 1;
 const RECORD_FILE: &str = "plugin.json";
 const ROOTFS_PREFIX: &str = "rootfs-";
 const MOUNTS_DIR: &str = "propagated-mount";
+/// Plugins leave empty mount points a level or two below the directory that they share.
+const EMPTY_DEPTH_MAX: usize = 4;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removed_plugin_keeps_even_empty_files_but_no_bare_mount_points() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path().join("plugin");
+        let volume = dir.join(MOUNTS_DIR).join("volumes/data");
+        fs::create_dir_all(&volume).unwrap();
+        fs::write(volume.join("empty"), "").unwrap();
+        remove_unrecorded(&dir);
+        fs::remove_file(volume.join("empty")).unwrap();
+        remove_unrecorded(&dir);
+        assert!(!dir.exists());
+    }
+}

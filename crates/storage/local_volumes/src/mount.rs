@@ -57,10 +57,16 @@ impl VolumeStore {
         }
     }
 
-    pub(crate) fn detach(&self, name: &str) {
+    /// If `_data` is a symlink to a mounted disk, that mount is the host's and not the volume's.
+    pub(crate) fn has_mount(&self, name: &str) -> bool {
         let path = self.path(name);
-        if is_mounted(&path)
-            && let Err(error) = nix::mount::umount2(&path, nix::mount::MntFlags::MNT_DETACH)
+        path.read_link().is_err() && is_mounted(&path)
+    }
+
+    pub(crate) fn detach(&self, name: &str) {
+        if self.has_mount(name)
+            && let Err(error) =
+                nix::mount::umount2(&self.path(name), nix::mount::MntFlags::MNT_DETACH)
         {
             tracing::warn!(volume = name, %error, "cannot unmount a volume");
         }
@@ -161,5 +167,14 @@ mod tests {
             assert_eq!(found.replace("::1", "127.0.0.1"), expected, "{device}");
         }
         assert!(resolve_addresses("cifs", "//", Vec::new()).is_err());
+    }
+
+    #[test]
+    fn a_mount_that_a_volume_links_to_is_not_the_volumes() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = VolumeStore::open(dir.path(), Box::new(drop)).unwrap();
+        std::fs::create_dir(dir.path().join("volumes/data")).unwrap();
+        std::os::unix::fs::symlink("/proc", store.path("data")).unwrap();
+        assert!(is_mounted(&store.path("data")) && !store.has_mount("data"));
     }
 }

@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::Timestamp;
 use futures::future::{BoxFuture, join_all};
 use interfaces::KeyedLocks;
 use interfaces::runtime::RuntimeError;
@@ -45,6 +46,8 @@ struct Inner {
     users: Mutex<BTreeMap<String, usize>>,
     /// The volumes whose `Unmount` is being retried, each with the rejections that it has left.
     retries: Mutex<BTreeMap<String, u32>>,
+    /// When the dead mount of a volume was last replaced while other users still had it.
+    replaced: tokio::sync::watch::Sender<BTreeMap<String, Timestamp>>,
 }
 
 /// A volume as its plugin describes it.
@@ -96,6 +99,7 @@ impl PluginVolumes {
             locks: KeyedLocks::default(),
             users: Mutex::default(),
             retries: Mutex::default(),
+            replaced: tokio::sync::watch::Sender::default(),
         }))
     }
 

@@ -76,8 +76,8 @@ impl Volume {
     }
 }
 
-/// The content of `volume.json`. A plugin's volume is nested so that older releases see a damaged
-/// record. They would otherwise run containers on an empty local directory.
+/// The content of `volume.json`. A plugin's volume is nested, so that older releases don't list it
+/// as an empty local volume.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum RecordFile {
@@ -307,7 +307,7 @@ impl VolumeStore {
     }
 
     /// Removes an anonymous volume that no container has ever run with. Its plugin, if it has one,
-    /// has not heard of it yet.
+    /// has not created it yet.
     pub fn remove_unused(&self, name: &str, _: DeletionPermit) -> Result<(), RuntimeError> {
         self.remove_directory(name)
     }
@@ -317,7 +317,7 @@ impl VolumeStore {
         self.detach(name);
         let guard = self.turn();
         let dir = self.dir.join(name);
-        if is_mounted(&self.path(name)) {
+        if self.has_mount(name) {
             // Otherwise the files on the server would be removed with it.
             return Err(refused("cannot remove the volume", format!("{name} is still mounted")));
         }

@@ -435,10 +435,15 @@ mod tests {
     }
 
     #[test]
+    fn other_drivers_are_plugins() {
+        let spec = request(r#"{"Driver":"weave","IPAM":{"Driver":"dhcp"}}"#).spec().unwrap();
+        assert_eq!((spec.driver_name(), spec.plugins.ipam_plugin()), ("weave", Some("dhcp")));
+        assert_eq!(NetworkRequest::from(&spec).spec().unwrap(), spec);
+    }
+
+    #[test]
     fn errors_name_the_invalid_field() {
         for (text, field) in [
-            (r#"{"Driver":"weave"}"#, "--driver"),
-            (r#"{"IPAM":{"Driver":"dhcp"}}"#, "--ipam-driver"),
             (r#"{"Driver":"overlay","EnableIPv4":false}"#, "--ipv4"),
             (r#"{"IPAM":{"Config":[{"Subnet":"10.0.0.0"}]}}"#, "--subnet"),
             (r#"{"IPAM":{"Config":[{"AuxiliaryAddresses":{"a":"x"}}]}}"#, "--aux-address"),

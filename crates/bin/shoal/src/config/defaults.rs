@@ -163,7 +163,7 @@ mod tests {
             "default_address_pools = [{base = '10.8.0.0/16', size = 31}]",
             "default_network_opts.bridge.'com.docker.network.nosuch' = '1'",
             "dns_search = ['a b']",
-            "log_driver = 'nosuch'",
+            "log_driver = 'awslogs'",
             "log_opts = {max-size = 'x'}",
             "default_ulimits.nosuch = {soft = 1, hard = 1}",
             "default_ulimits.nofile = {soft = 2, hard = 1}",

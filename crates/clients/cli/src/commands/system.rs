@@ -222,7 +222,7 @@ fn info_json(info: &Info) -> Json {
         "KernelVersion": info.kernel_version, "OSType": info.operating_system,
         "Architecture": info.architecture, "CgroupVersion": info.cgroup_version,
         "ContainersRunning": info.containers_running, "Images": info.images,
-        "MetricsAddress": info.metrics_address,
+        "MetricsAddress": info.metrics_address, "Plugins": info.plugins,
         "Swarm": {
             "NodeID": swarm.node_id, "NodeAddr": swarm.node_addr,
             "LocalNodeState": swarm.local_node_state, "ControlAvailable": swarm.control_available,
@@ -243,6 +243,10 @@ fn info_text(info: &Info, build: BuildInfo) -> String {
         format!(" Images: {}", info.images),
         format!(" Server Version: {}", info.shoal_version),
         format!(" Cgroup Version: {}", info.cgroup_version),
+        " Plugins:".to_owned(),
+        format!("  Volume: {}", info.plugins.volume.join(" ")),
+        format!("  Network: {}", info.plugins.network.join(" ")),
+        format!("  Log: {}", info.plugins.log.join(" ")),
     ];
     lines.extend(swarm_lines(info));
     lines.extend([

@@ -60,8 +60,10 @@ impl ContainerRuntime {
         let volumes = self.inner.plugin_volumes.disconnected().await;
         let running = self.inner.all_containers().into_iter().filter(|it| it.phase().is_alive());
         let lost = |container: Arc<Container>| {
+            let id = &container.record.id;
             let mut names = container.record.volume_names().into_iter();
-            Some((container.record.id.clone(), names.find(|name| volumes.contains(name))?))
+            let name = names.find(|name| volumes.contains_key(name))?;
+            (self.inspect(id)?.started_at? < volumes[&name]).then(|| (id.clone(), name))
         };
         running.filter_map(lost).collect()
     }

@@ -56,6 +56,11 @@ impl NetworkAttacher {
         Ok(())
     }
 
+    /// See [`crate::NodeNetwork::release_endpoints_in_background`].
+    pub fn release_endpoints_in_background(&self, is_on: bool) {
+        self.network.release_endpoints_in_background(is_on);
+    }
+
     /// Returns the IDs of the standalone containers that have a namespace.
     pub fn standalone_attachments(&self) -> Vec<String> {
         self.network.standalone_ids()

@@ -3,7 +3,7 @@
 //! An endpoint is created before the data path connects the container, and released only after the
 //! data path has disconnected it. It is therefore never taken from a running container.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use datapath::{LocalLink, PluginEndpoint, PluginLink};
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::sync::OwnedMutexGuard;
 use types::{Attachment, ErrorCode, Fault, IpFamily, LocalNetwork, NetworkId, PluginKind};
 
-use super::ipam::{Pools, request_address};
+use super::ipam::{Pool, Pools, request_address};
 use super::ledger::{Owner, RecordGuard, ResourceRecord, UndoCall};
 use super::responses::{
     BadValue, EndpointInterface, EndpointResponse, JoinResponse, parse_address, parse_mac,
@@ -229,17 +229,7 @@ impl NodeNetwork {
         }
         for pool in &pools.all {
             let wanted = request.address(IpFamily::of_net(pool.subnet));
-            let address = request_address(guard, &ipam, pool, wanted, options.clone()).await?;
-            let is_free = guard.update_atomically(|record, all| {
-                record.endpoint.addresses.push(address);
-                let mut others = all.values().filter(|other| other.is_ready);
-                network.is_assignable(address.addr())
-                    && !others.any(|other| has_address(other, network.id, address.addr()))
-            });
-            if !is_free {
-                let problem = format!("{} is already in use", address.addr());
-                return Err(ipam.invalid_response("IpamDriver.RequestAddress", &problem).into());
-            }
+            request_free_address(guard, &ipam, (network, pool), wanted, &options).await?;
         }
         Ok(())
     }
@@ -297,6 +287,38 @@ impl NodeNetwork {
     }
 }
 
+/// Adds an address from the IPAM plugin to the endpoint.
+///
+/// A plugin that has lost its state offers addresses that are in use. Those are never released, so
+/// that the plugin counts them as taken again and moves on to the next one.
+async fn request_free_address(
+    guard: &mut RecordGuard,
+    ipam: &Plugin,
+    (network, pool): (&LocalNetwork, &Pool),
+    wanted: Option<IpAddr>,
+    options: &BTreeMap<&str, String>,
+) -> Result<(), Fault> {
+    let mut taken = BTreeSet::new();
+    loop {
+        let address = request_address(guard, ipam, pool, wanted, options.clone()).await?;
+        let is_free = guard.update_atomically(|record, all| {
+            let mut others = all.values().filter(|other| other.is_ready);
+            let is_free = network.is_assignable(address.addr())
+                && !others.any(|other| has_address(other, network.id, address.addr()));
+            record.endpoint.addresses.extend(is_free.then_some(address));
+            is_free
+        });
+        if is_free {
+            return Ok(());
+        }
+        guard.keep_last().await?;
+        if wanted.is_some() || !taken.insert(address) || taken.len() == TAKEN_ADDRESSES_MAX {
+            let problem = format!("{} is already in use", address.addr());
+            return Err(ipam.invalid_response("IpamDriver.RequestAddress", &problem).into());
+        }
+    }
+}
+
 /// Takes the requested or the first free address in each subnet of a network without IPAM plugin.
 fn choose_addresses(
     record: &mut ResourceRecord,
@@ -328,7 +350,7 @@ fn choose_addresses(
     Ok(())
 }
 
-fn has_address(record: &ResourceRecord, network: NetworkId, address: IpAddr) -> bool {
+pub(super) fn has_address(record: &ResourceRecord, network: NetworkId, address: IpAddr) -> bool {
     record.owner.network == network
         && record.endpoint.addresses.iter().any(|net| net.addr() == address)
 }
@@ -340,3 +362,6 @@ fn derived_mac(id: &str, network: NetworkId) -> [u8; 6] {
     mac[0] = 0x02;
     *mac.first_chunk().expect("it has eight bytes")
 }
+
+/// How many addresses in use one start accepts from an IPAM plugin before it gives up.
+const TAKEN_ADDRESSES_MAX: usize = 64;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use interfaces::runtime_errors::{blocking, io_failed};
@@ -16,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use types::{ErrorCode, Fault, NetworkId, PluginKind};
 
 use super::PluginResources;
-use super::endpoints::Endpoint;
+use super::endpoints::{Endpoint, has_address};
 use super::ipam::Pools;
 use super::responses::{AddressResponse, PoolResponse};
 
@@ -102,6 +103,10 @@ impl PluginResources {
     /// the background. Fails in that case, and if a plugin has rejected a step.
     pub(super) async fn release(self: &Arc<Self>, key: String) -> Result<(), Fault> {
         if !self.mark_unready(&key) {
+            return Ok(());
+        }
+        if self.is_in_background.load(Ordering::Relaxed) {
+            self.abandon(key);
             return Ok(());
         }
         let this = Arc::clone(self);
@@ -193,6 +198,14 @@ impl RecordGuard {
         Ok(plugin.call_detached(method, request, &file).await?)
     }
 
+    /// Drops the step that would undo the last call.
+    pub(super) async fn keep_last(&mut self) -> Result<(), Fault> {
+        self.record.undo.pop();
+        self.save().await?;
+        let _ = std::fs::remove_file(self.response_file(self.record.undo.len()));
+        Ok(())
+    }
+
     /// Marks the record as ready if `result` is a success, and undoes it otherwise.
     pub(super) async fn finish<T>(mut self, mut result: Result<T, Fault>) -> Result<T, Fault> {
         if result.is_ok() {
@@ -238,7 +251,8 @@ impl RecordGuard {
                 tracing::warn!(%error, "a network plugin's record is out of date");
             }
             let file = self.response_file(self.record.undo.len() - 1);
-            if let Some((kind, method, request)) = undo_request(&step, &file)? {
+            let undo = undo_request(&step, &file)?;
+            if let Some((kind, method, request)) = undo.filter(|it| !self.is_held_by_other(&it.2)) {
                 let plugin = self.resources.registry.find_now(&step.plugin, kind).await?;
                 match plugin.call::<Value>(&method, &request).await {
                     Ok(_) => {}
@@ -256,6 +270,16 @@ impl RecordGuard {
         let _ = std::fs::remove_file(self.record_file());
         self.resources.records.lock().remove(&self.key);
         Ok(rejection)
+    }
+
+    /// Returns `true` if the request would release an address that another endpoint has. A release
+    /// that timed out may have taken effect, so the plugin may have given the address out again.
+    fn is_held_by_other(&self, request: &Value) -> bool {
+        let address = request["Address"].as_str().and_then(|text| text.parse().ok());
+        let records = self.resources.records.lock();
+        let mut others = records.values().filter(|other| other.is_ready);
+        address
+            .is_some_and(|it| others.any(|other| has_address(other, self.record.owner.network, it)))
     }
 
     /// A plugin expects a network's endpoints to go before the network does.

@@ -3,22 +3,24 @@
 //! `lifecycle::plugin_mount` decides the steps. Each is stored in the volume's `mount.json` before
 //! the plugin hears of it, so the next daemon can finish or undo it.
 
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use base::Timestamp;
 use futures::future::BoxFuture;
 use interfaces::runtime_errors::{blocking, io_failed};
 use lifecycle::plugin_mount::{LiveMount, MountRecord, MountStep};
-use plugin_client::{CALL_TIMEOUT, Plugin};
+use plugin_client::{CALL_TIMEOUT, Plugin, PluginError};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use types::{ErrorCode, Fault, PluginKind};
 
 use super::bind::{self, BindState};
-use super::{LOCK_TIMEOUT, PluginVolumes, SLOW_CALL_TIMEOUT, busy, ensure_exists, internal};
+use super::{LOCK_TIMEOUT, PluginVolumes, SLOW_CALL_TIMEOUT, busy, ensure_exists, get, internal};
 use crate::{Volume, random_name};
 
 /// Keeps a plugin's volume mounted. When the last one is dropped, the volume is unmounted.
@@ -105,9 +107,9 @@ impl PluginVolumes {
         })
     }
 
-    /// Returns the volumes in use whose FUSE server has exited. Their files stay unreachable until
-    /// their users restart.
-    pub fn disconnected(&self) -> BoxFuture<'_, Vec<String>> {
+    /// Returns the volumes in use whose FUSE server has exited, each with a time. Containers that
+    /// started before that time can't reach the files until they restart.
+    pub fn disconnected(&self) -> BoxFuture<'_, BTreeMap<String, Timestamp>> {
         let names: Vec<String> = self.0.users.lock().keys().cloned().collect();
         let check = |name: String| async move {
             let turn = self.0.locks.try_lock(&name)?;
@@ -115,10 +117,20 @@ impl PluginVolumes {
             // A hung file system keeps the lock, so it never ties up a second thread.
             let state = bind::on_own_thread(move || (bind::state(&path), turn).0);
             let state = timeout(super::QUERY_TIMEOUT, state).await.ok()?.ok()?;
-            (state == BindState::Disconnected).then_some(name)
+            (state == BindState::Disconnected).then_some((name, Timestamp(u64::MAX)))
         };
         let checked = futures::future::join_all(names.into_iter().map(check));
-        Box::pin(async { checked.await.into_iter().flatten().collect() })
+        Box::pin(async {
+            let dead = checked.await.into_iter().flatten();
+            self.0.replaced.borrow().clone().into_iter().chain(dead).collect()
+        })
+    }
+
+    /// Notifies the receiver when [`Self::disconnected`] may have a new result although no plugin
+    /// has changed.
+    #[must_use]
+    pub fn subscribe(&self) -> tokio::sync::watch::Receiver<BTreeMap<String, Timestamp>> {
+        self.0.replaced.subscribe()
     }
 
     /// Returns the volumes of a plugin that are mounted for a user.
@@ -149,16 +161,24 @@ impl PluginVolumes {
         }
         let user = self.add_user(volume.clone());
         let path = self.0.store.path(&volume.name);
-        let state = bind::on_own_thread(move || bind::state(&path)).await;
+        let state = bind::on_own_thread(move || bind::state(&path)).await.ok();
         let mut record = self.read_mount_record(&volume)?;
         let is_live = record.decide(true, &self.0.boot_id, &[]) == MountStep::Done;
-        if is_live && state.is_ok_and(|state| state == BindState::Bound) {
+        if is_live && state == Some(BindState::Bound) {
             return Ok(user);
         }
         let plugin = self.0.registry.find_known(&volume.driver, PluginKind::Volume).await?;
         // Whatever the plugin has mounted is gone or broken, so start again with a new ID.
         self.retire(&volume, &mut record).await?;
-        self.settle(&volume, Some(&plugin)).await?;
+        let retired_at = Timestamp(clock::now_ms());
+        let settled = self.settle(&volume, Some(&plugin)).await;
+        if state == Some(BindState::Disconnected) {
+            self.0.replaced.send_modify(|all| {
+                all.retain(|name, _| self.has_users(name));
+                all.insert(volume.name.clone(), retired_at);
+            });
+        }
+        settled?;
         Ok(user)
     }
 
@@ -220,7 +240,7 @@ impl PluginVolumes {
                     record.forget(&id);
                     self.save_if_possible(volume, record).await;
                 }
-                return Err(error.into());
+                return Err(mount_failure(volume, plugin, error).await);
             }
         };
         let source = bind::BindSource {
@@ -337,9 +357,22 @@ impl PluginVolumes {
     }
 }
 
+/// Shoal doesn't create a lost volume again by itself, because it might then be empty.
+async fn mount_failure(volume: &Volume, plugin: &Plugin, error: PluginError) -> Fault {
+    let Volume { name, driver, .. } = volume;
+    let is_missing = error.is_rejection() && matches!(get(plugin, name).await, Ok(None));
+    let mut fault = Fault::from(error);
+    if is_missing {
+        let command = format!("shoal volume create --driver {driver} {name}");
+        fault.message += &format!("; if it has lost the volume, run `{command}`");
+    }
+    fault
+}
+
 const MOUNT_FILE: &str = "mount.json";
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
-/// How often a rejected `Unmount` is repeated on a timer. It is also repeated after each later use,
-/// and before the volume is removed.
-const REJECTIONS_MAX: u32 = 5;
+/// How often a rejected `Unmount` is repeated on a timer. That takes as long as a `Mount` of the
+/// previous daemon may still be in progress. It is also repeated after each later use, and before
+/// the volume is removed.
+const REJECTIONS_MAX: u32 = 10;

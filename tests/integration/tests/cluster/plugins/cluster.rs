@@ -51,6 +51,11 @@ fn tasks_wait_for_a_node_with_their_plugins_and_release_them_when_they_stop() {
         "a plugin stores its own volumes",
     );
 
+    assert_has(
+        &failure(manager, "network create -d overlay --ipam-driver mock wide"),
+        "--ipam-driver",
+    );
+
     // A finished task keeps its container, but not its volume or its address.
     manager.run("service update --force --detach --replicas 0 shop_app").unwrap();
     for kind in ["mounts", "streams", "endpoints"] {
@@ -80,8 +85,14 @@ fn a_cluster_plugin_reaches_matching_nodes_and_never_restarts_under_a_user() {
     manager.run(&format!("plugin install {options} {plugin}")).unwrap();
     assert_has(&manager.run("plugin logs mock").unwrap(), "DEBUG=secret");
     assert_has(&failure(manager, "plugin disable mock"), "managed by the cluster");
+    late.run(&format!("plugin create mock {}", manager.folder().join("plugin").display())).unwrap();
     let states = || manager.run("plugin ls --cluster --format {{.State}}");
     late.join(manager, "worker").unwrap();
+    wait_until("the conflict", LONG, || {
+        Ok(manager.run("plugin ls --cluster")?.contains("has its own plugin mock"))
+    })
+    .unwrap();
+    late.run("plugin rm mock").unwrap();
     wait_until("the new node's plugin", LONG, || Ok(states()? == "ready\nready\n")).unwrap();
     assert!(!manager.run("plugin ls --cluster --format json").unwrap().contains("secret"));
 
@@ -102,4 +113,10 @@ fn a_cluster_plugin_reaches_matching_nodes_and_never_restarts_under_a_user() {
     late.run("volume rm data").unwrap();
     wait_until("the removal", SHORT, || Ok(states()?.is_empty() && version(late).is_empty()))
         .unwrap();
+
+    // A node that doesn't respond may still be running the plugin.
+    manager.run(&format!("plugin install {options} --alias other {REMOTE}:1")).unwrap();
+    late.kill().unwrap();
+    let removed = manager.attempt("plugin rm --cluster --wait-timeout 1s other").unwrap();
+    assert_has(&removed.err, late.name());
 }

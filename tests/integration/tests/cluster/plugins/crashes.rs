@@ -68,3 +68,23 @@ fn a_crash_at_any_call_leaves_nothing_behind_and_takes_nothing_away() {
     }
     assert_eq!(mock.state()["violations"], json!([]));
 }
+
+#[test]
+fn a_mount_that_completes_after_a_crash_is_unmounted() {
+    let lab = workstation();
+    let host = lab.host(1);
+    let mock = SocketPlugin::mock(host);
+    host.run(&format!("create --name web --volume-driver mock -v data:/data {IMAGE}")).unwrap();
+    mock.configure(json!({ "hang": ["VolumeDriver.Mount"] }));
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| host.attempt("cp web:/data -"));
+        wait_until("the call", SHORT, || Ok(mock.state()["hanging"] == true)).unwrap();
+        host.kill().unwrap();
+    });
+    host.start().unwrap();
+    wait_until("an early Unmount", SHORT, || Ok(mock.calls().contains("Unmount"))).unwrap();
+    mock.configure(json!({ "hang": [] }));
+    wait_until("a late Unmount", SHORT, || Ok(mock.calls().ends_with(" Mount Unmount"))).unwrap();
+    assert_eq!(mock.count("mounts"), 0);
+}

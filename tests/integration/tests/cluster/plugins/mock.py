@@ -238,6 +238,7 @@ def respond(method, request):
         settings.update(request)
         return {}
     while method in settings.get("hang", []):
+        settings["hanging"] = True
         time.sleep(0.05)
     with lock:
         if method == "Mock.State":

@@ -1,6 +1,9 @@
 //! Tests network and IPAM plugins with standalone containers.
 
-use integration::IMAGE;
+use std::path::Path;
+use std::process::Command;
+
+use integration::{IMAGE, SHORT, wait_until};
 use serde_json::json;
 
 use super::mock::{SocketPlugin, assert_has, failure};
@@ -73,11 +76,59 @@ fn containers_get_links_addresses_routes_and_names_in_dockers_order() {
     mock.configure(
         json!({ "override": { "NetworkDriver.GetCapabilities": { "Scope": "global" } } }),
     );
-    assert_has(&failure(host, "network create -d mock wide"), "only drivers of local scope");
+    assert_has(&failure(host, "network create -d mock wide"), "only local scope is supported");
+
+    assert_has(&failure(host, "network create -d weave other"), "could not find plugin weave");
+    assert_has(
+        &failure(host, "network create --ipam-driver dhcp other"),
+        "plugin \"dhcp\" not found",
+    );
 
     host.run("rm --force web client").unwrap();
     host.run("network rm lan dhcp own bridged").unwrap();
     let state = mock.state();
     assert!(state["held"].as_object().unwrap().values().all(|all| all == &json!([])), "{state}");
     assert_eq!(state["violations"], json!([]));
+}
+
+#[test]
+fn an_ipam_plugin_that_forgets_its_addresses_takes_none_from_a_container() {
+    let lab = workstation();
+    let host = lab.host(1);
+    let mock = SocketPlugin::mock(host);
+    host.run("network create --ipam-driver mock lan").unwrap();
+    idle(host, "--name first --network lan");
+    for address in ["10.77.0.254", "10.77.0.253"] {
+        let request = json!({ "PoolID": "10.77.0.0/24", "Address": address });
+        mock.call("IpamDriver.ReleaseAddress", &request);
+    }
+    idle(host, "--name second --network lan");
+    assert_has(&script(host, "second", "ip address").unwrap(), "10.77.0.252/24");
+    host.run("rm --force second").unwrap();
+    assert_eq!(mock.count("addresses"), 2, "those of the gateway and the first container");
+}
+
+#[test]
+fn a_network_plugin_that_hangs_keeps_its_network_and_lets_the_daemon_start() {
+    let lab = workstation();
+    let host = lab.host(1);
+    let mock = SocketPlugin::mock(host);
+    host.run("network create -d mock lan").unwrap();
+    mock.configure(json!({ "hang": ["NetworkDriver.Join"] }));
+    std::thread::scope(|scope| {
+        scope.spawn(|| idle(host, "--name web --network lan"));
+        mock.wait_for_count("endpoints", 1);
+        let pruned = host.run("network prune --force");
+        mock.configure(json!({ "hang": ["NetworkDriver.Leave"] }));
+        assert!(!pruned.unwrap().contains("lan"));
+    });
+
+    let pid = host.run("inspect -f {{.State.Pid}} web").unwrap();
+    host.kill().unwrap();
+    assert!(Command::new("kill").args(["-KILL", pid.trim()]).status().unwrap().success());
+    wait_until("the exit", SHORT, || Ok(!Path::new("/proc").join(pid.trim()).exists())).unwrap();
+    host.start().unwrap();
+    assert_eq!(mock.count("joins"), 1);
+    mock.configure(json!({ "hang": [] }));
+    mock.wait_for_count("endpoints", 0);
 }

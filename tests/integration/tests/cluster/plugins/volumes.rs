@@ -54,6 +54,11 @@ fn a_volume_is_mounted_once_and_only_while_containers_run() {
     host.run(&format!("run --rm --volume-driver mock -v /data {BUSYBOX} {IMAGE} true")).unwrap();
     mock.wait_for_count("volumes", 1);
 
+    host.run("volume create -d mock lost").unwrap();
+    mock.call("VolumeDriver.Remove", &json!({ "Name": "lost" }));
+    let error = failure(host, &format!("run --rm -v lost:/data {IMAGE}"));
+    assert_has(&error, "run `shoal volume create --driver mock lost`");
+
     mock.configure(
         json!({ "override": { "VolumeDriver.Mount": { "Mountpoint": host.data_dir() } } }),
     );

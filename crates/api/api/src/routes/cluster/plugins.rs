@@ -14,7 +14,8 @@ use crate::routes::node_queries::ask_nodes;
 use crate::server::set_object_name;
 
 /// Lists each plugin on each node that should have it, or that has yet to remove it.
-pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
+pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let removed = request.query.get("removed");
     let answers =
         ask_nodes::<Vec<ClusterPluginStatus>>(&cluster, "", "/shoal/node/plugins".into())?;
     let mut reports: BTreeMap<NodeId, Vec<ClusterPluginStatus>> =
@@ -28,12 +29,19 @@ pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
             .filter(|it| it.matches(node))
             .map(|it| status_on(node, it, report.as_mut()))
             .collect();
+        // A node that doesn't respond may still have a plugin that the cluster has removed.
+        let may_have_plugins = node.description.format_level >= limits::PLUGINS_LEVEL;
+        if !removed.is_empty() && report.is_none() && may_have_plugins {
+            let plugin = ClusterPlugin { name: removed.into(), ..ClusterPlugin::default() };
+            own.push(status_on(node, &plugin, None));
+        }
         let surplus = report.into_iter().flatten().take(limits::PLUGINS_MAX);
         own.extend(surplus.map(|status| match status.state {
             State::Waiting | State::Failed if status.revision.is_empty() => status,
             _ => ClusterPluginStatus {
                 state: State::Pending,
                 message: "it is being removed".into(),
+                reference: String::new(),
                 ..status
             },
         }));

@@ -119,11 +119,12 @@ mod tests {
             ("-d overlay back", "overlay", NetworkScope::Cluster),
             ("-d macvlan -o parent=eth0 lan", "macvlan", NetworkScope::Node),
             ("-d ipvlan --scope local lan", "ipvlan", NetworkScope::Node),
+            ("-d weave --ipam-driver dhcp lan", "weave", NetworkScope::Node),
             ("-d macvlan --scope swarm --config-from c lan", "macvlan", NetworkScope::Cluster),
             ("--config-only --subnet 10.7.0.0/24 -o parent=eth0 c", "bridge", NetworkScope::Node),
         ] {
             let (spec, found) = made(line).unwrap();
-            assert_eq!((spec.driver.name(), found), (driver, side), "{line}");
+            assert_eq!((spec.driver_name(), found), (driver, side), "{line}");
         }
         assert!(made("--ipv4=false --ipv6 lan").unwrap().0.ipv6);
     }
@@ -144,9 +145,7 @@ mod tests {
             ("--subnet 10.1.0.0/24 --gateway 10.1.0.1 --gateway 10.1.0.2 lan", "multiple"),
             ("--subnet 10.1.0.0/24 --aux-address a=10.2.0.1 lan", "no matching subnet"),
             ("--subnet 10.1.0.0/24 --aux-address a=b lan", "has no address"),
-            ("-d weave lan", "could not find plugin weave"),
             ("--scope global lan", "--scope: unknown scope"),
-            ("--ipam-driver dhcp lan", "--ipam-driver"),
         ] {
             let error = made(line).unwrap_err();
             assert!(error.contains(part), "{line}: {error}");

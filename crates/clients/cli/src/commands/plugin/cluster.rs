@@ -66,12 +66,13 @@ pub(super) async fn set(
 
 pub(super) async fn remove(daemon: &mut Daemon, scope: &Scope, name: &str) -> Result<(), CliError> {
     daemon.delete::<()>(&format!("/shoal/plugins/{}", percent_encode(name))).await?;
-    wait(daemon, scope, name).await
+    wait_for(daemon, scope, name, &format!("?removed={}", percent_encode(name))).await
 }
 
 /// Returns where the cluster pulls a plugin from.
 pub(super) async fn reference_of(daemon: &mut Daemon, name: &str) -> Result<String, CliError> {
-    let mut references = states_of(daemon, name).await?.into_iter().map(|status| status.reference);
+    let mut references =
+        states_of(daemon, name, "").await?.into_iter().map(|status| status.reference);
     references.find(|reference| !reference.is_empty()).ok_or_else(|| {
         CliError::failed(format!("plugin \"{name}\" not found in the cluster"))
             .hint("list the cluster's plugins with `shoal plugin ls --cluster`")
@@ -80,16 +81,25 @@ pub(super) async fn reference_of(daemon: &mut Daemon, name: &str) -> Result<Stri
 
 /// Waits until no node is still working on the plugin, and fails unless all have succeeded.
 pub(super) async fn wait(daemon: &mut Daemon, scope: &Scope, name: &str) -> Result<(), CliError> {
+    wait_for(daemon, scope, name, "").await
+}
+
+async fn wait_for(
+    daemon: &mut Daemon,
+    scope: &Scope,
+    name: &str,
+    query: &str,
+) -> Result<(), CliError> {
     if scope.detach {
         return Ok(());
     }
     let deadline = Instant::now() + scope.wait_timeout.as_duration();
-    let mut states = states_of(daemon, name).await?;
+    let mut states = states_of(daemon, name, query).await?;
     let is_pending =
         |states: &[ClusterPluginStatus]| states.iter().any(|it| it.state == State::Pending);
     while is_pending(&states) && Instant::now() < deadline {
         sleep(POLL_PERIOD).await;
-        states = states_of(daemon, name).await?;
+        states = states_of(daemon, name, query).await?;
     }
     for status in states.iter().filter(|status| status.state == State::Unknown) {
         match status.node.as_str() {
@@ -116,9 +126,13 @@ pub(super) async fn wait(daemon: &mut Daemon, scope: &Scope, name: &str) -> Resu
     Err(error.hint("the nodes keep trying; check them with `shoal plugin ls --cluster`"))
 }
 
-async fn states_of(daemon: &mut Daemon, name: &str) -> Result<Vec<ClusterPluginStatus>, CliError> {
+async fn states_of(
+    daemon: &mut Daemon,
+    name: &str,
+    query: &str,
+) -> Result<Vec<ClusterPluginStatus>, CliError> {
     let name = name.split('@').next().unwrap_or(name);
-    let mut all: Vec<ClusterPluginStatus> = daemon.get("/shoal/plugins").await?;
+    let mut all: Vec<ClusterPluginStatus> = daemon.get(&format!("/shoal/plugins{query}")).await?;
     all.retain(|status| is_same_plugin(&status.name, name));
     Ok(all)
 }
