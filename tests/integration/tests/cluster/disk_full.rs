@@ -19,13 +19,13 @@ impl<'a> SmallDisk<'a> {
     }
 
     /// Fills it to the last byte.
-    fn fill(&self) {
+    pub(crate) fn fill(&self) {
         let path = self.0.data_dir().join("filler");
         // The write is meant to fill the disk, so it fails.
         drop(fs::write(path, vec![1; 512 << 20]));
     }
 
-    fn free_space(&self) {
+    pub(crate) fn free_space(&self) {
         fs::remove_file(self.0.data_dir().join("filler")).unwrap();
     }
 }

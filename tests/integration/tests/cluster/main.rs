@@ -32,6 +32,7 @@ mod jobs;
 mod leader;
 mod leader_hangs;
 mod legacy_grpc;
+mod linearizability;
 mod local_networks;
 mod logs;
 mod lost_majority;
