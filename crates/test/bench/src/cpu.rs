@@ -20,3 +20,9 @@ pub(crate) fn children_ms() -> Result<f64> {
         |time: nix::sys::time::TimeVal| time.tv_sec() as f64 * 1e3 + time.tv_usec() as f64 / 1e3;
     Ok(ms(usage.user_time()) + ms(usage.system_time()))
 }
+
+/// The CPU time of a process alone, which unlike [`cpu_ms`] is not rounded to clock ticks.
+pub(crate) fn exact_cpu_time(pid: u32) -> Result<std::time::Duration> {
+    let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(pid.try_into()?))?;
+    Ok(clock.now()?.into())
+}

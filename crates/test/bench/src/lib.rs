@@ -13,6 +13,7 @@ pub mod dns;
 mod docker;
 pub mod etcd;
 mod figure;
+pub mod idle;
 pub mod network;
 pub mod plug;
 pub mod pull;

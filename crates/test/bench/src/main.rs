@@ -26,8 +26,8 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 /// Runs benchmarks and writes the results to target/bench.jsonl.
 #[derive(Parser)]
 struct Args {
-    /// Benchmarks to run: containers, pull, scheduler, raft, failover, create, takeover, plug,
-    /// network, dns, reach, tunnel, api, run, build [default: all]. The parts of plug are
+    /// Benchmarks to run: containers, pull, scheduler, raft, failover, create, takeover, idle,
+    /// plug, network, dns, reach, tunnel, api, run, build [default: all]. The parts of plug are
     /// plug-database, plug-files, plug-resync, plug-restore and plug-pgbench
     names: Vec<String>,
     /// Duration of each Raft measurement, in seconds
@@ -67,7 +67,7 @@ impl From<Figure> for Row {
     }
 }
 
-const BENCHMARKS: [&str; 20] = [
+const BENCHMARKS: [&str; 21] = [
     "containers",
     "pull",
     "scheduler",
@@ -75,6 +75,7 @@ const BENCHMARKS: [&str; 20] = [
     "failover",
     "create",
     "takeover",
+    "idle",
     "plug",
     "plug-database",
     "plug-files",
@@ -156,6 +157,9 @@ fn measure(args: &Args, runtime: &tokio::runtime::Runtime) -> Result<()> {
     }
     if wanted("takeover") {
         show(takeover::measure(args.trials)?)?;
+    }
+    if wanted("idle") {
+        show(bench::idle::measure()?)?;
     }
     measure_plug(args.rounds, &|part| wanted("plug") || wanted(part))?;
     if wanted("network") {
