@@ -1,11 +1,13 @@
 //! The real clocks, as an implementation of the `Clock` interface.
 
+use std::sync::OnceLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base::{Millis, Timestamp};
 use interfaces::Clock;
 use nix::sys::time::TimeSpec;
 use nix::time::{ClockId, clock_gettime};
+use tokio::time::Instant;
 
 /// Wall time, and monotonic time since boot, which is the same in all processes of the host.
 #[derive(Clone, Copy, Debug, Default)]
@@ -23,6 +25,18 @@ impl SystemClock {
 pub fn now_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Millis::from_duration(since).0
+}
+
+/// Sleeps until the process's age is the next multiple of `period`.
+///
+/// Waking an idle process costs more than most periodic checks do, so loops that use this share
+/// their wake-ups. The first wait can be shorter than `period`.
+pub async fn next_tick(period: Duration) {
+    static EPOCH: OnceLock<Instant> = OnceLock::new();
+    let epoch = *EPOCH.get_or_init(Instant::now);
+    let now = Instant::now();
+    let late = (now - epoch).as_nanos() % period.as_nanos().max(1);
+    tokio::time::sleep_until(now + period - Duration::from_nanos(late as u64)).await;
 }
 
 impl Clock for SystemClock {

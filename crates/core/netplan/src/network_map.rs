@@ -3,6 +3,7 @@
 //! After a full update, the tables contain exactly what that update listed.
 
 use std::borrow::Cow;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use types::{
@@ -18,6 +19,10 @@ pub(crate) struct NetworkTable {
     pub(crate) services: BTreeMap<ServiceId, ServicePart>,
     pub(crate) endpoints: BTreeMap<TaskId, EndpointPart>,
     by_service: BTreeMap<ServiceId, BTreeSet<TaskId>>,
+    /// How many endpoints each node has, by its number. Nodes with none are left out.
+    pub(crate) hosts: BTreeMap<u32, usize>,
+    /// A node has been added to `hosts` or removed from it since this was last reset.
+    pub(crate) hosts_changed: bool,
     /// Node numbers that get no new connections while other backends are available.
     pub(crate) suspected: BTreeSet<u32>,
 }
@@ -30,6 +35,8 @@ impl NetworkTable {
             services: BTreeMap::new(),
             endpoints: BTreeMap::new(),
             by_service: BTreeMap::new(),
+            hosts: BTreeMap::new(),
+            hosts_changed: false,
             suspected: BTreeSet::new(),
         }
     }
@@ -64,6 +71,13 @@ impl NetworkTable {
 
     pub(crate) fn remove_endpoint(&mut self, task: TaskId) -> Option<EndpointPart> {
         let gone = self.endpoints.remove(&task)?;
+        if let Entry::Occupied(mut count) = self.hosts.entry(gone.number) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+                self.hosts_changed = true;
+            }
+        }
         if let Some(service) = gone.service
             && let Some(tasks) = self.by_service.get_mut(&service)
         {
@@ -77,6 +91,10 @@ impl NetworkTable {
 
     /// Returns the previous entry.
     pub(crate) fn put_endpoint(&mut self, part: EndpointPart) -> Option<EndpointPart> {
+        // Count it first, so that replacing a node's only endpoint is not a change of hosts.
+        let count = self.hosts.entry(part.number).or_default();
+        self.hosts_changed |= *count == 0;
+        *count += 1;
         let before = self.remove_endpoint(part.task);
         if let Some(service) = part.service {
             self.by_service.entry(service).or_default().insert(part.task);

@@ -1,8 +1,9 @@
 //! Schedules probes of the paths to peers, and evaluates their replies.
 //!
-//! A node sends a bounded number of probes per second, however large the cluster is. Each peer is
-//! watched continuously on one network, and its other paths are surveyed occasionally. The caller
-//! supplies the time and does the I/O.
+//! A node sends a bounded number of probes per second, however large the cluster is. A peer with
+//! tasks that this node may send traffic to is watched continuously on one network, and its other
+//! paths are surveyed occasionally. Any other peer is idle: it is probed when it appears, and from
+//! then on only in turn with all idle peers. The caller supplies the time and does the I/O.
 
 mod measure;
 
@@ -31,6 +32,8 @@ pub struct ProbePeer {
     pub node: NodeId,
     /// The largest packet to this peer.
     pub mtu: u32,
+    /// This node may send traffic to the peer on this network.
+    pub is_in_use: bool,
 }
 
 /// The peers of all of this node's networks that have any.
@@ -99,6 +102,10 @@ pub struct PathMonitor {
     paths: BTreeMap<PathKey, Path>,
     /// The network that each peer is watched on.
     watched: BTreeMap<u32, NamespaceId>,
+    /// The paths to the peers that are not watched.
+    idle: BTreeSet<PathKey>,
+    last_idle: Option<PathKey>,
+    idle_due: Millis,
     /// Paths whose last probe went unanswered, except the watched ones.
     doubtful: BTreeSet<PathKey>,
     now: Millis,
@@ -119,8 +126,8 @@ impl PathMonitor {
         self.watched.clear();
         // If the routing mesh exists, it reaches every node.
         for scope in self.all.keys().rev() {
-            for number in self.all[scope].peers.keys() {
-                if self.watched.len() < PATHS_MAX {
+            for (number, peer) in &self.all[scope].peers {
+                if peer.is_in_use && self.watched.len() < PATHS_MAX {
                     self.watched.insert(*number, *scope);
                 }
             }
@@ -131,6 +138,7 @@ impl PathMonitor {
             self.watched.extend(known.into_iter().map(|number| (number, NamespaceId::Mesh)));
         }
         let mut before = std::mem::take(&mut self.paths);
+        self.idle.clear();
         let watched = self.watched.iter().map(|(number, scope)| (*scope, *number));
         let others = self
             .all
@@ -140,8 +148,13 @@ impl PathMonitor {
             if self.paths.len() >= PATHS_MAX {
                 break;
             }
-            let path = before.remove(&key).unwrap_or_default();
-            self.paths.entry(key).or_insert(path);
+            let known = before.remove(&key);
+            if !self.watched.contains_key(&key.1) {
+                self.idle.insert(key);
+                // A firewall that blocks a new node should be reported before a task depends on it.
+                self.doubtful.extend(known.is_none().then_some(key));
+            }
+            self.paths.entry(key).or_insert(known.unwrap_or_default());
         }
         let paths = &self.paths;
         let all = &self.watched;
@@ -153,7 +166,8 @@ impl PathMonitor {
         self.alert = alert;
     }
 
-    /// Returns the probes to send now, and counts them as sent. Call it every [`TICK`].
+    /// Returns the probes to send now, and counts them as sent. Call it again after
+    /// [`Self::pause`], or sooner.
     pub fn next(&mut self, now: Millis) -> Vec<Probe> {
         // Don't catch up after a long gap between calls.
         let elapsed = Millis(now.0.saturating_sub(self.now.0).min(1_000));
@@ -163,7 +177,30 @@ impl PathMonitor {
         // Do this before the other probes, whose replies can't have arrived yet.
         self.probe_doubtful(elapsed, now, &mut all);
         self.survey(elapsed, now, &mut all);
+        self.probe_idle(now, &mut all);
         all
+    }
+
+    /// Returns how long nothing has to be done, or `None` if there are no peers.
+    #[must_use]
+    pub fn pause(&self) -> Option<Millis> {
+        match self.watched.len() + self.doubtful.len() {
+            0 if self.idle.is_empty() => None,
+            0 => Some(Millis(self.idle_due.0.saturating_sub(self.now.0))),
+            1..=SLOW_TICK_PATHS_MAX if !self.alert => Some(SLOW_TICK),
+            _ => Some(TICK),
+        }
+    }
+
+    fn probe_idle(&mut self, now: Millis, all: &mut Vec<Probe>) {
+        if now < self.idle_due {
+            return;
+        }
+        self.idle_due = Millis(now.0 + IDLE_PERIOD.0);
+        self.last_idle = next_in(&self.idle, self.last_idle);
+        if let Some(key) = self.last_idle.filter(|key| !self.doubtful.contains(key)) {
+            self.probe_full_size(key, now, all);
+        }
     }
 
     fn watch_peers(&mut self, elapsed: Millis, now: Millis, all: &mut Vec<Probe>) {
@@ -186,7 +223,9 @@ impl PathMonitor {
         for _ in 0..count.min(self.paths.len()) {
             let Some(key) = next_key(&self.paths, self.last_surveyed) else { break };
             self.last_surveyed = Some(key);
-            self.probe_full_size(key, now, all);
+            if !self.idle.contains(&key) {
+                self.probe_full_size(key, now, all);
+            }
         }
     }
 
@@ -194,11 +233,7 @@ impl PathMonitor {
         let rate = self.doubtful.len().min(OTHERS_PER_SECOND) as u64;
         let count = self.credits[2].take(elapsed, rate, OTHERS_PER_SECOND);
         for _ in 0..count.min(self.doubtful.len()) {
-            let after = self.last_doubted;
-            let later = after.and_then(|key| {
-                self.doubtful.range((Bound::Excluded(key), Bound::Unbounded)).next()
-            });
-            let Some(key) = later.or_else(|| self.doubtful.first()).copied() else { break };
+            let Some(key) = next_in(&self.doubtful, self.last_doubted) else { break };
             self.last_doubted = Some(key);
             if !self.is_watched(key) {
                 self.send_probe(key, SMALL_BYTES, now, all);
@@ -290,13 +325,23 @@ fn next_after<V>(all: &BTreeMap<u32, V>, last: u32) -> Option<(&u32, &V)> {
     all.range((Bound::Excluded(last), Bound::Unbounded)).next().or_else(|| all.iter().next())
 }
 
+fn next_in(all: &BTreeSet<PathKey>, last: Option<PathKey>) -> Option<PathKey> {
+    let later = last.and_then(|key| all.range((Bound::Excluded(key), Bound::Unbounded)).next());
+    later.or_else(|| all.first()).copied()
+}
+
 fn next_key(all: &BTreeMap<PathKey, Path>, last: Option<PathKey>) -> Option<PathKey> {
     let later = last.and_then(|key| all.range((Bound::Excluded(key), Bound::Unbounded)).next());
     later.or_else(|| all.iter().next()).map(|(key, _)| *key)
 }
 
-/// How often [`PathMonitor::next`] is called.
-pub const TICK: Millis = Millis(100);
+/// The pause between rounds of probes, if there are many or load balancing depends on them.
+const TICK: Millis = Millis(100);
+/// The pause otherwise. Waking up costs more than sending a probe.
+const SLOW_TICK: Millis = Millis(500);
+const SLOW_TICK_PATHS_MAX: usize = 100;
+/// How often one of the idle peers is probed.
+const IDLE_PERIOD: Millis = Millis::from_secs(4);
 
 /// The headers, plus the fields that identify a reply.
 pub const SMALL_BYTES: u32 = 72;

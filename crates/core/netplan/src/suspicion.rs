@@ -70,6 +70,11 @@ impl NetworkPlanner {
             let peer = |part: &types::PeerPart| ProbePeer {
                 node: part.node,
                 mtu: if part.mtu == 0 { table.part.mtu } else { part.mtu.min(table.part.mtu) },
+                // Every node is on the routing mesh, but only its tasks bring it onto an overlay.
+                // A tunnel needs traffic to keep its keys fresh.
+                is_in_use: scope != NamespaceId::Mesh
+                    || table.part.encrypted
+                    || table.hosts.contains_key(&part.number),
             };
             let peers = NetworkPeers {
                 network: table.part.id,
@@ -79,6 +84,13 @@ impl NetworkPlanner {
             all.insert(scope, Arc::new(peers));
         }
         all
+    }
+
+    /// Returns the routing mesh's network if, since the last call, a node has got its first task
+    /// there or lost its last.
+    pub fn take_changed_mesh(&mut self) -> Option<NetworkId> {
+        let table = self.ingress.as_mut()?;
+        std::mem::take(&mut table.hosts_changed).then_some(table.part.id)
     }
 
     fn tables(&self) -> impl Iterator<Item = (NamespaceId, &NetworkTable)> {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use interfaces::Clock as _;
 use interfaces::runtime::{ImageRecord, RegistryAuth};
 use runtime::DiskUsage;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use types::{ErrorCode, ImageName};
 use wire::v1::ImageNames;
 use wire::v1::image_report::Report;
@@ -47,7 +47,7 @@ impl ImageSharing {
         let mut tried = BTreeSet::new();
         let mut tried_at = Instant::now();
         loop {
-            sleep(CHECK_PERIOD).await;
+            clock::next_tick(CHECK_PERIOD).await;
             if !is_above(threshold) {
                 continue;
             }

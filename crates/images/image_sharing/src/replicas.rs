@@ -28,7 +28,11 @@ impl ImageSharing {
         loop {
             table.mark_unchanged();
             work().await;
-            let _ = tokio::time::timeout(POLL_PERIOD, table.changed()).await;
+            tokio::select! {
+                biased;
+                Ok(()) = table.changed() => {}
+                () = clock::next_tick(POLL_PERIOD) => {}
+            }
         }
     }
 

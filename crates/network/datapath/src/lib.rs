@@ -23,6 +23,7 @@ mod local_networks;
 mod namespace;
 mod priority_lock;
 mod probe;
+mod repair;
 mod standalone;
 mod state;
 mod tunnel;
@@ -106,6 +107,7 @@ struct Inner {
     paths: PathState,
     tunnels: watch::Sender<Vec<UserSpaceTunnel>>,
     rotation: watch::Sender<RotationProgress>,
+    in_use: watch::Sender<bool>,
 }
 
 impl DataPath {
@@ -148,6 +150,7 @@ impl DataPath {
             paths: PathState::new(),
             tunnels: watch::Sender::default(),
             rotation: watch::Sender::default(),
+            in_use: watch::Sender::new(true),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -231,52 +234,6 @@ impl DataPath {
     /// Describes this node's data path, which ends at `address`, for the managers.
     pub async fn survey(&self, address: Option<IpAddr>) -> Result<types::DataPath, RuntimeError> {
         self.with_node("cannot list the node's interfaces", move |node| node.survey(address)).await
-    }
-
-    /// Compares everything with the kernel, repairs it, and returns the number of differences.
-    pub async fn repair(&self) -> Result<usize, RuntimeError> {
-        self.reconcile(true).await
-    }
-
-    /// Keeps the kernel in the desired state until shutdown. It checks for outside changes twice a
-    /// second, and compares everything every few seconds.
-    pub async fn run(&self, shutdown: impl Future<Output = ()> + Send) {
-        let mut shutdown = std::pin::pin!(shutdown);
-        let mut ticks = tokio::time::interval(CHECK_PERIOD);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        for tick in (0..CHECKS_PER_COMPARISON).cycle() {
-            tokio::select! {
-                biased;
-                () = &mut shutdown => return,
-                _ = ticks.tick() => {}
-            }
-            let thoroughly = tick + 1 == CHECKS_PER_COMPARISON;
-            match self.reconcile(thoroughly).await {
-                Ok(0) => {}
-                Ok(count) => tracing::warn!(count, "repaired the network configuration"),
-                Err(error) => tracing::warn!(%error, "cannot repair the network configuration"),
-            }
-            if thoroughly {
-                self.update_conditions().await;
-            }
-        }
-    }
-
-    async fn reconcile(&self, thoroughly: bool) -> Result<usize, RuntimeError> {
-        self.with_node("cannot repair the network", move |node| node.repair(thoroughly)).await
-    }
-
-    async fn update_conditions(&self) {
-        match self.with_node("cannot check for network problems", DataPathState::conditions).await {
-            Ok(now) => {
-                self.inner.conditions.send_if_modified(|known| {
-                    let other = *known != now;
-                    *known = now;
-                    other
-                });
-            }
-            Err(error) => tracing::warn!(%error, "cannot determine the node's network conditions"),
-        }
     }
 
     /// Describes how the kernel differs from the desired state of one network, without repairing
@@ -394,6 +351,7 @@ impl Inner {
         }
         send_if_changed(&self.tunnels, node.tunnels());
         send_if_changed(&self.rotation, node.rotation());
+        send_if_changed(&self.in_use, node.is_in_use());
         let bindings = node.planner.bindings();
         self.reservations.send_if_modified(|known| {
             let other = known != bindings;
@@ -440,14 +398,8 @@ fn is_small(update: &NetworkMapUpdate) -> bool {
 /// Applying this many parts takes about 0.1 ms.
 const SMALL_UPDATE_PARTS: usize = 16;
 
-/// How soon an outside change is noticed.
-const CHECK_PERIOD: Duration = Duration::from_millis(500);
-
 /// How soon the end of the last connection is noticed.
 const DRAIN_PERIOD: Duration = Duration::from_millis(100);
-
-/// Every this many checks, everything is compared even if no change was noticed.
-const CHECKS_PER_COMPARISON: u32 = 10;
 
 #[cfg(test)]
 mod tests;

@@ -245,6 +245,7 @@ impl DataPathState {
         touched.extend(update.networks.iter().map(|part| part.id));
         touched.extend(update.peers.iter().map(|part| part.network));
         touched.extend(update.removed_peers.iter().map(|(network, _)| *network));
+        touched.extend(self.planner.take_changed_mesh());
         if update.full || !touched.is_empty() {
             self.peers.all =
                 self.planner.peers(&self.peers.all, |n| update.full || touched.contains(&n));

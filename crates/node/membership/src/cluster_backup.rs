@@ -24,7 +24,7 @@ impl Membership {
     /// Runs for as long as the node is a member.
     pub(crate) async fn run_cluster_backups(&self) {
         loop {
-            tokio::time::sleep(POLL_PERIOD).await;
+            clock::next_tick(POLL_PERIOD).await;
             let MembershipStatus::Manager(cluster) = self.status.get_now() else { continue };
             let now = cluster.now();
             let backup = cluster.snapshot().cluster().and_then(|known| known.backup.clone());

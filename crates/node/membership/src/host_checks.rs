@@ -19,7 +19,7 @@ impl Membership {
     pub async fn watch_host(self: Arc<Self>) {
         let checks = async {
             loop {
-                sleep(CHECK_PERIOD).await;
+                clock::next_tick(CHECK_PERIOD).await;
                 let mut is_stopped = self.check_address().await;
                 while is_stopped {
                     sleep(RETRY_PERIOD).await;

@@ -97,7 +97,8 @@ async fn refresh_description(node: Arc<Node>) {
         tokio::select! {
             biased;
             _ = plugin_changes.changed() => {}
-            _ = tokio::time::timeout(DESCRIBE_PERIOD, node.network.description_changed()) => {}
+            () = node.network.description_changed() => {}
+            () = clock::next_tick(DESCRIBE_PERIOD) => {}
         }
     }
 }

@@ -7,7 +7,7 @@ mod health;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use base::Millis;
 use runtime::VolumeDirError;
@@ -20,6 +20,9 @@ use crate::primary::is_catching_up;
 use crate::shared_state::SharedVolume;
 use crate::{TICK, VolumeHost, blocking, now};
 
+/// How often a node without volumes reports its free space.
+const IDLE_PERIOD: Duration = Duration::from_secs(5);
+
 pub(crate) async fn refresh_periodically(node: Arc<VolumeHost>) {
     let mut volumes = node.runtime.volumes().subscribe();
     loop {
@@ -28,7 +31,16 @@ pub(crate) async fn refresh_periodically(node: Arc<VolumeHost>) {
             tracing::debug!(%error, "cannot list volumes");
             node.publish();
         }
-        let _ = tokio::time::timeout(TICK, volumes.changed()).await;
+        let has_none = node
+            .report
+            .borrow()
+            .as_ref()
+            .is_some_and(|report| report.local.is_empty() && report.replicas.is_empty());
+        tokio::select! {
+            biased;
+            Ok(()) = volumes.changed() => {}
+            () = clock::next_tick(if has_none { IDLE_PERIOD } else { TICK }) => {}
+        }
     }
 }
 
@@ -42,7 +54,12 @@ pub(crate) async fn measure_sizes(node: Arc<VolumeHost>) {
             let size = node.runtime.volumes().size(&name).await;
             node.sizes.lock().insert(name, size);
         }
-        tokio::time::sleep((500 * began.elapsed()).clamp(2 * TICK, 3_600 * TICK)).await;
+        let pause = (500 * began.elapsed()).min(3_600 * TICK);
+        if pause > 2 * TICK {
+            tokio::time::sleep(pause).await;
+        } else {
+            clock::next_tick(2 * TICK).await;
+        }
     }
 }
 

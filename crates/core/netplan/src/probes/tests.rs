@@ -22,7 +22,7 @@ fn peers(numbers: impl IntoIterator<Item = u32>) -> Arc<NetworkPeers> {
 fn peers_on(network: u128, numbers: impl IntoIterator<Item = u32>) -> Arc<NetworkPeers> {
     let peer = |number: u32| {
         let node = NodeId(Id::from_u128(u128::from(number)).unwrap());
-        (number, ProbePeer { node, mtu: 1450 })
+        (number, ProbePeer { node, mtu: 1450, is_in_use: true })
     };
     let network = network_id(network);
     Arc::new(NetworkPeers { network, mtu: 1450, peers: numbers.into_iter().map(peer).collect() })
@@ -114,6 +114,62 @@ fn a_peer_that_does_not_answer_is_silent_after_a_few_seconds_and_no_longer_once_
     assert!(watch.silent(Millis(92_000), period).is_empty());
     run(&mut watch, 92_000, 100_000, |_| true);
     assert!(watch.bad_paths(Millis(100_000)).is_empty());
+}
+
+fn idle_mesh(count: u32, in_use: &[u32]) -> AllPeers {
+    let mut mesh = NetworkPeers::clone(&peers(1..=count));
+    mesh.peers.iter_mut().for_each(|(number, peer)| peer.is_in_use = in_use.contains(number));
+    AllPeers::from([(NamespaceId::Mesh, Arc::new(mesh))])
+}
+
+/// Like [`run`], but only wakes the monitor when it asks for it. Returns how often that was.
+fn run_paced(watch: &mut PathMonitor, from: u64, to: u64, silent: u32) -> (Vec<Probe>, usize) {
+    let mut all = Vec::new();
+    let mut wakeups = 0;
+    let mut now = from;
+    while now < to {
+        all.extend(run(watch, now, now + 1, |probe| probe.number != silent));
+        wakeups += 1;
+        now += watch.pause().unwrap().0;
+    }
+    (all, wakeups)
+}
+
+#[test]
+fn idle_peers_are_probed_when_they_appear_and_then_cost_the_same_however_many_there_are() {
+    assert_eq!(PathMonitor::default().pause(), None);
+    for count in [2, 98, 1_000] {
+        let mut watch = PathMonitor::default();
+        watch.set_peers(&idle_mesh(count, &[]));
+        let (first, _) = run_paced(&mut watch, 0, 30_000, 0);
+        let probed: BTreeSet<u32> = first.iter().map(|probe| probe.number).collect();
+        assert_eq!(probed.len(), count as usize);
+        let (later, wakeups) = run_paced(&mut watch, 30_000, 90_000, 0);
+        assert!((14..=16).contains(&later.len()) && wakeups <= 16, "{count}: {later:?}");
+    }
+}
+
+#[test]
+fn an_idle_peer_that_stops_answering_is_reported_until_it_answers() {
+    let mut watch = PathMonitor::default();
+    watch.set_peers(&idle_mesh(3, &[]));
+    run_paced(&mut watch, 0, 10_000, 0);
+    run_paced(&mut watch, 10_000, 30_000, 2);
+    let bad = watch.bad_paths(Millis(30_000));
+    assert_eq!(bad.iter().map(|path| path.problem).collect::<Vec<_>>(), [PathProblem::Silent]);
+    run_paced(&mut watch, 30_000, 32_000, 0);
+    assert!(watch.bad_paths(Millis(32_000)).is_empty());
+}
+
+#[test]
+fn a_peer_is_watched_from_its_first_task_and_is_then_silent_within_five_seconds() {
+    let mut watch = PathMonitor::default();
+    watch.set_peers(&idle_mesh(98, &[]));
+    run_paced(&mut watch, 0, 10_000, 0);
+    watch.set_peers(&idle_mesh(98, &[7]));
+    assert_eq!(watch.watched(), 1);
+    run_paced(&mut watch, 10_000, 14_500, 7);
+    assert_eq!(watch.silent(Millis(14_500), Millis::from_secs(3)), BTreeSet::from([7]));
 }
 
 #[test]

@@ -10,11 +10,12 @@ use std::time::{Duration, Instant};
 
 use base::Millis;
 use interfaces::runtime::RuntimeError;
-use netplan::probes::{AllPeers, MEASURE_TICK, PathMeasurement, PathMonitor, Probe, TICK};
+use netplan::probes::{AllPeers, MEASURE_TICK, PathMeasurement, PathMonitor, Probe};
 use netplan::{NamespaceId, link};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::sleep;
 use types::limits::SUSPICION_PERIOD;
 use types::{BadPath, NetworkCheck, NetworkId, NetworkMapUpdate, NodeId, PathCheck};
 
@@ -77,7 +78,7 @@ impl DataPath {
 
     /// Sets whether silent peers should be noticed as quickly as possible.
     pub fn set_alert(&self, alert: bool) {
-        self.inner.paths.alert.send_replace(alert);
+        send_if_changed(&self.inner.paths.alert, alert);
     }
 
     /// Keeps new connections away from exactly these peers, by number. The returned update lists
@@ -105,21 +106,28 @@ impl DataPath {
         };
         let mut peers = self.inner.paths.peers.subscribe();
         peers.mark_changed();
-        let mut ticks = tokio::time::interval(TICK.as_duration());
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        for tick in (0..TICKS_PER_EVALUATION).cycle() {
-            tokio::select! {
-                biased;
-                () = &mut shutdown => return,
-                _ = ticks.tick() => {}
-            }
+        let mut alert = self.inner.paths.alert.subscribe();
+        let mut evaluated_at = Instant::now();
+        loop {
             if peers.has_changed().unwrap_or_default() {
                 let all = peers.borrow_and_update().clone();
                 watcher.set_peers(&all);
             }
             watcher.send_probes().await;
-            if tick + 1 == TICKS_PER_EVALUATION {
+            let pause = lock(&watcher.watch).pause().map(Millis::as_duration);
+            // Before a long pause, the readers must have the latest state.
+            if pause.is_none_or(|pause| evaluated_at.elapsed() + pause > EVALUATION_PERIOD) {
                 watcher.evaluate();
+                evaluated_at = Instant::now();
+            }
+            // Frequent rounds pick up changes soon enough, and handle a burst of them at once.
+            let is_long = pause.is_none_or(|pause| pause > EVALUATION_PERIOD);
+            tokio::select! {
+                biased;
+                () = &mut shutdown => return,
+                () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+                Ok(()) = peers.changed(), if is_long => peers.mark_changed(),
+                Ok(()) = alert.changed() => {}
             }
         }
     }
@@ -302,8 +310,7 @@ pub(crate) fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, now: T) {
     });
 }
 
-/// How many rounds of probes are sent between two evaluations.
-const TICKS_PER_EVALUATION: u32 = 5;
-
+/// How often the silent peers and bad paths are listed while probes are frequent.
+const EVALUATION_PERIOD: Duration = Duration::from_millis(500);
 /// Covers all stages of a measurement, with a margin for a busy node.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(20);

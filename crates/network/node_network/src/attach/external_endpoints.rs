@@ -87,7 +87,7 @@ impl NetworkAttacher {
     /// Keeps the managers' records equal to what is attached here, until the future is dropped.
     pub async fn reconcile_external_endpoints(&self) {
         loop {
-            tokio::time::sleep(POLL_PERIOD).await;
+            clock::next_tick(POLL_PERIOD).await;
             if self.managers.info_now().is_some_and(|facts| facts.connected) {
                 let stale = futures::stream::iter(self.network.stale_external_endpoints());
                 stale.for_each_concurrent(CONCURRENT_REPORTS, |id| self.repair_endpoint(id)).await;

@@ -1,0 +1,102 @@
+//! Notices changes that others make to the node's network, and reverts them.
+//!
+//! A node that carries no traffic checks much less often, because no one would notice the damage.
+
+use std::time::Duration;
+
+use interfaces::runtime::RuntimeError;
+use tokio::time::{Instant, sleep};
+
+use crate::DataPath;
+use crate::state::DataPathState;
+
+impl DataPath {
+    /// Compares everything with the kernel, repairs it, and returns the number of differences.
+    pub async fn repair(&self) -> Result<usize, RuntimeError> {
+        self.reconcile(true).await
+    }
+
+    /// Keeps the kernel in the desired state until shutdown.
+    pub async fn run(&self, shutdown: impl Future<Output = ()> + Send) {
+        let mut shutdown = std::pin::pin!(shutdown);
+        let mut in_use = self.inner.in_use.subscribe();
+        let mut compared_at = Instant::now();
+        let mut is_settled = false;
+        loop {
+            let is_idle = is_settled && !*in_use.borrow_and_update();
+            tokio::select! {
+                biased;
+                () = &mut shutdown => return,
+                Ok(()) = in_use.changed(), if is_idle => {
+                    // A full comparison would delay the container that is just starting.
+                    compared_at = Instant::now();
+                    is_settled = false;
+                    continue;
+                }
+                () = clock::next_tick(IDLE_CHECK_PERIOD), if is_idle => {}
+                () = sleep(CHECK_PERIOD), if !is_idle => {}
+            }
+            let period = if is_idle { IDLE_COMPARISON_PERIOD } else { COMPARISON_PERIOD };
+            let is_due = compared_at.elapsed() >= period;
+            if is_idle && !is_due && !self.may_have_changed() {
+                continue;
+            }
+            let thoroughly = is_idle || is_due;
+            let repaired = self.reconcile(thoroughly).await;
+            match &repaired {
+                Ok(0) => {}
+                Ok(count) => tracing::warn!(count, "repaired the network configuration"),
+                Err(error) => tracing::warn!(%error, "cannot repair the network configuration"),
+            }
+            if thoroughly {
+                self.update_conditions().await;
+                compared_at = Instant::now();
+                is_settled = repaired.is_ok() && self.inner.conditions.borrow().is_empty();
+            }
+        }
+    }
+
+    /// Takes microseconds, so it stays on this thread.
+    fn may_have_changed(&self) -> bool {
+        self.inner.node.try_lock().is_none_or(|mut node| node.may_have_changed())
+    }
+
+    async fn reconcile(&self, thoroughly: bool) -> Result<usize, RuntimeError> {
+        self.with_node("cannot repair the network", move |node| node.repair(thoroughly)).await
+    }
+
+    async fn update_conditions(&self) {
+        match self.with_node("cannot check for network problems", DataPathState::conditions).await {
+            Ok(now) => {
+                self.inner.conditions.send_if_modified(|known| {
+                    let other = *known != now;
+                    *known = now;
+                    other
+                });
+            }
+            Err(error) => tracing::warn!(%error, "cannot determine the node's network conditions"),
+        }
+    }
+}
+
+impl DataPathState {
+    /// Returns `true` if the node has containers, or may forward traffic to other nodes' tasks.
+    pub(crate) fn is_in_use(&self) -> bool {
+        let planner = &self.planner;
+        !planner.containers().is_empty()
+            || !planner.bindings().is_empty()
+            || planner.networks().next().is_some()
+            || planner.is_tunnelled()
+    }
+
+    fn may_have_changed(&mut self) -> bool {
+        self.host.may_have_changed() || self.handles.values_mut().any(|it| it.may_have_changed())
+    }
+}
+
+/// How soon an outside change is noticed.
+const CHECK_PERIOD: Duration = Duration::from_millis(500);
+const IDLE_CHECK_PERIOD: Duration = Duration::from_secs(2);
+/// How often everything is compared even if no change was noticed.
+const COMPARISON_PERIOD: Duration = Duration::from_secs(5);
+const IDLE_COMPARISON_PERIOD: Duration = Duration::from_secs(120);
