@@ -43,21 +43,24 @@ fn check_under(lab: &Lab, fault: impl Fn(&Host, usize)) {
     let rounds = std::env::var("SHOAL_ROUNDS").map_or(1, |text| text.parse().unwrap());
     let register = Register::create(lab.host(1), "register");
     let is_over = AtomicBool::new(false);
+    let has_written = [false; 3].map(AtomicBool::new);
     std::thread::scope(|scope| {
         let _stop = StopOnDrop(&is_over);
-        for host in lab.hosts().iter().flat_map(|host| [host; CLIENTS_PER_HOST]) {
+        for (host, has_written) in
+            lab.hosts().iter().zip(&has_written).flat_map(|it| [it; CLIENTS_PER_HOST])
+        {
             scope.spawn(|| {
                 while !is_over.load(Ordering::Relaxed) {
-                    register.update(host);
+                    has_written.fetch_or(register.update(host), Ordering::Relaxed);
                     std::thread::sleep(CLIENT_PAUSE);
                 }
             });
         }
         for round in 0..rounds {
             fault(choose_victim(lab, round), round);
-            for host in lab.hosts() {
-                wait_until("a write after the fault", LONG, || Ok(register.update(host))).unwrap();
-            }
+            has_written.iter().for_each(|flag| flag.store(false, Ordering::Relaxed));
+            let have_all_written = || has_written.iter().all(|flag| flag.load(Ordering::Relaxed));
+            wait_until("a write through each manager", LONG, || Ok(have_all_written())).unwrap();
         }
     });
     let history = register.history();
