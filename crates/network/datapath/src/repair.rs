@@ -8,6 +8,7 @@ use interfaces::runtime::RuntimeError;
 use tokio::time::{Instant, sleep};
 
 use crate::DataPath;
+use crate::probe::paths::send_if_changed;
 use crate::state::DataPathState;
 
 impl DataPath {
@@ -68,11 +69,7 @@ impl DataPath {
     async fn update_conditions(&self) {
         match self.with_node("cannot check for network problems", DataPathState::conditions).await {
             Ok(now) => {
-                self.inner.conditions.send_if_modified(|known| {
-                    let other = *known != now;
-                    *known = now;
-                    other
-                });
+                send_if_changed(&self.inner.conditions, now);
             }
             Err(error) => tracing::warn!(%error, "cannot determine the node's network conditions"),
         }

@@ -62,6 +62,8 @@ pub(crate) struct DataPathState {
     pub(crate) encryption: EncryptionState,
     pub(crate) pool: NamespacePool,
     pub(crate) departed: ReleasedAddresses,
+    /// A service has published a UDP port at some time, so the mesh may have flows to its tasks.
+    has_published_udp: bool,
     /// What plugins have provided for each container on each of their networks.
     pub(crate) plugin_endpoints: BTreeMap<(String, types::NetworkId), crate::PluginEndpoint>,
 }
@@ -142,6 +144,7 @@ impl DataPathState {
             encryption: EncryptionState::default(),
             pool,
             departed: ReleasedAddresses::default(),
+            has_published_udp: false,
             plugin_endpoints: BTreeMap::new(),
         };
         node.load_containers()?;
@@ -217,6 +220,8 @@ impl DataPathState {
             whole.extend(self.scopes());
         }
         self.has_full_map |= update.full;
+        let mut ports = update.services.iter().flat_map(|service| &service.ports);
+        self.has_published_udp |= ports.any(|port| port.protocol == types::PortProtocol::Udp);
         let changes = self.finish_update(update, started, &mut whole);
         self.update_peers(update);
         self.apply_changes(changes, &whole)?;
@@ -234,7 +239,10 @@ impl DataPathState {
     fn take_removed_backends(&mut self) -> TrackedAddresses {
         let mut departed = TrackedAddresses::new();
         for (scope, address) in self.planner.take_removed_backends() {
-            departed.entry(scope).or_default().insert(address);
+            // Every node would walk its whole conntrack table for every task that stops.
+            if scope != NamespaceId::Mesh || self.has_published_udp {
+                departed.entry(scope).or_default().insert(address);
+            }
         }
         departed
     }

@@ -18,14 +18,18 @@ impl Membership {
     /// Runs until it is dropped.
     pub async fn watch_host(self: Arc<Self>) {
         let checks = async {
+            let mut known = None;
             loop {
                 clock::next_tick(CHECK_PERIOD).await;
-                let mut is_stopped = self.check_address().await;
+                let before = std::mem::replace(&mut known, self.interfaces_if_complete());
+                // The address checks are most of what an idle node does.
+                let may_have_moved = known.is_none() || known != before;
+                let mut is_stopped = may_have_moved && self.check_address().await;
                 while is_stopped {
                     sleep(RETRY_PERIOD).await;
                     is_stopped = self.retry_restart().await;
                 }
-                self.check_host().await;
+                self.check_host(may_have_moved).await;
             }
         };
         let notices = async {
@@ -38,7 +42,16 @@ impl Membership {
         tokio::join!(checks, notices);
     }
 
-    async fn check_host(&self) {
+    /// Returns the host's interfaces, if this node is a member and they have all of its addresses.
+    fn interfaces_if_complete(&self) -> Option<Vec<address::Interface>> {
+        let member = self.status.member_now()?;
+        let all = address::interfaces();
+        let used = [member.settings.advertise.ip(), self.network().address()?];
+        let is_complete = used.iter().all(|used| all.iter().any(|it| it.address == *used));
+        (is_complete && !self.has_condition(ConditionCode::AddressLost)).then_some(all)
+    }
+
+    async fn check_host(&self, may_have_moved: bool) {
         let Some(member) = self.status.member_now() else { return };
         let orders = member.orders.borrow().clone();
         if let Some(original) = &orders.original {
@@ -53,6 +66,9 @@ impl Membership {
             && let Some(copy) = copy
         {
             tracing::warn!("{}, and has been rejected", copy.message);
+        }
+        if !may_have_moved {
+            return;
         }
         self.follow_address().await;
         let lost = self.network().address().filter(|used| !address::is_local(*used)).map(|used| {

@@ -80,7 +80,8 @@ impl Membership {
         let binding = ManagerBinding::of(&member.settings);
         // Only a lone manager is of any use without its address.
         let must_rebind = member.manager.is_some_and(|cluster| {
-            let managers = cluster.snapshot().nodes().filter(|node| node.manager.is_some()).count();
+            let managers =
+                cluster.snapshot().managers().filter(|node| node.manager.is_some()).count();
             binding != member.binding && (managers == 1 || binding.detour.is_none())
         });
         let interfaces = self.followed_interfaces(&member.settings);

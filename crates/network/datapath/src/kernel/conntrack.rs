@@ -91,7 +91,8 @@ fn connections_to(
     addresses: &BTreeSet<IpAddr>,
 ) -> io::Result<Vec<Connection>> {
     let mut answers = Vec::new();
-    if addresses.len() <= FILTERED_MAX {
+    let filtered_max = if protocol == TCP { FILTERED_TCP_MAX } else { 1 };
+    if addresses.len() <= filtered_max {
         for address in addresses {
             let message = message(GET, family_of(*address));
             answers.extend(socket.dump(filtered(message, protocol, Some(*address)))?);
@@ -152,8 +153,8 @@ fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
 }
 
 /// Each filtered listing walks the whole table, so for more addresses one unfiltered listing is
-/// cheaper.
-const FILTERED_MAX: usize = 8;
+/// cheaper. UDP flows are so few that this is already the case for two addresses.
+const FILTERED_TCP_MAX: usize = 8;
 
 const SUBSYSTEM: u16 = 1;
 const GET: u16 = 1;

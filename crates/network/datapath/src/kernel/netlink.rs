@@ -182,6 +182,33 @@ impl NetlinkSocket {
         Ok(socket)
     }
 
+    /// Stops the notifications about the kernel's own progress with ARP and neighbour discovery,
+    /// which any traffic causes. Removals, and changes that a process has asked for, still arrive.
+    pub(crate) fn ignore_neighbor_discovery(&self) -> io::Result<()> {
+        let step = |code: u32, k: u32, jt, jf| libc::sock_filter { code: code as u16, jt, jf, k };
+        let load = |size, offset| step(libc::BPF_LD | size | libc::BPF_ABS, offset, 0, 0);
+        let unless =
+            |test, value: u16, skip| step(libc::BPF_JMP | test, value.to_be().into(), 0, skip);
+        let dynamic = libc::NUD_INCOMPLETE
+            | libc::NUD_REACHABLE
+            | libc::NUD_STALE
+            | libc::NUD_DELAY
+            | libc::NUD_PROBE;
+        // The offsets are those of `nlmsg_type`, `nlmsg_pid` and `ndm_state`. Loads are big-endian.
+        let mut program = [
+            load(libc::BPF_H, 4),
+            unless(libc::BPF_JEQ, libc::RTM_NEWNEIGH, 5),
+            load(libc::BPF_W, 12),
+            unless(libc::BPF_JEQ, 0, 3),
+            load(libc::BPF_H, 24),
+            unless(libc::BPF_JSET, dynamic, 1),
+            step(libc::BPF_RET, 0, 0, 0),
+            step(libc::BPF_RET, u32::MAX, 0, 0),
+        ];
+        let filter = libc::sock_fprog { len: program.len() as u16, filter: program.as_mut_ptr() };
+        set_option(&self.fd, libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, &filter)
+    }
+
     pub(crate) fn join(&self, groups: &[libc::c_int]) -> io::Result<()> {
         self.change_groups(libc::NETLINK_ADD_MEMBERSHIP, groups)
     }

@@ -127,6 +127,12 @@ impl Filter {
     }
 }
 
+fn listen_for_changes() -> io::Result<NetlinkSocket> {
+    let socket = NetlinkSocket::listen(libc::NETLINK_ROUTE, GROUPS)?;
+    socket.ignore_neighbor_discovery()?;
+    Ok(socket)
+}
+
 impl NamespaceHandle {
     /// Opens the calling thread's namespace.
     pub(crate) fn open(kind: Ownership) -> io::Result<Self> {
@@ -134,7 +140,7 @@ impl NamespaceHandle {
             Ownership::Container => None,
             Ownership::Own | Ownership::Host { .. } => Some(Filter {
                 socket: NftSocket::open()?,
-                changes: NetlinkSocket::listen(libc::NETLINK_ROUTE, GROUPS)?,
+                changes: listen_for_changes()?,
                 tables: Vec::new(),
                 inputs: String::new(),
                 generation: UNKNOWN,

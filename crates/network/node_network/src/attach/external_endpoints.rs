@@ -18,7 +18,7 @@ use super::tasks::{CONNECT_TIMEOUT, attach_failed, is_final, task_of};
 /// How long a stopping container, or a leaving node, waits for the managers.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How soon a difference from the managers' record is noticed.
-const POLL_PERIOD: Duration = Duration::from_secs(1);
+const POLL_PERIOD: Duration = Duration::from_secs(2);
 /// Each report needs a connection to the leader.
 const CONCURRENT_REPORTS: usize = 16;
 
