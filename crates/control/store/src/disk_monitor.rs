@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use openraft::async_runtime::watch::WatchReceiver;
@@ -55,11 +56,13 @@ pub(crate) struct DiskMonitor<M: Machine> {
     pub(crate) may_lead: watch::Receiver<bool>,
     /// When a leader or candidate last called.
     pub(crate) last_leader_contact: Arc<Mutex<Option<Instant>>>,
+    /// The verdict: whether this manager may start an election.
+    pub(crate) may_campaign: Arc<AtomicBool>,
 }
 
 impl<M: Machine> DiskMonitor<M> {
     /// Runs until it is dropped with the raft thread.
-    pub(crate) async fn run(self) {
+    pub(crate) async fn run(mut self) {
         let mut transferred: Option<Instant> = None;
         let mut requested = BTreeSet::new();
         let started = Instant::now();
@@ -79,11 +82,12 @@ impl<M: Machine> DiskMonitor<M> {
             }
             needed = self.must_lead_anyway(started, needed);
             // Some manager has to lead, to store the removals that free space.
-            let stands = now == DiskSpace::Enough && *self.may_lead.borrow();
+            let stands = now == DiskSpace::Enough && *self.may_lead.borrow_and_update();
             let may_lead = stands || needed || self.is_alone();
             if may_lead != elected {
                 tracing::info!(may_lead, "this manager's eligibility for election changed");
                 self.raft.runtime_config().elect(may_lead);
+                self.may_campaign.store(may_lead, Ordering::Relaxed);
                 elected = may_lead;
             }
             let waited = transferred.is_none_or(|at| at.elapsed() > SPACE_TRANSFER_RETRY);
@@ -98,7 +102,12 @@ impl<M: Machine> DiskMonitor<M> {
                 let progress = self.progress.clone();
                 drop(tokio::task::spawn_blocking(move || progress.sync()).await);
             }
-            tokio::time::sleep(SPACE_PERIOD).await;
+            // A manager that was just barred must not win the election that follows its handover.
+            tokio::select! {
+            biased;
+                            () = tokio::time::sleep(SPACE_PERIOD) => {}
+                            Ok(()) = self.may_lead.changed() => {}
+                        }
         }
     }
 

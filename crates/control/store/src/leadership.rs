@@ -94,12 +94,15 @@ pub(crate) async fn watch_metrics<M: Machine>(
         if halt.reason().is_some() {
             return;
         }
-        let pause = tokio::time::sleep(timing.heartbeat());
+        // Only a manager that depends on others can lose its leader without any event.
+        let is_alone = reported.borrow().is_me
+            && metrics.borrow_watched().membership_config.voter_ids().count() == 1;
+        let pause = tokio::time::sleep(timing.heartbeat() * 3 / 2);
         tokio::select! {
             biased;
             _ = halted.changed() => {}
             changed = metrics.changed() => if changed.is_err() { return },
-            () = pause => {}
+            () = pause, if !is_alone => {}
         }
     }
 }

@@ -33,6 +33,7 @@ mod snapshot_trigger;
 mod state_machine;
 mod store;
 mod thread;
+mod timers;
 mod wal;
 
 pub use disk_monitor::{DiskSpace, SpaceNeeded};

@@ -78,9 +78,9 @@ pub struct RaftTiming {
 }
 
 impl RaftTiming {
-    /// One site: a lost leader is replaced in about 0.7 s.
+    /// One site: an unreachable leader is replaced in about 0.7 s.
     pub const LAN: Self =
-        Self { heartbeat: Millis(60), election_min: Millis(180), election_max: Millis(360) };
+        Self { heartbeat: Millis(120), election_min: Millis(180), election_max: Millis(360) };
     /// Several sites with up to some hundred milliseconds between them.
     pub const WAN: Self =
         Self { heartbeat: Millis(500), election_min: Millis(1_500), election_max: Millis(3_000) };

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use futures::{Stream, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::TransferLeaderRequest;
+use openraft::raft::{StreamAppendError, StreamAppendResult, TransferLeaderRequest};
 use openraft::{Instant as _, Raft, RaftMetrics, ServerState};
 use parking_lot::Mutex;
 use pki::{AllowedRoles, NodeIdentity};
@@ -38,6 +38,8 @@ pub(crate) struct RaftService<M: Machine> {
     /// When a leader or candidate last called.
     pub(crate) last_leader_contact: Arc<Mutex<Option<Instant>>>,
     pub(crate) lease: Duration,
+    /// When a leader's heartbeat was last accepted.
+    pub(crate) last_heartbeat: Arc<Mutex<Option<tokio::time::Instant>>>,
 }
 
 impl<M: Machine> RaftService<M> {
@@ -132,8 +134,12 @@ impl<M: Machine> raft_server::Raft for RaftService<M> {
                 None
             }))
         });
-        let results = self.raft.stream_append(requests).map(|result| match result {
-            Ok(result) => Ok(convert::append_response(result)),
+        let last_heartbeat = Arc::clone(&self.last_heartbeat);
+        let results = self.raft.stream_append(requests).map(move |result| match result {
+            Ok(result) => {
+                record_heartbeat(&last_heartbeat, &result);
+                Ok(convert::append_response(result))
+            }
             Err(fatal) => Err(Status::unavailable(fatal.to_string())),
         });
         Ok(Response::new(Box::pin(results)))
@@ -151,6 +157,7 @@ impl<M: Machine> raft_server::Raft for RaftService<M> {
         let response = self.raft.append_entries(request).await;
         let response = response.map_err(|error| Status::unavailable(error.to_string()))?;
         let result = response.into_stream_result(previous, last.or(previous));
+        record_heartbeat(&self.last_heartbeat, &result);
         Ok(Response::new(convert::append_response(result)))
     }
 
@@ -201,6 +208,16 @@ impl<M: Machine> raft_server::Raft for RaftService<M> {
         let response = response.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
         let rejected = response.err().map_or_else(String::new, |error| error.to_string());
         Ok(Response::new(pb::TransferResponse { refused: rejected }))
+    }
+}
+
+/// Any append counts, unless it comes from a leader that has been replaced.
+fn record_heartbeat(
+    last: &Mutex<Option<tokio::time::Instant>>,
+    result: &StreamAppendResult<Types>,
+) {
+    if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
+        *last.lock() = Some(tokio::time::Instant::now());
     }
 }
 

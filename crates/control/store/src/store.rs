@@ -7,9 +7,9 @@
 mod crash;
 #[cfg(test)]
 mod recorded;
+mod start;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,31 +20,27 @@ use openraft::errors::{
 };
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
-use openraft::storage::RaftLogStorage;
 use openraft::{Raft, ReadPolicy};
 use parking_lot::Mutex;
 use pki::{DivertedConnection, ProtocolDivert};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
-use wire::raft_v1::raft_server::RaftServer;
 
+use self::start::Parts;
 use crate::applied_index::AppliedIndex;
 use crate::apply::Applier;
 use crate::client::{ClientFactory, PROTOCOL};
 use crate::disk::{Disk, RealDisk};
-use crate::disk_monitor::{DiskMonitor, DiskSpace, SpaceNeeded};
+use crate::disk_monitor::{DiskSpace, SpaceNeeded};
 use crate::errors::{OpenError, ProposeError, ReadError};
 use crate::halt::Halt;
 use crate::identity;
-use crate::leadership::{self, LeaderRef, RaftLeadership};
-use crate::limits::{CONNECTIONS_QUEUED, MESSAGE_BYTES_MAX, PROPOSAL_BYTES_MAX, PROPOSE_RETRY};
-use crate::log_store::LogStore;
+use crate::leadership::{LeaderRef, RaftLeadership};
+use crate::limits::{CONNECTIONS_QUEUED, PROPOSAL_BYTES_MAX, PROPOSE_RETRY};
 use crate::machine::Machine;
 use crate::options::{StoreOptions, StoreTuning};
-use crate::raft_types::{Leader, LogId, Payload, Peer, Types};
-use crate::server::RaftService;
+use crate::raft_types::{Leader, Payload, Peer, Types};
 use crate::snapshot::{SnapshotFile, SnapshotStore};
-use crate::snapshot_trigger;
 use crate::state_machine::StateMachine;
 use crate::thread::RaftThread;
 use crate::wal::{Wal, WalOptions};
@@ -104,26 +100,6 @@ pub struct StoreMetrics {
     pub log_bytes: u64,
     /// Synced writes of the log since it was opened.
     pub log_commits: u64,
-}
-
-/// The parts that are made before the raft thread takes them over.
-struct Parts<M: Machine> {
-    raft_id: u64,
-    disk: Arc<dyn Disk>,
-    wal: Wal,
-    snapshots: SnapshotStore,
-    machine: StateMachine<M>,
-    progress: AppliedIndex,
-    /// The last entry that was visible to readers before the restart.
-    last_served: Option<LogId>,
-    network: ClientFactory,
-    tuning: StoreTuning,
-    halt: Halt,
-    diverted: mpsc::Receiver<DivertedConnection>,
-    leadership: watch::Sender<RaftLeadership>,
-    space: watch::Sender<DiskSpace>,
-    may_lead: watch::Receiver<bool>,
-    snapshot_entries: watch::Receiver<u64>,
 }
 
 impl<M: Machine> RaftStore<M> {
@@ -453,114 +429,6 @@ impl<M: Machine> RaftStore<M> {
     }
 }
 
-impl<M: Machine> Parts<M> {
-    /// Runs on the raft thread: everything that is spawned here stays there.
-    async fn start(self) -> Result<RaftOf<M>, OpenError> {
-        let config = Arc::new(
-            self.tuning
-                .config()
-                .map_err(|error| OpenError::Timing { reason: error.to_string() })?,
-        );
-        let tls = Arc::clone(&self.network.tls);
-        let mut log = LogStore::new(self.wal.clone(), self.last_served);
-        let read = |error: std::io::Error| OpenError::Raft { reason: error.to_string() };
-        let end = log.get_log_state().await.map_err(read)?.last_log_id;
-        let opening = self.machine.opening();
-        let raft = Raft::new(self.raft_id, config, self.network, log, self.machine)
-            .await
-            .map_err(|fatal| OpenError::Raft { reason: fatal.to_string() })?;
-        opening.store(false, Ordering::Relaxed);
-        if self.halt.reason().is_some() {
-            drop(raft.shutdown().await);
-        }
-        tokio::spawn(wait_until_caught_up(raft.clone(), end, self.progress.clone()));
-        wait_for_membership(&raft, self.tuning).await;
-        let last_leader_contact = Arc::default();
-        let server = RaftService {
-            own: self.raft_id,
-            raft: raft.clone(),
-            snapshots: self.snapshots,
-            receptions: AtomicU64::new(0),
-            last_leader_contact: Arc::clone(&last_leader_contact),
-            lease: self.tuning.timing.election_max() * 2,
-        };
-        let server = RaftServer::new(server)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let incoming = pki::diverted_stream(self.diverted, &tls, PROTOCOL)?;
-        let keep_alive = self.tuning.timing.keep_alive();
-        let serving = tonic::transport::Server::builder()
-            .http2_keepalive_interval(Some(keep_alive))
-            .http2_keepalive_timeout(Some(keep_alive))
-            .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(WINDOW_BYTES)
-            .max_frame_size(FRAME_BYTES)
-            .add_service(server)
-            .serve_with_incoming(incoming);
-        // The thread owns these tasks: they end with it.
-        tokio::spawn(async move {
-            if let Err(error) = serving.await {
-                tracing::error!(error = %base::chain(&error), "raft server stopped");
-            }
-        });
-        tokio::spawn(leadership::watch_metrics(
-            raft.clone(),
-            self.tuning.timing,
-            self.halt,
-            Arc::clone(&last_leader_contact),
-            self.leadership,
-        ));
-        let space = DiskMonitor {
-            raft: raft.clone(),
-            disk: self.disk,
-            wal: self.wal,
-            progress: self.progress,
-            tuning: self.tuning,
-            space_tx: self.space,
-            may_lead: self.may_lead,
-            last_leader_contact,
-        };
-        tokio::spawn(space.run());
-        tokio::spawn(snapshot_trigger::run(raft.clone(), self.snapshot_entries));
-        Ok(raft)
-    }
-}
-
-/// Waits for openraft's first metrics, so that the members are known as soon as the store is open.
-async fn wait_for_membership<M: Machine>(raft: &RaftOf<M>, tuning: StoreTuning) {
-    if raft.is_initialized().await.unwrap_or(false) {
-        let known = |metrics: &openraft::RaftMetrics<Types>| {
-            metrics.membership_config.membership().nodes().next().is_some()
-        };
-        let limit = Some(tuning.timing.election_max());
-        drop(raft.wait(limit).metrics(known, "Raft members updated").await);
-    }
-}
-
-/// Without a recorded index, a copy is caught up once it has everything that a leader reports as
-/// committed, and that covers the log found at startup. Any of those entries may have been served.
-async fn wait_until_caught_up<M: Machine>(
-    raft: RaftOf<M>,
-    end: Option<LogId>,
-    progress: AppliedIndex,
-) {
-    let mut metrics = raft.metrics();
-    while !progress.is_caught_up() {
-        let applied = {
-            let now = metrics.borrow_and_update();
-            let committed = now.cluster_committed.filter(|id| Some(*id) >= end);
-            now.last_applied.filter(|applied| {
-                now.current_leader.is_some() && committed.is_some_and(|id| *applied >= id)
-            })
-        };
-        if let Some(applied) = applied {
-            progress.set_caught_up(&applied);
-        } else if metrics.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
 /// Checks that the snapshot has all entries that the log has dropped: otherwise one of the files is
 /// gone.
 fn check_no_gap(wal: &Wal, snapshot: &Mutex<Option<SnapshotFile>>) -> Result<(), OpenError> {
@@ -582,6 +450,3 @@ fn check_no_gap(wal: &Wal, snapshot: &Mutex<Option<SnapshotFile>>) -> Result<(),
 pub(crate) fn leader_of(forward: &ForwardToLeader<Types>) -> Option<LeaderRef> {
     LeaderRef::new(forward.leader_id?, forward.leader_node.as_ref()?)
 }
-
-const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
-const FRAME_BYTES: u32 = 256 * 1024;

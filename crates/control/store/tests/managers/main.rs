@@ -7,6 +7,7 @@
 mod authorization;
 mod cluster;
 mod disk_full;
+mod failover;
 mod may_lead;
 mod processes;
 mod restart;

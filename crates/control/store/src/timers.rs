@@ -1,0 +1,108 @@
+//! Drives Raft's heartbeats, and starts an election early if the leader's process has exited.
+//!
+//! openraft checks its timers about five times per heartbeat, which is most of an idle manager's
+//! CPU time. That check only runs here while a leader's heartbeat is overdue.
+
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
+use openraft::raft::TransferLeaderRequest;
+use parking_lot::Mutex;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use crate::machine::Machine;
+use crate::options::RaftTiming;
+use crate::raft_types::Types;
+use crate::store::RaftOf;
+
+pub(crate) struct RaftTimers<M: Machine> {
+    pub(crate) raft: RaftOf<M>,
+    pub(crate) timing: RaftTiming,
+    /// When this manager last accepted a leader's heartbeat.
+    pub(crate) last_heartbeat: Arc<Mutex<Option<Instant>>>,
+    pub(crate) may_campaign: Arc<AtomicBool>,
+}
+
+impl<M: Machine> RaftTimers<M> {
+    /// Runs until openraft stops.
+    pub(crate) async fn run(self) {
+        let mut metrics = self.raft.server_metrics();
+        loop {
+            let now = metrics.borrow_and_update().clone();
+            tokio::select! {
+                biased;
+                changed = metrics.changed() => if changed.is_err() { return },
+                () = self.drive(&now) => return,
+            }
+        }
+    }
+
+    /// Keeps time for as long as the role, the vote and the members stay the same.
+    async fn drive(&self, server: &RaftServerMetrics<Types>) {
+        if server.state != ServerState::Leader {
+            return self.watch_leader(server).await;
+        }
+        self.raft.runtime_config().tick(false);
+        if server.membership_config.nodes().all(|(id, _)| *id == server.id) {
+            return std::future::pending().await;
+        }
+        while self.raft.trigger().heartbeat().await.is_ok() {
+            sleep(self.timing.heartbeat()).await;
+        }
+    }
+
+    async fn watch_leader(&self, server: &RaftServerMetrics<Types>) {
+        let period = self.timing.heartbeat();
+        let mut has_campaigned = false;
+        loop {
+            let overdue_at = self.last_heartbeat.lock().map(|at| at + period * 5 / 4);
+            let waits_until = overdue_at.filter(|at| *at > Instant::now());
+            self.raft.runtime_config().tick(waits_until.is_none());
+            if let Some(at) = waits_until {
+                sleep_until(at).await;
+                continue;
+            }
+            if !has_campaigned && has_leader_exited(server, period).await {
+                has_campaigned = true;
+                self.replace_leader(server).await;
+            }
+            sleep(period).await;
+        }
+    }
+
+    /// Stops waiting for the leader's lease, and campaigns.
+    ///
+    /// The lease only keeps healthy leaders in office: reads and writes are confirmed by a quorum.
+    /// A pre-vote comes first, so nothing happens unless a majority has lost the leader too.
+    async fn replace_leader(&self, server: &RaftServerMetrics<Types>) {
+        let Some(leader) = server.current_leader else { return };
+        tracing::info!(raft.peer = leader, "the leader refuses connections; not waiting for it");
+        // openraft drops the lease on every member that hears of a handover, whoever it is to.
+        let handover = TransferLeaderRequest::new(server.vote, leader, None);
+        drop(self.raft.handle_transfer_leader(handover).await);
+        // Each voter gives the others time to notice, and then they take turns.
+        let earlier = server.membership_config.voter_ids().filter(|id| *id != leader);
+        let turn = earlier.filter(|id| *id < server.id).count() as u32;
+        sleep(self.timing.heartbeat() / 8 + self.timing.heartbeat() / 2 * turn).await;
+        if self.may_campaign.load(Ordering::Relaxed) {
+            drop(self.raft.trigger().elect(true).await);
+        }
+    }
+}
+
+/// `true` if the leader's host reports that nothing listens on its port. A leader that is only slow
+/// or unreachable never causes that.
+async fn has_leader_exited(server: &RaftServerMetrics<Types>, limit: Duration) -> bool {
+    let leader = server.current_leader.filter(|id| *id != server.id);
+    let Some(peer) = leader.and_then(|id| server.membership_config.get_node(&id)) else {
+        return false;
+    };
+    let connected = timeout(limit, TcpStream::connect(&peer.address)).await;
+    matches!(connected, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
+}
