@@ -105,7 +105,7 @@ async fn manager_metrics(cluster: ClusterApi) -> Result<ManagerMetrics, Unavaila
         for node in view.nodes() {
             *facts.nodes.entry(node.status.state).or_default() += 1;
         }
-        for task in view.tasks() {
+        for task in view.tasks_by_service() {
             *facts.tasks.entry(task.status.state).or_default() += 1;
         }
         add_problems(&mut facts, &cluster);

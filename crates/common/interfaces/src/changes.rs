@@ -11,6 +11,8 @@ use tokio::sync::watch;
 
 /// Batches kept for slow watchers. One that falls further behind must rescan.
 const BATCHES_MAX: usize = 4_096;
+/// The limit on the events in those batches, which take about 64 bytes each.
+const EVENTS_MAX: usize = 500_000;
 
 /// The writing end: one per store.
 #[derive(Clone, Debug)]
@@ -30,6 +32,8 @@ struct Ring {
     /// Number of the first batch in `batches`.
     first: u64,
     batches: VecDeque<EntryEvents>,
+    /// The number of events in `batches`.
+    events: usize,
 }
 
 /// One watcher's position in the [`ChangeLog`].
@@ -64,6 +68,16 @@ impl EntryEvents {
     }
 }
 
+impl ChangeBatch {
+    /// `true` if the batch has a matching event, or if events were missed.
+    pub fn may_contain(&self, matches: impl Fn(&StateEvent) -> bool) -> bool {
+        match self {
+            Self::Events(batches) => batches.iter().flat_map(EntryEvents::iter).any(matches),
+            Self::Resync | Self::Closed => true,
+        }
+    }
+}
+
 impl Default for ChangeLog {
     fn default() -> Self {
         let published = watch::Sender::new(0);
@@ -79,8 +93,9 @@ impl ChangeLog {
         }
         let mut ring = self.shared.ring.lock();
         ring.batches.push_back(EntryEvents { caller: caller.into(), events: events.into() });
-        if ring.batches.len() > BATCHES_MAX {
-            ring.batches.pop_front();
+        ring.events += events.len();
+        while ring.batches.len() > BATCHES_MAX || ring.events > EVENTS_MAX {
+            ring.events -= ring.batches.pop_front().map_or(0, |batch| batch.events.len());
             ring.first += 1;
         }
         let published = ring.first + ring.batches.len() as u64;
@@ -94,6 +109,7 @@ impl ChangeLog {
         // Skip one number, so that no cursor appears to be up to date across the gap.
         ring.first += ring.batches.len() as u64 + 1;
         ring.batches.clear();
+        ring.events = 0;
         let published = ring.first;
         drop(ring);
         self.shared.published.send_replace(published);
@@ -119,6 +135,11 @@ impl ChangeCursor {
                 return ChangeBatch::Closed;
             }
         }
+    }
+
+    /// Waits until a matching event may have happened, and skips all events up to then.
+    pub async fn wait_for(&mut self, matches: impl Fn(&StateEvent) -> bool) {
+        while !self.next().await.may_contain(&matches) {}
     }
 
     /// Returns the pending events without waiting, or `None` if there are none.
@@ -169,5 +190,19 @@ mod tests {
         assert_eq!(cursor.try_next(), None);
         log.reset();
         assert_eq!(cursor.try_next(), Some(ChangeBatch::Resync));
+    }
+
+    #[test]
+    fn large_batches_are_dropped_sooner() {
+        let log = ChangeLog::default();
+        let mut slow = log.watch();
+        let mut quick = log.watch();
+        let events = vec![StateEvent::Cluster; EVENTS_MAX / 2];
+        for _ in 0..3 {
+            log.publish("", &events);
+            assert!(matches!(quick.try_next(), Some(ChangeBatch::Events(_))));
+        }
+        assert_eq!(slow.try_next(), Some(ChangeBatch::Resync));
+        assert_eq!(log.shared.ring.lock().events, EVENTS_MAX);
     }
 }

@@ -43,8 +43,9 @@ pub const ANONYMOUS_LIFETIME: Duration = Duration::from_secs(30);
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// From dial to an established TCP connection.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Period of HTTP/2 pings on an otherwise silent client connection.
-pub const KEEP_ALIVE_PERIOD: Duration = Duration::from_secs(5);
+/// Period of HTTP/2 pings on an otherwise silent client connection. An idle node's heartbeats come
+/// a little more often, so they need no pings between them.
+pub const KEEP_ALIVE_PERIOD: Duration = Duration::from_millis(5_250);
 /// A ping without an answer for this long ends the connection.
 pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -16,6 +16,7 @@ pub mod may_lead;
 pub mod membership;
 mod network_connect;
 pub mod options;
+mod proposals;
 pub mod raft_settings;
 pub mod reconcile;
 pub mod relay;

@@ -7,7 +7,7 @@ use base::Millis;
 use cluster::{MembershipStep, decide_ca_rotation, decide_format_level, decide_membership};
 use interfaces::Clock;
 use interfaces::store::{ProposeError, Store};
-use state::Proposal;
+use state::{Proposal, StateEvent};
 use tokio::sync::watch;
 use types::NodeId;
 
@@ -23,14 +23,18 @@ pub async fn run<S: Store, C: Clock>(
     mut shutdown: watch::Receiver<bool>,
 ) {
     let mut leadership = store.leadership();
+    let mut changes = store.watch();
     loop {
-        let at = Millis(clock.monotonic().0 + timing.membership_period.0);
         let leads = leadership.borrow_and_update().is_leader;
+        let is_settled = !leads || cluster::is_settled(&store.snapshot(), &store.members());
+        let at = Millis(clock.monotonic().0 + timing.membership_period.0);
+        let concerns = |event: &_| matches!(event, StateEvent::Node(_) | StateEvent::Cluster);
         tokio::select! {
             biased;
             _ = shutdown.wait_for(|stop| *stop) => return,
             _ = leadership.changed() => {}
-            () = clock.sleep_until(at) => {}
+            () = changes.wait_for(concerns), if leads && is_settled => continue,
+            () = clock.sleep_until(at), if !is_settled => {}
         }
         if leads {
             step(&store, &clock, &dispatcher).await;

@@ -7,11 +7,11 @@ use base::Millis;
 pub struct ManagerTiming {
     /// How often every decider rescans all its keys, regardless of events.
     pub full_scan_period: Millis,
-    /// Assignments and statuses are gathered this long: one message carries many.
+    /// The shortest pause between two rounds of sending assignments and storing reports.
     pub coalesce_period: Millis,
     /// A decider turn that was refused is tried again after this.
     pub retry_period: Millis,
-    /// Membership is compared with the nodes' roles this often.
+    /// How often a change of the managers is checked while it is in progress.
     pub membership_period: Millis,
 }
 
@@ -19,7 +19,7 @@ impl Default for ManagerTiming {
     fn default() -> Self {
         Self {
             full_scan_period: Millis::from_secs(30),
-            coalesce_period: Millis(20),
+            coalesce_period: Millis(10),
             retry_period: Millis(50),
             membership_period: Millis(500),
         }
@@ -29,6 +29,13 @@ impl Default for ManagerTiming {
 /// Keys decided in one pass of the loop, before their changes are proposed.
 pub const KEYS_PER_PASS_MAX: usize = 1_000;
 pub const CHANGE_SETS_PER_PROPOSAL_MAX: usize = 200;
+/// A pass also ends once it has changed this many objects, so that its entry is applied quickly.
+pub const EVENTS_PER_PASS_MAX: usize = 20_000;
+/// In a large cluster, full scans are a millisecond apart for every this many tasks.
+pub const TASKS_PER_SCAN_PAUSE_MS: u64 = 5;
+/// After updating the nodes, the dispatcher pauses for a millisecond for every this many of them.
+pub const NODES_PER_PAUSE_MS: u64 = 5;
+pub const FLUSH_PAUSE_MAX: Millis = Millis::from_secs(1);
 /// Reports gathered into one proposal.
 pub const REPORTS_PER_PROPOSAL_MAX: usize = 10_000;
 /// Their bytes. With the largest single report on top, they still fit one proposal.

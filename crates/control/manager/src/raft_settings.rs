@@ -1,32 +1,33 @@
-//! Passes the cluster's snapshot settings on to this manager's store, at most one membership period
-//! after they change.
+//! Passes the cluster's snapshot settings on to this manager's store.
 
 use base::Millis;
 use interfaces::Clock;
 use interfaces::store::Store;
+use state::StateEvent;
 use tokio::sync::watch;
 use types::Cluster;
 
 use crate::options::ManagerTiming;
 
-/// Calls `tell` with the cluster's settings, until shutdown.
+/// Calls `tell` whenever the cluster's settings change, and again as long as it returns `false`.
 pub async fn run<S: Store, C: Clock>(
     store: S,
     clock: C,
     timing: ManagerTiming,
-    tell: impl Fn(&Cluster) + Send,
+    tell: impl Fn(&Cluster) -> bool + Send,
     mut shutdown: watch::Receiver<bool>,
 ) {
+    let mut changes = store.watch();
     loop {
         // A copy that has not caught up may be badly outdated.
-        if let Some(cluster) = store.snapshot().cluster().filter(|_| store.is_caught_up()) {
-            tell(cluster);
-        }
+        let is_current = store.is_caught_up();
+        let is_applied = is_current && store.snapshot().cluster().is_none_or(|it| tell(it));
         let at = Millis(clock.monotonic().0 + timing.membership_period.0);
         tokio::select! {
             biased;
             _ = shutdown.wait_for(|stop| *stop) => return,
-            () = clock.sleep_until(at) => {}
+            () = changes.wait_for(|event| *event == StateEvent::Cluster) => {}
+            () = clock.sleep_until(at), if !is_applied => {}
         }
     }
 }

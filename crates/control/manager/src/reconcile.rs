@@ -9,13 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use base::{IdGenerator, Millis, Timestamp};
 use interfaces::store::{ProposeError, Store};
 use interfaces::{ChangeBatch, ChangeCursor, Clock};
-use state::{
-    ChangeSet, Decider, DecisionContext, EntryStamp, Plan, Proposal, Snapshot, StateEvent,
-};
+use state::{ChangeSet, Decider, DecisionContext, EntryStamp, Plan, Snapshot, StateEvent};
 use tokio::sync::watch;
 use types::NodeId;
 
-use crate::options::{CHANGE_SETS_PER_PROPOSAL_MAX, KEYS_PER_PASS_MAX, ManagerTiming};
+use crate::options::{
+    CHANGE_SETS_PER_PROPOSAL_MAX, EVENTS_PER_PASS_MAX, KEYS_PER_PASS_MAX, ManagerTiming,
+    TASKS_PER_SCAN_PAUSE_MS,
+};
+use crate::proposals::propose_in_parts;
 
 /// Why the loop woke up.
 enum WakeCause {
@@ -126,6 +128,8 @@ struct Reconciler<S, C> {
     changes: ChangeCursor,
     led_term: Option<u64>,
     working_copy: Snapshot,
+    /// The number of events that the current pass has caused in the working copy.
+    pass_events: usize,
     allocator: Queue<allocator::Allocator>,
     orchestrator: Queue<orchestrator::Orchestrator>,
     orphans: Queue<dispatch::OrphanDecider>,
@@ -147,6 +151,7 @@ impl<S: Store, C: Clock> Reconciler<S, C> {
             changes,
             led_term: None,
             working_copy: Snapshot::default(),
+            pass_events: 0,
             allocator: Queue::default(),
             orchestrator: Queue::default(),
             orphans: Queue::default(),
@@ -265,7 +270,8 @@ impl<S: Store, C: Clock> Reconciler<S, C> {
             return;
         }
         if self.next_scan <= monotonic {
-            self.next_scan = Millis(monotonic.0 + self.timing.full_scan_period.0);
+            let scaled = Millis(self.working_copy.task_count() as u64 / TASKS_PER_SCAN_PAUSE_MS);
+            self.next_scan = Millis(monotonic.0 + self.timing.full_scan_period.max(scaled).0);
             let view = self.working_copy.clone();
             self.mark_everything(&view);
         }
@@ -275,6 +281,8 @@ impl<S: Store, C: Clock> Reconciler<S, C> {
         self.orphans.mark_due(now);
         self.scheduler.mark_due(now);
         let change_sets = self.decide_dirty_keys(now);
+        // The copy would keep an old version of every object that changes from now on.
+        self.working_copy = Snapshot::default();
         if !change_sets.is_empty() {
             self.propose(now, change_sets).await;
         }
@@ -287,8 +295,11 @@ impl<S: Store, C: Clock> Reconciler<S, C> {
         let since = |seen: Millis| Timestamp(now.0.saturating_sub(monotonic.0 - seen.0));
         let silent = self.silent.iter().map(|(id, (_, seen))| (*id, since(*seen))).collect();
         let now = (now, &silent);
+        self.pass_events = 0;
         for _ in 0..KEYS_PER_PASS_MAX {
-            if change_sets.len() >= CHANGE_SETS_PER_PROPOSAL_MAX {
+            if change_sets.len() >= CHANGE_SETS_PER_PROPOSAL_MAX
+                || self.pass_events >= EVENTS_PER_PASS_MAX
+            {
                 break;
             }
             let decided = self.decide_one::<dispatch::OrphanDecider>(
@@ -352,6 +363,7 @@ impl<S: Store, C: Clock> Reconciler<S, C> {
             Ok(()) => {
                 let view = self.working_copy.clone();
                 events.iter().for_each(|event| self.mark_event(&view, event));
+                self.pass_events += events.len();
                 change_sets.push(change_set);
             }
             Err(refusal) => {
@@ -365,24 +377,25 @@ impl<S: Store, C: Clock> Reconciler<S, C> {
     }
 
     async fn propose(&mut self, now: Timestamp, change_sets: Vec<ChangeSet>) {
-        let proposal = Proposal::new(now, change_sets);
-        match self.store.propose_in_term(self.led_term, proposal).await {
-            Ok(applied) => {
-                let refused = applied.results.iter().filter(|result| result.is_err()).count();
-                if refused > 0 {
-                    // Another entry was committed in between, so rescan everything.
-                    tracing::debug!(refused, "some changes were rejected; planning again");
-                    self.next_scan = Millis::ZERO;
-                }
+        match propose_in_parts(&self.store, self.led_term, now, change_sets).await {
+            Ok(skipped) if skipped.oversized > 0 => self.retry_later(),
+            Ok(skipped) if skipped.rejected > 0 => {
+                // Another entry was committed in between, so rescan everything.
+                tracing::debug!(skipped.rejected, "some changes were rejected; planning again");
+                self.next_scan = Millis::ZERO;
             }
+            Ok(_) => {}
             Err(ProposeError::NotLeader { .. }) => self.forget(),
             Err(error) => {
                 tracing::warn!(%error, "cannot store decisions; retrying");
-                self.next_scan = Millis::ZERO;
-                let wait = self.timing.retry_period;
-                self.retry_at = Some(Millis(self.clock.monotonic().0 + wait.0));
+                self.retry_later();
             }
         }
+    }
+
+    fn retry_later(&mut self) {
+        self.next_scan = Millis::ZERO;
+        self.retry_at = Some(Millis(self.clock.monotonic().0 + self.timing.retry_period.0));
     }
 }
 

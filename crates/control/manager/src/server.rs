@@ -11,8 +11,8 @@ use std::task::{Context, Poll};
 
 use docker_api::{Body, ErrorOrigin};
 use futures::future::BoxFuture;
+use interfaces::Clock;
 use interfaces::store::Store;
-use interfaces::{Clock, SessionLink};
 use pki::{AllowedRoles, PeerInfo, TlsConn, peer_info};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -34,7 +34,7 @@ use wire::v1::{self, ManagerMessage, NodeMessage};
 use crate::api::LogBroker;
 use crate::authorize::{authorize_manager, authorize_node};
 use crate::certificates::CertificateApi;
-use crate::dispatcher::DispatcherHandle;
+use crate::dispatcher::{DispatcherHandle, NodeLink};
 use crate::dispatcher_addresses;
 use crate::network_connect::NetworkConnector;
 use crate::options::OUTBOX_MAX;
@@ -195,10 +195,10 @@ impl<S: Store, C: Clock> Dispatcher for DispatcherService<S, C> {
             let admitted = self.managers.certificates.readmit(&identity).await;
             admitted.map_err(|fault| fault_to_status(&fault))?;
         }
-        let (near, far) = SessionLink::pair(OUTBOX_MAX);
-        tokio::spawn(pump(request.into_inner(), far.tx));
-        self.managers.dispatcher.attach(node, address, near).await;
-        Ok(Response::new(Box::pin(ReceiverStream::new(far.rx).map(Ok))))
+        let (tx, outbox) = mpsc::channel(OUTBOX_MAX);
+        let rx = Box::pin(request.into_inner().map_while(Result::ok));
+        self.managers.dispatcher.attach_stream(node, address, NodeLink { tx, rx }).await;
+        Ok(Response::new(Box::pin(ReceiverStream::new(outbox).map(Ok))))
     }
 
     async fn managers(
@@ -267,26 +267,4 @@ impl<S: Store, C: Clock> Dispatcher for DispatcherService<S, C> {
         }
         Ok(Response::new(v1::Empty {}))
     }
-}
-
-/// Carries a node's messages into its link, until either ends.
-async fn pump(mut stream: Streaming<NodeMessage>, tx: mpsc::Sender<NodeMessage>) {
-    loop {
-        tokio::select! {
-            biased;
-            () = tx.closed() => return,
-            message = stream.message() => match message {
-                Ok(Some(message)) => if forward(&tx, message).await.is_none() { return },
-                Ok(None) | Err(_) => return,
-            }
-        }
-    }
-}
-
-/// A large message waits for extra capacity, so that the queue is bounded in bytes too. Returns
-/// `None` if the link is closed.
-async fn forward(tx: &mpsc::Sender<NodeMessage>, message: NodeMessage) -> Option<()> {
-    let slots = prost::Message::encoded_len(&message) / (wire::MESSAGE_BYTES_MAX / OUTBOX_MAX);
-    tx.reserve_many(slots.clamp(1, OUTBOX_MAX)).await.ok()?.next()?.send(message);
-    Some(())
 }

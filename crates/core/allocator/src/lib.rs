@@ -69,9 +69,12 @@ impl Decider for Allocator {
                 // Its resources are free now, and other services may be waiting for them.
                 None => dirty.extend(waiting_services(view)),
             },
+            // Only new tasks wait for an allocation.
+            StateEvent::Task { .. } if !view.has_new_tasks() => {}
             StateEvent::Task { task, service, .. } => {
-                if view.new_tasks(*service).next().is_some() {
-                    dirty.insert(AllocatorKey::Service(*service));
+                let key = AllocatorKey::Service(*service);
+                if !dirty.contains(&key) && view.new_tasks(*service).next().is_some() {
+                    dirty.insert(key);
                 }
                 if view.task(*task).is_none_or(|task| task.status.state.is_terminal()) {
                     dirty.extend(waiting_services(view));
@@ -125,10 +128,11 @@ fn allocate_node_number(view: &Snapshot, id: NodeId) -> Plan {
     let mut plan = Plan::default();
     let wanting = view.node(id).is_some_and(|node| node.number == 0);
     let (true, Some(cluster)) = (wanting, view.cluster()) else { return plan };
-    let taken: BTreeSet<u32> = view.nodes().map(|node| node.number).collect();
+
     let next = cluster.next_node_number.clamp(1, NODE_NUMBER_MAX);
     let circle = (next..=NODE_NUMBER_MAX).chain(1..next);
-    let Some(number) = circle.into_iter().find(|number| !taken.contains(number)) else {
+    let Some(number) = circle.into_iter().find(|number| view.node_with_number(*number).is_none())
+    else {
         plan.note("no-node-number", None, format!("node {id}: all node numbers are in use"));
         return plan;
     };

@@ -42,7 +42,7 @@ pub fn decide_membership(
     leader: u64,
 ) -> Option<MembershipStep> {
     let find = |raft_id: u64| members.iter().find(|member| member.raft_id == raft_id);
-    for node in view.nodes() {
+    for node in view.managers() {
         let step = match (node.spec.role, &node.manager) {
             (NodeRole::Manager, _) if node.role == NodeRole::Worker => {
                 Some(write(Change::SetNodeRole { id: node.id, role: NodeRole::Manager }))
@@ -69,6 +69,23 @@ pub fn decide_membership(
         }
     }
     decide_orphaned_members(view, members, leader)
+}
+
+/// `true` if no step of any kind can become due until a node or the cluster's settings change.
+#[must_use]
+pub fn is_settled(view: &Snapshot, members: &[RaftMember]) -> bool {
+    let votes = |node: &Node| {
+        let raft_id = node.manager.as_ref().map(|manager| manager.raft_id);
+        (node.spec.role, node.role) == (NodeRole::Manager, NodeRole::Manager)
+            && members.iter().any(|member| member.voter && Some(member.raft_id) == raft_id)
+    };
+    let has_no_deadline = |cluster: &types::Cluster| {
+        cluster.ca_rotation.is_none() && cluster.spec.remove_down_nodes_after().is_none()
+    };
+    view.managers().all(|node| votes(node))
+        && view.managers().count() == members.len()
+        && view.format_level() >= limits::FORMAT_LEVEL
+        && view.cluster().is_some_and(|cluster| has_no_deadline(cluster))
 }
 
 fn decide_demotion(
@@ -98,7 +115,7 @@ fn decide_orphaned_members(
     leader: u64,
 ) -> Option<MembershipStep> {
     let claimed: BTreeSet<u64> =
-        view.nodes().filter_map(|node| node.manager.as_ref().map(|m| m.raft_id)).collect();
+        view.managers().filter_map(|node| node.manager.as_ref().map(|m| m.raft_id)).collect();
     let stranger = members.iter().find(|member| !claimed.contains(&member.raft_id))?;
     remove(view, stranger, members, leader)
 }
@@ -126,7 +143,7 @@ pub fn may_campaign(view: &Snapshot, raft_id: u64) -> bool {
     let is_member = |node: &&std::sync::Arc<Node>| {
         node.manager.as_ref().is_some_and(|manager| manager.raft_id == raft_id)
     };
-    view.nodes().find(is_member).is_none_or(|node| !node.status.has(ConditionCode::ClockOff))
+    view.managers().find(is_member).is_none_or(|node| !node.status.has(ConditionCode::ClockOff))
 }
 
 /// `true` if the voters that remain without `raft_id` have a quorum: a majority of them answers.
@@ -154,7 +171,7 @@ pub fn decide_format_level(
         let is_own = |node: &&std::sync::Arc<Node>| {
             node.manager.as_ref().is_some_and(|manager| manager.raft_id == member.raft_id)
         };
-        view.nodes().find(is_own).and_then(|node| levels.get(&node.id)).copied()
+        view.managers().find(is_own).and_then(|node| levels.get(&node.id)).copied()
     };
     let known = members.iter().map(of_member).collect::<Option<Vec<u32>>>()?;
     let level = known.into_iter().min()?.min(limits::FORMAT_LEVEL);
@@ -173,7 +190,7 @@ pub fn decide_ca_rotation(view: &Snapshot, now: Timestamp) -> Option<MembershipS
 
 /// Refuses a demotion that would leave the cluster without managers or without a quorum.
 pub fn check_demotion(view: &Snapshot, node: &Node, members: &[RaftMember]) -> Result<(), Fault> {
-    let managers = view.nodes().filter(|n| n.spec.role == NodeRole::Manager).count();
+    let managers = view.managers().filter(|n| n.spec.role == NodeRole::Manager).count();
     if managers <= 1 {
         return Err(refusal("attempting to demote the last manager of the swarm")
             .hint("promote another node first: shoal node promote NODE"));
@@ -425,5 +442,26 @@ mod tests {
         assert!(check_removal(view.node(node_id("a")).unwrap(), true).is_err());
         assert!(check_removal(view.node(node_id("b")).unwrap(), false).is_err());
         assert!(check_removal(view.node(node_id("b")).unwrap(), true).is_ok());
+    }
+
+    #[test]
+    fn membership_is_not_settled_while_any_role_or_vote_is_missing() {
+        let base = fixture("node a ready").view;
+        let settled = |nodes: &[_], members: &[RaftMember]| {
+            let mut restore = SnapshotBuilder::new(1, base::Timestamp(1));
+            let format_level = limits::FORMAT_LEVEL;
+            restore.cluster(types::Cluster { format_level, ..(**base.cluster().unwrap()).clone() });
+            view(nodes).nodes().for_each(|node| restore.node((**node).clone()));
+            is_settled(&restore.finish().unwrap(), members)
+        };
+        let first = ("a", Manager, Manager, Some(1));
+        let both = [member(1, true, true), member(2, true, false)];
+        assert!(settled(&[first, ("b", Worker, Worker, None)], &both[..1]));
+        assert!(settled(&[first, ("b", Manager, Manager, Some(2))], &both));
+        assert!(!settled(&[first, ("b", Manager, Worker, None)], &both[..1]));
+        assert!(!settled(&[first, ("b", Worker, Manager, Some(2))], &both));
+        assert!(!settled(&[first], &both), "a member's node was removed");
+        let learning = [both[0], member(2, false, true)];
+        assert!(!settled(&[first, ("b", Manager, Manager, Some(2))], &learning));
     }
 }

@@ -15,6 +15,8 @@ pub struct SentAssignments {
     /// The extra networks of the few tasks that were connected to some.
     connected: BTreeMap<TaskId, Vec<NetworkConnection>>,
     revisions: BTreeSet<(ServiceId, u64)>,
+    /// Tasks whose stop has not been sent yet, because their connections are draining.
+    held: BTreeSet<TaskId>,
 }
 
 /// The assignment changes that a session must be sent now.
@@ -40,16 +42,32 @@ impl SentAssignments {
         &mut self,
         view: &Snapshot,
         node: NodeId,
+        holds: impl FnMut(&Task) -> bool,
+    ) -> AssignmentChanges {
+        let all = view.task_ids_on_node(node).chain(self.tasks.keys().copied());
+        self.update_tasks(view, node, all.collect(), holds)
+    }
+
+    /// Like [`Self::update`], if only these tasks have changed since the last update.
+    pub fn update_tasks(
+        &mut self,
+        view: &Snapshot,
+        node: NodeId,
+        mut changed: BTreeSet<TaskId>,
         mut holds: impl FnMut(&Task) -> bool,
     ) -> AssignmentChanges {
         let mut difference = AssignmentChanges::default();
-        let mut seen = BTreeSet::new();
-        for task in view.tasks_on_node(node) {
-            if task.status.state < TaskState::Assigned {
-                continue; // a global task whose node is not confirmed yet
-            }
-            seen.insert(task.id);
-            let reported = self.tasks.get(&task.id).copied();
+        changed.append(&mut self.held);
+        for id in changed {
+            // A global task has its node before that is confirmed.
+            let is_assigned =
+                |task: &&Task| task.node == Some(node) && task.status.state >= TaskState::Assigned;
+            let Some(task) = view.task(id).map(|task| &**task).filter(is_assigned) else {
+                self.connected.remove(&id);
+                difference.removed.extend(self.tasks.remove(&id).map(|_| id));
+                continue;
+            };
+            let reported = self.tasks.get(&id).copied();
             if reported == Some(task.desired) && !self.update_connections(task) {
                 continue;
             }
@@ -57,23 +75,17 @@ impl SentAssignments {
                 && task.desired > TaskState::Running
                 && task.status.state == TaskState::Running;
             if leaves && holds(task) {
+                self.held.insert(id);
                 continue;
             }
             self.update_connections(task);
-            self.tasks.insert(task.id, task.desired);
+            self.tasks.insert(id, task.desired);
             let key = (task.service, task.revision);
             if view.revision(key.0, key.1).is_some() && self.revisions.insert(key) {
                 difference.revisions.push(key);
             }
-            difference.tasks.push(task.id);
+            difference.tasks.push(id);
         }
-        let gone: Vec<TaskId> =
-            self.tasks.keys().filter(|id| !seen.contains(id)).copied().collect();
-        for id in &gone {
-            self.tasks.remove(id);
-            self.connected.remove(id);
-        }
-        difference.removed = gone;
         difference
     }
 
@@ -172,5 +184,21 @@ mod tests {
         // A new session does not know that it ran: its node does, and stops it.
         let mut fresh = SentAssignments::default();
         assert_eq!(fresh.update(&view, node_id("a"), |_| true).tasks.len(), 2);
+    }
+
+    #[test]
+    fn a_partial_update_covers_the_named_tasks_and_the_delayed_stops() {
+        let node = node_id("a");
+        let mut reported = SentAssignments::default();
+        let first = reported.update(&fixture(BASE).view, node, |_| true);
+        let view = fixture(&BASE.replace("@a running", "@a running desired=shutdown")).view;
+        let none = BTreeSet::new;
+        assert!(reported.update_tasks(&view, node, none(), |_| false).is_empty());
+        let all = view.tasks().map(|task| task.id).collect();
+        assert!(reported.update_tasks(&view, node, all, |_| true).is_empty());
+        assert_eq!(reported.update_tasks(&view, node, none(), |_| false).tasks.len(), 1);
+        let empty = fixture("node a ready").view;
+        let gone = reported.update_tasks(&empty, node, [first.tasks[0]].into(), |_| false);
+        assert_eq!(gone.removed, [first.tasks[0]]);
     }
 }

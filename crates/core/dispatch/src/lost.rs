@@ -20,8 +20,10 @@ pub fn lost_tasks(
 ) -> Vec<(TaskId, TaskStatus)> {
     let accepted =
         |task: &Task| task.status.state >= TaskState::Accepted && !task.status.state.is_terminal();
-    view.tasks_on_node(node)
-        .filter(|task| accepted(task) && !has.contains(&task.id))
+    view.task_ids_on_node(node)
+        .filter(|id| !has.contains(id))
+        .filter_map(|id| view.task(id))
+        .filter(|task| accepted(task))
         .map(|task| (task.id, final_status(task, now)))
         .collect()
 }

@@ -12,7 +12,7 @@ mod parts;
 use std::collections::{BTreeMap, BTreeSet};
 
 use state::{Snapshot, StateEvent};
-use types::{LocalNodePart, NetworkId, NetworkMapUpdate, NodeId, ServiceId, TaskId};
+use types::{LocalNodePart, NetworkId, NetworkMapUpdate, NodeId, PeerPart, ServiceId, TaskId};
 
 use self::journal::Journal;
 
@@ -37,6 +37,8 @@ pub struct NetworkMap {
     generation: u32,
     /// Networks that have changed since the last `take_dirty`.
     dirty_networks: BTreeSet<NetworkId>,
+    /// A peer has changed that only the nodes with tasks on the ingress network know.
+    has_dirty_idle_peers: bool,
     /// Nodes whose own part or memberships have changed.
     dirty_nodes: BTreeSet<NodeId>,
 }
@@ -45,6 +47,8 @@ pub struct NetworkMap {
 #[derive(Debug, Default)]
 pub struct SentNetworkMap {
     any: bool,
+    /// It was sent the sparse view of the ingress network.
+    is_sparse: bool,
     own: Option<LocalNodePart>,
     /// The last change that was sent for each network.
     networks: BTreeMap<NetworkId, u64>,
@@ -66,7 +70,7 @@ impl NetworkMap {
         for service in view.services() {
             self.refresh_service(view, service.id);
         }
-        for task in view.tasks() {
+        for task in view.tasks_by_service().filter(|task| task.network.is_some()) {
             self.refresh_task(view, task.id);
         }
         for endpoint in view.external_endpoints() {
@@ -81,6 +85,8 @@ impl NetworkMap {
             StateEvent::Network(id) => self.refresh_network(view, *id),
             StateEvent::Service(id) => self.refresh_service(view, *id),
             StateEvent::Node(id) => self.refresh_node(view, *id),
+            // A task has no endpoint until it has a node, and it never loses its node.
+            StateEvent::Task { node: None, .. } => {}
             StateEvent::Task { task, .. } | StateEvent::ExternalEndpoint(task) => {
                 self.refresh_task(view, *task)
             }
@@ -92,18 +98,33 @@ impl NetworkMap {
     /// `true` if the network map has changes that nodes may have to be sent.
     #[must_use]
     pub fn is_dirty(&self) -> bool {
-        !(self.dirty_networks.is_empty() && self.dirty_nodes.is_empty())
+        self.has_dirty_idle_peers
+            || !(self.dirty_networks.is_empty() && self.dirty_nodes.is_empty())
     }
 
     /// Returns the nodes that may need an update since the last call.
     pub fn take_dirty(&mut self) -> BTreeSet<NodeId> {
         let mut nodes = std::mem::take(&mut self.dirty_nodes);
+        if std::mem::take(&mut self.has_dirty_idle_peers) {
+            nodes.extend(self.ingress_journal().into_iter().flat_map(Journal::members_with_tasks));
+        }
         for network in std::mem::take(&mut self.dirty_networks) {
             if let Some(journal) = self.journals.get(&network) {
                 nodes.extend(journal.members());
             }
         }
         nodes
+    }
+
+    fn ingress_journal(&self) -> Option<&Journal> {
+        self.journals.get(&self.ingress?)
+    }
+
+    /// `true` if any of the node's networks has an endpoint, so that the node may handle traffic.
+    #[must_use]
+    pub fn has_endpoints_for(&self, node: NodeId) -> bool {
+        let networks = self.memberships.get(&node).into_iter().flatten();
+        networks.filter_map(|id| self.journals.get(id)).any(Journal::has_endpoints)
     }
 
     /// Nodes that take part in a network.
@@ -138,10 +159,7 @@ impl NetworkMap {
         if !changed {
             return;
         }
-        let tasks = view.tasks_on_node(node).map(|task| task.id);
-        for task in tasks.chain(view.external_endpoints_on_node(node).map(|endpoint| endpoint.id)) {
-            self.refresh_task(view, task);
-        }
+        self.refresh_endpoints_on(view, node);
     }
 
     /// Returns the network map update that a session must be sent now, and counts it as sent;
@@ -157,8 +175,10 @@ impl NetworkMap {
         let missed = |(id, reported): (&NetworkId, &u64)| {
             self.journals.get(id).is_some_and(|journal| *reported < journal.floor())
         };
-        if !received.any || received.networks.iter().any(missed) {
-            *received = SentNetworkMap { any: true, ..SentNetworkMap::default() };
+        let is_sparse = self.ingress_journal().is_some_and(|journal| journal.is_sparse_for(node));
+        if !received.any || received.is_sparse != is_sparse || received.networks.iter().any(missed)
+        {
+            *received = SentNetworkMap { any: true, is_sparse, ..SentNetworkMap::default() };
             let mut update = NetworkMapUpdate { full: true, ..NetworkMapUpdate::default() };
             self.gather(view, node, wanted, received, &mut update);
             return Some(update);
@@ -255,11 +275,7 @@ impl NetworkMap {
         }
         for network in self.memberships.get(&id).cloned().unwrap_or_default() {
             let part = parts::peer(view, network, id, self.mtu_of(network));
-            let Some(journal) = self.journals.get_mut(&network) else { continue };
-            self.sequence += 1;
-            if journal.set_peer(id, part, self.sequence) {
-                self.dirty_networks.insert(network);
-            }
+            self.set_peer(network, id, part);
         }
         if !is_there {
             self.suspected.remove(&id);
@@ -277,9 +293,13 @@ impl NetworkMap {
         if before.unwrap_or_default() == number {
             return;
         }
-        let tasks = view.tasks_on_node(id).map(|task| task.id);
-        let tasks = tasks.chain(view.external_endpoints_on_node(id).map(|endpoint| endpoint.id));
-        let known: Vec<TaskId> = tasks.filter(|task| self.tasks.contains_key(task)).collect();
+        self.refresh_endpoints_on(view, id);
+    }
+
+    fn refresh_endpoints_on(&mut self, view: &Snapshot, node: NodeId) {
+        let external = view.external_endpoints_on_node(node).map(|endpoint| endpoint.id);
+        let all = view.task_ids_on_node(node).chain(external);
+        let known: Vec<TaskId> = all.filter(|task| self.tasks.contains_key(task)).collect();
         known.into_iter().for_each(|task| self.refresh_task(view, task));
     }
 
@@ -358,7 +378,17 @@ impl NetworkMap {
         }
         self.dirty_nodes.insert(node);
         let part = parts::peer(view, network, node, self.mtu_of(network));
-        self.record(network, |journal, at| journal.set_peer(node, part, at));
+        self.set_peer(network, node, part);
+    }
+
+    fn set_peer(&mut self, network: NetworkId, node: NodeId, part: Option<PeerPart>) {
+        match self.journals.get_mut(&network) {
+            Some(journal) if journal.is_sparse_for(node) => {
+                self.sequence += 1;
+                self.has_dirty_idle_peers |= journal.set_peer(node, part, self.sequence);
+            }
+            _ => _ = self.record(network, |journal, at| journal.set_peer(node, part, at)),
+        }
     }
 
     fn leave(&mut self, network: NetworkId, node: NodeId) {

@@ -3,14 +3,19 @@
 //! A node only receives those that are used by tasks it may still run.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use state::Snapshot;
-use types::{NodeId, SecretOrConfigId, ServiceId, TaskState};
+use types::{NodeId, SecretOrConfigId, ServiceId, Task, TaskId, TaskState};
 
 /// The secrets, configs and registry credentials that a session has been sent, each with its
 /// version.
 #[derive(Debug, Default)]
-pub struct SentSecrets(BTreeMap<SecretOrConfigId, u64>);
+pub struct SentSecrets {
+    versions: BTreeMap<SecretOrConfigId, u64>,
+    /// What the node's tasks use, including any that don't exist.
+    needed: BTreeSet<SecretOrConfigId>,
+}
 
 /// The secrets, configs and registry credentials that a session must be sent now, and those it must
 /// delete.
@@ -23,13 +28,26 @@ pub struct SecretChanges {
 impl SentSecrets {
     /// Computes the difference and counts it as sent.
     pub fn update(&mut self, view: &Snapshot, node: NodeId) -> SecretChanges {
-        let needed = needed(view, node);
-        let removed: Vec<SecretOrConfigId> =
-            self.0.keys().filter(|id| !needed.contains(id)).copied().collect();
-        self.0.retain(|id, _| !removed.contains(id));
-        let versions = needed.into_iter().filter_map(|id| Some((id, version(view, id)?)));
-        let given = versions.filter(|(id, version)| self.0.insert(*id, *version) != Some(*version));
+        self.needed = needed(view, view.tasks_on_node(node));
+        let unused = self.versions.extract_if(.., |id, _| !self.needed.contains(id));
+        let removed = unused.map(|(id, _)| id).collect();
+        let versions = self.needed.iter().filter_map(|id| Some((*id, version(view, *id)?)));
+        let given =
+            versions.filter(|(id, version)| self.versions.insert(*id, *version) != Some(*version));
         SecretChanges { added: given.map(|(id, _)| id).collect(), removed }
+    }
+
+    /// `true` if a change to this secret or config concerns the node.
+    #[must_use]
+    pub fn is_needed(&self, id: SecretOrConfigId) -> bool {
+        self.needed.contains(&id)
+    }
+
+    /// `false` if [`Self::update`] can be skipped, given that only these tasks have changed.
+    #[must_use]
+    pub fn may_change(&self, view: &Snapshot, changed: &BTreeSet<TaskId>) -> bool {
+        !self.needed.is_empty()
+            || !needed(view, changed.iter().filter_map(|id| view.task(*id))).is_empty()
     }
 }
 
@@ -39,8 +57,11 @@ fn version(view: &Snapshot, id: SecretOrConfigId) -> Option<u64> {
     view.content(id).map(|data| data.meta.version).or_else(login)
 }
 
-fn needed(view: &Snapshot, node: NodeId) -> BTreeSet<SecretOrConfigId> {
-    let may_run = view.tasks_on_node(node).filter(|task| {
+fn needed<'a>(
+    view: &Snapshot,
+    tasks: impl Iterator<Item = &'a Arc<Task>>,
+) -> BTreeSet<SecretOrConfigId> {
+    let may_run = tasks.filter(|task| {
         let state = task.status.state;
         state >= TaskState::Assigned && !state.is_terminal() && task.desired <= TaskState::Running
     });

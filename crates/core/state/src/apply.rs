@@ -291,10 +291,10 @@ impl Snapshot {
         let encryption = node.description.data_path.encryption.take();
         node.description.data_path.encryption =
             encryption.and_then(|e| self.accepted_encryption(node.id, e));
-        self.net.reindex_node(node.id, Some(&node));
+
         self.reindex_keys(None, Some(&node));
         let id = node.id;
-        self.nodes.insert(id, Arc::new(node));
+        self.store_node(node);
         events.push(StateEvent::Node(id));
         Ok(())
     }
@@ -331,9 +331,9 @@ impl Snapshot {
         let mut node = (*old).clone();
         change(&mut node);
         touch(&mut node.meta, stamp);
-        self.net.reindex_node(id, Some(&node));
+
         self.reindex_keys(Some(&old), Some(&node));
-        self.nodes.insert(id, Arc::new(node));
+        self.store_node(node);
         events.push(StateEvent::Node(id));
         Ok(())
     }
@@ -345,10 +345,11 @@ impl Snapshot {
         number: u32,
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
-        if self.nodes.values().any(|n| n.number == number && n.id != id) {
+        if self.node_with_number(number).is_some_and(|other| other != id) {
             return Err(ApplyError::Exists { what: format!("node number {number}") });
         }
-        self.with_cluster(stamp, events, |c| c.next_node_number = number.wrapping_add(1))?;
+        // Nothing watches the counter, and a cluster event would make every join rescan everything.
+        self.with_cluster(stamp, &mut Vec::new(), |c| c.next_node_number = number.wrapping_add(1))?;
         self.with_node(stamp, id, events, |n| n.number = number)
     }
 
@@ -358,8 +359,7 @@ impl Snapshot {
         id: NodeId,
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
-        let node = self.nodes.remove(&id).ok_or_else(|| missing("node", &id))?;
-        self.net.reindex_node(id, None);
+        let node = self.take_node(id).ok_or_else(|| missing("node", &id))?;
         self.remove_external_endpoints_of(stamp, id, events);
         self.reindex_keys(Some(&node), None);
         let past: Vec<NodeId> = self
@@ -477,7 +477,7 @@ impl Snapshot {
     ) {
         self.reindex(old, Some(&task));
         events.push(StateEvent::Task { task: task.id, service: task.service, node: task.node });
-        self.tasks.insert(task.id, Arc::new(task));
+        self.tasks.insert(task);
     }
 
     /// Ignores reports that are older than the stored status, or repeat it.

@@ -76,8 +76,7 @@ impl Snapshot {
             changed.manager = manager;
             changed.meta.version = index;
             changed.meta.spec_version = index;
-            state.net.reindex_node(changed.id, Some(&changed));
-            state.nodes.insert(changed.id, Arc::new(changed));
+            state.store_node(changed);
         }
         state
     }

@@ -20,11 +20,9 @@ impl Snapshot {
         let same_place = |a: &Task, b: &Task| a.service == b.service && a.slot == b.slot;
         if !matches!((old, new), (Some(a), Some(b)) if same_place(a, b)) {
             if let Some(task) = old {
-                self.by_service.remove(&(task.service, task.slot, task.id));
                 self.count_revision(task, -1);
             }
             if let Some(task) = new {
-                self.by_service.insert((task.service, task.slot, task.id));
                 self.count_revision(task, 1);
             }
         }

@@ -19,9 +19,11 @@ mod low_disk;
 mod member;
 mod network_index;
 mod networks;
+mod nodes;
 mod restore;
 mod snapshot;
 mod task_counts;
+mod task_table;
 mod verify;
 mod volumes;
 

@@ -61,8 +61,7 @@ impl SnapshotBuilder {
     }
 
     pub fn node(&mut self, node: Node) {
-        self.state.net.reindex_node(node.id, Some(&node));
-        self.state.nodes.insert(node.id, Arc::new(node));
+        self.state.store_node(node);
     }
 
     pub fn service(&mut self, service: Service) {
@@ -221,10 +220,11 @@ impl SnapshotBuilder {
                 return Err(RestoreError::RevisionMissing { task: task.id, service, revision });
             }
             self.check_free(task.held_network(), AddressOwner::Task(task.id))?;
-            self.state.reindex(None, Some(&task));
-            if let Some(twice) = self.state.tasks.insert(task.id, Arc::new(task)) {
-                return Err(RestoreError::TaskTwice { task: twice.id });
+            if self.state.tasks.contains_key(&task.id) {
+                return Err(RestoreError::TaskTwice { task: task.id });
             }
+            self.state.reindex(None, Some(&task));
+            self.state.tasks.insert(task);
         }
         Ok(())
     }

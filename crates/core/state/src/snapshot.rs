@@ -9,7 +9,7 @@ use base::Timestamp;
 use imbl::{OrdMap, OrdSet};
 use types::{
     Cluster, NetworkKey, Node, NodeId, RestartHistory, Revision, SecretOrConfig, SecretOrConfigId,
-    SecretOrConfigKind, Service, ServiceId, Slot, SlotKey, Task, TaskId,
+    SecretOrConfigKind, Service, ServiceId, SlotKey, Task, TaskId,
 };
 
 use crate::index::NodeUsage;
@@ -25,12 +25,13 @@ pub struct Snapshot {
     pub(crate) nodes: OrdMap<NodeId, Arc<Node>>,
     pub(crate) services: OrdMap<ServiceId, Arc<Service>>,
     pub(crate) revisions: OrdMap<(ServiceId, u64), Arc<Revision>>,
-    pub(crate) tasks: OrdMap<TaskId, Arc<Task>>,
+    pub(crate) tasks: crate::task_table::TaskTable,
     pub(crate) tallies: OrdMap<(ServiceId, SlotKey), Arc<RestartHistory>>,
     /// Nodes that were removed: their certificates are refused until then.
     pub(crate) removed: OrdMap<NodeId, Timestamp>,
     pub(crate) names: OrdMap<Arc<str>, ServiceId>,
-    pub(crate) by_service: OrdSet<(ServiceId, Slot, TaskId)>,
+    pub(crate) node_indexes: crate::nodes::NodeIndexes,
+
     pub(crate) by_node: OrdSet<(NodeId, TaskId)>,
     pub(crate) fresh: OrdSet<(ServiceId, TaskId)>,
     pub(crate) pending: OrdSet<(ServiceId, u64, TaskId)>,
@@ -162,8 +163,14 @@ impl Snapshot {
         self.tasks.get(&id)
     }
 
+    /// All tasks, ordered by ID.
     pub fn tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
-        self.tasks.values()
+        self.tasks.in_id_order()
+    }
+
+    /// All tasks, ordered by service and slot, which is several times faster.
+    pub fn tasks_by_service(&self) -> impl Iterator<Item = &Arc<Task>> {
+        self.tasks.in_service_order()
     }
 
     #[must_use]
@@ -173,29 +180,21 @@ impl Snapshot {
 
     /// Tasks of a service, also of one that is gone, by slot.
     pub fn tasks_of_service(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
-        let first = (service, Slot::Replica(0), TaskId::MIN);
-        let last = (service, Slot::Node, TaskId::MAX);
-        self.by_service.range(first..=last).filter_map(|(_, _, id)| self.tasks.get(id))
+        self.tasks.of_service(service)
     }
 
     /// Services that have tasks, also those that are gone.
     #[must_use]
     pub fn next_service_with_tasks(&self, after: Option<ServiceId>) -> Option<ServiceId> {
-        use std::ops::Bound::{Excluded, Unbounded};
-        let key = match after {
-            None => self.by_service.get_min(),
-            Some(id) => {
-                let last = (id, Slot::Node, TaskId::MAX);
-                self.by_service.range((Excluded(last), Unbounded)).next()
-            }
-        };
-        key.map(|(service, _, _)| *service)
+        self.tasks.next_service(after)
     }
 
     pub fn tasks_on_node(&self, node: NodeId) -> impl Iterator<Item = &Arc<Task>> {
-        self.by_node
-            .range((node, TaskId::MIN)..=(node, TaskId::MAX))
-            .filter_map(|(_, id)| self.tasks.get(id))
+        self.task_ids_on_node(node).filter_map(|id| self.tasks.get(&id))
+    }
+
+    pub fn task_ids_on_node(&self, node: NodeId) -> impl Iterator<Item = TaskId> {
+        self.by_node.range((node, TaskId::MIN)..=(node, TaskId::MAX)).map(|(_, id)| *id)
     }
 
     /// Nodes that tasks refer to, also those that are gone.
@@ -214,13 +213,19 @@ impl Snapshot {
         self.fresh.range((service, TaskId::MIN)..=(service, TaskId::MAX)).map(|(_, id)| *id)
     }
 
+    #[must_use]
+    pub fn has_new_tasks(&self) -> bool {
+        !self.fresh.is_empty()
+    }
+
     /// Services that have tasks in state New.
     pub fn services_with_new_tasks(&self) -> impl Iterator<Item = ServiceId> {
-        let mut last = None;
-        self.fresh
-            .iter()
-            .map(|(service, _)| *service)
-            .filter(move |service| last.replace(*service) != Some(*service))
+        use std::ops::Bound::{Excluded, Unbounded};
+        let first = self.fresh.get_min().map(|(service, _)| *service);
+        std::iter::successors(first, |service| {
+            let later = (Excluded((*service, TaskId::MAX)), Unbounded);
+            self.fresh.range(later).next().map(|(service, _)| *service)
+        })
     }
 
     /// Tasks that wait for a node, grouped: all of one (service, revision) in a row.

@@ -12,7 +12,7 @@ pub fn verify(view: &Snapshot) -> Result<(), String> {
     view.nodes.values().for_each(|node| restore.node((**node).clone()));
     view.services.values().for_each(|service| restore.service((**service).clone()));
     view.revisions.values().for_each(|revision| restore.revision((**revision).clone()));
-    view.tasks.values().for_each(|task| restore.task((**task).clone()));
+    view.tasks_by_service().for_each(|task| restore.task((**task).clone()));
     for ((service, slot), tally) in &view.tallies {
         restore.restart_history(*service, *slot, (**tally).clone());
     }
@@ -24,7 +24,8 @@ pub fn verify(view: &Snapshot) -> Result<(), String> {
     let fresh = restore.finish().map_err(|error| error.to_string())?;
     let same = [
         ("names", fresh.names == view.names),
-        ("by_service", fresh.by_service == view.by_service),
+        ("nodes", fresh.node_indexes == view.node_indexes),
+        ("tasks", fresh.tasks == view.tasks),
         ("by_node", fresh.by_node == view.by_node),
         ("fresh", fresh.fresh == view.fresh),
         ("pending", fresh.pending == view.pending),

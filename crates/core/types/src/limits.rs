@@ -37,9 +37,14 @@ pub const CERTIFICATE_EXPIRY_MAX: Millis = Millis::from_secs(10 * 365 * 86_400);
 /// Dispatcher heartbeat: shorter costs managers, longer delays every repair.
 pub const HEARTBEAT_MIN: Millis = Millis(500);
 pub const HEARTBEAT_MAX: Millis = Millis::from_secs(300);
-/// Nodes send a heartbeat at least this often, whatever is configured, so that they can be
-/// suspected in time.
+/// A node that is in use sends a heartbeat at least this often, whatever is configured, so that it
+/// can be suspected in time.
 pub const BEAT_PERIOD_MAX: Millis = Millis::from_secs(1);
+/// The same for an idle node, which has no tasks and no traffic to route.
+pub const IDLE_BEAT_PERIOD_MAX: Millis = Millis::from_secs(5);
+/// In a cluster with more nodes than this, a node knows only those peers on the ingress network
+/// that it can exchange traffic with. Otherwise every join would be sent to every node.
+pub const FULL_MESH_NODES_MAX: usize = 128;
 /// Silence after which a node is suspected: its tasks get no new connections, as long as others
 /// can take them.
 pub const SUSPICION_PERIOD: Millis = Millis::from_secs(3);

@@ -7,6 +7,7 @@
 mod container;
 mod db;
 mod dial;
+mod heartbeat_schedule;
 mod images;
 mod logs;
 mod manager_choice;
@@ -19,7 +20,9 @@ mod volumes;
 pub use db::networks::NetworkDb;
 pub use db::{DbError, TaskDb};
 pub use dial::GrpcDialer;
+pub use heartbeat_schedule::HeartbeatSchedule;
 pub use images::{ImageLinks, ImageProvider, SharedImages, pull};
 pub use logs::LogUplink;
+pub use manager_choice::ManagerChoice;
 pub use run::{Agent, AgentHandle, AgentOptions, ManagerCall, NodeDirectives, PathLinks};
 pub use volumes::VolumeChannels;

@@ -15,7 +15,7 @@ const MANAGERS_MAX: usize = 64;
 
 /// Chooses the manager to dial next.
 #[derive(Debug)]
-pub(crate) struct ManagerChoice {
+pub struct ManagerChoice {
     managers: Vec<String>,
     /// Tried after `managers`, and never replaced.
     stable: Vec<String>,
@@ -28,7 +28,8 @@ pub(crate) struct ManagerChoice {
 }
 
 impl ManagerChoice {
-    pub(crate) fn new(managers: Vec<String>) -> Self {
+    #[must_use]
+    pub fn new(managers: Vec<String>) -> Self {
         Self { managers, stable: Vec::new(), hint: None, lost: None, next: 0, failures: 0 }
     }
 
@@ -49,7 +50,7 @@ impl ManagerChoice {
     }
 
     /// Replaces the list, unless the new one is empty. Returns `true` if it changed.
-    pub(crate) fn learn(&mut self, mut managers: Vec<String>) -> bool {
+    pub fn learn(&mut self, mut managers: Vec<String>) -> bool {
         managers.truncate(MANAGERS_MAX);
         let news = !managers.is_empty() && managers != self.managers;
         if news {
@@ -59,7 +60,7 @@ impl ManagerChoice {
     }
 
     /// Returns the address to dial: the hinted leader first, then each manager in turn.
-    pub(crate) fn address(&mut self) -> Option<String> {
+    pub fn address(&mut self) -> Option<String> {
         if let Some(hint) = self.hint.take() {
             return Some(hint);
         }
@@ -79,12 +80,13 @@ impl ManagerChoice {
     }
 
     /// Records that the session with this manager has ended.
-    pub(crate) fn lost(&mut self, address: String) {
+    pub fn lost(&mut self, address: String) {
         self.lost = Some(address);
     }
 
     /// Returns the timeout for the current attempt.
-    pub(crate) fn dial_timeout(&self) -> Millis {
+    #[must_use]
+    pub fn dial_timeout(&self) -> Millis {
         DIAL_TIMEOUT_FIRST.saturating_mul(u64::from(self.rounds()) + 1).min(DIAL_TIMEOUT_MAX)
     }
 
@@ -94,16 +96,16 @@ impl ManagerChoice {
     }
 
     /// Records a redirect, which may or may not name a leader.
-    pub(crate) fn redirected(&mut self, leader: String) {
+    pub fn redirected(&mut self, leader: String) {
         self.hint = (!leader.is_empty()).then_some(leader);
     }
 
-    pub(crate) fn succeeded(&mut self) {
+    pub fn succeeded(&mut self) {
         self.failures = 0;
     }
 
     /// Returns the delay before the next attempt, with jitter so that nodes do not retry in step.
-    pub(crate) fn failed(&mut self, ids: &mut IdGenerator) -> Millis {
+    pub fn failed(&mut self, ids: &mut IdGenerator) -> Millis {
         self.failures = self.failures.saturating_add(1);
         // The first round is quick, because one of the managers is probably up.
         let wait = BACKOFF_FLOOR.saturating_mul(1 << self.rounds().min(10)).min(BACKOFF_CAP);

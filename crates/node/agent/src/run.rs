@@ -39,11 +39,11 @@ use wire::v1::{self, ManagerMessage, NodeMessage};
 
 use self::contact::ManagerContact;
 pub use self::contact::PathLinks;
-use self::heartbeat::heartbeat_period;
 use self::network_check::{CheckResult, Checks};
 use self::network_map::{Queue, apply_queued};
 pub use self::options::{AgentHandle, AgentOptions, ManagerCall, NodeDirectives};
 use crate::db::{Batch, DbError, FORMAT, TaskDb};
+use crate::heartbeat_schedule::HeartbeatSchedule;
 use crate::logs::LogUplink;
 use crate::manager_choice::ManagerChoice;
 use crate::secrets::{self, SecretsAndConfigs};
@@ -78,10 +78,12 @@ struct Session {
     address: String,
     link: SessionLink<NodeMessage, ManagerMessage>,
     heartbeat: Millis,
-    next_heartbeat: Millis,
+    schedule: HeartbeatSchedule,
     last_received: Millis,
     /// Shortest lease among this node's tasks, as of the last heartbeat.
     lease: Option<Millis>,
+    /// While the node is idle, the manager's silence only counts from this time on.
+    idle_until: Millis,
     /// Send time of the oldest unanswered heartbeat.
     heartbeat_sent: Option<Millis>,
     /// How far this node's clock is ahead of the manager's, and the error bound.
@@ -95,6 +97,12 @@ struct Session {
 }
 
 impl Session {
+    /// A long configured period is capped, because a failed node must be suspected long before its
+    /// tasks are replaced.
+    fn next_heartbeat(&self) -> Millis {
+        self.schedule.due(self.heartbeat.min(types::limits::BEAT_PERIOD_MAX), self.lease.is_some())
+    }
+
     /// Returns when to give up on a silent manager. That leaves two thirds of a lease to find the
     /// next leader before tasks are stopped.
     fn deadline(&self) -> Millis {
@@ -243,6 +251,7 @@ where
                 cause = next_event(&mut self.connection) => cause,
                 Ok(()) = self.description.changed() => Wakeup::Described,
                 Ok(()) = self.conditions.changed() => Wakeup::Conditions,
+                Ok(()) = self.contact.links.bad.changed() => Wakeup::Conditions,
                 Ok(()) = self.halt.changed() => Wakeup::Halt,
                 () = self.volumes.changed(&clock) => Wakeup::Volumes,
                 Some(_) = self.upload_tasks.join_next() => Wakeup::Uploaded,
@@ -272,7 +281,7 @@ where
     fn next_timer(&self) -> Millis {
         let session = match &self.connection {
             Connection::Waiting { until } | Connection::Dialling { until, .. } => *until,
-            Connection::Up(session) => session.next_heartbeat.min(session.deadline()),
+            Connection::Up(session) => session.next_heartbeat().min(session.deadline()),
         };
         session.min(self.contact.deadline())
     }
@@ -289,7 +298,7 @@ where
                 if session.deadline() <= now {
                     return self.close_session("the manager stopped responding");
                 }
-                if session.next_heartbeat <= now {
+                if session.next_heartbeat() <= now {
                     self.send_heartbeat();
                 }
             }
@@ -320,9 +329,10 @@ where
                     address,
                     link,
                     heartbeat,
-                    next_heartbeat: Millis(now.0 + heartbeat_period(heartbeat).0),
+                    schedule: HeartbeatSchedule::new(now),
                     last_received: now,
                     lease: None,
+                    idle_until: Millis::ZERO,
                     heartbeat_sent: None,
                     clock_offset: None,
                     inventory_due: true,
@@ -397,9 +407,7 @@ where
         if let Connection::Up(session) = &mut self.connection {
             session.last_received = now;
         }
-        if !matches!(message.message, Some(In::Redirect(_)) | None) {
-            self.contact.heard(now);
-        }
+        let is_contact = !matches!(message.message, Some(In::Redirect(_)) | None);
         match message.message {
             Some(In::Welcome(welcome)) => self.follow(welcome)?,
             Some(In::Dismiss(dismissed)) => self.dismiss(&dismissed),
@@ -422,13 +430,20 @@ where
                 upload.inspect(AbortHandle::abort);
             }
             Some(In::Heartbeat(response)) => {
-                self.compare_clocks(now, response.time);
+                self.handle_heartbeat_ack(now, &response);
                 self.volumes.take_leases(&response);
             }
+            Some(In::HeartbeatRequest(_)) => self.send_heartbeat(),
             Some(In::Probe(probe)) => self.send(Out::Probe(probe)),
             Some(In::Duplicate(duplicate)) => self.note_duplicate(duplicate),
             Some(In::Volumes(orders)) => self.apply_volume_orders(orders.orders)?,
             None => {}
+        }
+        if is_contact {
+            self.contact.heard(match &self.connection {
+                Connection::Up(session) => now.max(session.idle_until),
+                Connection::Waiting { .. } | Connection::Dialling { .. } => now,
+            });
         }
         Ok(())
     }

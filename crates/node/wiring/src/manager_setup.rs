@@ -305,17 +305,19 @@ fn follow_settings(
     let clock = SystemClock::new();
     let raft = store.raft().clone();
     let stand = move |stands| raft.set_may_lead(stands);
-    tasks.spawn(manager::may_lead::run(store.clone(), clock, timing, stand, stopped.clone()));
+    tasks.spawn(manager::may_lead::run(store.clone(), stand, stopped.clone()));
     let raft = store.raft().clone();
     let tell = move |cluster: &types::Cluster| {
         raft.set_snapshot_entries(cluster.spec.snapshot_interval);
         raft.keep_snapshots(cluster.spec.snapshots_kept);
-        if let Err(error) = keys.lock_with(&cluster.unlock_key) {
+        let locked = keys.lock_with(&cluster.unlock_key);
+        if let Err(error) = &locked {
             tracing::warn!(
                 error = format!("{error:#}"),
                 "cannot apply the autolock setting to this manager's keys"
             );
         }
+        locked.is_ok()
     };
     tasks.spawn(manager::raft_settings::run(store.clone(), clock, timing, tell, stopped.clone()));
 }

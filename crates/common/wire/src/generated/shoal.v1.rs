@@ -4875,7 +4875,7 @@ pub struct TaskReport {
 pub struct ManagerMessage {
     #[prost(
         oneof = "manager_message::Message",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
     )]
     pub message: ::core::option::Option<manager_message::Message>,
 }
@@ -4915,6 +4915,8 @@ pub mod manager_message {
         Probe(super::Probe),
         #[prost(message, tag = "16")]
         Duplicate(super::Duplicate),
+        #[prost(message, tag = "17")]
+        HeartbeatRequest(super::HeartbeatRequest),
     }
 }
 /// Sent when a second session opens for a node. The node sends it back, which proves that the first
@@ -4981,7 +4983,13 @@ pub struct HeartbeatAck {
     /// generations of the node's primary replicated volumes
     #[prost(message, repeated, tag = "3")]
     pub leases: ::prost::alloc::vec::Vec<VolumeNumber>,
+    /// Time from this heartbeat to the next, in milliseconds. Zero: the node decides.
+    #[prost(uint64, tag = "4")]
+    pub next_ms: u64,
 }
+/// An idle node is needed again, and must send a heartbeat now. Older nodes ignore it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HeartbeatRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Welcome {
     #[prost(uint32, tag = "1")]

@@ -57,7 +57,7 @@ fn by_short_id<'a>(view: &'a Snapshot, text: &str) -> Option<&'a Arc<Task>> {
     if text.len() < SHORT_ID || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return None;
     }
-    let mut begin = view.tasks().filter(|task| container_id(task.id).starts_with(text));
+    let mut begin = view.tasks_by_service().filter(|task| container_id(task.id).starts_with(text));
     begin.next().filter(|_| begin.next().is_none())
 }
 

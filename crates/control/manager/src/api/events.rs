@@ -104,12 +104,14 @@ impl ClusterEventLog {
     }
 
     fn publish(&self, before: &Snapshot, now: &Snapshot, batches: &[EntryEvents]) {
+        let has_subscribers = self.tx.receiver_count() > 0;
         // The last caller who changed each object. Changes by deciders have no caller.
         let mut touched: BTreeMap<state::StateEvent, &str> = BTreeMap::new();
         for batch in batches {
             for event in batch.iter() {
                 // A task that was created and assigned within one batch gets a single event.
                 let event = match *event {
+                    state::StateEvent::Task { .. } if !has_subscribers => continue,
                     state::StateEvent::Task { task, service, .. } => {
                         state::StateEvent::Task { task, service, node: None }
                     }
@@ -132,7 +134,7 @@ impl ClusterEventLog {
                 state::StateEvent::Node(id) => change.node(id),
                 state::StateEvent::Network(id) => change.network(id),
                 state::StateEvent::SecretOrConfig(id) => change.secret_or_config(id),
-                state::StateEvent::Task { .. } if self.tx.receiver_count() == 0 => None,
+
                 state::StateEvent::Task { task, .. } => change.task(task),
             };
             let Some(mut event) = reported else { continue };

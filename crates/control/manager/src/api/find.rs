@@ -42,7 +42,7 @@ pub fn task<'a>(view: &'a Snapshot, text: &str) -> Result<&'a Arc<Task>, Fault> 
     if let Some(found) = text.parse().ok().and_then(|id| view.task(id)) {
         return Ok(found);
     }
-    exactly_one("task", text, view.tasks().filter(|task| has_prefix(&task.id, text)))
+    exactly_one("task", text, view.tasks_by_service().filter(|task| has_prefix(&task.id, text)))
 }
 
 pub fn network<'a>(view: &'a Snapshot, text: &str) -> Result<&'a Arc<Network>, Fault> {

@@ -5,13 +5,14 @@
 //! answers a probe that was sent after the second arrived, there are two agents.
 
 use base::Millis;
+use interfaces::Clock;
 use interfaces::store::Store;
-use interfaces::{Clock, SessionLink};
 use types::NodeId;
 use types::limits::{MONITORING_LEVEL, SUSPICION_PERIOD};
+use wire::v1;
 use wire::v1::manager_message::Message as Out;
-use wire::v1::{self, ManagerMessage, NodeMessage};
 
+use super::NodeLink;
 use super::event_loop::Dispatcher;
 use super::messages::message;
 
@@ -24,7 +25,7 @@ const PROBE_TIMEOUT: Millis = Millis::from_secs(8);
 /// A second session, which waits unread until the first has answered or failed.
 pub(super) struct Contender {
     address: String,
-    link: SessionLink<ManagerMessage, NodeMessage>,
+    link: NodeLink,
     probe: u64,
     /// When the first session was probed for the first time.
     since: Millis,
@@ -32,12 +33,7 @@ pub(super) struct Contender {
 
 impl<S: Store, C: Clock> Dispatcher<S, C> {
     /// Opens the session, or holds it back while the node's current session is probed.
-    pub(super) fn admit(
-        &mut self,
-        node: NodeId,
-        address: String,
-        link: SessionLink<ManagerMessage, NodeMessage>,
-    ) {
+    pub(super) fn admit(&mut self, node: NodeId, address: String, link: NodeLink) {
         // Older releases don't answer probes.
         if self.sessions.get(&node).is_none_or(|known| known.format_level < MONITORING_LEVEL) {
             return self.open_session(node, address, link);
@@ -53,7 +49,10 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let Some(session) = self.sessions.get(&node) else { return Millis::ZERO };
         let is_same_host = session.address == contender.address;
         let silence = if is_same_host { SUSPICION_PERIOD } else { OTHER_ADDRESS_SILENCE };
-        Millis((session.last_received.0 + silence.0).min(contender.since.0 + PROBE_TIMEOUT.0))
+        // An idle node owed no heartbeat before it was probed.
+        let excused = session.idle_until.unwrap_or_default().min(contender.since);
+        let silent_since = session.last_received.max(excused);
+        Millis((silent_since.0 + silence.0).min(contender.since.0 + PROBE_TIMEOUT.0))
     }
 
     pub(super) fn next_takeover(&self) -> Option<Millis> {

@@ -3,40 +3,40 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 
 use base::Millis;
 use dispatch::{ClockReadings, HeartbeatTracker};
-use interfaces::store::{AppliedProposal, ProposeError, Store};
-use interfaces::{ChangeBatch, ChangeCursor, Clock, SessionLink};
-use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot, StateEvent};
+use interfaces::store::Store;
+use interfaces::{ChangeBatch, ChangeCursor, Clock};
+use state::{Change, ChangeAuthor, ChangeSet, Snapshot};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use types::{ConditionCode, NodeDescription, NodeId, NodeRole, NodeState, TaskState};
+use types::{ConditionCode, NodeDescription, NodeId, NodeState};
 use wire::v1::manager_message::Message as Out;
 use wire::v1::node_message::Message as In;
-use wire::v1::{self, ManagerMessage, NodeMessage};
+use wire::v1::{self, NodeMessage};
 
 use super::duplicates::Contender;
+use super::flush::FlushTimer;
 use super::network_check::PendingChecks;
 use super::networks::NetworkSync;
 use super::report_batch::ReportBatch;
-use super::session::{Inventory, Session};
+use super::session::Session;
 use super::session_info::SessionPublisher;
 use super::session_reader::read_session;
 use super::suspicion::SuspicionTracker;
-use super::{DispatcherChannels, DispatcherCommand, DispatcherHandle};
-use crate::options::{CHANGE_SETS_PER_PROPOSAL_MAX, ManagerTiming};
+use super::{DispatcherChannels, DispatcherCommand, DispatcherHandle, NodeLink};
+use crate::options::ManagerTiming;
 
 /// Sessions with the nodes, and the loop that serves them.
 pub struct Dispatcher<S, C> {
     pub(super) store: S,
     pub(super) clock: C,
-    timing: ManagerTiming,
+    pub(super) timing: ManagerTiming,
     inbox: mpsc::Receiver<DispatcherCommand>,
     pub(super) handle: DispatcherHandle,
     changes: ChangeCursor,
-    led_term: Option<u64>,
+    pub(super) led_term: Option<u64>,
     /// The state after the last batch of changes.
     pub(super) view: Snapshot,
     /// Nodes whose clocks count, of `view`.
@@ -45,7 +45,7 @@ pub struct Dispatcher<S, C> {
     pub(super) contenders: BTreeMap<NodeId, Contender>,
     next_session: u64,
     readers: JoinSet<()>,
-    liveness: HeartbeatTracker,
+    pub(super) liveness: HeartbeatTracker,
     pub(super) clocks: ClockReadings,
     /// Nodes that may need an update.
     pub(super) dirty: BTreeSet<NodeId>,
@@ -59,9 +59,12 @@ pub struct Dispatcher<S, C> {
     /// Nodes that have reported their unknown tasks in this term.
     pub(super) reported_unknown_tasks: BTreeSet<NodeId>,
     /// Image replicas may have to change.
-    images_are_due: bool,
-    /// When the pending updates are sent and the buffered reports stored.
-    flush_at: Option<Millis>,
+    pub(super) images_are_due: bool,
+    /// The addresses that the nodes were last sent.
+    pub(super) manager_addresses: Vec<String>,
+    /// Nodes whose lost tasks are waiting to be stored.
+    pub(super) storing_inventories: BTreeSet<NodeId>,
+    pub(super) flush: FlushTimer,
 }
 
 enum WakeCause {
@@ -102,7 +105,9 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             reported_unknown_tasks: BTreeSet::new(),
             images_are_due: false,
             volumes: super::volumes::VolumeDriverState::default(),
-            flush_at: None,
+            manager_addresses: Vec::new(),
+            storing_inventories: BTreeSet::new(),
+            flush: FlushTimer::default(),
         };
         (dispatcher, handle)
     }
@@ -122,7 +127,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                 _ = shutdown.wait_for(|stop| *stop) => WakeCause::Shutdown,
                 _ = leadership.changed() => WakeCause::Leadership,
                 batch = changes.next() => WakeCause::Changes(batch),
-                () = clock.sleep_until(at) => WakeCause::Timer,
+                () = sleep_unless_due(&clock, at) => WakeCause::Timer,
                 Some(message) = inbox.recv() => WakeCause::Message(message),
             };
             match cause {
@@ -141,14 +146,21 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let deadline = self.liveness.next_deadline();
         let silence = self.silence.next_deadline();
         let departure = self.networks.draining.next_deadline();
-        [self.flush_at, self.volumes.next_poll, deadline, silence, departure, self.next_takeover()]
-            .into_iter()
-            .flatten()
-            .min()
-            .unwrap_or(Millis::MAX)
+        [
+            self.flush.due_at(),
+            self.volumes.next_poll,
+            deadline,
+            silence,
+            departure,
+            self.next_takeover(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
+        .unwrap_or(Millis::MAX)
     }
 
-    fn set_leading(&mut self, term: Option<u64>, leader: Option<String>) {
+    pub(super) fn set_leading(&mut self, term: Option<u64>, leader: Option<String>) {
         if self.led_term == term {
             return;
         }
@@ -186,18 +198,10 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             }
             self.update_suspects();
         }
-        for session in std::mem::take(&mut self.sessions).into_values() {
+        for mut session in std::mem::take(&mut self.sessions).into_values() {
             let leader = leader.clone().unwrap_or_default();
             let _ = session.send(Out::Redirect(v1::Redirect { leader }));
         }
-    }
-
-    /// Rescans everything, because individual changes were missed.
-    fn rescan(&mut self) {
-        self.images_are_due = true;
-        self.view = self.store.snapshot();
-        let manages = |node: &&Arc<types::Node>| node.role == NodeRole::Manager;
-        self.managers = self.view.nodes().filter(manages).map(|node| node.id).collect();
     }
 
     /// Ends a session, and forgets what its node reported.
@@ -237,12 +241,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
     }
 
-    fn attach(
-        &mut self,
-        node: NodeId,
-        address: String,
-        link: SessionLink<ManagerMessage, NodeMessage>,
-    ) {
+    fn attach(&mut self, node: NodeId, address: String, link: NodeLink) {
         let view = self.store.snapshot();
         if self.led_term.is_none() {
             let leader = self.store.leadership().borrow().leader.clone();
@@ -269,12 +268,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     }
 
     /// Replaces the node's session.
-    pub(super) fn open_session(
-        &mut self,
-        node: NodeId,
-        address: String,
-        link: SessionLink<ManagerMessage, NodeMessage>,
-    ) {
+    pub(super) fn open_session(&mut self, node: NodeId, address: String, link: NodeLink) {
         let number = self.next_session_number();
         self.clocks.forget(node);
         self.cancel_checks(node);
@@ -289,10 +283,6 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         {
             return self.end_session(node);
         }
-        self.liveness.record_heartbeat(node, self.clock.monotonic(), down_grace(&self.view));
-        self.mark_responsive(node);
-        let now = self.clock.monotonic();
-        self.handle.volumes.send_modify(|facts| _ = facts.last_heard.insert(node, now));
         match message.message {
             Some(In::Hello(hello)) => self.handle_hello(node, hello),
             Some(In::Heartbeat(beat)) => self.handle_heartbeat(node, beat),
@@ -305,6 +295,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             Some(In::Probe(reply)) => self.handle_probe_reply(node, reply),
             None => tracing::debug!(node.id = %node, "ignoring a message of an unknown kind"),
         }
+        self.record_contact(node);
     }
 
     fn handle_hello(&mut self, node: NodeId, hello: v1::Hello) {
@@ -350,104 +341,22 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     }
 
     pub(super) fn send(&mut self, node: NodeId, out: Out) {
-        let kept = self.sessions.get(&node).is_none_or(|session| session.send(out));
-        if !kept {
-            tracing::warn!(
-                node.id = %node,
-                "disconnecting a node that is not reading its messages"
-            );
-            self.end_session(node);
+        if self.sessions.get_mut(&node).is_some_and(|session| !session.send(out)) {
+            self.disconnect_slow_node(node);
         }
     }
 
-    pub(super) fn flush_soon(&mut self) {
-        let soon = Millis(self.clock.monotonic().0 + self.timing.coalesce_period.0);
-        self.flush_at = Some(self.flush_at.map_or(soon, |at| at.min(soon)));
-    }
-
-    /// Marks the nodes that an event concerns: by index, whatever their number.
-    fn mark(&mut self, batch: &ChangeBatch) {
-        if self.led_term.is_none() {
-            return;
-        }
-        self.view = self.store.snapshot();
-        match batch {
-            ChangeBatch::Events(batches) => {
-                self.networks.view = self.view.clone();
-                for event in batches.iter().flat_map(|events| events.iter()) {
-                    self.networks.mark(event);
-                    self.mark_event(event);
-                }
-            }
-            ChangeBatch::Resync | ChangeBatch::Closed => {
-                self.rescan();
-                self.rebuild_network_map();
-                self.schedule_volume_decision();
-                self.dirty.extend(self.sessions.keys());
-            }
-        }
-        // Published ports may change even if no task does.
-        if !self.dirty.is_empty() || self.networks.is_dirty() {
-            self.flush_soon();
-        }
-    }
-
-    fn mark_event(&mut self, event: &StateEvent) {
-        self.mark_volumes(event);
-        if matches!(event, StateEvent::Images | StateEvent::Node(_) | StateEvent::Service(_))
-            && self.view.images().next().is_some()
-        {
-            self.images_are_due = true;
-            self.flush_soon();
-        }
-        match event {
-            StateEvent::Task { node, .. } => {
-                self.dirty.extend(*node);
-            }
-            StateEvent::Cluster => {
-                self.dirty.extend(self.sessions.keys());
-                // The format level may have risen, so more of the node reports may be storable now.
-                self.flush_soon();
-            }
-            StateEvent::Node(id) => {
-                let Some(node) = self.view.node(*id).cloned() else {
-                    self.managers.remove(id);
-                    self.end_session(*id);
-                    self.liveness.forget(*id);
-                    self.silence.forget(*id);
-                    self.flush_soon();
-                    return;
-                };
-                match node.role {
-                    NodeRole::Manager => self.managers.insert(*id),
-                    NodeRole::Worker => self.managers.remove(id),
-                };
-                if node.manager.is_some() {
-                    // Every node knows all managers.
-                    self.dirty.extend(self.sessions.keys());
-                }
-                self.dirty.insert(*id);
-                if node.is_lost() {
-                    // Now its silence counts, however many others are silent.
-                    self.suspect_down_node(*id);
-                } else {
-                    self.liveness.watch(*id, self.clock.monotonic(), down_grace(&self.view));
-                    self.silence.watch(*id, self.clock.monotonic());
-                    self.follow_shutdown(&node);
-                }
-            }
-            // These rarely change, and nodes that don't use the object are sent nothing.
-            StateEvent::SecretOrConfig(_) | StateEvent::Images => {
-                self.dirty.extend(self.sessions.keys())
-            }
-            StateEvent::Service(_)
-            | StateEvent::Network(_)
-            | StateEvent::ExternalEndpoint(_)
-            | StateEvent::Volume(_) => {}
-        }
+    pub(super) fn disconnect_slow_node(&mut self, node: NodeId) {
+        tracing::warn!(node.id = %node, "disconnecting a node that is not reading its messages");
+        self.end_session(node);
     }
 
     async fn on_timer(&mut self) {
+        // If this loop was busy, the heartbeats that it is about to miss may be waiting here.
+        for _ in 0..self.inbox.len() {
+            let Ok(message) = self.inbox.try_recv() else { break };
+            self.receive(message);
+        }
         let now = self.clock.monotonic();
         for node in self.liveness.expire(now) {
             tracing::warn!(node.id = %node, "node is down: no heartbeat within the grace period");
@@ -456,124 +365,18 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
         self.suspect_silent_nodes(now);
         let overdue = self.networks.draining.next_deadline().is_some_and(|at| at <= now);
-        if overdue || self.volumes.is_due(now) || self.flush_at.is_some_and(|at| at <= now) {
-            self.flush_at = None;
-            self.flush_sessions();
-            let view = self.store.snapshot();
-            self.store_reports(&view).await;
+        if overdue || self.volumes.is_due(now) || self.flush.due_at().is_some_and(|at| at <= now) {
+            self.flush().await;
         }
     }
+}
 
-    /// Sends networks first, since tasks refer to them.
-    fn flush_sessions(&mut self) {
-        self.release_drained_tasks();
-        self.send_network_map();
-        let now = self.clock.monotonic();
-        for node in std::mem::take(&mut self.dirty) {
-            let Some(session) = self.sessions.get_mut(&node) else { continue };
-            if !self.networks.send_updates(node, session, now) {
-                tracing::warn!(
-                    node.id = %node,
-                    "disconnecting a node that is not reading its messages"
-                );
-                self.end_session(node);
-            }
-        }
-    }
-
-    /// Stores the buffered reports. A rejected one was about an object that is gone.
-    async fn store_reports(&mut self, view: &Snapshot) {
-        let change_sets = self.take_reports(view);
-        if change_sets.is_empty() || self.led_term.is_none() {
-            return;
-        }
-        match self.propose_in_parts(change_sets).await {
-            Ok(()) => {
-                self.volumes.undecided.clear();
-                self.settle_inventories();
-            }
-            // Treat this as lost leadership even if it is regained before the loop notices, because
-            // nodes only repeat the dropped reports in new sessions.
-            Err(ProposeError::NotLeader { leader }) => self.set_leading(None, leader),
-            Err(error) => {
-                // The nodes repeat the lost reports when their sessions restart.
-                tracing::warn!(%error, "cannot store node reports; restarting the sessions");
-                self.sessions.clear();
-                self.images_are_due = true;
-            }
-        }
-    }
-
-    /// Stores the change sets in order, in several proposals if they don't fit into one. Otherwise
-    /// one node's large report would cost all nodes theirs.
-    async fn propose_in_parts(&mut self, change_sets: Vec<ChangeSet>) -> Result<(), ProposeError> {
-        let mut parts = vec![change_sets];
-        while let Some(mut part) = parts.pop() {
-            let proposal = Proposal::new(self.clock.now(), part.clone());
-            match self.store.propose_in_term(self.led_term, proposal).await {
-                Ok(AppliedProposal { .. }) => {}
-                Err(ProposeError::TooLarge { .. }) if part.len() > 1 => {
-                    parts.push(part.split_off(part.len() / 2));
-                    parts.push(part);
-                }
-                Err(error @ ProposeError::TooLarge { .. }) => {
-                    tracing::warn!(%error, "dropping a node's report");
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
-    }
-
-    /// Settles the inventories of nodes whose lost tasks are now stored, so that they can be sent
-    /// their assignments.
-    fn settle_inventories(&mut self) {
-        if self.batch.has_reports() {
-            return; // the rest comes with the next proposal
-        }
-        for (node, session) in &mut self.sessions {
-            if session.inventory == Inventory::Storing {
-                session.inventory = Inventory::Settled;
-                self.dirty.insert(*node);
-            }
-        }
-        if !self.dirty.is_empty() {
-            self.flush_soon();
-        }
-    }
-
-    /// Counts how long tasks took to get a node, and to be accepted there.
-    fn record_latencies(&self, view: &Snapshot, reports: Option<&ChangeSet>) {
-        let latencies = self.store.latencies();
-        let now = self.clock.now();
-        for change in reports.iter().flat_map(|atom| &atom.changes) {
-            let Change::ReportTasks(reports) = change else { continue };
-            let accepted = reports.iter().filter_map(|(id, _)| view.task(*id));
-            for task in accepted.filter(|task| task.status.state == TaskState::Assigned) {
-                latencies.placement.record_millis(task.status.at.since(task.meta.created));
-                latencies.assignment.record_millis(now.since(task.status.at));
-            }
-        }
-    }
-
-    fn take_reports(&mut self, view: &Snapshot) -> Vec<ChangeSet> {
-        let mut change_sets = self.batch.take_nodes(view);
-        change_sets.extend(self.networks.take_laggards(view, self.clock.now()));
-        let reports = self.batch.take_reports();
-        self.record_latencies(view, reports.as_ref());
-        change_sets.extend(reports);
-        self.adopt_unknown_tasks(view, &mut change_sets);
-        change_sets.extend(self.decide_volumes(view));
-        if std::mem::take(&mut self.images_are_due) {
-            // The events from these changes trigger the next batch.
-            let changes =
-                dispatch::decide_images(view).into_iter().take(CHANGE_SETS_PER_PROPOSAL_MAX);
-            change_sets.extend(changes.map(dispatch_change_set));
-        }
-        if self.batch.has_reports() {
-            self.flush_soon();
-        }
-        change_sets
+/// Even an expired timer waits for the runtime's next tick, which would delay every assignment.
+async fn sleep_unless_due(clock: &impl Clock, at: Millis) {
+    if at > clock.monotonic() {
+        clock.sleep_until(at).await;
+    } else {
+        tokio::task::coop::consume_budget().await;
     }
 }
 
@@ -582,7 +385,7 @@ pub(super) fn dispatch_change_set(change: Change) -> ChangeSet {
 }
 
 /// From the last heartbeat until a node is down: never less than two heartbeats.
-fn down_grace(view: &Snapshot) -> Millis {
+pub(super) fn down_grace(view: &Snapshot) -> Millis {
     let spec = view.cluster().map(|cluster| cluster.spec.clone()).unwrap_or_default();
     spec.down_grace.max(Millis(spec.heartbeat().0.saturating_mul(2)))
 }

@@ -18,6 +18,9 @@ use crate::options::CONDITION_BYTES_MAX;
 
 impl<S: Store, C: Clock> Dispatcher<S, C> {
     pub(super) fn handle_heartbeat(&mut self, node: NodeId, beat: v1::Heartbeat) {
+        // A node that has a problem, or hasn't compared its clock yet, has more to report soon.
+        let may_idle =
+            beat.clock_ahead_ms.is_some() && beat.conditions.is_empty() && beat.paths.is_empty();
         if let Some(ahead) = beat.clock_ahead_ms {
             self.clocks.record(node, ClockReading::new(ahead, beat.clock_error_ms));
         }
@@ -35,7 +38,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let time = self.clock.now().0;
         let asked_ms = beat.asked_ms;
         let leases = self.leases_of(node);
-        self.send(node, Out::Heartbeat(v1::HeartbeatAck { time, asked_ms, leases }));
+        let next_ms = self.next_heartbeat_in(node, may_idle).0;
+        self.send(node, Out::Heartbeat(v1::HeartbeatAck { time, asked_ms, leases, next_ms }));
     }
 
     pub(super) fn set_status(&mut self, node: NodeId, state: NodeState, message: &str) {
@@ -99,7 +103,9 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                 (Ok(id), Ok(status)) => {
                     named.insert(id);
                     let status = self.with_leader_time(node, id, status);
-                    self.batch.report(id, status);
+                    if !self.is_stored(id, &status) {
+                        self.batch.report(id, status);
+                    }
                 }
                 (Err(fault), _) | (_, Err(fault)) => {
                     tracing::warn!(node.id = %node, %fault, "ignoring an invalid report");
@@ -110,6 +116,15 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             self.handle_inventory(node, &named);
         }
         self.flush_soon();
+    }
+
+    /// Each new session repeats every status, which would otherwise all go through Raft again.
+    fn is_stored(&self, task: TaskId, status: &TaskStatus) -> bool {
+        let is_same = |known: &TaskStatus| {
+            *known == TaskStatus { ran_since: known.ran_since, ..status.clone() }
+        };
+        !self.batch.has_report_on(task)
+            && self.view.task(task).is_some_and(|task| is_same(&task.status))
     }
 
     /// Converts a status to the managers' time, since the node's clock may be wrong.
@@ -132,6 +147,9 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         for (task, status) in lost {
             tracing::warn!(node.id = %node, task.id = %task, "node has lost a task");
             self.batch.report(task, status);
+        }
+        if !is_whole {
+            self.storing_inventories.insert(node);
         }
         if let Some(session) = self.sessions.get_mut(&node) {
             session.inventory = match is_whole {

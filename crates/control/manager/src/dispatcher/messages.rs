@@ -267,7 +267,7 @@ pub(crate) fn directive(view: &Snapshot, node: NodeId) -> Option<Directive> {
 
 /// Addresses of all managers, in the order of their nodes.
 pub(crate) fn manager_addresses(view: &Snapshot) -> Vec<String> {
-    view.nodes()
+    view.managers()
         .filter(|node| node.role == NodeRole::Manager)
         .filter_map(|node| node.manager.as_ref().map(|manager| manager.address.clone()))
         .collect()

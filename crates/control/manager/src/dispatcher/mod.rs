@@ -3,12 +3,15 @@
 //! A session is a pair of channels, so this code runs over gRPC and in the simulation alike. Only
 //! the leader has sessions, and it closes them when it loses leadership.
 
+mod changes;
 mod duplicates;
 mod event_loop;
+mod flush;
 mod heartbeats;
 mod messages;
 mod network_check;
 mod networks;
+mod pacing;
 mod report_batch;
 mod report_limits;
 mod session;
@@ -22,9 +25,11 @@ mod volumes;
 
 use std::collections::BTreeMap;
 
+use futures::stream::BoxStream;
 use interfaces::SessionLink;
 use pki::TlsConn;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio_stream::wrappers::ReceiverStream;
 use types::{BadPath, NetworkCheck, NodeId, TaskId};
 use wire::v1::{LogSubscription, ManagerMessage, NodeMessage};
 
@@ -34,12 +39,19 @@ use crate::options::INBOX_MAX;
 pub use event_loop::Dispatcher;
 pub(crate) use messages::manager_addresses as dispatcher_addresses;
 
+/// The leader's end of a session. The node's messages come straight from its connection, because a
+/// queue for them would take more memory than the rest of the session.
+pub(crate) struct NodeLink {
+    pub tx: mpsc::Sender<ManagerMessage>,
+    pub rx: BoxStream<'static, NodeMessage>,
+}
+
 /// A message to the dispatcher's loop.
 pub(crate) enum DispatcherCommand {
     Attach {
         node: NodeId,
         address: String,
-        link: SessionLink<ManagerMessage, NodeMessage>,
+        link: NodeLink,
     },
     FromNode {
         node: NodeId,
@@ -149,6 +161,11 @@ impl DispatcherHandle {
         address: String,
         link: SessionLink<ManagerMessage, NodeMessage>,
     ) {
+        let rx = Box::pin(ReceiverStream::new(link.rx));
+        self.attach_stream(node, address, NodeLink { tx: link.tx, rx }).await;
+    }
+
+    pub(crate) async fn attach_stream(&self, node: NodeId, address: String, link: NodeLink) {
         // A dispatcher that has stopped drops the link, which ends the session.
         let _ = self.inbox.send(DispatcherCommand::Attach { node, address, link }).await;
     }

@@ -10,15 +10,19 @@ use dispatch::is_down;
 use interfaces::Clock;
 use interfaces::store::Store;
 use tokio::sync::oneshot;
+use types::limits::IDLE_BEAT_PERIOD_MAX;
 use types::{BadPath, NetworkCheck, NetworkId, NodeCondition, NodeId};
 use wire::v1;
 use wire::v1::manager_message::Message as Out;
 
 use super::event_loop::Dispatcher;
+use super::session::Session;
 use super::{CheckResult, DispatcherCommand, DispatcherHandle};
 
 /// Callers limit their own requests to far fewer.
 const PENDING_CHECKS_MAX: usize = 1_024;
+/// How late the heartbeat of a healthy idle node may be.
+const LATENESS_MS: u64 = 250;
 
 pub(super) type PendingChecks = BTreeMap<Id, (NodeId, oneshot::Sender<CheckResult>)>;
 
@@ -50,7 +54,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     pub(super) fn request_check(&mut self, question: PendingCheck) {
         let PendingCheck { id, node, network, reply } = question;
         self.pending_checks.retain(|_, (_, waiting)| !waiting.is_closed());
-        let session = self.sessions.get(&node).filter(|session| session.has_hello);
+        let session = self.sessions.get_mut(&node).filter(|session| session.has_hello);
         let message =
             v1::CheckNetwork { id: wire::id_bytes(id), network: wire::id_bytes(network.0) };
         let rejected = match session {
@@ -58,10 +62,12 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             Some(_) if self.pending_checks.len() >= PENDING_CHECKS_MAX => {
                 "too many concurrent checks"
             }
-            Some(session) if !session.send(Out::Check(message)) => "it is not reading its messages",
-            Some(_) => {
-                self.pending_checks.insert(id, (node, reply));
-                return;
+            Some(session) => {
+                if session.send(Out::Check(message)) {
+                    self.pending_checks.insert(id, (node, reply));
+                    return;
+                }
+                "it is not reading its messages"
             }
         };
         let _ = reply.send(Err(rejected.to_owned()));
@@ -101,8 +107,11 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     }
 
     fn is_suspected_or_down(&self, node: NodeId) -> bool {
+        // A path is reported sooner than an idle node at its end is suspected.
+        let overdue = self.clock.monotonic().0.saturating_sub(IDLE_BEAT_PERIOD_MAX.0 + LATENESS_MS);
+        let is_heard = |session: &Session| session.has_hello && session.last_received.0 >= overdue;
         is_down(&self.view, node)
             || self.silence.is_silent(node)
-            || self.sessions.get(&node).is_none_or(|session| !session.has_hello)
+            || !self.sessions.get(&node).is_some_and(is_heard)
     }
 }

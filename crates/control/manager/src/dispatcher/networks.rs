@@ -26,6 +26,8 @@ pub(super) struct NetworkSync {
     pub(super) view: Snapshot,
     network_map: NetworkMap,
     pub(super) draining: DrainingTasks,
+    /// A node has fallen silent or responded since the suspects were last determined.
+    suspects_are_stale: bool,
     /// Services of whose tasks some have left lately, and who did not let go of them in time.
     laggards: BTreeMap<ServiceId, BTreeSet<NodeId>>,
 }
@@ -33,7 +35,7 @@ pub(super) struct NetworkSync {
 impl NetworkSync {
     pub(super) fn mark(&mut self, event: &StateEvent) {
         self.network_map.apply_event(&self.view, event);
-        if let StateEvent::Task { task, .. } = event
+        if let StateEvent::Task { task, node: Some(_), .. } = event
             && self.view.task(*task).is_none_or(|task| task.status.state.is_terminal())
         {
             self.draining.forget(*task);
@@ -42,6 +44,15 @@ impl NetworkSync {
 
     pub(super) fn is_dirty(&self) -> bool {
         self.network_map.is_dirty()
+    }
+
+    /// Returns the nodes whose network map may have changed since the last call.
+    pub(super) fn take_dirty(&mut self) -> BTreeSet<NodeId> {
+        self.network_map.take_dirty()
+    }
+
+    pub(super) fn has_endpoints_for(&self, node: NodeId) -> bool {
+        self.network_map.has_endpoints_for(node)
     }
 
     /// Sends a node what it doesn't know yet, networks first. Returns `false` if its queue is full.
@@ -157,13 +168,6 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
     }
 
-    /// Restarts the node's suspicion timer.
-    pub(super) fn mark_responsive(&mut self, node: NodeId) {
-        if self.silence.record_heartbeat(node, self.clock.monotonic()) {
-            self.update_suspects();
-        }
-    }
-
     /// Nodes that have been silent for too long are suspected.
     pub(super) fn suspect_silent_nodes(&mut self, now: Millis) {
         if self.silence.expire(now) {
@@ -171,11 +175,18 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
     }
 
+    /// Each verdict depends on all nodes, so a burst of changes is judged once, at the next flush.
     pub(super) fn update_suspects(&mut self) {
-        for (node, suspected) in self.silence.verdicts(&self.view) {
-            self.networks.network_map.set_suspected(&self.networks.view, node, suspected);
-        }
+        self.networks.suspects_are_stale = true;
         self.flush_soon();
+    }
+
+    pub(super) fn refresh_suspects(&mut self) {
+        if std::mem::take(&mut self.networks.suspects_are_stale) {
+            for (node, suspected) in self.silence.verdicts(&self.view) {
+                self.networks.network_map.set_suspected(&self.networks.view, node, suspected);
+            }
+        }
     }
 
     /// A node counts as down: its tasks get no new connections while others can.
@@ -204,22 +215,6 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         if self.networks.draining.next_deadline().is_some() {
             let now = self.clock.monotonic();
             self.dirty.extend(self.networks.release(&self.sessions, &self.silence, now));
-        }
-    }
-
-    /// Sends network map changes to the nodes they affect.
-    pub(super) fn send_network_map(&mut self) {
-        let now = self.clock.monotonic();
-        for node in self.networks.network_map.take_dirty() {
-            let Some(session) = self.sessions.get_mut(&node) else { continue };
-            let NetworkSync { view, network_map, .. } = &self.networks;
-            if !session.update_network_map(view, node, network_map, now) {
-                tracing::warn!(
-                    node.id = %node,
-                    "disconnecting a node that is not reading its messages"
-                );
-                self.end_session(node);
-            }
         }
     }
 }

@@ -27,6 +27,10 @@ impl ReportBatch {
         }
     }
 
+    pub(super) fn has_report_on(&self, task: TaskId) -> bool {
+        self.reports.contains_key(&task)
+    }
+
     pub(super) fn has_reports(&self) -> bool {
         !self.reports.is_empty()
     }

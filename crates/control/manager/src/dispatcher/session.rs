@@ -2,12 +2,14 @@
 //!
 //! A node that doesn't keep up is disconnected instead of waited for.
 
+use std::collections::BTreeSet;
+
 use base::Millis;
 use dispatch::{NetworkMap, SentAssignments, SentNetworkMap, SentSecrets};
 use state::Snapshot;
 use tokio::sync::mpsc;
 use types::limits::BEHIND_AFTER;
-use types::{BadPath, NodeCondition, NodeId, Task};
+use types::{BadPath, NodeCondition, NodeId, SecretOrConfigId, Task, TaskId};
 use wire::v1::{Directive, ManagerMessage, manager_message::Message as Out};
 
 use super::messages;
@@ -32,6 +34,11 @@ pub(crate) struct Session {
     /// Zero until the hello has arrived.
     pub format_level: u32,
     pub last_received: Millis,
+    /// Set while the node is idle: its silence only counts from this time on.
+    pub idle_until: Option<Millis>,
+    /// The last period that the node was told.
+    pub heartbeat_period: Millis,
+    pub sent_messages: u64,
     /// The node opens connections on request.
     pub answers_calls: bool,
     pub inventory: Inventory,
@@ -52,6 +59,8 @@ pub(crate) struct Session {
     sent_network_map: SentNetworkMap,
     sent_assignments: SentAssignments,
     sent_secrets: SentSecrets,
+    /// The tasks that have changed since the last update. `None` if any of them may have.
+    changed_tasks: Option<BTreeSet<TaskId>>,
     has_sent_assignments: bool,
     sent_images: Option<state::ImageTable>,
     directive: Option<Directive>,
@@ -65,6 +74,9 @@ impl Session {
             has_hello: false,
             format_level: 0,
             last_received: Millis::ZERO,
+            idle_until: None,
+            heartbeat_period: Millis::ZERO,
+            sent_messages: 0,
             answers_calls: false,
             inventory: Inventory::Awaited,
             is_unsettled: false,
@@ -78,6 +90,7 @@ impl Session {
             sent_network_map: SentNetworkMap::default(),
             sent_assignments: SentAssignments::default(),
             sent_secrets: SentSecrets::default(),
+            changed_tasks: None,
             has_sent_assignments: false,
             sent_images: None,
             directive: None,
@@ -102,8 +115,23 @@ impl Session {
 
     /// Queues a message; `false` when the node does not keep up or is gone.
     #[must_use]
-    pub(crate) fn send(&self, out: Out) -> bool {
+    pub(crate) fn send(&mut self, out: Out) -> bool {
+        self.sent_messages += 1;
         self.tx.try_send(messages::message(out)).is_ok()
+    }
+
+    pub(crate) fn mark_task(&mut self, task: TaskId) {
+        if let Some(changed) = &mut self.changed_tasks {
+            changed.insert(task);
+        }
+    }
+
+    pub(crate) fn mark_all_tasks(&mut self) {
+        self.changed_tasks = None;
+    }
+
+    pub(crate) fn needs_secret(&self, id: SecretOrConfigId) -> bool {
+        self.sent_secrets.is_needed(id)
     }
 
     /// Makes the next network map update a full one.
@@ -161,12 +189,18 @@ impl Session {
             return true;
         }
         let full = !self.has_sent_assignments;
-        let changes = self.sent_secrets.update(view, node);
-        let data_files = messages::secrets_and_configs(view, &changes, full);
-        if !data_files.into_iter().all(|message| self.send(Out::DataFiles(message))) {
-            return false;
+        let changed = self.changed_tasks.replace(BTreeSet::new());
+        if changed.as_ref().is_none_or(|tasks| self.sent_secrets.may_change(view, tasks)) {
+            let changes = self.sent_secrets.update(view, node);
+            let data_files = messages::secrets_and_configs(view, &changes, full);
+            if !data_files.into_iter().all(|message| self.send(Out::DataFiles(message))) {
+                return false;
+            }
         }
-        let difference = self.sent_assignments.update(view, node, holds);
+        let difference = match changed {
+            Some(tasks) => self.sent_assignments.update_tasks(view, node, tasks, holds),
+            None => self.sent_assignments.update(view, node, holds),
+        };
         if difference.is_empty() && !full {
             return true;
         }

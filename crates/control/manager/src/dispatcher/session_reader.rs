@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{Semaphore, mpsc};
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use tokio::sync::Semaphore;
 use types::NodeId;
 use wire::v1::NodeMessage;
 
@@ -12,11 +14,11 @@ use super::{DispatcherCommand, DispatcherHandle};
 pub(super) async fn read_session(
     node: NodeId,
     session: u64,
-    mut rx: mpsc::Receiver<NodeMessage>,
+    mut rx: BoxStream<'static, NodeMessage>,
     handle: DispatcherHandle,
 ) {
     let waiting = Arc::new(Semaphore::new(wire::MESSAGE_BYTES_MAX));
-    while let Some(message) = rx.recv().await {
+    while let Some(message) = rx.next().await {
         let bytes = prost::Message::encoded_len(&message).min(wire::MESSAGE_BYTES_MAX);
         let Ok(_share) = Arc::clone(&waiting).acquire_many_owned(bytes as u32).await else {
             return;

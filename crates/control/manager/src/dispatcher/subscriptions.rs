@@ -33,7 +33,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         for (node, tasks) in by_node {
             let tasks = tasks.iter().map(|id| wire::id_bytes(id.0)).collect();
             let message = v1::LogSubscription { tasks, ..wanted.clone() };
-            let session = self.sessions.get(&node).filter(|session| session.has_hello);
+            let session = self.sessions.get_mut(&node).filter(|session| session.has_hello);
             match session.is_some_and(|session| session.send(Out::Subscribe(message))) {
                 true => reached.nodes.push(node),
                 false => reached.unreachable.push(node),
@@ -43,8 +43,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         reached
     }
 
-    pub(super) fn call(&self, call: v1::Call, node: NodeId) -> Result<(), &'static str> {
-        let session = self.sessions.get(&node).filter(|session| session.has_hello);
+    pub(super) fn call(&mut self, call: v1::Call, node: NodeId) -> Result<(), &'static str> {
+        let session = self.sessions.get_mut(&node).filter(|session| session.has_hello);
         let session = session.ok_or("it is not connected to the managers")?;
         if !session.answers_calls {
             return Err(

@@ -27,6 +27,8 @@ const GATHER_PERIOD: Millis = Millis(5);
 #[derive(Default)]
 pub(super) struct VolumeDriverState {
     pub next_poll: Option<Millis>,
+    /// The cluster has volumes that the managers look after.
+    pub is_in_use: bool,
     /// Volumes with a new generation that was proposed, and may or may not be stored.
     pub undecided: BTreeSet<VolumeId>,
     memory: VolumeTimers,
@@ -171,6 +173,11 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                 .any(|local| !local.labels.is_empty());
         drop(facts);
         self.volumes.next_poll = has_any.then_some(Millis(monotonic.0 + POLL_PERIOD.0));
+        if !std::mem::replace(&mut self.volumes.is_in_use, has_any) && has_any {
+            // This wakes the idle nodes.
+            self.dirty.extend(self.sessions.keys());
+            self.flush_soon();
+        }
         for (node, orders) in orders {
             if let Some(session) = self
                 .sessions
@@ -179,6 +186,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             {
                 session.sent_volumes = Some(orders.clone());
                 self.send(node, Out::Volumes(orders));
+                self.wake_if_needed(node);
             }
         }
         self.confirm_leadership(view, monotonic);

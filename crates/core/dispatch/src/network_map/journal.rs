@@ -2,11 +2,17 @@
 //!
 //! Every part appears in the log exactly once, as does every removal that a session may not have
 //! seen yet.
+//!
+//! Every node is a member of the ingress network, but two nodes without tasks on it never exchange
+//! traffic. In a large cluster, such a node therefore gets a sparse view: only the peers that have
+//! tasks.
 
 use std::collections::BTreeMap;
 
 use state::Snapshot;
-use types::{NetworkMapUpdate, NetworkPart, NodeId, PeerPart, ServiceId, ServicePart, TaskId};
+use types::{
+    NetworkMapUpdate, NetworkPart, NodeId, PeerPart, ServiceId, ServicePart, TaskId, limits,
+};
 
 use super::parts;
 
@@ -70,6 +76,8 @@ pub(crate) struct Journal {
     endpoints: BTreeMap<TaskId, Versioned<EndpointEntry>>,
     counts: BTreeMap<Option<ServiceId>, ServingCounts>,
     tasks_on: BTreeMap<NodeId, u32>,
+    /// When each member without tasks lost its last one, if it ever had any.
+    vacated: BTreeMap<NodeId, u64>,
     removed: BTreeMap<PartKey, u64>,
     log: BTreeMap<u64, PartKey>,
     floor: u64,
@@ -79,6 +87,29 @@ pub(crate) struct Journal {
 impl Journal {
     pub(crate) fn members(&self) -> impl Iterator<Item = NodeId> {
         self.peers.keys().copied()
+    }
+
+    /// The members that have tasks on the network.
+    pub(crate) fn members_with_tasks(&self) -> impl Iterator<Item = NodeId> {
+        self.tasks_on.keys().copied()
+    }
+
+    pub(crate) fn has_endpoints(&self) -> bool {
+        !self.endpoints.is_empty()
+    }
+
+    /// `true` if some members have a sparse view.
+    fn is_large(&self) -> bool {
+        self.is_ingress() && self.peers.len() > limits::FULL_MESH_NODES_MAX
+    }
+
+    fn is_ingress(&self) -> bool {
+        self.network.as_ref().is_some_and(|kept| kept.part.ingress)
+    }
+
+    /// `true` if the node knows only the peers with tasks, and only they know it.
+    pub(crate) fn is_sparse_for(&self, node: NodeId) -> bool {
+        self.is_large() && self.tasks_on(node) == 0
     }
 
     /// Sessions that are behind this point have missed removals.
@@ -121,6 +152,7 @@ impl Journal {
 
     pub(crate) fn remove_peer(&mut self, node: NodeId, at: u64) -> bool {
         let Some(old) = self.peers.remove(&node) else { return false };
+        self.vacated.remove(&node);
         self.log_removal(PartKey::Peer(node), old.at, at);
         true
     }
@@ -177,10 +209,24 @@ impl Journal {
 
     fn count_task(&mut self, node: NodeId, by: i32) {
         let count = self.tasks_on.entry(node).or_default();
+        let had_tasks = *count > 0;
         *count = count.saturating_add_signed(by);
-        if *count == 0 {
+        let has_tasks = *count > 0;
+        if !has_tasks {
             self.tasks_on.remove(&node);
         }
+        if had_tasks == has_tasks || !self.is_ingress() {
+            return;
+        }
+        // The node enters or leaves the sparse view.
+        let at = self.last + 1;
+        let Some(peer) = self.peers.get_mut(&node) else { return };
+        let before = std::mem::replace(&mut peer.at, at);
+        self.log(PartKey::Peer(node), Some(before), at);
+        match has_tasks {
+            true => self.vacated.remove(&node),
+            false => self.vacated.insert(node, at),
+        };
     }
 
     /// Updates the counts for one task. If that changes whether suspicion applies, all of the
@@ -259,7 +305,15 @@ impl Journal {
         }
     }
 
-    /// Appends the changes after `told` to the update, or everything if `told` is `None`.
+    /// All parts of the sparse view.
+    fn sparse_keys(&self) -> impl Iterator<Item = PartKey> {
+        std::iter::once(PartKey::Network)
+            .chain(self.members_with_tasks().map(PartKey::Peer))
+            .chain(self.services.keys().copied().map(PartKey::Service))
+            .chain(self.endpoints.keys().copied().map(PartKey::Endpoint))
+    }
+
+    /// Appends the changes after `reported` to the update, or everything if that is `None`.
     pub(crate) fn append_changes(
         &self,
         view: &Snapshot,
@@ -270,6 +324,7 @@ impl Journal {
         let Some(network) = &self.network else { return };
         let id = network.part.id;
         let from = reported.map_or(0, |reported| reported + 1);
+        let is_sparse = self.is_sparse_for(node);
         // For a per-node network, a node only needs its own external endpoints.
         let concerns = |key: &PartKey| match key {
             _ if !network.part.driver.is_per_node() => true,
@@ -280,12 +335,24 @@ impl Journal {
                 None => view.network(id).is_some_and(|network| network.spec.attachable),
             },
         };
-        for key in self.log.range(from..).map(|(_, key)| *key).filter(concerns) {
+        let keys: &mut dyn Iterator<Item = PartKey> = match reported {
+            // Most of the log is about peers that this node is not told about.
+            None if is_sparse => &mut self.sparse_keys(),
+            _ => &mut self.log.range(from..).map(|(_, key)| *key),
+        };
+        for key in keys.filter(concerns) {
             match key {
                 PartKey::Network => {
                     update.networks.extend(self.network.as_ref().map(|kept| kept.part.clone()));
                 }
                 PartKey::Peer(peer) if peer == node => {}
+                PartKey::Peer(peer)
+                    if is_sparse && self.tasks_on(peer) == 0 && self.peers.contains_key(&peer) =>
+                {
+                    if self.vacated.get(&peer).is_some_and(|at| *at >= from) {
+                        update.removed_peers.push((id, peer));
+                    }
+                }
                 PartKey::Peer(peer) => match self.peers.get(&peer).map(|kept| &kept.part) {
                     Some(Some(part)) => update.peers.push(part.clone()),
                     // Its address is not known, or it is gone.

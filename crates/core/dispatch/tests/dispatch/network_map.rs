@@ -1,6 +1,8 @@
 //! Tests that any series of incremental updates equals a full update, and that suspicion never
 //! leaves a service without endpoints.
 
+mod large;
+
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;

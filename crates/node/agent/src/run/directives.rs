@@ -10,7 +10,6 @@ use interfaces::{Clock, SessionDialer};
 use types::NodeRole;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
-use super::heartbeat::heartbeat_period;
 use super::{Agent, Connection, NodeDirectives};
 use crate::db::{Batch, DbError};
 use crate::logs::LogUplink;
@@ -23,13 +22,13 @@ where
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
     pub(super) fn set_heartbeat(&mut self, millis: u64) {
-        let now = self.node.clock.monotonic();
         if let Connection::Up(session) = &mut self.connection
             && millis > 0
+            && millis != session.heartbeat.0
         {
             session.heartbeat = Millis(millis);
-            let next = Millis(now.0 + heartbeat_period(session.heartbeat).0);
-            session.next_heartbeat = session.next_heartbeat.min(next);
+            // The period that the manager asked for may be longer than the new setting.
+            session.schedule.follow(Millis::ZERO);
         }
     }
 

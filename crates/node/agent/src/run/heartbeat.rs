@@ -6,12 +6,16 @@ use base::Millis;
 use interfaces::network::NodeNetworking;
 use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
+use types::limits::BEAT_PERIOD_MAX;
 use types::volume_policy::LEASE;
 use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
 use super::{Agent, Connection};
 use crate::logs::LogUplink;
+
+/// A larger change of the clock offset between two heartbeats is not drift.
+const CLOCK_JUMP: Millis = Millis(500);
 
 impl<R, N, C, D> Agent<R, N, C, D>
 where
@@ -26,7 +30,8 @@ where
         let lease = self.shortest_lease();
         let Connection::Up(session) = &mut self.connection else { return };
         session.lease = lease;
-        session.next_heartbeat = Millis(now.0 + heartbeat_period(session.heartbeat).0);
+        session.idle_until = Millis::ZERO;
+        session.schedule.sent(now);
         // Replies arrive in order, so the next one belongs to the oldest heartbeat.
         session.heartbeat_sent.get_or_insert(now);
         let conditions = self.conditions.borrow_and_update().iter().map(Into::into).collect();
@@ -35,7 +40,7 @@ where
             clock_ahead_ms: session.clock_offset.map(|(ahead, _)| ahead),
             clock_error_ms: session.clock_offset.map_or(0, |(_, error)| error),
             conditions,
-            paths: self.contact.links.bad.borrow().iter().map(Into::into).collect(),
+            paths: self.contact.links.bad.borrow_and_update().iter().map(Into::into).collect(),
         };
         self.send(Out::Heartbeat(beat));
     }
@@ -46,23 +51,23 @@ where
         live.filter_map(|task| task.isolation_stop).chain(of_volumes).min()
     }
 
-    /// Estimates the clock offset from a heartbeat reply.
-    pub(super) fn compare_clocks(&mut self, now: Millis, manager_ms: u64) {
+    /// Estimates the clock offset from a heartbeat reply, and schedules the next heartbeat for when
+    /// the manager expects it.
+    pub(super) fn handle_heartbeat_ack(&mut self, now: Millis, ack: &v1::HeartbeatAck) {
         let wall = self.node.clock.now();
-        if let Connection::Up(session) = &mut self.connection
-            && let Some(requested) = session.heartbeat_sent.take()
-        {
+        let Connection::Up(session) = &mut self.connection else { return };
+        let before = session.clock_offset;
+        if let Some(requested) = session.heartbeat_sent.take() {
             session.clock_offset =
-                Some(clock_offset(wall.0, manager_ms, now.0.saturating_sub(requested.0)));
+                Some(clock_offset(wall.0, ack.time, now.0.saturating_sub(requested.0)));
             self.last_acknowledged.send_replace(Some(requested));
         }
+        // The next heartbeat reports the new offset, so it must not wait if the clock has jumped.
+        let offsets = before.zip(session.clock_offset);
+        let has_jumped = offsets.is_some_and(|(old, new)| old.0.abs_diff(new.0) > CLOCK_JUMP.0);
+        session.schedule.follow(if has_jumped { Millis::ZERO } else { Millis(ack.next_ms) });
+        session.idle_until = Millis(session.next_heartbeat().0.saturating_sub(BEAT_PERIOD_MAX.0));
     }
-}
-
-/// Returns the heartbeat period. A long configured period is capped, because a failed node must be
-/// suspected long before its tasks are replaced.
-pub(super) fn heartbeat_period(heartbeat: Millis) -> Millis {
-    heartbeat.min(types::limits::BEAT_PERIOD_MAX)
 }
 
 /// Returns how far the local clock is ahead of a remote one, and the error bound. The remote clock

@@ -1,5 +1,7 @@
 //! A real manager and two workers that speak its protocol, for the table of a worker's messages.
 
+mod heartbeats;
+
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,0 +1,119 @@
+//! Turns changes of the cluster state into the sets of nodes and tasks that need an update.
+//!
+//! The cost of a change depends on the nodes that it concerns, not on the size of the cluster.
+
+use interfaces::store::Store;
+use interfaces::{ChangeBatch, Clock};
+use state::StateEvent;
+use types::{NodeId, NodeRole};
+
+use super::event_loop::{Dispatcher, down_grace};
+use super::messages::manager_addresses;
+use super::session::Session;
+
+impl<S: Store, C: Clock> Dispatcher<S, C> {
+    pub(super) fn mark(&mut self, batch: &ChangeBatch) {
+        if self.led_term.is_none() {
+            return;
+        }
+        self.view = self.store.snapshot();
+        match batch {
+            ChangeBatch::Events(batches) => {
+                self.networks.view = self.view.clone();
+                let mut last_service = None;
+                for event in batches.iter().flat_map(|events| events.iter()) {
+                    self.networks.mark(event);
+                    // Tasks change in long runs of one service, which all have the same volumes.
+                    let is_repeated = matches!(event, StateEvent::Task { service, .. }
+                        if last_service.replace(*service) == Some(*service));
+                    if !is_repeated {
+                        self.mark_volumes(event);
+                    }
+                    self.mark_event(event);
+                }
+            }
+            ChangeBatch::Resync | ChangeBatch::Closed => {
+                self.rescan();
+                self.rebuild_network_map();
+                self.schedule_volume_decision();
+                self.sessions.values_mut().for_each(Session::mark_all_tasks);
+                self.dirty.extend(self.sessions.keys());
+            }
+        }
+        // Published ports may change even if no task does.
+        if !self.dirty.is_empty() || self.networks.is_dirty() {
+            self.flush_soon();
+        }
+    }
+
+    /// Rescans everything, because individual changes were missed.
+    pub(super) fn rescan(&mut self) {
+        self.images_are_due = true;
+        self.view = self.store.snapshot();
+        let managers = self.view.managers().filter(|node| node.role == NodeRole::Manager);
+        self.managers = managers.map(|node| node.id).collect();
+        self.manager_addresses = manager_addresses(&self.view);
+    }
+
+    fn mark_event(&mut self, event: &StateEvent) {
+        if matches!(event, StateEvent::Images | StateEvent::Node(_) | StateEvent::Service(_))
+            && self.view.images().next().is_some()
+        {
+            self.images_are_due = true;
+            self.flush_soon();
+        }
+        match event {
+            StateEvent::Task { task, node: Some(node), .. } => {
+                if let Some(session) = self.sessions.get_mut(node) {
+                    session.mark_task(*task);
+                    self.dirty.insert(*node);
+                }
+            }
+            StateEvent::Cluster => {
+                self.dirty.extend(self.sessions.keys());
+                // The format level may have risen, so more of the node reports may be storable now.
+                self.flush_soon();
+            }
+            StateEvent::Node(id) => self.mark_node(*id),
+            StateEvent::SecretOrConfig(id) => {
+                let users = self.sessions.iter().filter(|(_, session)| session.needs_secret(*id));
+                self.dirty.extend(users.map(|(node, _)| *node));
+            }
+            StateEvent::Images => self.dirty.extend(self.sessions.keys()),
+            StateEvent::Task { node: None, .. }
+            | StateEvent::Service(_)
+            | StateEvent::Network(_)
+            | StateEvent::ExternalEndpoint(_)
+            | StateEvent::Volume(_) => {}
+        }
+    }
+
+    fn mark_node(&mut self, id: NodeId) {
+        // Every node knows all managers.
+        let addresses = manager_addresses(&self.view);
+        if addresses != self.manager_addresses {
+            self.manager_addresses = addresses;
+            self.dirty.extend(self.sessions.keys());
+        }
+        let Some(node) = self.view.node(id).cloned() else {
+            self.managers.remove(&id);
+            self.end_session(id);
+            self.liveness.forget(id);
+            self.silence.forget(id);
+            return self.flush_soon();
+        };
+        match node.role {
+            NodeRole::Manager => self.managers.insert(id),
+            NodeRole::Worker => self.managers.remove(&id),
+        };
+        self.dirty.insert(id);
+        if node.is_lost() {
+            // Now its silence counts, however many others are silent.
+            self.suspect_down_node(id);
+        } else {
+            self.liveness.watch(id, self.clock.monotonic(), down_grace(&self.view));
+            self.silence.watch(id, self.clock.monotonic());
+            self.follow_shutdown(&node);
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Sends pending updates to the nodes, and stores their buffered reports.
+//!
+//! A change in a quiet cluster is sent at once. Each flush is followed by a pause that grows with
+//! the number of nodes that it reached, so that a busy cluster sends fewer and larger messages.
+
+use base::Millis;
+use interfaces::Clock;
+use interfaces::store::{ProposeError, Store};
+use state::{Change, ChangeSet, Snapshot};
+use types::TaskState;
+
+use super::event_loop::{Dispatcher, dispatch_change_set};
+use super::session::Inventory;
+use crate::options::{CHANGE_SETS_PER_PROPOSAL_MAX, FLUSH_PAUSE_MAX, NODES_PER_PAUSE_MS};
+use crate::proposals::propose_in_parts;
+
+/// When the next flush is due.
+#[derive(Debug, Default)]
+pub(super) struct FlushTimer {
+    is_requested: bool,
+    not_before: Millis,
+}
+
+impl FlushTimer {
+    pub(super) fn due_at(&self) -> Option<Millis> {
+        self.is_requested.then_some(self.not_before)
+    }
+}
+
+impl<S: Store, C: Clock> Dispatcher<S, C> {
+    pub(super) fn flush_soon(&mut self) {
+        self.flush.is_requested = true;
+    }
+
+    pub(super) async fn flush(&mut self) {
+        self.flush.is_requested = false;
+        let reached = self.flush_sessions();
+        let view = self.store.snapshot();
+        let change_sets = self.take_reports(&view);
+        if reached == 0 && change_sets.is_empty() {
+            return;
+        }
+        self.store_reports(change_sets).await;
+        // Reports that didn't fit into the proposal cost nothing less if they wait.
+        let reached = if self.batch.has_reports() { 0 } else { reached as u64 };
+        let pause = Millis(reached / NODES_PER_PAUSE_MS).min(FLUSH_PAUSE_MAX);
+        let pause = pause.max(self.timing.coalesce_period);
+        self.flush.not_before = Millis(self.clock.monotonic().0 + pause.0);
+    }
+
+    /// Sends networks first, since tasks refer to them. Returns how many nodes were sent anything.
+    fn flush_sessions(&mut self) -> usize {
+        self.refresh_suspects();
+        self.release_drained_tasks();
+        let mut dirty = self.networks.take_dirty();
+        dirty.append(&mut self.dirty);
+        let now = self.clock.monotonic();
+        let mut reached = 0;
+        for node in dirty {
+            self.wake_if_needed(node);
+            let Some(session) = self.sessions.get_mut(&node) else { continue };
+            let before = session.sent_messages;
+            let keeps_up = self.networks.send_updates(node, session, now);
+            reached += usize::from(session.sent_messages > before);
+            if !keeps_up {
+                self.disconnect_slow_node(node);
+            }
+        }
+        reached
+    }
+
+    /// Stores the reports. A rejected one was about an object that is gone.
+    async fn store_reports(&mut self, change_sets: Vec<ChangeSet>) {
+        if change_sets.is_empty() || self.led_term.is_none() {
+            return;
+        }
+        match propose_in_parts(&self.store, self.led_term, self.clock.now(), change_sets).await {
+            Ok(_) => {
+                self.volumes.undecided.clear();
+                self.settle_inventories();
+            }
+            // Treat this as lost leadership even if it is regained before the loop notices, because
+            // nodes only repeat the dropped reports in new sessions.
+            Err(ProposeError::NotLeader { leader }) => self.set_leading(None, leader),
+            Err(error) => {
+                // The nodes repeat the lost reports when their sessions restart.
+                tracing::warn!(%error, "cannot store node reports; restarting the sessions");
+                self.sessions.clear();
+                self.images_are_due = true;
+            }
+        }
+    }
+
+    /// Settles the inventories of nodes whose lost tasks are now stored, so that they can be sent
+    /// their assignments.
+    fn settle_inventories(&mut self) {
+        if self.batch.has_reports() {
+            return; // the rest comes with the next proposal
+        }
+        for node in std::mem::take(&mut self.storing_inventories) {
+            let Some(session) = self.sessions.get_mut(&node) else { continue };
+            if session.inventory == Inventory::Storing {
+                session.inventory = Inventory::Settled;
+                self.dirty.insert(node);
+                self.flush_soon();
+            }
+        }
+    }
+
+    /// Counts how long tasks took to get a node, and to be accepted there.
+    fn record_latencies(&self, view: &Snapshot, reports: Option<&ChangeSet>) {
+        let latencies = self.store.latencies();
+        let now = self.clock.now();
+        for change in reports.iter().flat_map(|atom| &atom.changes) {
+            let Change::ReportTasks(reports) = change else { continue };
+            let accepted = reports.iter().filter_map(|(id, _)| view.task(*id));
+            for task in accepted.filter(|task| task.status.state == TaskState::Assigned) {
+                latencies.placement.record_millis(task.status.at.since(task.meta.created));
+                latencies.assignment.record_millis(now.since(task.status.at));
+            }
+        }
+    }
+
+    fn take_reports(&mut self, view: &Snapshot) -> Vec<ChangeSet> {
+        let mut change_sets = self.batch.take_nodes(view);
+        change_sets.extend(self.networks.take_laggards(view, self.clock.now()));
+        let reports = self.batch.take_reports();
+        self.record_latencies(view, reports.as_ref());
+        change_sets.extend(reports);
+        self.adopt_unknown_tasks(view, &mut change_sets);
+        change_sets.extend(self.decide_volumes(view));
+        if std::mem::take(&mut self.images_are_due) {
+            // The events from these changes trigger the next batch.
+            let changes =
+                dispatch::decide_images(view).into_iter().take(CHANGE_SETS_PER_PROPOSAL_MAX);
+            change_sets.extend(changes.map(dispatch_change_set));
+        }
+        if self.batch.has_reports() {
+            self.flush_soon();
+        }
+        change_sets
+    }
+}

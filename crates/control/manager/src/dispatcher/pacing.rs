@@ -1,0 +1,90 @@
+//! Tells each node when to send its next heartbeat.
+//!
+//! A node that is in use must be suspected within seconds of a failure, so it sends one every
+//! second. Nothing depends on an idle node, which may wait longer until it is needed again.
+//!
+//! That many heartbeats would keep the leader of thousands of nodes busy. In a large cluster, nodes
+//! therefore send half as many, and tasks only count as use if they have a network.
+
+use base::Millis;
+use interfaces::Clock;
+use interfaces::store::Store;
+use types::NodeId;
+use types::limits::{BEAT_PERIOD_MAX, HEARTBEAT_DEFAULT, IDLE_BEAT_PERIOD_MAX};
+use wire::v1;
+use wire::v1::manager_message::Message as Out;
+
+use super::event_loop::{Dispatcher, down_grace};
+
+/// Heartbeats are timed to arrive at multiples of this. Waking up costs the leader more than a
+/// heartbeat does, so it handles many at a time.
+const ARRIVAL_GRID: Millis = Millis(50);
+/// A cluster with more nodes is large.
+const FREQUENT_NODES_MAX: usize = 500;
+/// With this period, a node that has failed is suspected after four seconds at the latest.
+const LARGE_CLUSTER_PERIOD: Millis = Millis::from_secs(2);
+
+impl<S: Store, C: Clock> Dispatcher<S, C> {
+    /// Returns the time from the heartbeat that has just arrived to the node's next one.
+    pub(super) fn next_heartbeat_in(&mut self, node: NodeId, may_idle: bool) -> Millis {
+        let configured = self.view.cluster().map_or(HEARTBEAT_DEFAULT, |it| it.spec.heartbeat());
+        let longest = if may_idle { self.longest_period(node) } else { BEAT_PERIOD_MAX };
+        // A node that misses one heartbeat must not count as down.
+        let tolerated = Millis(down_grace(&self.view).0 / 3).max(BEAT_PERIOD_MAX);
+        let period = configured.min(longest).min(tolerated);
+        let now = self.clock.monotonic();
+        if let Some(session) = self.sessions.get_mut(&node) {
+            let extra = period.0.saturating_sub(BEAT_PERIOD_MAX.0);
+            session.idle_until = (extra > 0).then_some(Millis(now.0 + extra));
+            session.heartbeat_period = period;
+        }
+        Millis(period.0.saturating_sub((now.0 + period.0) % ARRIVAL_GRID.0))
+    }
+
+    fn longest_period(&self, node: NodeId) -> Millis {
+        let is_large = self.view.node_count() > FREQUENT_NODES_MAX;
+        // Any node may be needed as a volume's standby.
+        let is_in_use = self.volumes.is_in_use
+            || self.networks.has_endpoints_for(node)
+            || !is_large && self.view.usage(node).tasks > 0;
+        let orders = self.sessions.get(&node).and_then(|session| session.sent_volumes.as_ref());
+        let has_volumes = orders.is_some_and(|sent| !sent.orders.is_empty());
+        if self.managers.contains(&node) || has_volumes || is_in_use && !is_large {
+            BEAT_PERIOD_MAX
+        } else if is_in_use {
+            LARGE_CLUSTER_PERIOD
+        } else {
+            IDLE_BEAT_PERIOD_MAX
+        }
+    }
+
+    /// Asks the node for a heartbeat if it may no longer wait as long as it was told to.
+    pub(super) fn wake_if_needed(&mut self, node: NodeId) {
+        let session = self.sessions.get(&node).filter(|session| session.idle_until.is_some());
+        if session.is_none_or(|session| session.heartbeat_period <= self.longest_period(node)) {
+            return;
+        }
+        let now = self.clock.monotonic();
+        let idle_until = self.sessions.get_mut(&node).and_then(|session| session.idle_until.take());
+        if idle_until.is_some_and(|until| until > now) {
+            self.expect_heartbeat_from(node, now);
+        }
+        self.send(node, Out::HeartbeatRequest(v1::HeartbeatRequest {}));
+    }
+
+    /// Restarts the timers that measure the node's silence, because it has sent a message.
+    pub(super) fn record_contact(&mut self, node: NodeId) {
+        let now = self.clock.monotonic();
+        self.liveness.record_heartbeat(node, now, down_grace(&self.view));
+        let idle_until = self.sessions.get(&node).and_then(|session| session.idle_until);
+        self.expect_heartbeat_from(node, now.max(idle_until.unwrap_or_default()));
+    }
+
+    /// Counts the node's silence from `since`, which for an idle node is in the future.
+    fn expect_heartbeat_from(&mut self, node: NodeId, since: Millis) {
+        if self.silence.record_heartbeat(node, since) {
+            self.update_suspects();
+        }
+        self.handle.volumes.send_modify(|facts| _ = facts.last_heard.insert(node, since));
+    }
+}
