@@ -15,8 +15,10 @@ use serde::de::IgnoredAny;
 use serde_json::json;
 use tokio::net::UnixStream;
 
+use crate::client::ApiClient;
 use crate::docker::Docker;
-use crate::figure::{Figure, MEBI, median};
+use crate::figure::{Figure, median};
+use crate::memory::memory_mib;
 
 const SERVICES: usize = 10_000;
 /// As many as fit into Docker's response, which is limited to 32 MiB
@@ -108,7 +110,7 @@ impl Daemon {
     async fn fill(&self, name: &str, services: usize, replicas: usize) -> Result<()> {
         let before = self.tasks().await?;
         let create = |caller: usize| async move {
-            let mut line = self.open().await?;
+            let mut client = ApiClient::connect(&self.socket).await?;
             for number in (caller..services).step_by(CALLERS) {
                 let spec = json!({
                     "Name": format!("{name}-{number}"),
@@ -119,16 +121,7 @@ impl Daemon {
                     },
                     "Mode": { "Replicated": { "Replicas": replicas } },
                 });
-                let request = Request::post("/v1.41/services/create");
-                let request = request.header("content-type", "application/json");
-                let answer =
-                    line.send(request.body(docker_api::text(spec.to_string()).into_body())?);
-                let answer = answer.await.map_err(|unsent| unsent.error)?;
-                let status = answer.status();
-                let body =
-                    answer.into_body().collect().await.map_err(Error::from_boxed)?.to_bytes();
-                ensure!(status.is_success(), "{status}: {}", String::from_utf8_lossy(&body));
-                ensure!(line.ready().await, "the daemon closed the connection");
+                client.post("services/create", &spec).await?;
             }
             Ok::<_, anyhow::Error>(())
         };
@@ -165,14 +158,6 @@ impl Daemon {
             frame.map_err(Error::from_boxed)?;
         }
         let ms = started.elapsed().as_secs_f64() * 1e3;
-        Ok(ListCost { ms, mib: self.status("VmHWM:")? })
-    }
-
-    /// Returns the value in MiB.
-    fn status(&self, key: &str) -> Result<f64> {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.pid))?;
-        let line = status.lines().find_map(|line| line.strip_prefix(key));
-        let kib = line.and_then(|text| text.split_whitespace().next()).context("it exited")?;
-        Ok(kib.parse::<f64>()? * 1024.0 / MEBI)
+        Ok(ListCost { ms, mib: memory_mib(self.pid, "status", "VmHWM:")? })
     }
 }

@@ -1,5 +1,7 @@
 //! Reads the CPU time of other processes, including their time in the kernel.
 
+use std::time::{Duration, Instant};
+
 use anyhow::{Context, Result};
 
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -22,7 +24,21 @@ pub(crate) fn children_ms() -> Result<f64> {
 }
 
 /// The CPU time of a process alone, which unlike [`cpu_ms`] is not rounded to clock ticks.
-pub(crate) fn exact_cpu_time(pid: u32) -> Result<std::time::Duration> {
+pub(crate) fn exact_cpu_time(pid: u32) -> Result<Duration> {
     let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(pid.try_into()?))?;
     Ok(clock.now()?.into())
+}
+
+/// Waits for `sample`, and returns the load of each group of processes meanwhile.
+pub(crate) fn percent_of_a_core(groups: &[Vec<u32>], sample: Duration) -> Result<Vec<f64>> {
+    let started = Instant::now();
+    let before = group_times(groups)?;
+    std::thread::sleep(sample);
+    let used = group_times(groups)?.into_iter().zip(before).map(|(after, before)| after - before);
+    Ok(used.map(|used| 100.0 * used.div_duration_f64(started.elapsed())).collect())
+}
+
+/// The CPU time of each group of processes so far.
+pub(crate) fn group_times(groups: &[Vec<u32>]) -> Result<Vec<Duration>> {
+    groups.iter().map(|pids| pids.iter().copied().map(exact_cpu_time).sum()).collect()
 }

@@ -13,6 +13,7 @@ use integration::{Host, IMAGE, joined};
 
 use crate::docker::Docker;
 use crate::figure::{Figure, MEBI, median};
+use crate::memory::memory_mib;
 
 /// Replicas of the services that are created.
 const SIZES: [usize; 2] = [1, 50];
@@ -61,7 +62,7 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
         figures.push(Figure { name, unit: "ms", ours: median(&own), peer, rounds });
     }
     figures.push(starts(ours.host)?);
-    figures.push(shims(&ours, docker.as_ref().ok())?);
+    figures.extend(shims(&ours, docker.as_ref().ok())?);
     Ok(figures)
 }
 
@@ -155,29 +156,35 @@ pub fn seconds_of_day(line: &str) -> Result<f64> {
 }
 
 /// The memory of the processes between the daemon and one container, when fifty are running.
-fn shims(ours: &ShoalSwarm<'_>, docker: Option<&Docker>) -> Result<Figure> {
+fn shims(ours: &ShoalSwarm<'_>, docker: Option<&Docker>) -> Result<Vec<Figure>> {
     let count = SIZES[1];
+    let kinds = [("proportional", "Pss:"), ("own", "Anonymous:")];
     let measured = |swarm: &dyn Swarm, dir: &Path, word: &str| {
         swarm.create("shims", count)?;
         poll_until("its containers", || Ok(swarm.running("shims")? == count))?;
-        let shares = shares(dir, word)?;
+        let pids = shim_pids(dir, word)?;
+        let mut medians = Vec::new();
+        for (_, key) in kinds {
+            let sizes = pids.iter().map(|pid| memory_mib(*pid, "smaps_rollup", key));
+            medians.push(median(&sizes.collect::<Result<Vec<_>>>()?));
+        }
         swarm.remove("shims")?;
-        Ok::<_, anyhow::Error>(median(&shares))
+        anyhow::Ok(medians)
     };
     let own = measured(ours, ours.host.folder(), "shim")?;
-    let peer = match docker {
-        Some(docker) => {
-            let dir = docker.folder();
-            Some((measured(docker, dir, "containerd-shim")?, "containerd-shim"))
-        }
-        None => None,
+    let peer = docker.map(|it| measured(it, it.folder(), "containerd-shim")).transpose()?;
+    let figure = |(at, (kind, _)): (usize, &(&str, &str))| Figure {
+        name: format!("{kind} memory of a shim, p50 of 50"),
+        unit: "MiB",
+        ours: own[at],
+        peer: peer.as_ref().map(|peer| (peer[at], "containerd-shim")),
+        rounds: count,
     };
-    let name = "proportional memory of a shim, p50 of 50".into();
-    Ok(Figure { name, unit: "MiB", ours: own, peer, rounds: count })
+    Ok(kinds.iter().enumerate().map(figure).collect())
 }
 
-/// Proportional set sizes, in MiB, of the processes of `folder` that are shims.
-fn shares(dir: &Path, word: &str) -> Result<Vec<f64>> {
+/// The processes of `dir` that are shims.
+fn shim_pids(dir: &Path, word: &str) -> Result<Vec<u32>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")?.flatten() {
         let line = fs::read(entry.path().join("cmdline")).unwrap_or_default();
@@ -188,11 +195,7 @@ fn shares(dir: &Path, word: &str) -> Result<Vec<f64>> {
         if !is_shim || !line.contains(&*dir.to_string_lossy()) {
             continue;
         }
-        let rollup = fs::read_to_string(entry.path().join("smaps_rollup")).unwrap_or_default();
-        let share = rollup.lines().find_map(|line| line.strip_prefix("Pss:"));
-        if let Some(kib) = share.and_then(|text| text.split_whitespace().next()) {
-            found.push(kib.parse::<f64>()? * 1024.0 / MEBI);
-        }
+        found.extend(entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()));
     }
     if found.is_empty() {
         bail!("no process `{word}` of {}", dir.display());

@@ -3,14 +3,15 @@
 //! A node's CPU time includes its `netd`, and Docker's includes its containerd.
 
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
-use integration::{Host, joined};
+use integration::Host;
 
-use crate::cpu::exact_cpu_time;
+use crate::cpu::percent_of_a_core;
 use crate::docker::Docker;
 use crate::figure::{Figure, median};
+use crate::production::cluster_of;
 
 /// Joins and first probes are over by then.
 const SETTLE_TIME: Duration = Duration::from_secs(20);
@@ -22,14 +23,14 @@ const MANAGERS: usize = 3;
 /// Fails if a cluster cannot be formed. A peer that cannot be measured is skipped with a reason.
 pub fn measure() -> Result<Vec<Figure>> {
     let mut figures = vec![single_manager()?];
-    for nodes in [10, 30, 99] {
+    for nodes in [30, 99] {
         figures.extend(cluster(nodes)?);
     }
     Ok(figures)
 }
 
 fn single_manager() -> Result<Figure> {
-    let lab = joined(1, 0)?;
+    let lab = cluster_of(1, 0)?;
     let docker =
         Docker::start(lab.folder()).inspect_err(|reason| println!("idle: no peer: {reason:#}"));
     let mut groups = vec![processes(lab.host(1))?];
@@ -37,20 +38,20 @@ fn single_manager() -> Result<Figure> {
         groups.push(with_children(docker.pid()?)?);
     }
     std::thread::sleep(SETTLE_TIME);
-    let loads = percent_of_a_core(&groups)?;
+    let loads = percent_of_a_core(&groups, MEASURED_TIME)?;
     let peer = loads.get(1).map(|load| (*load, "Docker Swarm"));
     Ok(Figure { peer, ..figure("CPU of a single idle manager".into(), "%", loads[0]) })
 }
 
 fn cluster(nodes: usize) -> Result<Vec<Figure>> {
-    let lab = joined(MANAGERS, nodes - MANAGERS)?;
+    let lab = cluster_of(MANAGERS, nodes - MANAGERS)?;
     let groups = lab.hosts().iter().map(processes).collect::<Result<Vec<_>>>()?;
     std::thread::sleep(SETTLE_TIME);
     let name = lab.host(1).leader()?;
     let leader = lab.hosts().iter().position(|host| host.name() == name).context("no leader")?;
     let packets = || lab.hosts()[MANAGERS..].iter().map(packets).sum::<Result<u64>>();
     let before = packets()?;
-    let loads = percent_of_a_core(&groups)?;
+    let loads = percent_of_a_core(&groups, MEASURED_TIME)?;
     let rate =
         (packets()? - before) as f64 / (nodes - MANAGERS) as f64 / MEASURED_TIME.as_secs_f64();
     Ok(vec![
@@ -64,7 +65,7 @@ fn figure(name: String, unit: &'static str, ours: f64) -> Figure {
     Figure { name, unit, ours, peer: None, rounds: 1 }
 }
 
-fn processes(host: &Host) -> Result<Vec<u32>> {
+pub(crate) fn processes(host: &Host) -> Result<Vec<u32>> {
     Ok(vec![host.pid()?, host.netd()?.as_raw().try_into()?])
 }
 
@@ -76,18 +77,6 @@ fn with_children(parent: u32) -> Result<Vec<u32>> {
     let all =
         fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     Ok(all.filter(is_child).chain([parent]).collect())
-}
-
-/// Waits for [`MEASURED_TIME`], and returns the load of each group of processes.
-fn percent_of_a_core(groups: &[Vec<u32>]) -> Result<Vec<f64>> {
-    let times = || -> Result<Vec<Duration>> {
-        groups.iter().map(|pids| pids.iter().copied().map(exact_cpu_time).sum()).collect()
-    };
-    let started = Instant::now();
-    let before = times()?;
-    std::thread::sleep(MEASURED_TIME);
-    let used = times()?.into_iter().zip(before).map(|(after, before)| after - before);
-    Ok(used.map(|used| 100.0 * used.div_duration_f64(started.elapsed())).collect())
 }
 
 /// Returns how many packets the host has sent and received in total.

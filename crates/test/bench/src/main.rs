@@ -12,8 +12,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use bench::raft::Commits;
 use bench::{
-    Figure, api, build, containers, create, dns, etcd, network, pull, raft, reach, run, scheduler,
-    takeover, tunnel,
+    Figure, api, build, cluster, containers, create, dns, etcd, network, pull, raft, reach, run,
+    scheduler, takeover, tunnel,
 };
 use clap::Parser;
 use mimalloc::MiMalloc;
@@ -26,9 +26,10 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 /// Runs benchmarks and writes the results to target/bench.jsonl.
 #[derive(Parser)]
 struct Args {
-    /// Benchmarks to run: containers, pull, scheduler, raft, failover, create, takeover, idle,
-    /// plug, network, dns, reach, tunnel, api, run, build [default: all]. The parts of plug are
-    /// plug-database, plug-files, plug-resync, plug-restore and plug-pgbench
+    /// Benchmarks to run: containers, pull, scheduler, raft, failover, create, takeover,
+    /// elections, idle, rollout, cluster, plug, network, dns, reach, tunnel, api, run, build
+    /// [default: all]. The parts of plug are plug-database, plug-files, plug-resync, plug-restore
+    /// and plug-pgbench
     names: Vec<String>,
     /// Duration of each Raft measurement, in seconds
     #[arg(long, default_value_t = 5)]
@@ -39,6 +40,15 @@ struct Args {
     /// Number of trials for leader failover, task reachability, and each round of `run --rm`
     #[arg(long, default_value_t = 20)]
     trials: usize,
+    /// Duration of `elections`, in minutes
+    #[arg(long, default_value_t = 30)]
+    minutes: u64,
+    /// Run `cluster` with only this size
+    #[arg(long, num_args = 2, value_names = ["AGENTS", "TASKS"])]
+    size: Option<Vec<usize>>,
+    /// How long `cluster` samples the leader's CPU time, in seconds
+    #[arg(long, default_value_t = 30)]
+    sample: u64,
     /// Print the memory used per running task and exit; this runs in its own process to get a clean
     /// heap
     #[arg(long, hide = true)]
@@ -67,7 +77,7 @@ impl From<Figure> for Row {
     }
 }
 
-const BENCHMARKS: [&str; 21] = [
+const BENCHMARKS: [&str; 24] = [
     "containers",
     "pull",
     "scheduler",
@@ -75,7 +85,10 @@ const BENCHMARKS: [&str; 21] = [
     "failover",
     "create",
     "takeover",
+    "elections",
     "idle",
+    "rollout",
+    "cluster",
     "plug",
     "plug-database",
     "plug-files",
@@ -113,6 +126,29 @@ fn main() -> Result<()> {
         return runtime.block_on(pull::pull(image, Path::new(dir)));
     }
     measure(&args, &runtime)
+}
+
+fn measure_scale(args: &Args, wanted: &dyn Fn(&str) -> bool) -> Result<()> {
+    if wanted("elections") {
+        show(bench::elections::measure(Duration::from_secs(args.minutes * 60))?)?;
+    }
+    if wanted("idle") {
+        show(bench::idle::measure()?)?;
+    }
+    if wanted("rollout") {
+        show(bench::rollout::measure()?)?;
+    }
+    if wanted("cluster") {
+        let effort = cluster::Effort { sample: Duration::from_secs(args.sample), trials: 200 };
+        let sizes = match args.size.as_deref() {
+            Some(&[agents, tasks]) => vec![(agents, tasks)],
+            _ => cluster::SIZES.to_vec(),
+        };
+        for size in sizes {
+            cluster::measure(size, effort, &mut |figure| show([figure]))?;
+        }
+    }
+    Ok(())
 }
 
 fn measure_plug(rounds: usize, wanted: &dyn Fn(&str) -> bool) -> Result<()> {
@@ -158,9 +194,7 @@ fn measure(args: &Args, runtime: &tokio::runtime::Runtime) -> Result<()> {
     if wanted("takeover") {
         show(takeover::measure(args.trials)?)?;
     }
-    if wanted("idle") {
-        show(bench::idle::measure()?)?;
-    }
+    measure_scale(args, &wanted)?;
     measure_plug(args.rounds, &|part| wanted("plug") || wanted(part))?;
     if wanted("network") {
         show(runtime.block_on(network::changes(args.rounds))?)?;

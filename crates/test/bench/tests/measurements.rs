@@ -1,7 +1,8 @@
-//! The parts of the benchmarks that need neither root nor a peer.
+//! The parts of the benchmarks that need no peer.
 
 use std::time::Duration;
 
+use bench::cluster;
 use bench::create::seconds_of_day;
 use bench::raft::{commits, failover};
 
@@ -23,4 +24,23 @@ async fn the_measurements_run() {
     }
     let waits = failover(&dir.path().join("failover"), 3).await.unwrap();
     println!("{waits:?}");
+}
+
+/// Only the counts are checked, since they don't depend on the machine's speed.
+#[test]
+fn a_change_is_sent_only_to_the_simulated_agents_that_it_concerns() {
+    if !nix::unistd::geteuid().is_root() {
+        return testkit::skip("the managers' network namespaces need root");
+    }
+    let agents = types::limits::FULL_MESH_NODES_MAX + 20;
+    let effort = cluster::Effort { sample: Duration::from_secs(2), trials: 10 };
+    let mut figures = Vec::new();
+    let mut keep = |figure| {
+        figures.push(figure);
+        Ok(())
+    };
+    cluster::measure((agents, 1_500), effort, &mut keep).unwrap();
+    let figure = |name: &str| figures.iter().find(|it| it.name.ends_with(name)).unwrap().ours;
+    assert!(figure("one replica, sent to all agents") <= 5.0, "{figures:#?}");
+    assert!(figure("one more join, sent to all agents") <= 15.0, "{figures:#?}");
 }

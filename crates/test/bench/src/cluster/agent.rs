@@ -1,0 +1,181 @@
+//! A simulated agent: the real protocol over its own TLS connection, with no runtime behind it.
+//!
+//! It dials, backs off and times its heartbeats with the real agent's code. It reports each task as
+//! running as soon as it is assigned, and each network map as applied. It stores nothing on disk.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use agent::{GrpcDialer, HeartbeatSchedule, ManagerChoice};
+use base::{IdGenerator, Millis};
+use bytes::Bytes;
+use interfaces::{SessionDialer as _, SessionLink};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use types::limits::{BEAT_PERIOD_MAX, FORMAT_LEVEL, HEARTBEAT_DEFAULT};
+use types::{NodeDescription, TaskState};
+use wire::v1::manager_message::Message as In;
+use wire::v1::node_message::Message as Out;
+use wire::v1::{self, ManagerMessage, NodeMessage};
+
+/// What all agents have seen, together.
+#[derive(Debug, Default)]
+pub(super) struct FleetCounters {
+    /// Agents that have received the full set of assignments in their current session.
+    pub connected: AtomicUsize,
+    /// How often that has happened.
+    pub sessions: AtomicUsize,
+    pub started_tasks: AtomicUsize,
+    pub stopped_tasks: AtomicUsize,
+    /// Messages from the leader, except replies to heartbeats.
+    pub updates: AtomicUsize,
+    /// When an agent last received a new task.
+    pub last_assignment: watch::Sender<Option<Instant>>,
+}
+
+pub(super) struct SimulatedAgent {
+    pub dialer: GrpcDialer,
+    pub managers: ManagerChoice,
+    pub ids: IdGenerator,
+    pub description: NodeDescription,
+    pub counters: Arc<FleetCounters>,
+    pub tasks: BTreeMap<Bytes, TaskState>,
+}
+
+struct Session {
+    link: SessionLink<NodeMessage, ManagerMessage>,
+    opened: Instant,
+    schedule: HeartbeatSchedule,
+    has_assignments: bool,
+}
+
+impl SimulatedAgent {
+    /// Runs until it is dropped.
+    pub(super) async fn run(mut self) {
+        while let Some(address) = self.managers.address() {
+            let limit = self.managers.dial_timeout().as_duration();
+            if let Ok(Ok(link)) = timeout(limit, self.dialer.dial(&address)).await {
+                let opened = Instant::now();
+                let schedule = HeartbeatSchedule::new(Millis::ZERO);
+                let mut session = Session { link, opened, schedule, has_assignments: false };
+                self.serve(&mut session).await;
+                self.counters.connected.fetch_sub(session.has_assignments.into(), Ordering::SeqCst);
+                self.managers.lost(address);
+            }
+            sleep(self.managers.failed(&mut self.ids).as_duration()).await;
+        }
+    }
+
+    /// Returns when the session has ended.
+    async fn serve(&mut self, session: &mut Session) -> Option<()> {
+        session.send(Out::Hello(v1::Hello {
+            protocol: wire::PROTOCOL_VERSION,
+            description: Some((&self.description).into()),
+            format_level: FORMAT_LEVEL,
+            ..v1::Hello::default()
+        }))?;
+        let tasks = self.tasks.iter().map(|(id, state)| report(id.clone(), *state)).collect();
+        session.send(Out::Report(v1::StatusReport { tasks, complete: true }))?;
+        session.send(Out::Volumes(v1::NodeVolumes::default()))?;
+        let mut last_received = Instant::now();
+        while last_received.elapsed() < HEARTBEAT_DEFAULT.as_duration() * 3 {
+            let due = session.next_heartbeat();
+            tokio::select! {
+                biased;
+                message = session.link.rx.recv() => {
+                    last_received = Instant::now();
+                    self.handle(session, message?.message?)?;
+                }
+                () = sleep_until(due) => session.send_heartbeat()?,
+            }
+        }
+        None
+    }
+
+    fn handle(&mut self, session: &mut Session, message: In) -> Option<()> {
+        let is_update = !matches!(message, In::Heartbeat(_));
+        self.counters.updates.fetch_add(is_update.into(), Ordering::Relaxed);
+        match message {
+            In::Welcome(_) => self.managers.succeeded(),
+            In::Redirect(redirect) => {
+                self.managers.redirected(redirect.leader);
+                return None;
+            }
+            In::Directive(directive) => _ = self.managers.learn(directive.managers),
+            In::Assignments(assignments) => self.assign(session, assignments)?,
+            In::NetworkMap(map) if !map.more => {
+                let done = v1::Programmed { epoch: map.epoch, index: map.index };
+                session.send(Out::Programmed(done))?;
+            }
+            In::Heartbeat(ack) => session.schedule.follow(Millis(ack.next_ms)),
+            In::HeartbeatRequest(_) => session.send_heartbeat()?,
+            In::Probe(probe) => session.send(Out::Probe(probe))?,
+            _ => {}
+        }
+        Some(())
+    }
+
+    fn assign(&mut self, session: &mut Session, assignments: v1::Assignments) -> Option<()> {
+        let counters = &self.counters;
+        let mut tasks = Vec::new();
+        for task in assignments.tasks {
+            let state = TaskState::from_number(task.desired)?.min(TaskState::Shutdown);
+            // A slice would keep the whole message in memory.
+            let id = Bytes::copy_from_slice(&task.task);
+            if self.tasks.insert(id.clone(), state) == Some(state) {
+                continue;
+            }
+            match state {
+                TaskState::Shutdown => counters.stopped_tasks.fetch_add(1, Ordering::Relaxed),
+                _ => counters.started_tasks.fetch_add(1, Ordering::Relaxed),
+            };
+            tasks.push(report(id, state));
+        }
+        for id in assignments.removed {
+            self.tasks.remove(&id);
+        }
+        if !assignments.more && !std::mem::replace(&mut session.has_assignments, true) {
+            counters.connected.fetch_add(1, Ordering::SeqCst);
+            counters.sessions.fetch_add(1, Ordering::SeqCst);
+        }
+        if tasks.is_empty() {
+            return Some(());
+        }
+        counters.last_assignment.send_replace(Some(Instant::now()));
+        session.send(Out::Report(v1::StatusReport { tasks, complete: false }))
+    }
+}
+
+impl Session {
+    /// A closed session is read to its end, because its last message may name the leader.
+    fn send(&self, message: Out) -> Option<()> {
+        let sent = self.link.tx.try_send(NodeMessage { message: Some(message) });
+        (sent.is_ok() || self.link.tx.is_closed()).then_some(())
+    }
+
+    fn next_heartbeat(&self) -> Instant {
+        self.opened + self.schedule.due(BEAT_PERIOD_MAX, false).as_duration()
+    }
+
+    fn send_heartbeat(&mut self) -> Option<()> {
+        let asked_ms = self.opened.elapsed().as_millis() as u64;
+        self.schedule.sent(Millis(asked_ms));
+        self.send(Out::Heartbeat(v1::Heartbeat {
+            asked_ms,
+            // The managers run on this machine, with the same clock.
+            clock_ahead_ms: Some(0),
+            ..v1::Heartbeat::default()
+        }))
+    }
+}
+
+fn report(task: Bytes, state: TaskState) -> v1::TaskReport {
+    let status = v1::TaskStatus {
+        state: state as i32,
+        at: clock::now_ms(),
+        pid: 4_242,
+        ..Default::default()
+    };
+    v1::TaskReport { task, status: Some(status) }
+}
