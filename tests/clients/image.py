@@ -98,8 +98,8 @@ def image(settings, files):
     return content, config, manifest
 
 
-def save(path, *names):
-    content, config, manifest = image({"Cmd": ["sh"]}, {})
+def save(path, *names, files=None):
+    content, config, manifest = image({"Cmd": ["sh"]}, files or {})
 
     def place(blob):
         return "blobs/" + digest(blob).replace(":", "/")
@@ -163,4 +163,5 @@ def push(registry):
     upload(registry, "vieux/sshfs:latest", *plugin())
 
 
-{"save": save, "push": push}[sys.argv[1]](*sys.argv[2:])
+if __name__ == "__main__":
+    {"save": save, "push": push}[sys.argv[1]](*sys.argv[2:])
