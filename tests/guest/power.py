@@ -24,6 +24,7 @@ import image  # noqa: E402
 
 WORK, KERNEL, CUTS, SEED = Path(sys.argv[1]), sys.argv[2], int(sys.argv[3]), int(sys.argv[4])
 GUEST, PRIMARY = WORK / "guest.sock", WORK / "primary/run/shoal.sock"
+KERNEL_ARGUMENTS = "console=ttyS0 quiet panic=-1" + (" skip_syncs" if os.environ.get("SKIP_SYNCS") else "")
 # The writer appends each number to `a` and then to `b`. A task that finds the files only prints them.
 LEDGER = """cd /data; if [ -e a ]; then echo "ledger $(cat a | xargs) / $(cat b | xargs) end"; exec sleep 9999; fi
 n=0; while :; do n=$((n+1)); echo $n >>a; head -c 30000 /dev/urandom >f$((n%40)); echo $n >>b; sleep 0.05; done"""
@@ -77,7 +78,7 @@ def boot():
             ["qemu-system-x86_64", "-accel", "tcg,thread=single", "-m", "1536", "-nographic", "-no-reboot",
              "-nic", "tap,ifname=tap0,script=no,downscript=no,model=virtio-net-pci",
              "-drive", f"file={WORK}/disk,format=raw,if=virtio",
-             "-kernel", KERNEL, "-initrd", WORK / "initramfs.cpio", "-append", "console=ttyS0 quiet panic=-1"],
+             "-kernel", KERNEL, "-initrd", WORK / "initramfs.cpio", "-append", KERNEL_ARGUMENTS],
             stdin=subprocess.DEVNULL, stdout=log, stderr=log)
     until("the guest's daemon", lambda: shoal("version"))
     return machine
@@ -172,12 +173,12 @@ class Tasks:
         self.random, self.possible, self.acknowledged = random.Random(SEED), {0}, 0
 
     def write(self):
+        time.sleep(self.random.uniform(0, 2))
         replicas = self.random.randrange(1, 4)
         self.possible.add(replicas)
         shoal("service", "scale", "-d", f"churn={replicas}")
         self.possible = {replicas}
         self.acknowledged += 1
-        time.sleep(self.random.uniform(0, 2))
 
     def verify(self):
         replicas = int(shoal("service", "inspect", "--format", "{{.Spec.Mode.Replicated.Replicas}}", "churn"))
@@ -205,6 +206,7 @@ class Standby:
         until("the first sync", lambda: self.write() or self.copied)
 
     def write(self):
+        time.sleep(0.2)
         ledger = WORK / "primary/data/volumes" / self.name / "_data/b"
         self.lengths.append((time.monotonic(), len(ledger.read_bytes().split()) if ledger.exists() else 0))
         asked = time.monotonic()
@@ -215,7 +217,6 @@ class Standby:
             copied = max((length for at, length in self.lengths if at <= synced), default=0)
             self.acknowledged += copied > self.copied
             self.copied = max(copied, self.copied)
-        time.sleep(0.2)
 
     def verify(self):
         until("the promotion", lambda: running_on(self.name) == ["guest"]
@@ -251,6 +252,16 @@ def write_until_the_cut(writers, machine, seconds):
     for thread in threads:
         thread.join()
     check(not errors, f"a write failed before the cut: {errors}")
+
+
+def write_once_and_cut(writer, machine):
+    """No other writer's sync can commit what this one left unsynced."""
+    before = writer.acknowledged
+    with socket_to_guest():
+        while writer.acknowledged == before:
+            writer.write()
+        machine.kill()
+        machine.wait()
 
 
 @contextlib.contextmanager
@@ -293,7 +304,10 @@ def main():
         with socket_to_guest():
             until("both nodes", lambda: shoal("node", "ls", "--format", "{{.Status}}").split() == ["Ready"] * 2)
             standby.prepare()
-        write_until_the_cut(writers, machine, moments.uniform(3, 10))
+        if cut % 4:
+            write_until_the_cut(writers, machine, moments.uniform(3, 10))
+        else:
+            write_once_and_cut(writers[cut // 4 % len(writers)], machine)
         # A primary that is still there would repair the copy before it is checked.
         primary.kill()
         primary.wait()

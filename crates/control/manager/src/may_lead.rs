@@ -3,7 +3,6 @@
 //! If no manager may campaign, each store eventually does so anyway.
 
 use cluster::may_campaign;
-
 use interfaces::store::Store;
 use state::StateEvent;
 use tokio::sync::watch;
@@ -23,7 +22,6 @@ pub async fn run<S: Store>(
             tell(stands);
             reported = stands;
         }
-
         tokio::select! {
             biased;
             _ = shutdown.wait_for(|stop| *stop) => return,

@@ -385,7 +385,11 @@ impl<S: Store, C: Clock> Reconciler<S, C> {
                 self.next_scan = Millis::ZERO;
             }
             Ok(_) => {}
-            Err(ProposeError::NotLeader { .. }) => self.forget(),
+            Err(ProposeError::NotLeader { .. }) => {
+                // Leadership may return in the same term, before the loop has noticed its loss.
+                self.forget();
+                self.retry_later();
+            }
             Err(error) => {
                 tracing::warn!(%error, "cannot store decisions; retrying");
                 self.retry_later();

@@ -104,10 +104,10 @@ impl<M: Machine> DiskMonitor<M> {
             }
             // A manager that was just barred must not win the election that follows its handover.
             tokio::select! {
-            biased;
-                            () = tokio::time::sleep(SPACE_PERIOD) => {}
-                            Ok(()) = self.may_lead.changed() => {}
-                        }
+                biased;
+                () = tokio::time::sleep(SPACE_PERIOD) => {}
+                Ok(()) = self.may_lead.changed() => {}
+            }
         }
     }
 

@@ -4,8 +4,8 @@
 //! Raft ID, and comes from the node that the membership names.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures::{Stream, StreamExt};
@@ -25,6 +25,7 @@ use crate::machine::Machine;
 use crate::raft_types::{Ballot, SnapshotMeta, Types};
 use crate::snapshot::{SnapshotFile, SnapshotStore, SnapshotWriter};
 use crate::state_machine::StateMachine;
+use crate::timers::LeaderCall;
 
 type Snapshot = openraft::alias::SnapshotOf<Types, SnapshotFile>;
 
@@ -38,8 +39,7 @@ pub(crate) struct RaftService<M: Machine> {
     /// When a leader or candidate last called.
     pub(crate) last_leader_contact: Arc<Mutex<Option<Instant>>>,
     pub(crate) lease: Duration,
-    /// When a leader's heartbeat was last accepted.
-    pub(crate) last_heartbeat: Arc<Mutex<Option<tokio::time::Instant>>>,
+    pub(crate) last_heartbeat: Arc<Mutex<Option<LeaderCall>>>,
 }
 
 impl<M: Machine> RaftService<M> {
@@ -118,6 +118,7 @@ impl<M: Machine> raft_server::Raft for RaftService<M> {
         request: Request<Streaming<pb::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         let caller = manager(&request)?.clone();
+        let connection = connection_of(&request);
         let mut messages = request.into_inner();
         // Check the first message here, so that an unauthorized caller gets a plain error.
         let first = messages.message().await?;
@@ -137,7 +138,7 @@ impl<M: Machine> raft_server::Raft for RaftService<M> {
         let last_heartbeat = Arc::clone(&self.last_heartbeat);
         let results = self.raft.stream_append(requests).map(move |result| match result {
             Ok(result) => {
-                record_heartbeat(&last_heartbeat, &result);
+                record_heartbeat(&last_heartbeat, &connection, &result);
                 Ok(convert::append_response(result))
             }
             Err(fatal) => Err(Status::unavailable(fatal.to_string())),
@@ -151,13 +152,14 @@ impl<M: Machine> raft_server::Raft for RaftService<M> {
     ) -> Result<Response<pb::AppendResponse>, Status> {
         let caller = manager(&request)?;
         self.authorize(caller, request.get_ref().route)?;
+        let connection = connection_of(&request);
         let request = convert::to_append_request(request.into_inner()).map_err(malformed)?;
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id);
         let response = self.raft.append_entries(request).await;
         let response = response.map_err(|error| Status::unavailable(error.to_string()))?;
         let result = response.into_stream_result(previous, last.or(previous));
-        record_heartbeat(&self.last_heartbeat, &result);
+        record_heartbeat(&self.last_heartbeat, &connection, &result);
         Ok(Response::new(convert::append_response(result)))
     }
 
@@ -213,12 +215,19 @@ impl<M: Machine> raft_server::Raft for RaftService<M> {
 
 /// Any append counts, unless it comes from a leader that has been replaced.
 fn record_heartbeat(
-    last: &Mutex<Option<tokio::time::Instant>>,
+    last: &Mutex<Option<LeaderCall>>,
+    connection: &Weak<NodeIdentity>,
     result: &StreamAppendResult<Types>,
 ) {
     if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
-        *last.lock() = Some(tokio::time::Instant::now());
+        let at = tokio::time::Instant::now();
+        *last.lock() = Some(LeaderCall { at, connection: Weak::clone(connection) });
     }
+}
+
+fn connection_of<T>(request: &Request<T>) -> Weak<NodeIdentity> {
+    let peer = request.extensions().get::<pki::PeerInfo>();
+    peer.and_then(|peer| peer.identity.as_ref()).map_or_else(Weak::new, Arc::downgrade)
 }
 
 fn manager<T>(request: &Request<T>) -> Result<&NodeIdentity, Status> {

@@ -4,8 +4,8 @@
 //! CPU time. That check only runs here while a leader's heartbeat is overdue.
 
 use std::io::ErrorKind;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use openraft::ServerState;
@@ -13,6 +13,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use openraft::raft::TransferLeaderRequest;
 use parking_lot::Mutex;
+use pki::NodeIdentity;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -21,11 +22,18 @@ use crate::options::RaftTiming;
 use crate::raft_types::Types;
 use crate::store::RaftOf;
 
+/// The last call that this manager accepted from a leader.
+#[derive(Clone)]
+pub(crate) struct LeaderCall {
+    pub(crate) at: Instant,
+    /// The connection owns the caller's identity, so this is dangling once it has closed.
+    pub(crate) connection: Weak<NodeIdentity>,
+}
+
 pub(crate) struct RaftTimers<M: Machine> {
     pub(crate) raft: RaftOf<M>,
     pub(crate) timing: RaftTiming,
-    /// When this manager last accepted a leader's heartbeat.
-    pub(crate) last_heartbeat: Arc<Mutex<Option<Instant>>>,
+    pub(crate) last_heartbeat: Arc<Mutex<Option<LeaderCall>>>,
     pub(crate) may_campaign: Arc<AtomicBool>,
 }
 
@@ -43,7 +51,7 @@ impl<M: Machine> RaftTimers<M> {
         }
     }
 
-    /// Keeps time for as long as the role, the vote and the members stay the same.
+    /// Sends or awaits heartbeats. The caller restarts it when the role, vote or members change.
     async fn drive(&self, server: &RaftServerMetrics<Types>) {
         if server.state != ServerState::Leader {
             return self.watch_leader(server).await;
@@ -61,14 +69,14 @@ impl<M: Machine> RaftTimers<M> {
         let period = self.timing.heartbeat();
         let mut has_campaigned = false;
         loop {
-            let overdue_at = self.last_heartbeat.lock().map(|at| at + period * 5 / 4);
+            let overdue_at = self.last_heartbeat.lock().as_ref().map(|it| it.at + period * 5 / 4);
             let waits_until = overdue_at.filter(|at| *at > Instant::now());
             self.raft.runtime_config().tick(waits_until.is_none());
             if let Some(at) = waits_until {
                 sleep_until(at).await;
                 continue;
             }
-            if !has_campaigned && has_leader_exited(server, period).await {
+            if !has_campaigned && !self.is_connected() && is_port_closed(server, period).await {
                 has_campaigned = true;
                 self.replace_leader(server).await;
             }
@@ -76,9 +84,14 @@ impl<M: Machine> RaftTimers<M> {
         }
     }
 
+    /// A firewall may refuse new connections to a healthy leader, whose own then stays open.
+    fn is_connected(&self) -> bool {
+        self.last_heartbeat.lock().as_ref().is_some_and(|it| it.connection.strong_count() > 0)
+    }
+
     /// Stops waiting for the leader's lease, and campaigns.
     ///
-    /// The lease only keeps healthy leaders in office: reads and writes are confirmed by a quorum.
+    /// The lease only prevents needless elections: reads and writes are confirmed by a quorum.
     /// A pre-vote comes first, so nothing happens unless a majority has lost the leader too.
     async fn replace_leader(&self, server: &RaftServerMetrics<Types>) {
         let Some(leader) = server.current_leader else { return };
@@ -96,9 +109,8 @@ impl<M: Machine> RaftTimers<M> {
     }
 }
 
-/// `true` if the leader's host reports that nothing listens on its port. A leader that is only slow
-/// or unreachable never causes that.
-async fn has_leader_exited(server: &RaftServerMetrics<Types>, limit: Duration) -> bool {
+/// Returns `true` if connections to the leader are refused, rather than slow or unanswered.
+async fn is_port_closed(server: &RaftServerMetrics<Types>, limit: Duration) -> bool {
     let leader = server.current_leader.filter(|id| *id != server.id);
     let Some(peer) = leader.and_then(|id| server.membership_config.get_node(&id)) else {
         return false;

@@ -128,7 +128,6 @@ fn allocate_node_number(view: &Snapshot, id: NodeId) -> Plan {
     let mut plan = Plan::default();
     let wanting = view.node(id).is_some_and(|node| node.number == 0);
     let (true, Some(cluster)) = (wanting, view.cluster()) else { return plan };
-
     let next = cluster.next_node_number.clamp(1, NODE_NUMBER_MAX);
     let circle = (next..=NODE_NUMBER_MAX).chain(1..next);
     let Some(number) = circle.into_iter().find(|number| view.node_with_number(*number).is_none())

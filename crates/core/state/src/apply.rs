@@ -291,7 +291,6 @@ impl Snapshot {
         let encryption = node.description.data_path.encryption.take();
         node.description.data_path.encryption =
             encryption.and_then(|e| self.accepted_encryption(node.id, e));
-
         self.reindex_keys(None, Some(&node));
         let id = node.id;
         self.store_node(node);
@@ -331,7 +330,6 @@ impl Snapshot {
         let mut node = (*old).clone();
         change(&mut node);
         touch(&mut node.meta, stamp);
-
         self.reindex_keys(Some(&old), Some(&node));
         self.store_node(node);
         events.push(StateEvent::Node(id));

@@ -31,7 +31,6 @@ pub struct Snapshot {
     pub(crate) removed: OrdMap<NodeId, Timestamp>,
     pub(crate) names: OrdMap<Arc<str>, ServiceId>,
     pub(crate) node_indexes: crate::nodes::NodeIndexes,
-
     pub(crate) by_node: OrdSet<(NodeId, TaskId)>,
     pub(crate) fresh: OrdSet<(ServiceId, TaskId)>,
     pub(crate) pending: OrdSet<(ServiceId, u64, TaskId)>,

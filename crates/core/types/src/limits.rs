@@ -40,7 +40,7 @@ pub const HEARTBEAT_MAX: Millis = Millis::from_secs(300);
 /// A node that is in use sends a heartbeat at least this often, whatever is configured, so that it
 /// can be suspected in time.
 pub const BEAT_PERIOD_MAX: Millis = Millis::from_secs(1);
-/// The same for an idle node, which has no tasks and no traffic to route.
+/// The same for an idle node, whose failure affects no traffic and no volume.
 pub const IDLE_BEAT_PERIOD_MAX: Millis = Millis::from_secs(5);
 /// In a cluster with more nodes than this, a node knows only those peers on the ingress network
 /// that it can exchange traffic with. Otherwise every join would be sent to every node.

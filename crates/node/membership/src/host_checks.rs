@@ -3,15 +3,18 @@
 //!
 //! It runs as long as the daemon, because some of its findings stop or restart the membership.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use types::{ConditionCode, NodeCondition};
 
 use crate::{Membership, address, copies};
 
 const CHECK_PERIOD: Duration = Duration::from_secs(2);
+/// The addresses are checked this often even if no interface has changed, to repeat a failed step.
+const ADDRESS_CHECK_PERIOD: Duration = Duration::from_secs(20);
 const RETRY_PERIOD: Duration = Duration::from_secs(10);
 
 impl Membership {
@@ -19,11 +22,16 @@ impl Membership {
     pub async fn watch_host(self: Arc<Self>) {
         let checks = async {
             let mut known = None;
+            let mut checked = Instant::now();
             loop {
                 clock::next_tick(CHECK_PERIOD).await;
                 let before = std::mem::replace(&mut known, self.interfaces_if_complete());
                 // The address checks are most of what an idle node does.
-                let may_have_moved = known.is_none() || known != before;
+                let may_have_moved =
+                    known.is_none() || known != before || checked.elapsed() > ADDRESS_CHECK_PERIOD;
+                if may_have_moved {
+                    checked = Instant::now();
+                }
                 let mut is_stopped = may_have_moved && self.check_address().await;
                 while is_stopped {
                     sleep(RETRY_PERIOD).await;
@@ -42,13 +50,13 @@ impl Membership {
         tokio::join!(checks, notices);
     }
 
-    /// Returns the host's interfaces, if this node is a member and they have all of its addresses.
-    fn interfaces_if_complete(&self) -> Option<Vec<address::Interface>> {
+    /// Returns this member's addresses and the host's interfaces, if those have all of them.
+    fn interfaces_if_complete(&self) -> Option<([IpAddr; 2], Vec<address::Interface>)> {
         let member = self.status.member_now()?;
         let all = address::interfaces();
         let used = [member.settings.advertise.ip(), self.network().address()?];
         let is_complete = used.iter().all(|used| all.iter().any(|it| it.address == *used));
-        (is_complete && !self.has_condition(ConditionCode::AddressLost)).then_some(all)
+        (is_complete && !self.has_condition(ConditionCode::AddressLost)).then_some((used, all))
     }
 
     async fn check_host(&self, may_have_moved: bool) {

@@ -26,6 +26,8 @@ pub const SIZES: [(usize, usize); 4] =
 const REPLICAS_PER_SERVICE: usize = 1_000;
 /// Long enough for the leader to finish one trial before the next.
 const TRIAL_PAUSE: Duration = Duration::from_millis(40);
+/// How long replacements may take to reach the agents after the last one has reconnected.
+const REPLACEMENT_TIME: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long the parts of a run take that don't depend on its size.
@@ -52,21 +54,26 @@ pub fn measure(
     let started = Instant::now();
     fleet.add_agents(fleet.enrolment()?, agents)?;
     show("join all", "s", started.elapsed().as_secs_f64())?;
-    measure_rest(&fleet, "idle", effort.sample, &mut show)?;
+    measure_steady_state(&fleet, "idle", effort.sample, &mut show)?;
     measure_changes(&mut fleet, effort.trials, &mut show)?;
     start_tasks(&fleet, "first", agents)?;
     measure_failover(&fleet, "a task on each", &mut show)?;
     measure_burst(&fleet, tasks, &mut show)?;
-    measure_rest(&fleet, "with those tasks", effort.sample, &mut show)?;
+    measure_steady_state(&fleet, "with those tasks", effort.sample, &mut show)?;
     measure_failover(&fleet, "those tasks", &mut show)?;
     publish_a_port(&fleet)?;
-    measure_rest(&fleet, "with a published port too", effort.sample, &mut show)
+    measure_steady_state(&fleet, "with a published port too", effort.sample, &mut show)
 }
 
 type Show<'a> = &'a mut dyn FnMut(&str, &'static str, f64) -> Result<()>;
 
 /// Measures the leader while nothing changes.
-fn measure_rest(fleet: &Fleet, state: &str, sample: Duration, show: Show<'_>) -> Result<()> {
+fn measure_steady_state(
+    fleet: &Fleet,
+    state: &str,
+    sample: Duration,
+    show: Show<'_>,
+) -> Result<()> {
     let pid = fleet.leader()?.pid()?;
     std::thread::sleep(sample / 3);
     let before = write_marker(fleet)?;
@@ -113,7 +120,7 @@ fn measure_changes(fleet: &mut Fleet, trials: usize, show: Show<'_>) -> Result<(
     waits.sort_by(f64::total_cmp);
     show("one replica, request to assignment, p50", "ms", median(&waits))?;
     show("one replica, request to assignment, p99", "ms", waits[(trials - 1) * 99 / 100])?;
-    show("one replica, sent to all agents", "messages", (updates(fleet) - before) / trials as f64)?;
+    show("one replica, messages in total", "messages", (updates(fleet) - before) / trials as f64)?;
 
     let joins = trials.div_ceil(10);
     let enrolment = fleet.enrolment()?;
@@ -124,7 +131,7 @@ fn measure_changes(fleet: &mut Fleet, trials: usize, show: Show<'_>) -> Result<(
     }
     let cpu = (exact_cpu_time(pid)? - cpu).as_secs_f64() * 1e3;
     show("one more join, leader's CPU meanwhile", "ms", cpu / joins as f64)?;
-    show("one more join, sent to all agents", "messages", (updates(fleet) - before) / joins as f64)
+    show("one more join, messages in total", "messages", (updates(fleet) - before) / joins as f64)
 }
 
 /// Every node now routes traffic, so all of them send heartbeats more often.
@@ -188,7 +195,7 @@ fn measure_failover(fleet: &Fleet, state: &str, show: Show<'_>) -> Result<()> {
     // A node that was too late would be marked as down by then, and its tasks replaced.
     let grace = types::limits::DOWN_GRACE_DEFAULT.as_duration() + Duration::from_secs(2);
     leader.start()?;
-    std::thread::sleep(grace.saturating_sub(started.elapsed()));
+    std::thread::sleep(grace.saturating_sub(started.elapsed()).max(REPLACEMENT_TIME));
     let replaced = counters.started_tasks.load(Ordering::Relaxed) - tasks;
     show(&format!("leader killed with {state}, replaced"), "tasks", replaced as f64)?;
     let stopped = counters.stopped_tasks.load(Ordering::Relaxed);

@@ -41,6 +41,9 @@ fn a_change_is_sent_only_to_the_simulated_agents_that_it_concerns() {
     };
     cluster::measure((agents, 1_500), effort, &mut keep).unwrap();
     let figure = |name: &str| figures.iter().find(|it| it.name.ends_with(name)).unwrap().ours;
-    assert!(figure("one replica, sent to all agents") <= 5.0, "{figures:#?}");
-    assert!(figure("one more join, sent to all agents") <= 15.0, "{figures:#?}");
+    assert!(figure("one replica, messages in total") <= 5.0, "{figures:#?}");
+    assert!(figure("one more join, messages in total") <= 15.0, "{figures:#?}");
+    for name in ["Raft writes, idle", "a task on each, replaced", "those tasks, replaced"] {
+        assert!(figure(name) < 1.0, "{figures:#?}");
+    }
 }

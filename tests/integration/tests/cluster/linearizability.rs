@@ -74,6 +74,8 @@ fn check_under(lab: &Lab, fault: impl Fn(&Host, usize)) {
         count(WriteOutcome::Acknowledged),
         count(WriteOutcome::Unknown)
     );
+    let reads = history.iter().filter(|it| matches!(it.action, Action::Read(_))).count();
+    assert!(reads >= count(WriteOutcome::Acknowledged).max(1), "only {reads} confirmed reads");
     assert_eq!(check_linearizable(&history), Ok(()));
 }
 

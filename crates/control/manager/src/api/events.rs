@@ -134,7 +134,6 @@ impl ClusterEventLog {
                 state::StateEvent::Node(id) => change.node(id),
                 state::StateEvent::Network(id) => change.network(id),
                 state::StateEvent::SecretOrConfig(id) => change.secret_or_config(id),
-
                 state::StateEvent::Task { task, .. } => change.task(task),
             };
             let Some(mut event) = reported else { continue };

@@ -49,9 +49,9 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let Some(session) = self.sessions.get(&node) else { return Millis::ZERO };
         let is_same_host = session.address == contender.address;
         let silence = if is_same_host { SUSPICION_PERIOD } else { OTHER_ADDRESS_SILENCE };
-        // An idle node owed no heartbeat before it was probed.
-        let excused = session.idle_until.unwrap_or_default().min(contender.since);
-        let silent_since = session.last_received.max(excused);
+        // An idle node wasn't expected to send anything until it was probed.
+        let expected_from = session.idle_until.unwrap_or_default().min(contender.since);
+        let silent_since = session.last_received.max(expected_from);
         Millis((silent_since.0 + silence.0).min(contender.since.0 + PROBE_TIMEOUT.0))
     }
 

@@ -25,6 +25,11 @@ impl FlushTimer {
     pub(super) fn due_at(&self) -> Option<Millis> {
         self.is_requested.then_some(self.not_before)
     }
+
+    /// Shortens the pause, so that it ends at `latest` or earlier.
+    pub(super) fn hurry(&mut self, latest: Millis) {
+        self.not_before = self.not_before.min(latest);
+    }
 }
 
 impl<S: Store, C: Clock> Dispatcher<S, C> {
@@ -41,7 +46,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             return;
         }
         self.store_reports(change_sets).await;
-        // Reports that didn't fit into the proposal cost nothing less if they wait.
+        // Don't pause while reports are still queued.
         let reached = if self.batch.has_reports() { 0 } else { reached as u64 };
         let pause = Millis(reached / NODES_PER_PAUSE_MS).min(FLUSH_PAUSE_MAX);
         let pause = pause.max(self.timing.coalesce_period);

@@ -19,6 +19,9 @@ use super::suspicion::SuspicionTracker;
 
 type Sessions = BTreeMap<NodeId, Session>;
 
+/// How long a busy leader may hold back the news that a node is silent.
+const SUSPICION_DELAY_MAX: Millis = Millis(100);
+
 /// The network map, and the stops that wait for nodes to apply it.
 #[derive(Default)]
 pub(super) struct NetworkSync {
@@ -171,6 +174,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     /// Nodes that have been silent for too long are suspected.
     pub(super) fn suspect_silent_nodes(&mut self, now: Millis) {
         if self.silence.expire(now) {
+            self.flush.hurry(Millis(now.0 + SUSPICION_DELAY_MAX.0));
             self.update_suspects();
         }
     }

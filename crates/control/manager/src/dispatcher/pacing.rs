@@ -3,8 +3,8 @@
 //! A node that is in use must be suspected within seconds of a failure, so it sends one every
 //! second. Nothing depends on an idle node, which may wait longer until it is needed again.
 //!
-//! That many heartbeats would keep the leader of thousands of nodes busy. In a large cluster, nodes
-//! therefore send half as many, and tasks only count as use if they have a network.
+//! A heartbeat per second from thousands of nodes would keep the leader busy. In a large cluster,
+//! nodes therefore send half as many, and tasks only count as use if they have a network.
 
 use base::Millis;
 use interfaces::Clock;

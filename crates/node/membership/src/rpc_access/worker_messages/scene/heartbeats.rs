@@ -15,7 +15,7 @@ async fn next_heartbeat_ms(node: &mut TestNode, beat: v1::Heartbeat) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_rests_only_until_it_is_given_a_task() {
+async fn a_node_is_idle_only_until_it_is_given_a_task() {
     let manager = TestManager::start_with(None).await;
     let mut node = TestNode::connect(&manager, WORKER, "worker").await;
     let healthy = || v1::Heartbeat { clock_ahead_ms: Some(0), ..v1::Heartbeat::default() };
