@@ -1,8 +1,8 @@
 """Drives the emulated machine of `power`, and checks what is left after each power cut.
 
-The guest is the only manager, runs tasks, and is the standby of a volume. The volume's primary is a
-second daemon outside the guest. Killing the emulator loses every page that the guest has not written
-to its disk. This process keeps the list of what the guest has acknowledged.
+The guest is the only manager, runs tasks, and is the standby of a volume. The volume's primary
+is a second daemon outside the guest. Killing the emulator loses every page that the guest has not
+written to its disk. This process keeps the list of what the guest has acknowledged.
 """
 
 import base64
@@ -24,10 +24,18 @@ import image  # noqa: E402
 
 WORK, KERNEL, CUTS, SEED = Path(sys.argv[1]), sys.argv[2], int(sys.argv[3]), int(sys.argv[4])
 GUEST, PRIMARY = WORK / "guest.sock", WORK / "primary/run/shoal.sock"
-KERNEL_ARGUMENTS = "console=ttyS0 quiet panic=-1" + (" skip_syncs" if os.environ.get("SKIP_SYNCS") else "")
-# The writer appends each number to `a` and then to `b`. A task that finds the files only prints them.
-LEDGER = """cd /data; if [ -e a ]; then echo "ledger $(cat a | xargs) / $(cat b | xargs) end"; exec sleep 9999; fi
-n=0; while :; do n=$((n+1)); echo $n >>a; head -c 30000 /dev/urandom >f$((n%40)); echo $n >>b; sleep 0.05; done"""
+KERNEL_ARGUMENTS = "console=ttyS0 quiet panic=-1" + (
+    " skip_syncs" if os.environ.get("SKIP_SYNCS") else ""
+)
+# The writer appends each number to `a`, then to `b`. A task that finds the files only prints them.
+LEDGER = """
+cd /data
+if [ -e a ]; then echo "ledger $(cat a | xargs) / $(cat b | xargs) end"; exec sleep 9999; fi
+n=0
+while :; do
+    n=$((n+1)); echo $n >>a; head -c 30000 /dev/urandom >f$((n%40)); echo $n >>b; sleep 0.05
+done
+"""
 # How much earlier than reported a sync may have begun, because the guest's clock is emulated.
 CLOCK_SLACK_SECONDS = 0.5
 
@@ -75,11 +83,29 @@ def boot():
     # `run` says why the machine is emulated by one thread.
     with open(WORK / "guest.log", "ab") as log:
         machine = subprocess.Popen(
-            ["qemu-system-x86_64", "-accel", "tcg,thread=single", "-m", "1536", "-nographic", "-no-reboot",
-             "-nic", "tap,ifname=tap0,script=no,downscript=no,model=virtio-net-pci",
-             "-drive", f"file={WORK}/disk,format=raw,if=virtio",
-             "-kernel", KERNEL, "-initrd", WORK / "initramfs.cpio", "-append", KERNEL_ARGUMENTS],
-            stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            [
+                "qemu-system-x86_64",
+                "-accel",
+                "tcg,thread=single",
+                "-m",
+                "1536",
+                "-nographic",
+                "-no-reboot",
+                "-nic",
+                "tap,ifname=tap0,script=no,downscript=no,model=virtio-net-pci",
+                "-drive",
+                f"file={WORK}/disk,format=raw,if=virtio",
+                "-kernel",
+                KERNEL,
+                "-initrd",
+                WORK / "initramfs.cpio",
+                "-append",
+                KERNEL_ARGUMENTS,
+            ],
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+        )
     until("the guest's daemon", lambda: shoal("version"))
     return machine
 
@@ -87,15 +113,34 @@ def boot():
 def start_primary():
     with open(WORK / "primary.log", "ab") as log:
         daemon = subprocess.Popen(
-            [WORK / "shoal", "daemon", "--hostname", "primary",
-             "--data-dir", WORK / "primary/data", "--run-dir", WORK / "primary/run"],
-            stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            [
+                WORK / "shoal",
+                "daemon",
+                "--hostname",
+                "primary",
+                "--data-dir",
+                WORK / "primary/data",
+                "--run-dir",
+                WORK / "primary/run",
+            ],
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+        )
     until("the primary's daemon", lambda: shoal("version", daemon=PRIMARY))
     return daemon
 
 
 def running_on(service):
-    rows = shoal("service", "ps", "--filter", "desired-state=running", "--format", "{{.Node}} {{.CurrentState}}", service)
+    rows = shoal(
+        "service",
+        "ps",
+        "--filter",
+        "desired-state=running",
+        "--format",
+        "{{.Node}} {{.CurrentState}}",
+        service,
+    )
     return [row.split()[0] for row in rows.splitlines() if row.split()[1:2] == ["Running"]]
 
 
@@ -114,7 +159,10 @@ class Objects:
             self.removed.add(name)
         else:
             self.count += 1
-            name, content = f"object-{self.count}", self.random.randbytes(self.random.randrange(1, self.size))
+            name, content = (
+                f"object-{self.count}",
+                self.random.randbytes(self.random.randrange(1, self.size)),
+            )
             self.create(name, content)
             self.present[name] = hashlib.sha256(content).hexdigest()
         self.acknowledged += 1
@@ -145,7 +193,9 @@ class Configs(Objects):
         return set(shoal("config", "ls", "--format", "{{.Name}}").split())
 
     def digest(self, name):
-        return hashlib.sha256(base64.b64decode(json.loads(shoal("config", "inspect", name))[0]["Spec"]["Data"])).hexdigest()
+        return hashlib.sha256(
+            base64.b64decode(json.loads(shoal("config", "inspect", name))[0]["Spec"]["Data"])
+        ).hexdigest()
 
 
 class Images(Objects):
@@ -160,10 +210,16 @@ class Images(Objects):
         shoal("image", "rm", name)
 
     def names(self):
-        return {name for name in shoal("image", "ls", "--format", "{{.Repository}}").split() if name.startswith("object-")}
+        return {
+            name
+            for name in shoal("image", "ls", "--format", "{{.Repository}}").split()
+            if name.startswith("object-")
+        }
 
     def digest(self, name):
-        return shoal("run", "--rm", "--network", "none", "--pull", "never", name, "sha256sum", "/payload").split()[0]
+        return shoal(
+            "run", "--rm", "--network", "none", "--pull", "never", name, "sha256sum", "/payload"
+        ).split()[0]
 
 
 class Tasks:
@@ -181,15 +237,22 @@ class Tasks:
         self.acknowledged += 1
 
     def verify(self):
-        replicas = int(shoal("service", "inspect", "--format", "{{.Spec.Mode.Replicated.Replicas}}", "churn"))
-        check(replicas in self.possible, f"churn has {replicas} replicas instead of {self.possible}")
+        replicas = int(
+            shoal("service", "inspect", "--format", "{{.Spec.Mode.Replicated.Replicas}}", "churn")
+        )
+        check(
+            replicas in self.possible, f"churn has {replicas} replicas instead of {self.possible}"
+        )
         self.possible = {replicas}
         containers = lambda: shoal("ps", "-q", "--filter", "name=churn").split()  # noqa: E731
-        until(f"{replicas} running tasks", lambda: len(running_on("churn")) == len(containers()) == replicas)
+        until(
+            f"{replicas} running tasks",
+            lambda: len(running_on("churn")) == len(containers()) == replicas,
+        )
 
 
 class Standby:
-    """Follows how much of the ledger the cluster reports as copied, and promotes the copy after the cut."""
+    """Tracks how much of the ledger is reported as copied, and promotes the copy after the cut."""
 
     def __init__(self):
         self.acknowledged, self.count = 0, 0
@@ -198,9 +261,24 @@ class Standby:
         self.count += 1
         self.name, self.lengths, self.copied = f"ledger-{self.count}", [], 0
         shoal("node", "update", "--availability", "pause", "guest")
-        mount = f"src={self.name},dst=/data,volume-label=shoal.copies=1,volume-label=shoal.max-loss=3s"
-        shoal("service", "create", "-d", "--name", self.name, "--stop-grace-period", "0s", "--mount", mount,
-              "busybox", "sh", "-c", LEDGER)
+        mount = (
+            f"src={self.name},dst=/data,volume-label=shoal.copies=1,volume-label=shoal.max-loss=3s"
+        )
+        shoal(
+            "service",
+            "create",
+            "-d",
+            "--name",
+            self.name,
+            "--stop-grace-period",
+            "0s",
+            "--mount",
+            mount,
+            "busybox",
+            "sh",
+            "-c",
+            LEDGER,
+        )
         until("the ledger's task", lambda: running_on(self.name) == ["primary"])
         shoal("node", "update", "--availability", "active", "guest")
         until("the first sync", lambda: self.write() or self.copied)
@@ -208,10 +286,14 @@ class Standby:
     def write(self):
         time.sleep(0.2)
         ledger = WORK / "primary/data/volumes" / self.name / "_data/b"
-        self.lengths.append((time.monotonic(), len(ledger.read_bytes().split()) if ledger.exists() else 0))
+        self.lengths.append(
+            (time.monotonic(), len(ledger.read_bytes().split()) if ledger.exists() else 0)
+        )
         asked = time.monotonic()
         volumes = get("/shoal/volumes")
-        age = next((volume.get("CopyAgeMs") for volume in volumes if volume["Name"] == self.name), None)
+        age = next(
+            (volume.get("CopyAgeMs") for volume in volumes if volume["Name"] == self.name), None
+        )
         if age is not None:
             synced = asked - age / 1000 - CLOCK_SLACK_SECONDS
             copied = max((length for at, length in self.lengths if at <= synced), default=0)
@@ -219,14 +301,25 @@ class Standby:
             self.copied = max(copied, self.copied)
 
     def verify(self):
-        until("the promotion", lambda: running_on(self.name) == ["guest"]
-              or shoal("volume", "start", "--accept-loss", self.name) and False)
+        until(
+            "the promotion",
+            lambda: (
+                running_on(self.name) == ["guest"]
+                or shoal("volume", "start", "--accept-loss", self.name)
+                and False
+            ),
+        )
         container = shoal("ps", "-q", "--filter", f"name={self.name}.")
-        words = until("the ledger", lambda: (text := shoal("logs", container)).endswith("end") and text).split()
-        a, b = words[1:words.index("/")], words[words.index("/") + 1:-1]
+        words = until(
+            "the ledger", lambda: (text := shoal("logs", container)).endswith("end") and text
+        ).split()
+        a, b = words[1 : words.index("/")], words[words.index("/") + 1 : -1]
         check(a == [str(n + 1) for n in range(len(a))], f"the ledger is damaged: {a}")
         check(b in (a, a[:-1]), f"the copy is not from one moment: {len(a)} and {len(b)} entries")
-        check(len(b) >= self.copied, f"the copy has {len(b)} entries, but {self.copied} were reported as copied")
+        check(
+            len(b) >= self.copied,
+            f"the copy has {len(b)} entries, but {self.copied} were reported as copied",
+        )
         shoal("service", "rm", self.name)
 
 
@@ -269,7 +362,9 @@ def socket_to_guest():
     """Leaving closes all connections, which would otherwise wait for a machine that is off."""
     relay = subprocess.Popen(
         ["socat", f"UNIX-LISTEN:{GUEST},fork,unlink-early", "TCP:192.0.2.1:2375,connect-timeout=1"],
-        stderr=subprocess.DEVNULL, start_new_session=True)
+        stderr=subprocess.DEVNULL,
+        start_new_session=True,
+    )
     try:
         until("the relay", GUEST.exists)
         yield
@@ -282,17 +377,47 @@ def socket_to_guest():
 def form_cluster():
     shoal("swarm", "init", "--advertise-addr", "192.0.2.1", "--snapshot-interval", "100")
     token = shoal("swarm", "join-token", "-q", "worker")
-    shoal("swarm", "join", "--token", token, "--advertise-addr", "192.0.2.2", "192.0.2.1:2377", daemon=PRIMARY)
+    shoal(
+        "swarm",
+        "join",
+        "--token",
+        token,
+        "--advertise-addr",
+        "192.0.2.2",
+        "192.0.2.1:2377",
+        daemon=PRIMARY,
+    )
     image.save(WORK / "image.tar", "busybox:latest")
     for daemon in (GUEST, PRIMARY):
         shoal("image", "load", "-q", "-i", WORK / "image.tar", daemon=daemon)
-    shoal("service", "create", "-d", "--name", "churn", "--replicas", 0, "--constraint", "node.hostname==guest",
-          "--stop-grace-period", "0s", "--restart-delay", "1s", "busybox", "sleep", 9999)
+    shoal(
+        "service",
+        "create",
+        "-d",
+        "--name",
+        "churn",
+        "--replicas",
+        0,
+        "--constraint",
+        "node.hostname==guest",
+        "--stop-grace-period",
+        "0s",
+        "--restart-delay",
+        "1s",
+        "busybox",
+        "sleep",
+        9999,
+    )
 
 
 def main():
     print(f"power: {CUTS} cuts with seed {SEED}; the logs are in {WORK}", flush=True)
-    for command in ("link set lo up", "tuntap add tap0 mode tap", "addr add 192.0.2.2/24 dev tap0", "link set tap0 up"):
+    for command in (
+        "link set lo up",
+        "tuntap add tap0 mode tap",
+        "addr add 192.0.2.2/24 dev tap0",
+        "link set tap0 up",
+    ):
         subprocess.run(["ip", *command.split()], check=True)
     moments, standby = random.Random(SEED), Standby()
     writers = [Configs(), Images(), Tasks(), standby]
@@ -302,7 +427,10 @@ def main():
         form_cluster()
     for cut in range(1, CUTS + 1):
         with socket_to_guest():
-            until("both nodes", lambda: shoal("node", "ls", "--format", "{{.Status}}").split() == ["Ready"] * 2)
+            until(
+                "both nodes",
+                lambda: shoal("node", "ls", "--format", "{{.Status}}").split() == ["Ready"] * 2,
+            )
             standby.prepare()
         if cut % 4:
             write_until_the_cut(writers, machine, moments.uniform(3, 10))
@@ -316,9 +444,13 @@ def main():
             until("the manager", lambda: shoal("node", "ls"))
             for writer in writers:
                 writer.verify()
-        check(b"damaged" not in (WORK / "guest.log").read_bytes(), "the daemon found a damaged file")
+        check(
+            b"damaged" not in (WORK / "guest.log").read_bytes(), "the daemon found a damaged file"
+        )
         primary = start_primary()
-        counts = ", ".join(f"{type(writer).__name__.lower()} {writer.acknowledged}" for writer in writers)
+        counts = ", ".join(
+            f"{type(writer).__name__.lower()} {writer.acknowledged}" for writer in writers
+        )
         print(f"power: cut {cut} lost nothing; writes acknowledged so far: {counts}", flush=True)
 
 
