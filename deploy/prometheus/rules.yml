@@ -102,6 +102,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.object }} expires soon"
+      - alert: ShoalCertificateFailed
+        expr: max by (job, object) (shoal_problem{kind="certificate-failed"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "A certificate of {{ $labels.object }} cannot be issued or renewed"
+      - alert: ShoalTagCheckFailed
+        expr: max by (job, object) (shoal_problem{kind="tag-check-failed"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The image tag of {{ $labels.object }} cannot be checked"
       - alert: ShoalAlertUndelivered
         expr: max by (job, object) (shoal_problem{kind="alert-undelivered"}) > 0
         for: 30s

@@ -47,7 +47,7 @@ impl UserCache {
     }
 }
 
-/// For now, every authenticated caller is an administrator.
+/// Every caller without a token is an administrator.
 pub(crate) fn administrator(name: String, groups: Vec<String>, via: CallerTransport) -> Caller {
     Caller { name, groups, via, role: AccessRole::ADMIN }
 }

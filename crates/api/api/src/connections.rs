@@ -77,6 +77,24 @@ impl ApiServer {
         accept_loop(accept, speak).await;
     }
 
+    /// Serves the requests that the HTTP proxy forwards, until the future is dropped.
+    pub async fn serve_tokens(self, listener: UnixListener) {
+        let accept = |cx: &mut TaskContext<'_>| listener.poll_accept(cx);
+        let speak = |(stream, _), place| {
+            let server = self.clone();
+            let response = move |request| crate::token_auth::handle(server.clone(), request);
+            let span = tracing::info_span!("connection", via = CallerTransport::Token.name());
+            let speaking = async move {
+                let stream = PermittedStream { stream, _place: place };
+                if let Err(error) = docker_api::serve(stream, response).await {
+                    tracing::debug!(%error, "API connection closed");
+                }
+            };
+            speaking.instrument(span)
+        };
+        accept_loop(accept, speak).await;
+    }
+
     async fn serve_connection<S>(self, caller: Arc<Caller>, stream: S)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,

@@ -68,7 +68,9 @@ pub(crate) async fn handle_locally(
     }
     let none = || Fault::new(ErrorCode::NotFound, "page not found");
     let handler = found.route.leader.as_ref().ok_or_else(none)?;
-    let mut response = handler(cluster_request, found.request(request)).await?;
+    let request = found.request(request);
+    crate::token_access::check_objects(&cluster_request, found.route, &request)?;
+    let mut response = handler(cluster_request, request).await?;
     if !freshness.leader_known || freshness.behind.0 > 0 {
         let leader = if older.is_some() { "older" } else { "none" };
         response.headers_mut().insert("shoal-leader", HeaderValue::from_static(leader));

@@ -12,8 +12,12 @@ mod router;
 mod routes;
 mod server;
 mod socket;
+mod token_access;
+mod token_auth;
 mod websocket;
 
 pub use connections::TlsPort;
 pub use server::ApiServer;
-pub use socket::{InheritedSocket, bind, report_ready_to_systemd, store_with_systemd};
+pub use socket::{
+    InheritedSocket, bind, bind_for_proxy, report_ready_to_systemd, store_with_systemd,
+};

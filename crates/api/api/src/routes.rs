@@ -26,7 +26,7 @@ pub(crate) use node::{fault, run_to_completion};
 
 /// The first matching route wins.
 pub(crate) fn table() -> RouteTable {
-    let table = operations_routes(recovery_routes(RouteTable::default()));
+    let table = operations_routes(recovery_routes(web_routes(RouteTable::default())));
     container_routes(cluster_routes(node_routes(plugin_routes(table))))
 }
 
@@ -145,6 +145,18 @@ fn plugin_routes(table: RouteTable) -> RouteTable {
         .on(POST, "/shoal/plugins/create", Write, Admin, cluster::plugins::create)
         .on(POST, "/shoal/plugins/{}/update", Write, Admin, cluster::plugins::update)
         .on(DELETE, "/shoal/plugins/{}", Write, Admin, cluster::plugins::remove)
+}
+
+fn web_routes(table: RouteTable) -> RouteTable {
+    table
+        .on(GET, "/shoal/web", Read, View, cluster::web::list)
+        .on(GET, "/shoal/web/ca", Leader, View, cluster::web::ca)
+        .on(GET, "/shoal/web/stats", Leader, View, cluster::web::stats)
+        .on(GET, "/shoal/node/web", Node, View, cluster::web::node_stats)
+        .on(POST, "/shoal/web/{}/renew", Write, Admin, cluster::web::renew)
+        .on(GET, "/shoal/tokens", Read, Admin, cluster::tokens::list)
+        .on(POST, "/shoal/tokens/create", Write, Admin, cluster::tokens::create)
+        .on(DELETE, "/shoal/tokens/{}", Write, Admin, cluster::tokens::remove)
 }
 
 fn operations_routes(table: RouteTable) -> RouteTable {

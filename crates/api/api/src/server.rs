@@ -6,7 +6,6 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
-use access::AccessTarget;
 use base::IdGenerator;
 use bytes::Bytes;
 use docker_api::{
@@ -24,7 +23,7 @@ use types::{Caller, ErrorCode, Fault, NodeId, Permission};
 use crate::router::{RouteMatch, RouteScope, RouteTable};
 use crate::routes::node::builds::Builds;
 use crate::routes::{exec, explain_local_network, table};
-use crate::{caller, forward, legacy_grpc};
+use crate::{caller, forward, legacy_grpc, token_access};
 
 /// Header of an answer to another node: the object of the request, for that node's log.
 const OBJECT: HeaderName = HeaderName::from_static("shoal-object");
@@ -180,8 +179,12 @@ impl ApiServer {
         request: Request<Body>,
     ) -> ApiResult {
         let Some(found) = found else { return self.no_route(path, request.method()).await };
-        access::authorize(caller, found.route.permission, object_of(&found))?;
+        token_access::check_route(caller, found.route)?;
         let cluster = match found.route.scope {
+            // Only the managers know which stack a network or a container belongs to.
+            RouteScope::Both | RouteScope::Container if !caller.is_admin() => {
+                Some(self.cluster().await?)
+            }
             RouteScope::Here | RouteScope::Node | RouteScope::Both => None,
             RouteScope::Container => self.cluster_for_container(path, &found.parameter).await,
             RouteScope::Read | RouteScope::Leader | RouteScope::Write => {
@@ -217,7 +220,7 @@ impl ApiServer {
         request: Request<Body>,
     ) -> ApiResult {
         let found = found.filter(|found| found.route.leader.is_some()).ok_or_else(not_found)?;
-        access::authorize(caller, found.route.permission, object_of(&found))?;
+        token_access::check_route(caller, found.route)?;
         let cluster = self.cluster().await?;
         if !cluster.is_leader() {
             return Err(cluster.leader().redirection().await);
@@ -390,13 +393,6 @@ impl ObjectName {
 pub(crate) fn set_object_name(request: &ApiRequest, object: &str) {
     if let Some(name) = request.extensions().get::<ObjectName>() {
         name.set(object);
-    }
-}
-
-fn object_of<'a>(found: &'a RouteMatch<'_>) -> AccessTarget<'a> {
-    match found.parameter.as_str() {
-        "" => AccessTarget::None,
-        name => AccessTarget::One { name, stack: None },
     }
 }
 

@@ -77,6 +77,22 @@ pub fn bind(path: &Path, kept: InheritedSocket) -> Result<UnixListener> {
     Ok(listener)
 }
 
+/// Binds the socket to which the HTTP proxy forwards requests for the API's host name.
+///
+/// The proxy has no privileges, so the socket is open to all users. Only the proxy and root can
+/// enter its directory, and every request needs a token.
+///
+/// # Errors
+/// Fails if the socket can't be created.
+#[expect(clippy::disallowed_methods, reason = "no container can write here")]
+pub fn bind_for_proxy(run_dir: &Path) -> Result<UnixListener> {
+    let path = node_network::web_api_socket(run_dir).context("--run-dir")?;
+    let listener = bind(&path, InheritedSocket::default())?;
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o666))
+        .context("cannot set the socket's mode")?;
+    Ok(listener)
+}
+
 /// Stores the socket with systemd, which passes it to the next daemon and closes it when the
 /// service stops. Returns `false` without systemd.
 pub fn store_with_systemd(listener: &UnixListener) -> bool {

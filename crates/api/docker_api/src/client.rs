@@ -16,7 +16,11 @@ use crate::response::Body;
 
 /// One connection that handles requests one at a time.
 #[derive(Debug)]
-pub struct HttpConnection(SendRequest<Body>);
+pub struct HttpConnection {
+    sender: SendRequest<Body>,
+    /// These are added to every request.
+    headers: http::HeaderMap,
+}
 
 /// A request that got no response.
 #[derive(Debug)]
@@ -53,25 +57,31 @@ impl HttpConnection {
                     tracing::debug!(%error, "API client connection closed");
                 }
             });
-            Ok(Self(sender))
+            Ok(Self { sender, headers: http::HeaderMap::new() })
         })
+    }
+
+    /// Sets these headers on every request.
+    #[must_use]
+    pub fn with_headers(self, headers: http::HeaderMap) -> Self {
+        Self { headers, ..self }
     }
 
     /// `true` if another request may be sent now.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.0.is_ready()
+        self.sender.is_ready()
     }
 
     /// `true` if the connection is closed, so that no request will ever be answered again.
     #[must_use]
     pub fn is_closed(&self) -> bool {
-        self.0.is_closed()
+        self.sender.is_closed()
     }
 
     /// Waits until another request can be sent. Returns `false` if the connection is closed.
     pub async fn ready(&mut self) -> bool {
-        self.0.ready().await.is_ok()
+        self.sender.ready().await.is_ok()
     }
 
     /// Sends a request that upgrades the connection, and returns the content type and the raw
@@ -84,11 +94,12 @@ impl HttpConnection {
         mut request: Request<Body>,
     ) -> Result<Result<(String, HijackedStream), Response<Body>>, SendError> {
         let headers = request.headers_mut();
+        headers.extend(self.headers.clone());
         headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
         headers.insert(header::UPGRADE, HeaderValue::from_static("tcp"));
         headers.entry(header::HOST).or_insert(HeaderValue::from_static("shoal"));
         let unsent = |error| SendError { request: None, error };
-        let mut response = self.0.send_request(request).await.map_err(unsent)?;
+        let mut response = self.sender.send_request(request).await.map_err(unsent)?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return Ok(Err(response.map(|body| body.map_err(Into::into).boxed_unsync())));
         }
@@ -106,8 +117,9 @@ impl HttpConnection {
     pub async fn send(&mut self, mut request: Request<Body>) -> Result<Response<Body>, SendError> {
         let requested = hyper::upgrade::on(&mut request);
         *request.version_mut() = Version::HTTP_11;
+        request.headers_mut().extend(self.headers.clone());
         request.headers_mut().entry(header::HOST).or_insert(HeaderValue::from_static("shoal"));
-        let responded = self.0.try_send_request(request).await;
+        let responded = self.sender.try_send_request(request).await;
         let mut response = responded.map_err(|mut error| SendError {
             request: error.take_message().map(Box::new),
             error: error.into_error(),

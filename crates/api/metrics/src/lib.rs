@@ -9,6 +9,6 @@ mod text;
 pub use server::{MetricsServer, Unavailable};
 pub use snapshot::{
     BuildMetrics, EncryptionMetrics, Latency, ManagerMetrics, MemberMetrics, MetricsSnapshot,
-    PeerMetrics, TunnelMetrics, VolumeMetrics,
+    NameMetrics, PeerMetrics, TunnelMetrics, VolumeMetrics,
 };
 pub use text::{MetricsFormat, render};

@@ -15,6 +15,16 @@ pub struct MetricsSnapshot {
     pub manager: Option<ManagerMetrics>,
     /// `None`: it could not be asked in time.
     pub encryption: Option<EncryptionMetrics>,
+    pub names: Vec<NameMetrics>,
+}
+
+/// The requests that this node's proxy has answered for one host name.
+#[derive(Clone, Debug, Default)]
+pub struct NameMetrics {
+    pub name: String,
+    /// The number of responses with a status of 1xx, 2xx, 3xx, 4xx and 5xx.
+    pub responses: [u64; 5],
+    pub latency: Latency,
 }
 
 /// The version of the binary.

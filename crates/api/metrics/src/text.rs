@@ -14,8 +14,8 @@ use prometheus_client::registry::{Registry, Unit};
 use types::{NodeState, TaskState};
 
 use crate::snapshot::{
-    BuildMetrics, EncryptionMetrics, ManagerMetrics, MemberMetrics, MetricsSnapshot, PeerMetrics,
-    TunnelMetrics, VolumeMetrics,
+    BuildMetrics, EncryptionMetrics, ManagerMetrics, MemberMetrics, MetricsSnapshot, NameMetrics,
+    PeerMetrics, TunnelMetrics, VolumeMetrics,
 };
 
 /// The exposition format.
@@ -80,7 +80,7 @@ impl Collector for FactsCollector {
             out.tunnels(&encryption.tunnels)?;
             out.peers(&encryption.tunnels)?;
         }
-        Ok(())
+        out.names(&facts.names)
     }
 }
 
@@ -243,6 +243,41 @@ impl Writer<'_> {
         let labels: Labels =
             vec![("version", build.version.to_owned()), ("commit", build.commit.to_owned())];
         self.0.encode_descriptor("shoal_build", help, None, MetricType::Info)?.encode_info(&labels)
+    }
+
+    fn names(&mut self, names: &[NameMetrics]) -> fmt::Result {
+        if names.is_empty() {
+            return Ok(());
+        }
+        let responses = names.iter().flat_map(|item| {
+            (1..).zip(item.responses).map(|(class, count): (u8, u64)| {
+                (vec![("name", item.name.clone()), ("status", format!("{class}xx"))], count)
+            })
+        });
+        let help = "HTTP requests by host name and class of status";
+        self.family(
+            "shoal_http_requests",
+            help,
+            None,
+            MetricType::Counter,
+            responses,
+            ConstCounter::new,
+        )?;
+        let help = "Time from an HTTP request to the headers of its response";
+        let kind = MetricType::Histogram;
+        let mut family = self.0.encode_descriptor(
+            "shoal_http_request_duration",
+            help,
+            Some(&Unit::Seconds),
+            kind,
+        )?;
+        for NameMetrics { name, latency, .. } in names {
+            let count = latency.buckets.iter().map(|(_, count)| count).sum();
+            let labels = [("name", name.as_str())];
+            let mut metric = family.encode_family(&labels)?;
+            metric.encode_histogram::<NoLabelSet>(latency.sum, count, &latency.buckets, None)?;
+        }
+        Ok(())
     }
 
     fn encryption(&mut self, facts: &EncryptionMetrics) -> fmt::Result {

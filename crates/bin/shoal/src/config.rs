@@ -73,6 +73,12 @@ struct ConfigFile {
     docker_socket: Option<bool>,
     /// The subnet that connects the host to the routing mesh.
     mesh_subnet: Option<Ipv4Net>,
+    /// `false` if this node should never serve host names on ports 80 and 443.
+    web: Option<bool>,
+    /// Load balancers in front of this node, whose `X-Forwarded-*` headers are kept.
+    trusted_proxies: Option<Vec<ipnet::IpNet>>,
+    /// The program that publishes DNS challenges for certificates.
+    acme_dns_hook: Option<PathBuf>,
     // The remaining settings mean the same as in Docker's `daemon.json`.
     bip: Option<Ipv4Net>,
     fixed_cidr: Option<Ipv4Net>,
@@ -122,6 +128,8 @@ pub(crate) struct DaemonConfig {
     /// Where clients are served over TLS.
     pub api: Option<(SocketAddr, pki::ClientTlsFiles)>,
     pub docker_socket: bool,
+    pub web: node_network::WebOptions,
+    pub acme_dns_hook: Option<PathBuf>,
     pub networks: NetworkDefaults,
     pub containers: ContainerDefaults,
 }
@@ -173,6 +181,11 @@ impl DaemonConfig {
         let is_usual = run_dir.as_deref().is_none_or(|dir| dir == Path::new(RUN_DIR_DEFAULT));
         Ok(Self {
             docker_socket: file.docker_socket.unwrap_or(is_usual),
+            web: node_network::WebOptions {
+                is_disabled: file.web == Some(false),
+                trusted_proxies: file.trusted_proxies.unwrap_or_default(),
+            },
+            acme_dns_hook: file.acme_dns_hook,
             networks,
             containers,
             data_dir: absolute(data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into()))?,

@@ -79,6 +79,7 @@ async fn run(mut config: DaemonConfig, kept: api::InheritedSocket) -> Result<()>
     let port = api::TlsPort::bind(config.api.as_ref()).await?;
     let socket_path = config.run_dir.join(runtime::API_SOCKET);
     let listener = api::bind(&socket_path, kept)?;
+    let proxied = api::bind_for_proxy(&config.run_dir)?;
     let is_kept = api::store_with_systemd(&listener);
     let link = config.docker_socket.then(|| DockerSocketLink::create(&socket_path)).flatten();
     let remote_exec = config.remote_exec;
@@ -92,6 +93,7 @@ async fn run(mut config: DaemonConfig, kept: api::InheritedSocket) -> Result<()>
     let measuring =
         metrics.map(|server| tokio::spawn(crate::metrics::serve(Arc::clone(&node), server)));
     let serving = tokio::spawn(server.clone().serve(listener));
+    let serving_tokens = tokio::spawn(server.clone().serve_tokens(proxied));
     let serving_port = port.map(|port| tokio::spawn(server.serve_port(port)));
     // The socket answers while the membership starts: it may have to wait for other managers.
     let resuming = tokio::spawn({
@@ -104,6 +106,7 @@ async fn run(mut config: DaemonConfig, kept: api::InheritedSocket) -> Result<()>
     measuring.inspect(|task| task.abort());
     tasks.stop(&node).await;
     serving.abort();
+    serving_tokens.abort();
     if let Some(serving) = serving_port {
         serving.abort();
     }
@@ -146,6 +149,7 @@ fn network_options(
         encryption: config.encryption,
         build: format!("{}-{}", BUILD.version, BUILD.commit),
         defaults: config.networks.clone(),
+        web: config.web.clone(),
         plugins,
     }
 }
@@ -160,6 +164,7 @@ fn node_options(config: DaemonConfig, instance: &Instance) -> node::NodeOptions 
         raft_timing: config.raft_timing,
         disk: config.disk,
         metrics_addr: config.metrics_addr,
+        acme_dns_hook: config.acme_dns_hook,
         commit: BUILD.commit,
     }
 }

@@ -1,7 +1,7 @@
-//! The entry point. One binary is the daemon, the CLI, the container shim and netd.
+//! The entry point. One binary is the daemon, the CLI, the container shim, netd and webd.
 //!
-//! The shim and netd must branch off before any thread exists. Without the `daemon` feature, only
-//! the CLI is built.
+//! The last three must branch off before any thread exists. Without the `daemon` feature, only the
+//! CLI is built.
 
 #[cfg(feature = "daemon")]
 mod config;
@@ -43,6 +43,7 @@ fn main() -> ExitCode {
     {
         shim::run_if_shim();
         netd::run_if_netd();
+        webd::run_if_webd();
         plugin_client::detached::run_if_child();
     }
     match cli::parse(BUILD) {

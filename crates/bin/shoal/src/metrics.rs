@@ -61,7 +61,15 @@ async fn collect(node: &Node) -> Result<MetricsSnapshot, Unavailable> {
         | MembershipStatus::Locked => None,
     };
     let build = BuildMetrics { version: crate::BUILD.version, commit: crate::BUILD.commit };
-    Ok(MetricsSnapshot { build, member, manager, encryption: encryption(node).await })
+    let names = node.network.web().stats().await.into_iter().map(name_metrics).collect();
+    Ok(MetricsSnapshot { build, member, manager, encryption: encryption(node).await, names })
+}
+
+fn name_metrics(stats: node_network::NameStats) -> metrics::NameMetrics {
+    let bounds = node_network::LATENCY_BOUNDS_MS.map(|millis| millis as f64 / 1_000.0);
+    let buckets = bounds.into_iter().chain([f64::MAX]).zip(stats.latency).collect();
+    let latency = Latency { buckets, sum: stats.latency_sum_us as f64 / 1e6 };
+    metrics::NameMetrics { name: stats.name, responses: stats.responses, latency }
 }
 
 /// `None`: the data path is busy, and nothing is known of it just now.

@@ -101,6 +101,8 @@ const EXAMPLES: &[(&str, &[&str])] = &[
             "shoal alert add monitor --heartbeat 1m --url https://monitor.example.com/ping/SECRET",
         ],
     ),
+    ("shoal token create", &["shoal token create ci-shop --role deploy --stack shop"]),
+    ("shoal web renew", &["shoal web renew shop.example.com"]),
     ("shoal service history", &["shoal service history web"]),
     ("shoal service run", &["shoal service run backup"]),
     ("shoal stack rollback", &["shoal stack rollback shop"]),

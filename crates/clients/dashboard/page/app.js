@@ -12,11 +12,12 @@ import { networks, secrets, volumes } from './resources.js';
 import { search } from './search.js';
 import { serviceScreen } from './service.js';
 import { invalidate, load, mount, redraw, staleAge } from './store.js';
+import { web } from './web.js';
 import { heading, prose, staleWarning, warning } from './widgets.js';
 
 /** @type {Map<string, (cluster: Cluster, ...parts: string[]) => Child>} */
-const SCREENS = new Map(Object.entries({ '': overview, services: serviceScreen, nodes, networks, volumes, secrets, deploy }));
-const MENU = [['', 'Overview'], ['nodes', 'Nodes'], ['networks', 'Networks'], ['volumes', 'Volumes'], ['secrets', 'Secrets']];
+const SCREENS = new Map(Object.entries({ '': overview, services: serviceScreen, nodes, networks, web, volumes, secrets, deploy }));
+const MENU = [['', 'Overview'], ['nodes', 'Nodes'], ['networks', 'Networks'], ['web', 'Web'], ['volumes', 'Volumes'], ['secrets', 'Secrets']];
 const root = document.documentElement;
 let hasNavigated = false;
 

@@ -28,6 +28,10 @@ interface Version {
 }
 interface Volumes { Nodes: Record<string, { Name: string; Created: number; InUse: boolean }[]>; Missing: string[] }
 
+interface WebRoute { Host: string; Path: string; Service: string; Target: string; Issuer: string; ExpiresAt: string; IsPending: boolean; Error: string }
+interface WebTraffic { Requests: number; Errors: number; MedianMs: number | null; P99Ms: number | null }
+interface WebStats { Names: Record<string, WebTraffic>; Missing: string[] }
+
 type Load = [cores: number, memory: number, connections: number, traffic: number];
 interface HostLoad { Processor: number; Memory: number; Disk: number }
 interface Usage {

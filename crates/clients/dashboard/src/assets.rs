@@ -13,7 +13,7 @@ const FILES: &[(&str, &str)] = embedded!(
     "alerts.js" "api.js" "app.js" "changes.js" "charts.js" "deploy.js" "dom.js" "events.js"
     "format.js" "icon.svg" "logs.js" "nodes.js" "overview.js" "resources.js" "search.js"
     "service.js" "shell.js" "spec.js" "store.js" "style.css" "table.js" "tasks.js" "versions.js"
-    "widgets.js"
+    "web.js" "widgets.js"
 );
 
 static ASSET_DIR: LazyLock<String> = LazyLock::new(|| {

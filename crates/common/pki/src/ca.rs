@@ -244,7 +244,10 @@ fn leaf_params(
 }
 
 /// Returns the parameters that every certificate has: its validity and its serial number.
-fn common_params(not_after: Timestamp, now: Timestamp) -> Result<CertificateParams, CaError> {
+pub(crate) fn common_params(
+    not_after: Timestamp,
+    now: Timestamp,
+) -> Result<CertificateParams, CaError> {
     let mut params = CertificateParams::default();
     set_validity(&mut params, now, not_after);
     params.serial_number = Some(serial()?);

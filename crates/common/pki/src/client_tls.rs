@@ -99,6 +99,24 @@ impl ClientTlsFiles {
     }
 }
 
+impl ClientConnector {
+    /// Returns a connector without a client certificate, which trusts the CAs in this file.
+    ///
+    /// # Errors
+    /// Fails if the file has no usable certificate.
+    pub fn anonymous(ca: &Path) -> Result<Self, ClientTlsError> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(chain(ca)?);
+        let servers = WebPkiServerVerifier::builder_with_provider(roots.into(), provider());
+        let config = ClientConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()
+            .map_err(ClientTlsError::Mismatch)?
+            .with_webpki_verifier(servers.build().map_err(ClientTlsError::Ca)?)
+            .with_no_client_auth();
+        Ok(Self(TlsConnector::from(Arc::new(config))))
+    }
+}
+
 /// Accepts TLS connections from API clients.
 #[derive(Clone)]
 pub struct ClientAcceptor(TlsAcceptor);

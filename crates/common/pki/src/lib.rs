@@ -25,6 +25,7 @@ mod rotation;
 pub mod tls;
 pub mod token;
 mod verify;
+pub mod web;
 
 pub use accept::{PeerInfo, TlsConn, TlsIncoming, accept_stream};
 pub use authorize::{AllowedRoles, peer_identity, peer_info, require_role};

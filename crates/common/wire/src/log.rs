@@ -6,6 +6,7 @@
 mod alerts;
 mod history;
 mod network;
+mod records;
 mod recovery;
 mod snapshot;
 

@@ -4,7 +4,13 @@
 //! Access is denied by default. An object outside any stack is only accessible to callers whose
 //! role covers all stacks.
 
+mod changes;
+mod exclusions;
+
 use types::{Caller, ErrorCode, Fault, Permission};
+
+pub use crate::changes::{authorize_changes, authorize_entry, is_shared};
+pub use crate::exclusions::excluded_setting;
 
 /// The object that a request acts on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

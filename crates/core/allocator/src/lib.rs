@@ -89,6 +89,7 @@ impl Decider for Allocator {
             StateEvent::ExternalEndpoint(_) => dirty.extend(waiting_services(view)),
             StateEvent::Node(_)
             | StateEvent::SecretOrConfig(_)
+            | StateEvent::Records
             | StateEvent::Images
             | StateEvent::Volume(_) => {}
         }

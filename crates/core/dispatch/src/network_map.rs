@@ -8,6 +8,7 @@
 
 mod journal;
 mod parts;
+mod web_table;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +16,7 @@ use state::{Snapshot, StateEvent};
 use types::{LocalNodePart, NetworkId, NetworkMapUpdate, NodeId, PeerPart, ServiceId, TaskId};
 
 use self::journal::Journal;
+use self::web_table::{WebParts, WebTable};
 
 /// The parts of all networks, and the nodes on each.
 #[derive(Debug, Default)]
@@ -41,6 +43,9 @@ pub struct NetworkMap {
     has_dirty_idle_peers: bool,
     /// Nodes whose own part or memberships have changed.
     dirty_nodes: BTreeSet<NodeId>,
+    web: WebTable,
+    /// Which labels were read when the services' parts were built.
+    dialect: types::web::LabelDialect,
 }
 
 /// Parts of the network map that one session was sent.
@@ -52,6 +57,7 @@ pub struct SentNetworkMap {
     own: Option<LocalNodePart>,
     /// The last change that was sent for each network.
     networks: BTreeMap<NetworkId, u64>,
+    web: WebParts,
 }
 
 impl NetworkMap {
@@ -61,6 +67,8 @@ impl NetworkMap {
         *self = Self { index: view.index(), sequence: self.sequence, ..Self::default() };
         self.suspected = suspected;
         self.generation = generation(view);
+        self.dialect = view.label_dialect();
+        self.web.refresh(view);
         for network in view.networks() {
             self.refresh_network(view, network.id);
         }
@@ -81,6 +89,7 @@ impl NetworkMap {
     /// Refreshes the parts that an event affects.
     pub fn apply_event(&mut self, view: &Snapshot, event: &StateEvent) {
         self.index = view.index();
+        self.web.mark(view, event);
         match event {
             StateEvent::Network(id) => self.refresh_network(view, *id),
             StateEvent::Service(id) => self.refresh_service(view, *id),
@@ -91,7 +100,17 @@ impl NetworkMap {
                 self.refresh_task(view, *task)
             }
             StateEvent::Cluster => self.refresh_cluster(view),
-            StateEvent::SecretOrConfig(_) | StateEvent::Images | StateEvent::Volume(_) => {}
+            StateEvent::SecretOrConfig(_)
+            | StateEvent::Images
+            | StateEvent::Records
+            | StateEvent::Volume(_) => {}
+        }
+    }
+
+    /// Brings the proxy's routes up to date. That is done once for a whole batch of events.
+    pub fn refresh_routes(&mut self, view: &Snapshot) {
+        if self.web.is_stale && self.web.refresh(view) {
+            self.dirty_nodes.extend(view.nodes().map(|node| node.id));
         }
     }
 
@@ -99,6 +118,7 @@ impl NetworkMap {
     #[must_use]
     pub fn is_dirty(&self) -> bool {
         self.has_dirty_idle_peers
+            || self.web.is_stale
             || !(self.dirty_networks.is_empty() && self.dirty_nodes.is_empty())
     }
 
@@ -203,6 +223,7 @@ impl NetworkMap {
         update: &mut NetworkMapUpdate,
     ) {
         update.index = self.index;
+        update.web = self.web.changes_since(&mut received.web);
         let own = parts::local_node(view, node);
         if own != received.own {
             received.own.clone_from(&own);
@@ -248,6 +269,9 @@ impl NetworkMap {
     }
 
     fn refresh_cluster(&mut self, view: &Snapshot) {
+        if std::mem::replace(&mut self.dialect, view.label_dialect()) != self.dialect {
+            view.services().for_each(|service| self.refresh_service(view, service.id));
+        }
         let generation = generation(view);
         if std::mem::replace(&mut self.generation, generation) != generation {
             self.dirty_nodes.extend(view.nodes().map(|node| node.id));
@@ -308,7 +332,8 @@ impl NetworkMap {
     }
 
     fn refresh_service(&mut self, view: &Snapshot, id: ServiceId) {
-        let parts = view.service(id).map(|service| parts::services(service, self.ingress));
+        let parts =
+            view.service(id).map(|service| parts::services(service, self.ingress, self.dialect));
         let parts = parts.unwrap_or_default();
         let wanted: BTreeSet<NetworkId> = parts
             .iter()

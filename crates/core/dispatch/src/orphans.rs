@@ -45,6 +45,7 @@ impl Decider for OrphanDecider {
             | StateEvent::Network(_)
             | StateEvent::SecretOrConfig(_)
             | StateEvent::ExternalEndpoint(_)
+            | StateEvent::Records
             | StateEvent::Images
             | StateEvent::Volume(_)
             | StateEvent::Cluster => None,

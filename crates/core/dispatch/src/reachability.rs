@@ -27,6 +27,8 @@ pub struct ReachabilityProblems<'a> {
     taken: BTreeMap<(PortProtocol, u16), Vec<NodePort<'a>>>,
     /// Bad paths that each node reports.
     bad: BTreeMap<NodeId, Vec<BadPath>>,
+    /// Derived when the first service with routes is asked about.
+    web: std::sync::OnceLock<web::WebPlan>,
 }
 
 impl<'a> ReachabilityProblems<'a> {
@@ -42,13 +44,50 @@ impl<'a> ReachabilityProblems<'a> {
                 }
             }
         }
-        Self { view, taken, bad }
+        Self { view, taken, bad, web: Default::default() }
     }
 
     /// The reasons to show in addition to those stored on the service.
     #[must_use]
     pub fn reasons(&self, service: &Service) -> Vec<ServiceReason> {
-        self.ports(service).into_iter().chain(self.paths(service)).collect()
+        let network = self.ports(service).into_iter().chain(self.paths(service));
+        network.chain(self.routes(service)).chain(self.followed_tag(service)).collect()
+    }
+
+    fn routes(&self, service: &Service) -> Vec<ServiceReason> {
+        if !service.spec.uses_proxy(self.view.label_dialect()) {
+            return Vec::new();
+        }
+        let problems = self.web.get_or_init(|| web::WebPlan::new(self.view)).problems(service.id);
+        let mut reasons: Vec<_> =
+            problems.iter().map(|it| reason(it.code, it.message.clone(), 0)).collect();
+        for port in [types::web::HTTP_PORT, types::web::HTTPS_PORT] {
+            let publisher = self.view.mesh_port(PortProtocol::Tcp, port);
+            let nodes = self.taken.get(&(PortProtocol::Tcp, port));
+            let message = match (publisher.and_then(|id| self.view.service(id)), nodes) {
+                (Some(other), _) => format!("service {} publishes it", other.spec.name),
+                (None, Some(nodes)) => {
+                    let names = nodes.iter().map(|(node, _)| node.hostname().to_owned());
+                    format!("a host process is using it on {}", shortened(names, ", "))
+                }
+                (None, None) => continue,
+            };
+            let message = format!("the proxy cannot listen on port {port}: {message}");
+            reasons.push(reason("port-taken", message, nodes.map_or(0, Vec::len)));
+        }
+        reasons
+    }
+
+    fn followed_tag(&self, service: &Service) -> Option<ServiceReason> {
+        service.spec.labels.get(types::labels::FOLLOW_TAG)?;
+        let record = self.view.followed_tag(service.id)?;
+        if record.rejected.contains(&record.digest) && record.error.is_empty() {
+            let digest = &record.digest;
+            let message = format!("the image's tag points to {digest}, which was rolled back");
+            return Some(reason("tag-rolled-back", message, 0));
+        }
+        let message = format!("cannot check the image's tag: {}", record.error);
+        (!record.error.is_empty()).then(|| reason("tag-check-failed", message, 0))
     }
 
     fn ports(&self, service: &Service) -> Option<ServiceReason> {

@@ -150,7 +150,7 @@ impl MeshPlan {
         }
     }
 
-    /// Lets other nodes reach a local task on the target ports that its service publishes.
+    /// Lets other nodes reach a local task on the target ports of the mesh and of the proxy.
     pub(crate) fn open_targets(
         &mut self,
         table: Option<&NetworkTable>,
@@ -166,7 +166,8 @@ impl MeshPlan {
             .flat_map(|part: &EndpointPart| addresses(part.v4, part.v6))
             .flat_map(|address| {
                 let ports = service.into_iter().flat_map(|service| &service.ports);
-                ports.filter(|p| is_mesh(p)).map(move |p| (address, p.protocol, p.target))
+                let targets = ports.filter(|port| port.mode == PublishMode::Ingress);
+                targets.map(move |port| (address, port.protocol, port.target))
             })
             .collect();
         let before = self.targets.remove(&task).unwrap_or_default();

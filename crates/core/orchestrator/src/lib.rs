@@ -71,6 +71,7 @@ impl Decider for Orchestrator {
             StateEvent::Network(_)
             | StateEvent::SecretOrConfig(_)
             | StateEvent::ExternalEndpoint(_)
+            | StateEvent::Records
             | StateEvent::Images => {}
         }
     }

@@ -3,6 +3,7 @@
 //! [`find_problems`] is the only definition of what is wrong. `shoal status`, the dashboard, the
 //! metrics and the alerts all use it, so they cannot disagree.
 
+mod certificates;
 mod nodes;
 mod notify;
 mod services;
@@ -38,11 +39,13 @@ pub enum ProblemKind {
     BackupFailed,
     BackupOverdue,
     CertificateExpiring,
+    CertificateFailed,
+    TagCheckFailed,
     AlertUndelivered,
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 19] = [
         Self::NoLeader,
         Self::NodeDown,
         Self::QuorumAtRisk,
@@ -59,6 +62,8 @@ impl ProblemKind {
         Self::BackupFailed,
         Self::BackupOverdue,
         Self::CertificateExpiring,
+        Self::CertificateFailed,
+        Self::TagCheckFailed,
         Self::AlertUndelivered,
     ];
 
@@ -82,6 +87,8 @@ impl ProblemKind {
             Self::BackupFailed => "backup-failed",
             Self::BackupOverdue => "backup-overdue",
             Self::CertificateExpiring => "certificate-expiring",
+            Self::CertificateFailed => "certificate-failed",
+            Self::TagCheckFailed => "tag-check-failed",
             Self::AlertUndelivered => "alert-undelivered",
         }
     }
@@ -90,7 +97,7 @@ impl ProblemKind {
 /// The object that has a problem.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Subject {
-    /// `cluster`, `node`, `service`, `volume` or `alert`.
+    /// `cluster`, `node`, `service`, `volume`, `certificate` or `alert`.
     pub kind: &'static str,
     pub name: String,
     /// The name again if the object has no ID.
@@ -165,6 +172,8 @@ pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<
         found.extend(services::find(view, facts, service, now));
     }
     found.extend(volumes::find(view, facts, now));
+    found.extend(certificates::find(view));
+    found.extend(services::failed_tag_checks(view));
     for alert in view.alerts() {
         let name = &alert.target.name;
         let oldest = alert.queue.first().map(|message| message.created);

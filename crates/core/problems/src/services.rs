@@ -172,7 +172,10 @@ impl ServiceCheck<'_> {
     }
 
     fn unreachable(&self, facts: &LiveFacts) -> Option<Problem> {
-        let reason = facts.unreachable_services.get(&self.service.id)?.first()?;
+        let codes = ["port-taken", "bad-path", web::WebProblem::NOT_SERVED];
+        let is_unreachable = |reason: &&types::ServiceReason| codes.contains(&reason.code.as_str());
+        let reason =
+            facts.unreachable_services.get(&self.service.id)?.iter().find(is_unreachable)?;
         let message = format!("service {}: {}", self.name, reason.message);
         Some(self.problem(ProblemKind::ServiceUnreachable, message, self.explain()))
     }
@@ -209,4 +212,17 @@ fn cause_of(task: Option<&Arc<Task>>) -> String {
     let status = task.map(|task| &task.status);
     let cause = status.and_then(|it| it.failed_health_check().or(it.error.as_deref()));
     cause.map(|cause| format!(": {cause}")).unwrap_or_default()
+}
+
+/// Finds the services that follow a tag which the leader can't look up.
+pub(crate) fn failed_tag_checks(view: &Snapshot) -> impl Iterator<Item = Problem> {
+    view.followed_tags().filter(|record| !record.error.is_empty()).filter_map(|record| {
+        let name = &view.service(record.service)?.spec.name;
+        Some(Problem::new(
+            ProblemKind::TagCheckFailed,
+            Subject { kind: "service", name: name.clone(), id: record.service.to_string() },
+            format!("service {name}: cannot check the image's tag: {}", record.error),
+            "check the registry, and the credentials from --with-registry-auth".to_owned(),
+        ))
+    })
 }

@@ -57,6 +57,7 @@ impl Decider for Scheduler {
             | StateEvent::Network(_)
             | StateEvent::SecretOrConfig(_)
             | StateEvent::ExternalEndpoint(_)
+            | StateEvent::Records
             | StateEvent::Images => false,
         };
         if concerns {

@@ -152,6 +152,11 @@ impl Snapshot {
             }
             Change::RemoveNode(id) => self.remove_node(stamp, *id, events),
             Change::Alert(change) => self.apply_alert_change(change),
+            Change::SetRecord(record) => self.set_record(record, events),
+            Change::RemoveRecord(key) => {
+                self.remove_record(key, events);
+                Ok(())
+            }
             Change::SetClusterPlugin { name, expect, plugin } => {
                 self.set_cluster_plugin(stamp, name, expect, plugin.as_deref(), events)
             }

@@ -232,6 +232,9 @@ pub enum Change {
         expect: String,
         plugin: Option<Box<types::ClusterPlugin>>,
     },
+    /// Adds or replaces a record. From level 4 on.
+    SetRecord(Arc<types::Record>),
+    RemoveRecord(types::RecordKey),
 }
 
 /// The component that made a change set.
@@ -338,6 +341,9 @@ impl ChangeAuthor {
             Change::Alert(AlertChange::Add(_) | AlertChange::Remove(_)) => self == Self::Api,
             Change::Alert(AlertChange::Queue { .. } | AlertChange::Dequeue { .. }) => {
                 self == Self::Cluster
+            }
+            Change::SetRecord(_) | Change::RemoveRecord(_) => {
+                matches!(self, Self::Api | Self::Cluster)
             }
             Change::SetReason { decider, .. } => decider == self.name(),
         }

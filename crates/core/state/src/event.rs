@@ -16,6 +16,8 @@ pub enum StateEvent {
     ExternalEndpoint(TaskId),
     /// The table of shared images.
     Images,
+    /// The table of tokens, certificates and followed tags.
+    Records,
     /// A volume, once for each service that mounts it.
     Volume(Option<ServiceId>),
     /// A task, with its service and its node (for a removed one: as they were).

@@ -20,6 +20,7 @@ mod member;
 mod network_index;
 mod networks;
 mod nodes;
+mod records;
 mod restore;
 mod snapshot;
 mod task_counts;

@@ -25,6 +25,7 @@ fn frees_space(view: &Snapshot, change: &Change) -> bool {
         | Change::RemoveNetwork(_)
         | Change::RemoveNode(_)
         | Change::SetVolume(_)
+        | Change::RemoveRecord(_)
         | Change::Alert(crate::AlertChange::Remove(_))
         | Change::SetDesiredState { .. }
         | Change::DisconnectTask { .. } => true,

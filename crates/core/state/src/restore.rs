@@ -126,6 +126,10 @@ impl SnapshotBuilder {
         self.state.alerts.insert(alert.target.name.clone(), Arc::new(alert));
     }
 
+    pub fn record(&mut self, record: types::Record) {
+        self.state.records.insert(record.key(), Arc::new(record));
+    }
+
     pub fn quarantined(&mut self, what: Quarantined, until: Timestamp) {
         self.state.net.quarantine_until(what, until);
     }

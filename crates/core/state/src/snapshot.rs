@@ -46,6 +46,7 @@ pub struct Snapshot {
     pub(crate) volumes: OrdMap<String, Arc<types::Volume>>,
     pub(crate) history: crate::history::HistoryTables,
     pub(crate) alerts: OrdMap<String, Arc<types::Alert>>,
+    pub(crate) records: OrdMap<types::RecordKey, Arc<types::Record>>,
 }
 
 impl Snapshot {

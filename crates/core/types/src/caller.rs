@@ -13,6 +13,31 @@ pub struct Caller {
     pub role: AccessRole,
 }
 
+impl Caller {
+    const TOKEN_PREFIX: &str = "token:";
+
+    #[must_use]
+    pub fn with_token(token: &crate::ApiToken) -> Self {
+        Self {
+            name: format!("{}{}", Self::TOKEN_PREFIX, token.name),
+            groups: Vec::new(),
+            via: CallerTransport::Token,
+            role: token.role.clone(),
+        }
+    }
+
+    /// The name of the caller's token, if it has used one.
+    #[must_use]
+    pub fn token_name(&self) -> Option<&str> {
+        self.name.strip_prefix(Self::TOKEN_PREFIX).filter(|_| self.via == CallerTransport::Token)
+    }
+
+    #[must_use]
+    pub fn is_admin(&self) -> bool {
+        self.role == AccessRole::ADMIN
+    }
+}
+
 /// The kind of connection that a caller used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallerTransport {
@@ -22,10 +47,12 @@ pub enum CallerTransport {
     Tls,
     /// A manager acting on its own behalf.
     Manager,
+    /// The API's host name, with a bearer token.
+    Token,
 }
 
 impl CallerTransport {
-    pub const ALL: [Self; 3] = [Self::Socket, Self::Tls, Self::Manager];
+    pub const ALL: [Self; 4] = [Self::Socket, Self::Tls, Self::Manager, Self::Token];
 
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -33,6 +60,7 @@ impl CallerTransport {
             Self::Socket => "socket",
             Self::Tls => "tls",
             Self::Manager => "manager",
+            Self::Token => "token",
         }
     }
 }

@@ -97,7 +97,7 @@ impl ContainerSpec {
 }
 
 /// A string that is never printed.
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RedactedString(pub String);
 
 impl std::fmt::Debug for RedactedString {

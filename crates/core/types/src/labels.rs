@@ -25,6 +25,10 @@ pub const STOPPED: &str = "shoal.stopped";
 /// Finished tasks of a job that are kept: a number, and for how long.
 pub const KEEP_FINISHED: &str = "shoal.keep-finished";
 pub const KEEP_FINISHED_FOR: &str = "shoal.keep-finished-for";
+/// How often the registry is asked whether the image's tag has moved.
+pub const FOLLOW_TAG: &str = "shoal.follow-tag";
+/// On a network, secret or config, `true`: the deploy tokens of all stacks may use it.
+pub const SHARED: &str = "shoal.shared";
 /// On a container: a node that has lost the managers stops it after this long, and no replacement
 /// starts before then.
 pub const ISOLATION_STOP: &str = "shoal.isolation-stop";
@@ -131,6 +135,23 @@ impl ServiceSpec {
         let number = self.labels.get(KEEP_FINISHED).and_then(|text| text.parse().ok());
         let time = duration(&self.labels, KEEP_FINISHED_FOR);
         (number.unwrap_or(limits::KEPT_FINISHED_DEFAULT), time)
+    }
+
+    /// How often to check the image's tag, if the service follows it.
+    ///
+    /// # Errors
+    /// Fails if the label is not a valid interval.
+    pub fn follow_tag_period(&self) -> Result<Option<Millis>, Fault> {
+        let Some(text) = self.labels.get(FOLLOW_TAG) else { return Ok(None) };
+        let period = parse_duration(text).ok().filter(|it| *it >= limits::FOLLOW_TAG_PERIOD_MIN);
+        let message = format!("`{text}`: use an interval of at least 5s, such as 5m");
+        period.map(Some).ok_or_else(|| Fault::invalid(FOLLOW_TAG, message))
+    }
+
+    /// The stack that the service belongs to.
+    #[must_use]
+    pub fn stack(&self) -> Option<&str> {
+        self.labels.get(STACK).map(String::as_str)
     }
 
     pub(crate) fn validate_shoal_labels(&self) -> Result<(), Fault> {

@@ -38,6 +38,7 @@ mod omitted;
 mod plugin;
 mod port_mapping;
 mod random_name;
+mod record;
 pub mod retained;
 mod schedule;
 mod secret_or_config;
@@ -54,6 +55,7 @@ mod volume;
 mod volume_job;
 mod volume_mounts;
 pub mod volume_policy;
+pub mod web;
 
 pub use alert::{Alert, AlertFormat, AlertMessage, AlertProblem, AlertTarget};
 pub use caller::{AccessRole, Caller, CallerTransport, Permission};
@@ -104,6 +106,10 @@ pub use plugin::{
 };
 pub use port_mapping::{PortRange, PortRangeError, split_port_mapping};
 pub use random_name::random_name;
+pub use record::{
+    AcmeAccount, AcmeOrder, ApiToken, FollowedTag, IssuedPair, Record, RecordKey, RecordKind,
+    WebCa, WebCertificate,
+};
 pub use schedule::Schedule;
 pub use secret_or_config::{
     SecretOrConfig, SecretOrConfigKind, SecretOrConfigSpec, SensitiveBytes,

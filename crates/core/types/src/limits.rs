@@ -98,6 +98,13 @@ pub const DEPLOY_ID_BYTES_MAX: usize = 64;
 pub const MONITORING_LEVEL: u32 = 4;
 /// The format level from which specs may name plugins, and nodes report theirs.
 pub const PLUGINS_LEVEL: u32 = 4;
+/// The first format level with the proxy, API tokens and followed tags.
+pub const WEB_LEVEL: u32 = 4;
+pub const TOKENS_MAX: usize = 1_000;
+/// The most routes in a cluster. Every node is sent all of them, with their certificates.
+pub const WEB_ROUTES_MAX: usize = 2_000;
+/// The shortest interval at which a registry is asked about a followed tag.
+pub const FOLLOW_TAG_PERIOD_MIN: Millis = Millis::from_secs(5);
 pub const PLUGIN_NAME_BYTES_MAX: usize = 255;
 /// Plugins of one node. Each is a process that the node has to keep track of.
 pub const PLUGINS_MAX: usize = 128;

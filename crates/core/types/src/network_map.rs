@@ -76,7 +76,8 @@ pub struct ServicePart {
     pub ports: Vec<PortPart>,
 }
 
-/// One port of a service: on the ingress network never one of mode host.
+/// One port of a service. On the ingress network it never has mode host, and one that isn't
+/// published is a target of the proxy.
 pub type PortPart = PortSpec;
 
 /// A task on one network, from when its node is known until it has ended.
@@ -117,6 +118,8 @@ pub struct NetworkMapUpdate {
     pub removed_services: Vec<(NetworkId, ServiceId)>,
     pub endpoints: Vec<EndpointPart>,
     pub removed_endpoints: Vec<(NetworkId, TaskId)>,
+    /// The proxy's routes and certificates, which every node gets.
+    pub web: crate::web::WebChanges,
 }
 
 impl NetworkMapUpdate {
@@ -133,6 +136,7 @@ impl NetworkMapUpdate {
             && self.removed_services.is_empty()
             && self.endpoints.is_empty()
             && self.removed_endpoints.is_empty()
+            && self.web.is_empty()
     }
 
     /// The number of parts, including removals.
@@ -146,6 +150,7 @@ impl NetworkMapUpdate {
             + self.removed_services.len()
             + self.endpoints.len()
             + self.removed_endpoints.len()
+            + self.web.len()
     }
 
     /// Merges in the following update. Applying the result equals applying both in order.
@@ -156,6 +161,7 @@ impl NetworkMapUpdate {
         }
         self.index = later.index;
         self.own = later.own.or(self.own.take());
+        self.web.extend(later.web);
         let gone: BTreeSet<NetworkId> = later.removed_networks.iter().copied().collect();
         self.peers.retain(|part| !gone.contains(&part.network));
         self.services.retain(|part| !gone.contains(&part.network));

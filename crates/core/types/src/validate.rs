@@ -223,6 +223,7 @@ pub fn validate_cluster_spec(spec: &ClusterSpec, level: u32) -> Result<(), Fault
         return Err(needs_upgrade("spec.raft"));
     }
     validate_labels("labels", &spec.labels)?;
+    spec.validate_web_settings(level)?;
     match spec.labels.get(crate::labels::WORKER_IMAGES).map(String::as_str) {
         Some("off") if level < crate::limits::IMAGE_TRUST_LEVEL => {
             return Err(needs_upgrade("--worker-images"));
@@ -383,7 +384,7 @@ fn validate_spread(descriptor: &str) -> Result<(), Fault> {
 }
 
 /// The error for a field that can't be used until all managers are upgraded.
-fn needs_upgrade(field: &str) -> Fault {
+pub(crate) fn needs_upgrade(field: &str) -> Fault {
     let fault = unsupported(field, "some managers run an older release");
     fault.hint("upgrade Shoal on all managers first")
 }

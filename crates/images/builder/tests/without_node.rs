@@ -83,6 +83,7 @@ async fn open_host(data_dir: &Path, run_dir: &Path) -> BuildHost {
     });
     let runtime = runtime.await.unwrap();
     let network = NodeNetwork::open(node_network::NodeNetworkOptions {
+        web: node_network::WebOptions::default(),
         defaults: types::daemon::NetworkDefaults::default(),
         data_dir: data_dir.into(),
         plugins: Default::default(),

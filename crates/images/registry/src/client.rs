@@ -174,6 +174,24 @@ impl RegistrySession {
         .await
     }
 
+    /// Returns the digest that the registry reports for the session's tag, if it reports one.
+    pub(crate) async fn head_digest(&self) -> Result<Option<String>, RuntimeError> {
+        let ask = async {
+            let url = self.url(&format!("manifests/{}", self.reference)).await?;
+            self.send(&url, RequestPurpose::Other, |connection, url| {
+                connection.client.head(url).header(ACCEPT, MANIFEST_TYPES)
+            })
+            .await
+        };
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, ask).await;
+        let response =
+            response.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()));
+        let response = response.map_err(|error| self.to_runtime_error(error))?;
+        let digest =
+            response.headers().get("docker-content-digest").and_then(|it| it.to_str().ok());
+        Ok(digest.filter(|digest| crate::is_digest(digest)).map(str::to_owned))
+    }
+
     /// The URL of a path below the repository. Its scheme is known only after the first contact.
     async fn url(&self, path: &str) -> Result<Url, RequestError> {
         let pass = self.current_login().await.map_err(RequestError::Login)?;

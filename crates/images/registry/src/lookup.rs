@@ -26,6 +26,23 @@ pub struct RemoteImage {
 }
 
 impl RegistryClient {
+    /// Returns the digest that a tag points to. It uses `HEAD`, which Docker Hub doesn't count as a
+    /// pull, and skips the mirrors, which may be behind.
+    pub fn tag_digest<'a>(
+        &'a self,
+        reference: &'a str,
+        auth: Option<RegistryAuth>,
+    ) -> BoxFuture<'a, Result<String, RuntimeError>> {
+        Box::pin(async move {
+            let mut session = self.session(&parse_image_name(reference)?, reference, auth);
+            session.retries = 0;
+            match session.head_digest().await? {
+                Some(digest) => Ok(digest),
+                None => Ok(session.manifest_bytes(&session.reference).await?.1),
+            }
+        })
+    }
+
     /// Returns the registry's descriptor of an image, without pulling the image.
     pub fn look_up<'a>(
         &'a self,

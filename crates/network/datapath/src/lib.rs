@@ -94,6 +94,7 @@ struct Inner {
     lock: PriorityLock,
     node: Mutex<DataPathState>,
     containers: NamespaceDir,
+    sandboxes: NamespaceDir,
     resolvers: ResolverPorts,
     /// The containers as of the last change, so that readers don't wait for the kernel.
     attached: Mutex<BTreeMap<String, LocalContainer>>,
@@ -138,6 +139,7 @@ impl DataPath {
         let inner = Inner {
             lock: PriorityLock::default(),
             containers: node.containers.clone(),
+            sandboxes: node.sandboxes.clone(),
             resolvers: node.resolvers.clone(),
             attached: Mutex::new(node.planner.containers().clone()),
             namespace,

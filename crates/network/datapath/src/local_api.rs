@@ -92,6 +92,12 @@ impl DataPath {
         self.inner.attached().get(id).cloned()
     }
 
+    /// Returns the path of the routing mesh's network namespace.
+    #[must_use]
+    pub fn mesh_namespace(&self) -> std::path::PathBuf {
+        self.inner.sandboxes.path(crate::state::MESH)
+    }
+
     /// Returns the path of a container's network namespace.
     #[must_use]
     pub fn netns(&self, id: &str) -> std::path::PathBuf {

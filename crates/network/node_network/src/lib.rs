@@ -52,6 +52,9 @@ pub use inspect::{ContainerNetworkInfo, EndpointInfo};
 pub use inventory::{KnownNetwork, NetworkContainer, NetworkFilter, NetworkView};
 pub use local_networks::name_taken;
 pub use standalone::StandaloneNetwork;
+pub use webd::{
+    LATENCY_BOUNDS_MS, NameStats, WebOptions, WebSupervisor, api_socket as web_api_socket,
+};
 
 use encryption::EncryptionKeys;
 use keys::NetworkKeys;
@@ -76,6 +79,7 @@ pub struct NodeNetworkOptions {
     pub build: String,
     pub defaults: NetworkDefaults,
     pub plugins: plugin_client::PluginRegistry,
+    pub web: WebOptions,
 }
 
 /// An event from the data path or netd, or the shutdown.
@@ -91,6 +95,7 @@ enum Wakeup {
 pub struct NodeNetwork {
     path: DataPath,
     netd: netd::NetdClient,
+    web: WebSupervisor,
     defaults: Arc<NetworkDefaults>,
     /// The cluster networks that this node is on. `None` until the managers have been reached.
     parts: Arc<Mutex<Option<BTreeMap<NetworkId, NetworkPart>>>>,
@@ -136,12 +141,21 @@ impl NodeNetwork {
             tracing::error!(part, "this kernel lacks features that container networking needs");
         }
         let path = path.context("network")?;
-        let resolver = netd::NetdOptions::new(options.run_dir, build(&options.build)?);
+        let build = build(&options.build)?;
+        let web = WebSupervisor::new(
+            &options.run_dir,
+            build.clone(),
+            path.mesh_namespace(),
+            options.web,
+            path.reservations(),
+        );
+        let resolver = netd::NetdOptions::new(options.run_dir, build);
         let netd = netd::NetdClient::connect_or_start(resolver).await.context("DNS")?;
         let db = agent::NetworkDb::open(&options.data_dir.join("networks.db"))?;
         let this = Self {
             path,
             netd,
+            web,
             defaults: Arc::new(options.defaults),
             parts: Arc::default(),
             served: Arc::default(),
@@ -177,6 +191,10 @@ impl NodeNetwork {
         &self.path
     }
 
+    pub fn web(&self) -> &WebSupervisor {
+        &self.web
+    }
+
     /// Returns the address that was set last.
     pub fn address(&self) -> Option<IpAddr> {
         *self.address.borrow()
@@ -200,6 +218,7 @@ impl NodeNetwork {
 
     /// Removes every trace of the node's networking, once no container needs it.
     pub async fn remove_all(&self) -> Result<(), RuntimeError> {
+        self.web.stop().await;
         if let Err(error) = self.netd.stop().await {
             tracing::warn!(error = %chain(&error), "cannot stop netd");
         }
@@ -215,6 +234,7 @@ impl NodeNetwork {
         let mut ports = self.netd.ports();
         let mut wanted = self.path.reservations();
         let mut problem = self.path.conditions();
+        let mut web_ports = self.web.taken_ports();
         // It is not yet known whether an earlier daemon's containers point at this netd.
         let mut missing = false;
         let mut epoch = None;
@@ -228,6 +248,7 @@ impl NodeNetwork {
                 Ok(()) = ports.changed() => Wakeup::Resolvers,
                 Ok(()) = wanted.changed() => Wakeup::Reservations,
                 Ok(()) = problem.changed() => Wakeup::Conditions,
+                Ok(()) = web_ports.changed() => Wakeup::Conditions,
                 () = tokio::time::sleep(RESERVE_PERIOD), if missing => Wakeup::Reservations,
             };
             match cause {
@@ -246,7 +267,8 @@ impl NodeNetwork {
                     missing = self.reserve().await.is_none_or(|missing| !missing.is_empty());
                 }
                 Wakeup::Conditions => {
-                    let found = problem.borrow_and_update().clone();
+                    let mut found = problem.borrow_and_update().clone();
+                    ports::add_proxy_ports(&mut found, &web_ports.borrow_and_update());
                     conditions.send_if_modified(|known| {
                         set_conditions(known, DATA_PATH_CONDITIONS, found)
                     });
@@ -468,6 +490,7 @@ impl NodeNetworking for NodeNetwork {
         };
         self.path.update(update.clone()).await?;
         self.encryption.mark_applied();
+        self.web.update(&update).await;
         let reported = match reported {
             Ok(()) => self.netd.update(&dns::of_overlays(&update)).await,
             failed => failed,

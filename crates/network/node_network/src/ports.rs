@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use base::chain;
-use types::{PortBinding, PortProtocol};
+use types::{ConditionCode, NodeCondition, PortBinding, PortProtocol};
 
 use crate::{NodeNetwork, RETRY_PERIOD};
 
@@ -49,5 +49,28 @@ impl NodeNetwork {
             return None;
         }
         Some(missing)
+    }
+}
+
+/// Adds the proxy's ports that host processes are using to the condition about such ports.
+pub(crate) fn add_proxy_ports(
+    conditions: &mut Vec<NodeCondition>,
+    taken: &std::collections::BTreeSet<u16>,
+) {
+    for port in taken {
+        let message =
+            format!("the HTTP proxy cannot listen on {port}/tcp: a host process is using it");
+        let binding = PortBinding { protocol: PortProtocol::Tcp, port: *port, address: None };
+        match conditions.iter_mut().find(|it| it.code == ConditionCode::PortTaken) {
+            Some(known) => {
+                known.message = format!("{}; {message}", known.message);
+                known.ports.push(binding);
+            }
+            None => conditions.push(NodeCondition {
+                code: ConditionCode::PortTaken,
+                message,
+                ports: vec![binding],
+            }),
+        }
     }
 }

@@ -80,6 +80,7 @@ impl NodeNetwork {
         let endpoints = done.pending_dns.clone();
         let update = types::NetworkMapUpdate { index, endpoints, ..Default::default() };
         if !update.is_empty() {
+            self.web.update(&update).await;
             self.netd.update(&update).await.context("DNS")?;
         }
         done.pending_dns.clear();

@@ -209,6 +209,32 @@ impl StatusWatch {
         }
     }
 
+    /// Waits until this node is a manager.
+    pub async fn next_manager(&self) -> ClusterApi {
+        let mut published = self.published.subscribe();
+        loop {
+            let manager =
+                published.borrow_and_update().member.as_ref().and_then(|it| it.manager.clone());
+            if let Some(cluster) = manager {
+                return cluster;
+            }
+            let _ = published.changed().await;
+        }
+    }
+
+    /// Waits until this node no longer runs the given manager.
+    pub async fn manager_stopped(&self, cluster: &ClusterApi) {
+        let mut published = self.published.subscribe();
+        loop {
+            let manager =
+                published.borrow_and_update().member.as_ref().and_then(|it| it.manager.clone());
+            if manager.is_none_or(|current| !current.is_same(cluster)) {
+                return;
+            }
+            let _ = published.changed().await;
+        }
+    }
+
     /// Returns the status, waiting for a limited time if the membership is starting.
     pub async fn get(&self) -> MembershipStatus {
         settled(&self.published).await.status()

@@ -47,6 +47,9 @@ impl NodeTasks {
     pub(crate) fn start_reporting(&mut self, node: &Arc<Node>) {
         self.reporting.spawn(refresh_description(Arc::clone(node)));
         self.reporting.spawn(Arc::clone(&node.usage).run());
+        self.reporting.spawn(run_leader_work(Arc::clone(node)));
+        let web = node.network.web().clone();
+        self.reporting.spawn(async move { web.run().await });
         self.reporting.spawn(Arc::clone(&node.membership).watch_host());
         self.reporting.spawn(node.runtime.options().plugins.clone().watch());
         self.reporting.spawn(crate::plugins::follow_cluster(Arc::clone(node)));
@@ -70,6 +73,27 @@ impl NodeTasks {
         node.membership.stop().await;
         self.stop_network.send_replace(true);
         let _ = self.network.await;
+    }
+}
+
+/// Orders certificates and follows image tags whenever this node is the leader.
+async fn run_leader_work(node: Arc<Node>) {
+    let mut cluster = node.status.next_manager().await;
+    loop {
+        let work = async {
+            tokio::join!(
+                web_certificates::run(cluster.clone(), node.options.acme_dns_hook.clone()),
+                cluster.follow_tags(node.runtime.images().registry()),
+            );
+        };
+        // A manager that has stopped must be dropped, so that its files can be opened again.
+        tokio::select! {
+            biased;
+            () = node.status.manager_stopped(&cluster) => {}
+            () = work => node.status.manager_stopped(&cluster).await,
+        }
+        drop(cluster);
+        cluster = node.status.next_manager().await;
     }
 }
 

@@ -44,6 +44,8 @@ pub struct NodeOptions {
     pub disk: DiskThresholds,
     /// The address of the Prometheus endpoint.
     pub metrics_addr: Option<SocketAddr>,
+    /// The program that publishes DNS challenges for certificates.
+    pub acme_dns_hook: Option<PathBuf>,
     /// The commit that this binary was built from.
     pub commit: &'static str,
 }

@@ -5,6 +5,7 @@
 
 mod seeds;
 mod targets;
+mod web;
 
 pub use seeds::seeds;
 pub use targets::{TARGETS, Target, target};

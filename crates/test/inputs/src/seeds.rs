@@ -110,6 +110,7 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
             "prefer node.labels.kernel>=6.6 || service!=db",
         ]),
         "schedule" => texts(&["*/5 1-3,7 * jan mon-fri\nEurope/Berlin", "@daily", "0 2 29 2 ?"]),
+        "web_labels" | "web_request" => texts(&crate::web::SEEDS),
         "cdi_file" => texts(&CDI_FILES),
         "plugin_config" => texts(&[PLUGIN_CONFIG]),
         "plugin_documents" => texts(&PLUGIN_DOCUMENTS),

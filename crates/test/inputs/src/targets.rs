@@ -21,7 +21,7 @@ pub struct Target {
     pub run: fn(&[u8]),
 }
 
-pub const TARGETS: [Target; 36] = [
+pub const TARGETS: [Target; 38] = [
     Target { name: "api_body", run: api_body },
     Target { name: "dockerfile", run: dockerfile },
     Target { name: "compose_file", run: compose_file },
@@ -58,6 +58,8 @@ pub const TARGETS: [Target; 36] = [
     Target { name: "network_check", run: network_check },
     Target { name: "tunnel_split", run: tunnel_split },
     Target { name: "tunnel_join", run: tunnel_join },
+    Target { name: "web_labels", run: crate::web::labels },
+    Target { name: "web_request", run: crate::web::request },
 ];
 
 /// The target of that name.

@@ -10,6 +10,8 @@ use integration::{CommandOutput, IMAGE, LONG, Lab, joined, wait_until};
 
 const LINES: &str = include_str!("docker.txt");
 const STACK: &str = include_str!("stack.yml");
+pub(crate) const CURRENT_CLI: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/clients/conda/bin/docker");
 
 /// A command and its expected result.
 #[derive(Debug, Default)]
@@ -103,8 +105,7 @@ fn differences(case: &Case, answer: &CommandOutput) -> String {
 /// Returns the latest Docker CLI, as installed by `tests/clients/docker`. Returns `None` if it is
 /// missing or `DOCKER_BIN` is set.
 fn current() -> Option<PathBuf> {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/clients/conda/bin/docker");
-    let path = Some(PathBuf::from(path)).filter(|path| path.is_file());
+    let path = Some(PathBuf::from(CURRENT_CLI)).filter(|path| path.is_file());
     if path.is_none() {
         testkit::skip("the current docker command is left out: tests/clients/docker installs it");
     }

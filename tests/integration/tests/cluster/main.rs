@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod acme;
 mod alerts;
 mod all_killed;
 mod api_robustness;
@@ -24,6 +25,7 @@ mod docker;
 mod docker_habits;
 mod encryption;
 mod engine_details;
+mod follow_tag;
 mod harness;
 mod host_changes;
 mod hostile;
@@ -64,6 +66,7 @@ mod standalone_networks;
 mod storm;
 mod task_containers;
 mod tls;
+mod tokens;
 mod unknown_image;
 mod versions;
 mod volume_backups;
@@ -72,5 +75,6 @@ mod volume_failover;
 mod volume_placement;
 mod volume_sync;
 mod waits;
+mod web;
 mod worker_cut_off;
 mod worker_images;

@@ -20,6 +20,8 @@ pub(crate) mod secrets_and_configs;
 pub(crate) mod services;
 pub(crate) mod settings;
 pub(crate) mod tasks;
+pub(crate) mod tokens;
 pub(crate) mod unknown_tasks;
 mod unsupported;
 pub(crate) mod volumes;
+pub(crate) mod web;

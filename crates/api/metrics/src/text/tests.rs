@@ -31,6 +31,11 @@ fn facts() -> MetricsSnapshot {
     };
     let next = TunnelMetrics { generation: 2, works: false, peers: vec![never], ..tunnel.clone() };
     MetricsSnapshot {
+        names: vec![NameMetrics {
+            name: "a.test".into(),
+            responses: [0, 2, 0, 0, 1],
+            latency: crate::Latency { buckets: vec![(0.5, 2), (f64::MAX, 1)], sum: 2.0 },
+        }],
         build: BuildMetrics { version: "1.2.3", commit: "abc" },
         member: Some(MemberMetrics {
             cluster: id(1),
@@ -78,6 +83,8 @@ fn all_metrics_are_rendered_as_open_metrics() {
         "# TYPE shoal_build info".to_owned(),
         r#"shoal_build_info{version="1.2.3",commit="abc"} 1"#.into(),
         format!(r#"swarm_node_info{{swarm_id="{cluster}",node_id="{node}"}} 1"#),
+        r#"shoal_http_requests_total{name="a.test",status="5xx"} 1"#.into(),
+        r#"shoal_http_request_duration_seconds_count{name="a.test"} 3"#.into(),
         "swarm_node_manager 1".into(),
         "shoal_image_sent_bytes_total 7".into(),
         "swarm_manager_leader 1".into(),

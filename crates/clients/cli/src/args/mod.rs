@@ -37,7 +37,8 @@ pub(crate) struct Global {
     /// tcp://host:port
     ///
     /// For tcp://, Shoal reads ca.pem, cert.pem and key.pem from $DOCKER_CERT_PATH, or from
-    /// ~/.docker if that is not set.
+    /// ~/.docker if that is not set. If $SHOAL_TOKEN is set, it sends that token instead of a
+    /// certificate, and trusts the system's CAs unless $DOCKER_CERT_PATH is set.
     #[arg(short = 'H', long, env = "SHOAL_HOST", value_name = "URL")]
     #[arg(default_value = DEFAULT_HOST, hide_env_values = true)]
     pub(crate) host: String,
@@ -118,6 +119,12 @@ pub(crate) enum Command {
     /// Manage the webhooks that are notified of problems
     #[command(subcommand)]
     Alert(crate::commands::alert::Command),
+    /// Show the host names that the cluster serves, and manage their certificates
+    #[command(subcommand)]
+    Web(crate::commands::web::Command),
+    /// Manage tokens for the API
+    #[command(subcommand)]
+    Token(crate::commands::token::Command),
     /// Stream events from this node and, on a manager, from the cluster
     Events(events::Events),
     /// Log in to a registry

@@ -301,6 +301,12 @@ pub(crate) struct Change {
     /// Comma-separated services to wait for before starting: NAME[:started|healthy|completed]
     #[arg(long, value_name = "SERVICES")]
     pub(crate) depends_on: Option<String>,
+    /// Serve the service over HTTPS under these comma-separated names: HOST[/PATH][:CONTAINER_PORT]
+    #[arg(long, value_name = "NAMES")]
+    pub(crate) http: Option<String>,
+    /// Check the image's tag at this interval, and update the service when the tag has moved
+    #[arg(long, value_name = "INTERVAL")]
+    pub(crate) follow_tag: Option<String>,
     /// Run a job on a cron schedule, such as "0 3 * * *" or @daily
     #[arg(long, value_name = "CRON")]
     pub(crate) schedule: Option<String>,

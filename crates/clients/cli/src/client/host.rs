@@ -27,7 +27,7 @@ pub(crate) enum Host {
         target: String,
         port: Option<u16>,
     },
-    /// Over TLS, with a certificate that the daemon knows.
+    /// Over TLS, with a client certificate or a token.
     Tcp {
         host: String,
         port: u16,
@@ -61,7 +61,11 @@ impl Host {
         let opened = match self {
             Self::Unix(path) => HttpConnection::open(connect_unix(path).await?).await,
             Self::Ssh { target, port } => HttpConnection::open(start_ssh(target, *port)?).await,
-            Self::Tcp { host, port } => HttpConnection::open(connect_tcp(host, *port).await?).await,
+            Self::Tcp { host, port } => {
+                let headers = token_headers(host)?;
+                let stream = connect_tcp(host, *port, !headers.is_empty()).await?;
+                HttpConnection::open(stream).await.map(|it| it.with_headers(headers))
+            }
         };
         opened.map_err(|source| {
             CliError::disconnected(format!("cannot communicate with the daemon: {source}"))
@@ -135,14 +139,43 @@ fn cert_dir() -> PathBuf {
     given("DOCKER_CERT_PATH").map_or_else(home, PathBuf::from)
 }
 
+/// Returns the headers that carry `$SHOAL_TOKEN` through the proxy, or none if it isn't set.
+fn token_headers(host: &str) -> Result<http::HeaderMap, CliError> {
+    let Some(token) = std::env::var("SHOAL_TOKEN").ok().filter(|token| !token.is_empty()) else {
+        return Ok(http::HeaderMap::new());
+    };
+    let invalid = |_| CliError::usage("SHOAL_TOKEN", "contains an invalid character");
+    let mut bearer =
+        http::HeaderValue::try_from(format!("Bearer {}", token.trim())).map_err(invalid)?;
+    bearer.set_sensitive(true);
+    let host = http::HeaderValue::try_from(host).map_err(invalid)?;
+    Ok([(http::header::AUTHORIZATION, bearer), (http::header::HOST, host)].into_iter().collect())
+}
+
+/// The file with the CAs that a client with a token trusts.
+fn trusted_cas() -> PathBuf {
+    let given =
+        |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let system = || SYSTEM_CAS.into_iter().map(PathBuf::from).find(|path| path.exists());
+    let own = given("DOCKER_CERT_PATH").map(|dir| dir.join("ca.pem"));
+    own.or_else(|| given("SSL_CERT_FILE"))
+        .or_else(system)
+        .unwrap_or_else(|| cert_dir().join("ca.pem"))
+}
+
 async fn connect_tcp(
     host: &str,
     port: u16,
+    has_token: bool,
 ) -> Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>, CliError> {
     let dir = cert_dir();
     let file = |name: &str| dir.join(name);
     let files = ClientTlsFiles { ca: file("ca.pem"), cert: file("cert.pem"), key: file("key.pem") };
-    let connector = files.connector().map_err(|error| {
+    let connector = match has_token {
+        true => pki::ClientConnector::anonymous(&trusted_cas()),
+        false => files.connector(),
+    };
+    let connector = connector.map_err(|error| {
         CliError::failed(base::chain(&error).to_string()).hint(
             "set DOCKER_CERT_PATH to the directory that contains ca.pem, cert.pem and key.pem",
         )
@@ -231,6 +264,9 @@ impl AsyncWrite for SshStream {
     }
 }
 
+/// Where Debian, Red Hat, and Alpine and macOS keep their CA certificates.
+const SYSTEM_CAS: [&str; 3] =
+    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 /// Docker's default TLS port.
 const TLS_PORT: u16 = 2376;
 

@@ -38,10 +38,12 @@ pub(crate) mod task;
 mod terminal;
 #[cfg(test)]
 mod tests;
+pub(crate) mod token;
 pub(crate) mod top_and_stats;
 pub(crate) mod ui;
 pub(crate) mod volume;
 mod wait_for_nodes;
+pub(crate) mod web;
 
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -92,6 +94,8 @@ pub(crate) async fn run(
         Command::Status(args) => status::run(&mut connect().await?, &args).await,
         Command::Plugin(command) => plugin::run(&mut connect().await?, command).await,
         Command::Alert(command) => alert::run(&mut connect().await?, command).await,
+        Command::Web(command) => web::run(&mut connect().await?, command).await,
+        Command::Token(command) => token::run(&mut connect().await?, command).await,
         Command::Events(args) | Command::System(System::Events(args)) => {
             events::run(&mut connect().await?, &args).await
         }

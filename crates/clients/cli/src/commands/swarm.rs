@@ -146,6 +146,19 @@ pub(crate) struct Settings {
     /// use `never` to turn this off [default: never]
     #[arg(long, value_name = "DURATION")]
     pub(crate) remove_down_nodes: Option<String>,
+    /// Host name under which the managers serve the API to callers with a token; use "" to turn
+    /// this off
+    #[arg(long, value_name = "NAME")]
+    pub(crate) api_name: Option<String>,
+    /// Whether services' Traefik labels are read as routes [default: off]
+    #[arg(long, value_name = "MODE", value_parser = ["on", "off"])]
+    pub(crate) traefik_labels: Option<String>,
+    /// Comma-separated ACME directories to get certificates from [default: Let's Encrypt]
+    #[arg(long, value_name = "URLS")]
+    pub(crate) acme_url: Option<String>,
+    /// Contact address for a new ACME account
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) acme_email: Option<String>,
 }
 
 impl Settings {
@@ -158,6 +171,16 @@ impl Settings {
             && self.max_snapshots.is_none()
             && self.worker_images.is_none()
             && self.remove_down_nodes.is_none()
+            && self.web_labels().iter().all(|(_, value)| value.is_none())
+    }
+
+    fn web_labels(&self) -> [(&'static str, Option<&String>); 4] {
+        [
+            (types::web::API_NAME, self.api_name.as_ref()),
+            (types::web::TRAEFIK_LABELS, self.traefik_labels.as_ref()),
+            (types::web::ACME_URL, self.acme_url.as_ref()),
+            (types::web::ACME_EMAIL, self.acme_email.as_ref()),
+        ]
     }
 }
 
@@ -472,6 +495,9 @@ fn apply(spec: &mut ClusterSpec, settings: &Settings) {
         Some("never") => drop(spec.labels.remove(label)),
         Some(after) => drop(spec.labels.insert(label.to_owned(), after.to_owned())),
         None => {}
+    }
+    for (label, value) in settings.web_labels() {
+        crate::flags::spec::set_label(&mut spec.labels, label, value);
     }
     if let Some(mode) = &settings.worker_images {
         spec.labels.insert(types::labels::WORKER_IMAGES.to_owned(), mode.clone());

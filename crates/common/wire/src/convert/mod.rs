@@ -36,6 +36,7 @@ mod spec;
 mod task;
 mod volume;
 mod volume_job;
+mod web;
 
 pub(crate) use node::role;
 pub(crate) use secret_or_config::secret_or_config_kind;

@@ -19,6 +19,7 @@ impl From<&NetworkMapUpdate> for v1::NetworkMap {
             index: update.index,
             full: update.full,
             more: false,
+            web: super::web::changes_to_wire(&update.web),
             own: update.own.as_ref().map(Into::into),
             networks: update.networks.iter().map(Into::into).collect(),
             removed_networks: update.removed_networks.iter().map(|id| id_bytes(id.0)).collect(),
@@ -61,6 +62,7 @@ impl TryFrom<v1::NetworkMap> for NetworkMapUpdate {
             removed_services: removals(&update.removed_services)?,
             endpoints: all(update.endpoints)?,
             removed_endpoints: removals(&update.removed_endpoints)?,
+            web: super::web::changes_from_wire(update.web),
         })
     }
 }

@@ -29,7 +29,7 @@ pub struct ChangeSet {
 pub struct Change {
     #[prost(
         oneof = "change::Change",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63"
     )]
     pub change: ::core::option::Option<change::Change>,
 }
@@ -159,6 +159,10 @@ pub mod change {
         DequeueAlert(super::DequeueAlert),
         #[prost(message, tag = "61")]
         SetClusterPlugin(super::SetClusterPlugin),
+        #[prost(message, tag = "62")]
+        SetRecord(super::NamedRecord),
+        #[prost(message, tag = "63")]
+        RemoveRecord(super::RemoveRecord),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -562,7 +566,7 @@ pub struct SnapshotHead {
 pub struct SnapshotRecord {
     #[prost(
         oneof = "snapshot_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
     )]
     pub record: ::core::option::Option<snapshot_record::Record>,
 }
@@ -606,6 +610,8 @@ pub mod snapshot_record {
         OldContent(super::super::super::v1::DataFile),
         #[prost(message, tag = "18")]
         Alert(super::AlertRecord),
+        #[prost(message, tag = "19")]
+        Named(super::NamedRecord),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -727,4 +733,116 @@ pub struct AlertRecord {
     pub open: ::prost::alloc::vec::Vec<AlertMessage>,
     #[prost(message, repeated, tag = "3")]
     pub queue: ::prost::alloc::vec::Vec<AlertMessage>,
+}
+/// Tokens, certificates and other small records, from format level 4 on. Keys are in PEM format.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NamedRecord {
+    #[prost(oneof = "named_record::Record", tags = "1, 2, 3, 4, 5")]
+    pub record: ::core::option::Option<named_record::Record>,
+}
+/// Nested message and enum types in `NamedRecord`.
+pub mod named_record {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Record {
+        #[prost(message, tag = "1")]
+        Token(super::TokenRecord),
+        #[prost(message, tag = "2")]
+        Certificate(super::CertificateRecord),
+        #[prost(message, tag = "3")]
+        AcmeAccount(super::AcmeAccountRecord),
+        #[prost(message, tag = "4")]
+        WebCa(super::WebCaRecord),
+        #[prost(message, tag = "5")]
+        FollowedTag(super::FollowedTagRecord),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveRecord {
+    #[prost(uint32, tag = "1")]
+    pub kind: u32,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TokenRecord {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub digest: ::prost::bytes::Bytes,
+    #[prost(string, tag = "3")]
+    pub role: ::prost::alloc::string::String,
+    /// empty: all stacks
+    #[prost(string, repeated, tag = "4")]
+    pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "5")]
+    pub hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "6")]
+    pub created: u64,
+    #[prost(string, tag = "7")]
+    pub created_by: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "8")]
+    pub expires: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertificateRecord {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub issuer: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub chain: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub not_before: u64,
+    #[prost(uint64, tag = "6")]
+    pub not_after: u64,
+    #[prost(string, tag = "7")]
+    pub request: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "8")]
+    pub due: u64,
+    #[prost(uint32, tag = "9")]
+    pub failures: u32,
+    #[prost(string, tag = "10")]
+    pub error: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "11")]
+    pub order: ::core::option::Option<AcmeOrderRecord>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcmeOrderRecord {
+    #[prost(string, tag = "1")]
+    pub directory: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub url: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "4")]
+    pub token: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, tag = "5")]
+    pub response: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcmeAccountRecord {
+    #[prost(string, tag = "1")]
+    pub directory: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub credentials: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WebCaRecord {
+    #[prost(string, tag = "1")]
+    pub certificate: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub key: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FollowedTagRecord {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub service: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub digest: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub rejected: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "4")]
+    pub error: ::prost::alloc::string::String,
 }

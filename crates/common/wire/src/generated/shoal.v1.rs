@@ -4466,6 +4466,109 @@ pub mod control_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Without a part, the one with this key is removed.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WebChange {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(oneof = "web_change::Part", tags = "2, 3, 4")]
+    pub part: ::core::option::Option<web_change::Part>,
+}
+/// Nested message and enum types in `WebChange`.
+pub mod web_change {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Part {
+        #[prost(message, tag = "2")]
+        Route(super::WebRoute),
+        #[prost(message, tag = "3")]
+        Certificate(super::WebCertificatePart),
+        #[prost(message, tag = "4")]
+        Challenge(super::WebChallenge),
+    }
+}
+/// A route without a target rejects all requests. A later release that adds a restriction must use
+/// a new target for it, so that older nodes don't serve the route without it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WebRoute {
+    #[prost(string, tag = "1")]
+    pub host: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    /// in htpasswd format
+    #[prost(string, repeated, tag = "6")]
+    pub users: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "7")]
+    pub client_ca: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "8")]
+    pub allows_http: bool,
+    #[prost(bool, tag = "9")]
+    pub matches_partial_segments: bool,
+    #[prost(string, repeated, tag = "10")]
+    pub strip_prefixes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "11")]
+    pub sticky_cookie: ::prost::alloc::string::String,
+    #[prost(bool, tag = "12")]
+    pub h2c: bool,
+    #[prost(message, repeated, tag = "13")]
+    pub request_headers: ::prost::alloc::vec::Vec<WebHeader>,
+    #[prost(message, repeated, tag = "14")]
+    pub response_headers: ::prost::alloc::vec::Vec<WebHeader>,
+    #[prost(message, repeated, tag = "15")]
+    pub redirects: ::prost::alloc::vec::Vec<WebRedirect>,
+    #[prost(oneof = "web_route::Target", tags = "3, 4, 5")]
+    pub target: ::core::option::Option<web_route::Target>,
+}
+/// Nested message and enum types in `WebRoute`.
+pub mod web_route {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Target {
+        #[prost(message, tag = "3")]
+        Service(super::WebService),
+        #[prost(string, tag = "4")]
+        Redirect(::prost::alloc::string::String),
+        #[prost(bool, tag = "5")]
+        Api(bool),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WebService {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub port: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WebHeader {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WebRedirect {
+    #[prost(string, tag = "1")]
+    pub pattern: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub replacement: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub permanent: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WebCertificatePart {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub chain: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub key: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WebChallenge {
+    #[prost(string, tag = "1")]
+    pub token: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub response: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NetworkMap {
     #[prost(uint64, tag = "1")]
@@ -4496,6 +4599,8 @@ pub struct NetworkMap {
     pub endpoints: ::prost::alloc::vec::Vec<EndpointPart>,
     #[prost(message, repeated, tag = "13")]
     pub removed_endpoints: ::prost::alloc::vec::Vec<RemovedPart>,
+    #[prost(message, repeated, tag = "14")]
+    pub web: ::prost::alloc::vec::Vec<WebChange>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OwnPart {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use state::{AlertChange, Change};
 use types::Fault;
 
-use super::{alerts, needed, network};
+use super::{alerts, needed, network, records};
 use crate::store_v1 as form;
 use crate::store_v1::change::Change as Form;
 use crate::{id, id_bytes};
@@ -46,6 +46,10 @@ pub(super) fn change_to_wire(change: &Change) -> Form {
                 plugin: plugin.as_deref().map(Into::into),
             })
         }
+        Change::SetRecord(record) => Form::SetRecord(record.as_ref().into()),
+        Change::RemoveRecord((kind, name)) => {
+            Form::RemoveRecord(form::RemoveRecord { kind: *kind as u32, name: name.clone() })
+        }
         Change::Alert(change) => alerts::change_to_wire(change),
         other => network::change_to_wire(other),
     }
@@ -79,6 +83,8 @@ pub(super) fn change_from_wire(form: Form) -> Result<Change, Fault> {
             expect: f.expect,
             plugin: f.plugin.map(|plugin| Box::new(plugin.into())),
         },
+        Form::SetRecord(record) => Change::SetRecord(Arc::new(record.try_into()?)),
+        Form::RemoveRecord(key) => Change::RemoveRecord(records::key_from_wire(key)?),
         Form::AddAlert(target) => Change::Alert(AlertChange::Add(target.try_into()?)),
         Form::RemoveAlert(name) => Change::Alert(AlertChange::Remove(name)),
         Form::QueueAlert(f) => Change::Alert(AlertChange::Queue {

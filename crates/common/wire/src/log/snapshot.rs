@@ -84,18 +84,19 @@ pub fn encode_snapshot<E>(
     for (service, slot, tally) in view.tallies() {
         records = put(Record::Tally(restart_history_to_wire(service, slot, Some(tally))))?;
     }
-    for record in history_and_alert_records(view) {
+    for record in level_4_records(view) {
         records = put(record)?;
     }
     put(Record::End(form::SnapshotEnd { records }))?;
     Ok(())
 }
 
-fn history_and_alert_records(view: &Snapshot) -> impl Iterator<Item = Record> {
+fn level_4_records(view: &Snapshot) -> impl Iterator<Item = Record> {
     let versions = view.histories().flat_map(|(service, kept)| history::to_records(service, kept));
     let contents = view.old_contents().map(|object| Record::OldContent(object.as_ref().into()));
     let alerts = view.alerts().map(|alert| Record::Alert(alert.as_ref().into()));
-    versions.map(Record::Version).chain(contents).chain(alerts)
+    let named = view.records().map(|record| Record::Named(record.as_ref().into()));
+    versions.map(Record::Version).chain(contents).chain(alerts).chain(named)
 }
 
 fn head_of(view: &Snapshot) -> form::SnapshotHead {
@@ -163,6 +164,7 @@ fn restore_record(restore: &mut SnapshotBuilder, record: Record) -> Result<(), S
         Record::Volume(volume) => restore.volume(volume.try_into()?),
         Record::Version(version) => history::restore(restore, version)?,
         Record::OldContent(object) => restore.old_content(object.try_into()?),
+        Record::Named(record) => restore.record(record.try_into()?),
         Record::Alert(alert) => restore.alert(alert.try_into()?),
         Record::Tally(f) => {
             let (service, slot, tally) = restart_history_from_wire(f)?;

@@ -169,6 +169,61 @@ pub(super) fn alert_changes() -> [AlertChange; 4] {
     ]
 }
 
+/// One record of each kind.
+pub(super) fn record_changes() -> Vec<Change> {
+    use types::Record;
+    let secret = |text: &str| types::RedactedString(text.into());
+    let role = types::AccessRole {
+        permission: types::Permission::Deploy,
+        stacks: Some(["shop".into()].into()),
+    };
+    let token = types::ApiToken {
+        name: "ci".into(),
+        digest: [7; 32],
+        role,
+        hosts: ["a.test".into()].into(),
+        created: Timestamp(1),
+        created_by: "ann".into(),
+        expires: Timestamp(2),
+    };
+    let current = types::IssuedPair {
+        issuer: "cluster".into(),
+        chain: "c".into(),
+        key: secret("k"),
+        not_before: Timestamp(3),
+        not_after: Timestamp(4),
+    };
+    let order = types::AcmeOrder {
+        directory: "d".into(),
+        url: "u".into(),
+        key: secret("o"),
+        challenge: Some(("t".into(), "r".into())),
+    };
+    let certificate = types::WebCertificate {
+        name: "a.test".into(),
+        current,
+        request: "acme d".into(),
+        due: Timestamp(5),
+        failures: 6,
+        error: "e".into(),
+        order: Some(order),
+    };
+    let tag = types::FollowedTag {
+        service: service_id("web"),
+        digest: "new".into(),
+        rejected: vec!["bad".into()],
+        error: "e".into(),
+    };
+    let records = [
+        Record::Token(token),
+        Record::Certificate(certificate),
+        Record::AcmeAccount(types::AcmeAccount { directory: "d".into(), credentials: secret("a") }),
+        Record::WebCa(types::WebCa { certificate: "c".into(), key: secret("w") }),
+        Record::FollowedTag(tag),
+    ];
+    records.map(|record| Change::SetRecord(Arc::new(record))).to_vec()
+}
+
 /// One change of each kind, for the objects in `view`.
 pub(super) fn every_change(view: &Snapshot) -> Proposal {
     let node = view.node(node_id("a")).unwrap();
@@ -259,7 +314,9 @@ pub(super) fn every_change(view: &Snapshot) -> Proposal {
         },
     ];
     let alerts = alert_changes().map(Change::Alert).to_vec();
-    let changes = [changes, network_changes(service.id, first), data_changes(), alerts].concat();
+    let removals = types::RecordKind::ALL.map(|kind| Change::RemoveRecord((kind, "a".into())));
+    let others = [data_changes(), alerts, record_changes(), removals.to_vec()].concat();
+    let changes = [changes, network_changes(service.id, first), others].concat();
     let atoms = vec![ChangeSet { author: ChangeAuthor::Api, changes }];
     Proposal { caller: "ann".into(), deploy: "d".into(), ..Proposal::new(Timestamp(3), atoms) }
 }

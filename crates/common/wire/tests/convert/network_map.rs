@@ -26,6 +26,7 @@ fn update() -> NetworkMapUpdate {
     NetworkMapUpdate {
         full: true,
         index: 77,
+        web: web_changes(),
         own: Some(LocalNodePart { node, number: 5, data_path_port: 4789, encryption }),
         networks: vec![NetworkPart {
             id: network,
@@ -107,4 +108,39 @@ fn errors_name_the_invalid_field() {
         change(&mut message);
         assert_eq!(NetworkMapUpdate::try_from(message).unwrap_err().field, field);
     }
+}
+
+fn web_changes() -> types::web::WebChanges {
+    use types::web::{ProxyRoute, RegexRedirect, RouteOptions, RouteTarget, WebPart};
+    let secret = || types::RedactedString("secret".into());
+    let options = RouteOptions {
+        allows_http: true,
+        matches_partial_segments: true,
+        strip_prefixes: vec!["/a".into()],
+        sticky_cookie: "task".into(),
+        is_h2c: true,
+        request_headers: vec![("a".into(), "b".into())],
+        response_headers: vec![("c".into(), "d".into())],
+        redirects: vec![RegexRedirect {
+            pattern: "e".into(),
+            replacement: "f".into(),
+            is_permanent: true,
+        }],
+    };
+    let target = RouteTarget::Service { id: "id".into(), port: 8_000 };
+    let route = ProxyRoute {
+        host: "a.test".into(),
+        path: "/a".into(),
+        target,
+        users: vec![secret()],
+        client_ca: Some("ca".into()),
+        options,
+    };
+    let parts = [
+        WebPart::Route(Box::new(route)),
+        WebPart::Certificate { name: "a.test".into(), chain: "chain".into(), key: secret() },
+        WebPart::Challenge { token: "token".into(), response: "response".into() },
+    ];
+    let set = parts.into_iter().map(|part| (part.key(), Some(part.into())));
+    set.chain([("route gone.test".into(), None)]).collect()
 }

@@ -108,6 +108,9 @@ fn state() -> Snapshot {
     let [add, queue, ..] = log::alert_changes();
     apply(&mut view, ChangeAuthor::Api, Change::Alert(add));
     apply(&mut view, ChangeAuthor::Cluster, Change::Alert(queue));
+    for change in log::record_changes() {
+        apply(&mut view, ChangeAuthor::Api, change);
+    }
     replace_secret(&mut view);
     view.restored(9, view.time())
 }
@@ -137,12 +140,13 @@ fn replace_secret(view: &mut Snapshot) {
 }
 
 #[test]
-fn a_snapshot_keeps_histories_old_contents_and_alerts() {
+fn a_snapshot_keeps_histories_old_contents_alerts_and_records() {
     let view = state();
     let decoded = decode_snapshot(&mut snapshot_bytes(&view).as_slice()).unwrap();
     assert!(view.old_contents().count() == 1 && view.old_contents().eq(decoded.old_contents()));
     assert!(view.histories().count() == 2 && view.histories().eq(decoded.histories()));
     assert!(view.alerts().count() == 1 && view.alerts().eq(decoded.alerts()));
+    assert!(view.records().count() == 5 && view.records().eq(decoded.records()));
 }
 
 fn external_endpoint() -> types::ExternalEndpoint {

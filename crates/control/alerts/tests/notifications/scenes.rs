@@ -127,7 +127,29 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
             healthy().with(ChangeAuthor::Cluster, change)
         }
         ProblemKind::AlertUndelivered => undelivered(now),
+        ProblemKind::CertificateFailed => {
+            let failed = types::WebCertificate {
+                name: "a.example.com".into(),
+                error: "denied".into(),
+                ..Default::default()
+            };
+            with_record("shoal.http=a.example.com", types::Record::Certificate(failed))
+        }
+        ProblemKind::TagCheckFailed => {
+            let failed = types::FollowedTag {
+                service: service_id("web"),
+                digest: String::new(),
+                rejected: Vec::new(),
+                error: "denied".into(),
+            };
+            with_record("shoal.follow-tag=5m", types::Record::FollowedTag(failed))
+        }
     }
+}
+
+fn with_record(label: &str, record: types::Record) -> Scene {
+    let scene = Scene::of(&format!("{NODES}service web label.{label}\ntask web.1 @a running"));
+    scene.with(ChangeAuthor::Cluster, Change::SetRecord(Arc::new(record)))
 }
 
 fn rolled_back(now: Timestamp) -> Scene {

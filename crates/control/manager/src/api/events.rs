@@ -129,6 +129,7 @@ impl ClusterEventLog {
                 state::StateEvent::Cluster
                 | state::StateEvent::ExternalEndpoint(_)
                 | state::StateEvent::Images
+                | state::StateEvent::Records
                 | state::StateEvent::Volume(_) => None,
                 state::StateEvent::Service(id) => change.service(id),
                 state::StateEvent::Node(id) => change.node(id),

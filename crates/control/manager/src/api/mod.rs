@@ -9,7 +9,9 @@ mod events;
 mod explain;
 pub mod find;
 mod follow_logs;
+mod follow_tags;
 mod history;
+mod leading;
 mod log_lines;
 mod logs;
 mod network_check;
@@ -22,8 +24,10 @@ mod secrets_and_configs;
 mod services;
 mod settings;
 pub mod tasks;
+mod tokens;
 mod unknown_tasks;
 mod volumes;
+mod web;
 
 use std::sync::Arc;
 
@@ -42,6 +46,7 @@ use crate::leader::{LeaderClient, not_leader, proposal_fault};
 
 pub use ::alerts::{DeliveryStatus, url_origin};
 pub use ::problems::{Problem, ProblemKind};
+pub use ::web::WebPlan;
 pub use cluster::sole_volumes;
 pub use events::{ClusterEvent, ClusterEventLog, EventStream};
 pub use history::{RollbackPreview, version_changes};
@@ -52,6 +57,7 @@ pub use nodes::NodeFacts;
 pub use orchestrator::StackRollbackStep;
 pub use settings::{JoinTokens, cluster_record, new_unlock_key, replace_join_tokens};
 pub use state::{completed, task_counts};
+pub use tokens::TokenSpec;
 pub use unknown_tasks::fingerprint;
 
 pub use ::volumes::JobRequest;
@@ -124,6 +130,12 @@ impl ClusterApi {
         let events = ClusterEventLog::default();
         let deliveries = ::alerts::DeliveryLog::default();
         Ok(Self { store, clock, ids, leader, dispatcher, broker, conditions, events, deliveries })
+    }
+
+    /// Returns `true` if both are clones of the same manager's API.
+    #[must_use]
+    pub fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.ids, &other.ids)
     }
 
     /// The cluster's event log. The code that starts the manager must run it.
@@ -217,6 +229,7 @@ impl ClusterRequest {
     /// Proposes a user's change and waits until it is applied. Returns the new object's ID if a
     /// legacy leader chose a different one.
     async fn write(&self, changes: Vec<Change>) -> Result<Option<Id>, Fault> {
+        access::authorize_changes(&self.view, &self.caller, &changes)?;
         if let Some(older) = &self.legacy_leader {
             return older.write(changes).await;
         }

@@ -17,6 +17,7 @@ impl ClusterRequest {
     /// Returns the new service's ID.
     pub async fn create_service(&self, spec: ServiceSpec) -> Result<ServiceId, Fault> {
         let spec = validated(&self.view, spec)?;
+        self.check_routes(None, &spec)?;
         let id = self.api.new_id();
         let change = Change::CreateService { id: ServiceId(id), spec: Arc::new(spec) };
         Ok(ServiceId(self.write(vec![change]).await?.unwrap_or(id)))
@@ -30,6 +31,7 @@ impl ClusterRequest {
         spec: ServiceSpec,
     ) -> Result<(), Fault> {
         let mut spec = validated(&self.view, spec)?;
+        self.check_routes(Some(id), &spec)?;
         let known = self.view.service(id);
         known.map_or(Ok(()), |known| self.view.check_scaling(known, &spec))?;
         if let Some(known) = known.filter(|_| spec.task.container.registry_auth.0.is_empty()) {

@@ -36,9 +36,14 @@ impl ClusterRequest {
         let succession = (spec.force_rotate > known.spec.force_rotate)
             .then(|| ca::begin_rotation(&view, known, self.api.now()))
             .transpose()?;
+        let services = super::web::follow_settings(&view, &spec)?;
         let change = Change::UpdateCluster { expect, spec: Box::new(spec) };
         let further = (!pools.is_empty()).then_some(Change::AddAddressPools(pools));
-        let changes = [Some(change), lock, succession, further].into_iter().flatten().collect();
+        let changes = [Some(change), lock, succession, further]
+            .into_iter()
+            .flatten()
+            .chain(services)
+            .collect();
         self.write(changes).await.map(drop)
     }
 

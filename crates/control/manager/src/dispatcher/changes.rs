@@ -83,6 +83,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             StateEvent::Task { node: None, .. }
             | StateEvent::Service(_)
             | StateEvent::Network(_)
+            | StateEvent::Records
             | StateEvent::ExternalEndpoint(_)
             | StateEvent::Volume(_) => {}
         }

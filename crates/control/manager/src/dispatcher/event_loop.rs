@@ -232,6 +232,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                 let _ = reached.send(self.subscribe(&wanted, &tasks));
             }
             DispatcherCommand::Unsubscribe { id } => self.unsubscribe(id),
+            DispatcherCommand::HasReached(index, reply) => _ = reply.send(self.has_reached(index)),
             DispatcherCommand::Check(question) => self.request_check(question),
             DispatcherCommand::Dismiss(node, task) => self.remove_unknown_task(node, task),
             DispatcherCommand::ReportCopy { node, address } => self.report_copy(node, address),

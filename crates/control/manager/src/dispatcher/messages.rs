@@ -244,6 +244,7 @@ pub(crate) fn network_map(view: &Snapshot, update: NetworkMapUpdate) -> Vec<Netw
     filled.push_all(whole.peers, |to| &mut to.peers);
     filled.push_all(whole.services, |to| &mut to.services);
     filled.push_all(whole.endpoints, |to| &mut to.endpoints);
+    filled.push_all(whole.web, |to| &mut to.web);
     filled.finish(|message| &mut message.more)
 }
 

@@ -74,6 +74,8 @@ pub(crate) enum DispatcherCommand {
     },
     Check(network_check::PendingCheck),
     Dismiss(NodeId, TaskId),
+    /// Asks whether every node that isn't down has applied the network map up to this index.
+    HasReached(u64, oneshot::Sender<bool>),
     ReportCopy {
         node: NodeId,
         address: String,
@@ -182,6 +184,13 @@ impl DispatcherHandle {
     #[must_use]
     pub fn calls(&self) -> &PendingCalls {
         &self.calls
+    }
+
+    /// Returns `true` if every node that isn't down has applied the network map up to `index`.
+    pub(crate) async fn has_reached(&self, index: u64) -> bool {
+        let (reply, response) = oneshot::channel();
+        let _ = self.inbox.send(DispatcherCommand::HasReached(index, reply)).await;
+        response.await.unwrap_or(false)
     }
 
     /// Asks a node to open a connection for requests about its containers. The error is a message

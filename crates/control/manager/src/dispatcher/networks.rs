@@ -51,6 +51,7 @@ impl NetworkSync {
 
     /// Returns the nodes whose network map may have changed since the last call.
     pub(super) fn take_dirty(&mut self) -> BTreeSet<NodeId> {
+        self.network_map.refresh_routes(&self.view);
         self.network_map.take_dirty()
     }
 
@@ -177,6 +178,13 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             self.flush.hurry(Millis(now.0 + SUSPICION_DELAY_MAX.0));
             self.update_suspects();
         }
+    }
+
+    /// Returns `true` if every node that isn't down has applied the network map up to `index`.
+    /// That includes the nodes that have yet to connect to a new leader.
+    pub(super) fn has_reached(&self, index: u64) -> bool {
+        let mut live = self.view.nodes().filter(|node| !node.is_lost());
+        live.all(|node| self.sessions.get(&node.id).is_some_and(|it| it.programmed >= index))
     }
 
     /// Each verdict depends on all nodes, so a burst of changes is judged once, at the next flush.

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use state::Snapshot;
+use types::web::LabelDialect;
 use types::{
     EndpointPart, IpFamily, LocalEncryption, LocalNodePart, Network, NetworkId, NetworkPart, Node,
     NodeId, PeerEncryption, PeerPart, PortPart, PublishMode, Service, ServiceId, ServicePart, Slot,
@@ -88,7 +89,11 @@ pub(super) fn peer(
 }
 
 /// One part for each network that a service is known on.
-pub(super) fn services(service: &Service, ingress: Option<NetworkId>) -> Vec<ServicePart> {
+pub(super) fn services(
+    service: &Service,
+    ingress: Option<NetworkId>,
+    dialect: LabelDialect,
+) -> Vec<ServicePart> {
     let spec = &service.spec;
     let given = service.endpoint.as_deref();
     let mode = spec.endpoint_mode();
@@ -114,7 +119,18 @@ pub(super) fn services(service: &Service, ingress: Option<NetworkId>) -> Vec<Ser
         }
     }
     let in_mesh = |port: &&PortPart| port.mode == PublishMode::Ingress && port.published != 0;
-    let mesh: Vec<PortPart> = ports.iter().filter(in_mesh).cloned().collect();
+    let mut mesh: Vec<PortPart> = ports.iter().filter(in_mesh).cloned().collect();
+    if spec.uses_proxy(dialect) {
+        let targets = spec.web(dialect).unwrap_or_default().target_ports();
+        mesh.extend(targets.into_iter().map(|target| PortPart {
+            name: String::new(),
+            protocol: types::PortProtocol::Tcp,
+            target,
+            published: 0,
+            mode: PublishMode::Ingress,
+            host: String::new(),
+        }));
+    }
     if let (Some(ingress), false) = (ingress, mesh.is_empty()) {
         all.push(part(ingress, &[], mesh));
     }

@@ -176,6 +176,7 @@ impl Snapshot {
             || history.files() != new.files
             || first_run(stamp, spec).is_some()
             || old.spec.needs_ingress() != spec.needs_ingress()
+            || self.gains_or_loses_proxy(old, spec)
             || !old.spec.host_ports().eq(spec.host_ports());
         if changed {
             self.add_revision(id, stamp.index, spec);
@@ -194,6 +195,17 @@ impl Snapshot {
         self.net.reindex_service(Some(old), self.services.get(&id).map(|new| &**new));
         self.release_revision((id, old.revision));
         Ok(())
+    }
+
+    /// Returns `true` if the proxy changes whether the tasks need an address in the routing mesh.
+    #[must_use]
+    pub fn gains_or_loses_proxy(&self, old: &Service, spec: &ServiceSpec) -> bool {
+        let dialect = self.label_dialect();
+        let is_in_mesh = self.revision(old.id, old.revision).is_some_and(|it| it.mesh);
+        match spec.uses_proxy(dialect) {
+            true => !is_in_mesh,
+            false => old.spec.uses_proxy(dialect) && !spec.needs_ingress(),
+        }
     }
 
     pub(crate) fn set_update_status(
@@ -259,7 +271,8 @@ impl Snapshot {
 
     pub(crate) fn add_revision(&mut self, service: ServiceId, number: u64, spec: &ServiceSpec) {
         let spec = self.with_old_contents(service, spec);
-        let revision = Revision::from_service_spec(service, number, &spec);
+        let mut revision = Revision::from_service_spec(service, number, &spec);
+        revision.mesh |= spec.uses_proxy(self.label_dialect());
         self.revisions.insert((service, number), Arc::new(revision));
     }
 

@@ -42,6 +42,7 @@ pub(crate) async fn forward(cluster: ClusterRequest, request: ApiRequest) -> Api
 }
 
 async fn ask_node(cluster: &ClusterRequest, request: ApiRequest, task: &Task) -> ApiResult {
+    let mut request = authorize(cluster, request, task).await?;
     let connection = cluster.api.connect_node(&cluster.view, task).await?;
     let broken = |error: &dyn std::error::Error| {
         let node = cluster.view.node_of(task);
@@ -49,11 +50,41 @@ async fn ask_node(cluster: &ClusterRequest, request: ApiRequest, task: &Task) ->
         Fault::new(ErrorCode::Unavailable, format!("node {name}: {error}"))
     };
     let mut line = HttpConnection::open(connection).await.map_err(|error| broken(&error))?;
-    let mut request = request.into_request();
     if let Some(uri) = with_full_id(request.uri(), task.id) {
         *request.uri_mut() = uri;
     }
     line.send(request).await.map_err(|unsent| broken(&unsent.error))
+}
+
+/// Checks that the caller may use this task's container, and returns the request for its node.
+async fn authorize(
+    cluster: &ClusterRequest,
+    mut request: ApiRequest,
+    task: &Task,
+) -> Result<http::Request<docker_api::Body>, Fault> {
+    if cluster.caller.is_admin() {
+        return Ok(request.into_request());
+    }
+    crate::token_access::check_task(cluster, task)?;
+    let call = request.path().rsplit('/').next().unwrap_or_default();
+    if !["logs", "stats"].contains(&call) {
+        access::authorize_entry(&cluster.view, &cluster.caller, task)?;
+    }
+    if call != "exec" {
+        return Ok(request.into_request());
+    }
+    // This is checked here, since the node may run a release that doesn't know of roles.
+    let exec = request.document().await?;
+    let is_privileged = |(key, value): (&String, &serde_json::Value)| {
+        key.eq_ignore_ascii_case("privileged") && *value == true
+    };
+    if exec.as_object().is_none_or(|fields| fields.iter().any(is_privileged)) {
+        let message = format!("Permission denied: {} cannot use --privileged", cluster.caller.name);
+        return Err(Fault::new(ErrorCode::PermissionDenied, message));
+    }
+    let mut request = request.into_request().map(|_| docker_api::full(exec.to_string()));
+    request.headers_mut().remove(http::header::CONTENT_LENGTH);
+    Ok(request)
 }
 
 /// Replaces the name in a path such as `/containers/web.1/top` with the container ID. `/exec` paths

@@ -25,6 +25,7 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
     let dangling = filters.flag("dangling")?;
     let listed = |network: &&Arc<Network>| {
         is_listed(&filters, network)
+            && crate::token_access::is_visible_or_shared(&cluster.caller, &network.spec.labels)
             && dangling.is_none_or(|wanted| wanted != cluster.view.is_network_used(network.id))
     };
     let shown = |network: &Arc<Network>| objects::network(network);

@@ -10,6 +10,7 @@ use state::Snapshot;
 use types::{Fault, SecretOrConfig, SecretOrConfigKind};
 
 use crate::server::set_object_name;
+use crate::token_access;
 
 const FILTERS: &[&str] = &["id", "label", "name", "names"];
 
@@ -55,6 +56,7 @@ fn list(cluster: &ClusterRequest, request: &ApiRequest, kind: SecretOrConfigKind
     let filters = request.query.filters(FILTERS)?;
     let listed = |object: &&Arc<SecretOrConfig>| {
         object.kind == kind
+            && token_access::is_visible_or_shared(&cluster.caller, &object.spec.labels)
             && filters.prefix("id", &object.id.to_string())
             && filters.any("name", |part| object.spec.name.contains(part))
             && filters.exact("names", &object.spec.name)
@@ -64,20 +66,22 @@ fn list(cluster: &ClusterRequest, request: &ApiRequest, kind: SecretOrConfigKind
         .view
         .secrets_and_configs()
         .filter(listed)
-        .map(|object| SecretOrConfigObject::from_record(object))
+        .map(|object| for_caller(cluster, object))
         .collect();
     Ok(docker_api::list(objects.into_iter()))
 }
 
 fn get(cluster: &ClusterRequest, request: &ApiRequest, kind: SecretOrConfigKind) -> ApiResult {
-    Ok(docker_api::json(&SecretOrConfigObject::from_record(resolve(
-        &cluster.view,
-        kind,
-        &request.parameter,
-    )?)))
+    Ok(docker_api::json(&for_caller(cluster, resolve(&cluster.view, kind, &request.parameter)?)))
 }
 
-fn resolve<'a>(
+fn for_caller(cluster: &ClusterRequest, object: &SecretOrConfig) -> SecretOrConfigObject {
+    let mut shown = SecretOrConfigObject::from_record(object);
+    shown.spec.data.take_if(|_| !token_access::sees_values(&cluster.caller));
+    shown
+}
+
+pub(crate) fn resolve<'a>(
     view: &'a Snapshot,
     kind: SecretOrConfigKind,
     reference: &str,

@@ -16,6 +16,7 @@ use types::{
 
 use super::{objects, unsupported};
 use crate::server::set_object_name;
+use crate::token_access;
 
 const FILTERS: &[&str] = &["id", "label", "mode", "name", "runtime"];
 /// What clients without a login send: an empty object, or nothing.
@@ -26,19 +27,33 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
     let with_status = request.query.strict_flag("status")?;
     let problems = cluster.reachability_problems();
     let listed = |service: &&Arc<Service>| {
-        filters.prefix("id", &service.id.to_string())
+        token_access::is_visible(&cluster.caller, &service.spec.labels)
+            && filters.prefix("id", &service.id.to_string())
             && filters.prefix("name", &service.spec.name)
             && filters.exact("mode", service.spec.mode.name())
             && filters.exact("runtime", "container")
             && filters.labels("label", &service.spec.labels)
     };
     let shown = |service: &Arc<Service>| {
-        let mut shown = objects::service(&cluster.view, service, problems.reasons(service));
+        let mut shown = for_caller(&cluster, service, problems.reasons(service));
         shown.service_status = with_status.then(|| status(&cluster.view, service));
         shown
     };
     let services: Vec<_> = cluster.view.services().filter(listed).map(shown).collect();
     Ok(docker_api::list(services.into_iter()))
+}
+
+fn for_caller(
+    cluster: &ClusterRequest,
+    service: &Service,
+    reasons: Vec<types::ServiceReason>,
+) -> docker_api::object::Service {
+    let mut shown = objects::service(&cluster.view, service, reasons);
+    if !token_access::sees_values(&cluster.caller) {
+        token_access::hide_service_values(&mut shown.spec);
+        shown.previous_spec.iter_mut().for_each(token_access::hide_service_values);
+    }
+    shown
 }
 
 fn status(view: &state::Snapshot, service: &Service) -> ServiceStatus {
@@ -49,7 +64,7 @@ fn status(view: &state::Snapshot, service: &Service) -> ServiceStatus {
 pub(crate) async fn get(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let service = find::service(&cluster.view, &request.parameter)?;
     let problems = cluster.reachability_problems();
-    let mut shown = objects::service(&cluster.view, service, problems.reasons(service));
+    let mut shown = for_caller(&cluster, service, problems.reasons(service));
     if request.query.strict_flag("insertDefaults")? {
         shown.spec = Arc::new(with_defaults(&shown.spec));
     }
@@ -67,7 +82,8 @@ pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> 
     set_object_name(&request, &spec.name);
     let kept = store_credentials(&cluster, &mut spec, request.headers());
     let source = worker_image_warning(&cluster.view, &spec.task.container.image);
-    let warnings = warnings(&spec, kept, source);
+    let notes = source.into_iter().chain(route_warnings(&cluster, None, &spec));
+    let warnings = warnings(&spec, kept, notes.collect());
     let id = cluster.create_service(spec).await?.to_string();
     Ok(docker_api::created(&Created { id, warnings }))
 }
@@ -114,7 +130,9 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     }
     let is_same_image = spec.task.container.image == service.spec.task.container.image;
     let source = worker_image_warning(&cluster.view, &spec.task.container.image);
-    let mut warnings = warnings(&spec, kept, source.filter(|_| !is_same_image));
+    let mut notes = Vec::from_iter(source.filter(|_| !is_same_image));
+    notes.extend(route_warnings(&cluster, Some(service.id), &spec));
+    let mut warnings = warnings(&spec, kept, notes);
     if spec.is_scheduled() && spec.task.force_update != service.spec.task.force_update {
         let name = &spec.name;
         let warning = format!("{name} runs on a schedule: to run it now, use `shoal service run`");
@@ -206,13 +224,21 @@ fn worker_image_warning(view: &state::Snapshot, image: &str) -> Option<String> {
     }
 }
 
-/// Returns the warning about the image's source, and those about settings that have no effect yet.
+/// An error is reported when the spec is stored.
+fn route_warnings(
+    cluster: &ClusterRequest,
+    id: Option<types::ServiceId>,
+    spec: &ServiceSpec,
+) -> Vec<String> {
+    cluster.check_routes(id, spec).unwrap_or_default()
+}
+
+/// Adds the warnings about settings that have no effect yet.
 fn warnings(
     spec: &ServiceSpec,
     login_is_kept: bool,
-    source: Option<String>,
+    mut warnings: Vec<String>,
 ) -> Option<Vec<String>> {
-    let mut warnings = Vec::from_iter(source);
     if !login_is_kept {
         warnings.push(
             "the registry credentials were not stored, so nodes will pull without them".to_owned(),

@@ -12,19 +12,34 @@ use state::Snapshot;
 use types::{ErrorCode, Fault, NodeId, ServiceId, Task, TaskState};
 
 use super::objects;
+use crate::token_access;
 
 const FILTERS: &[&str] =
     &["_up-to-date", "desired-state", "id", "label", "name", "node", "runtime", "service"];
 
 pub(crate) async fn get(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let task = find::task(&cluster.view, &request.parameter)?;
-    Ok(docker_api::json(&objects::task(&cluster.view, task)))
+    Ok(docker_api::json(&for_caller(&cluster.view, &cluster.caller, task)))
+}
+
+fn for_caller(view: &Snapshot, caller: &types::Caller, task: &Task) -> docker_api::object::Task {
+    let mut shown = objects::task(view, task);
+    if !token_access::sees_values(caller) {
+        token_access::hide_task_values(Arc::make_mut(&mut shown.spec));
+    }
+    shown
 }
 
 pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let view = cluster.view;
+    let caller = cluster.caller;
     let wanted = TaskFilters::resolve(&view, request.query.filters(FILTERS)?)?;
-    let listed = |task: &&Arc<Task>| wanted.matches(&view, task);
+    let is_visible = |task: &Task| {
+        let is_own =
+            |service: &Arc<types::Service>| token_access::is_visible(&caller, &service.spec.labels);
+        caller.role.stacks.is_none() || view.service(task.service).is_some_and(is_own)
+    };
+    let listed = |task: &&Arc<Task>| is_visible(task) && wanted.matches(&view, task);
     let tasks: Vec<Arc<Task>> = match (wanted.services.is_empty(), wanted.nodes.is_empty()) {
         (false, _) => {
             let of_services = wanted.services.iter().flat_map(|id| view.tasks_of_service(*id));
@@ -36,7 +51,7 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
         }
         (true, true) => view.tasks().filter(listed).cloned().collect(),
     };
-    Ok(docker_api::list(tasks.into_iter().map(move |task| objects::task(&view, &task))))
+    Ok(docker_api::list(tasks.into_iter().map(move |task| for_caller(&view, &caller, &task))))
 }
 
 /// The filters of a task list, with their references resolved.

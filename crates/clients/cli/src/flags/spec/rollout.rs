@@ -31,6 +31,8 @@ pub(super) fn apply(spec: &mut ServiceSpec, change: &Change) {
         (labels::SCHEDULE, &change.schedule),
         (labels::TIME_ZONE, &change.timezone),
         (labels::REBALANCE, &change.rebalance),
+        (types::web::HTTP, &change.http),
+        (labels::FOLLOW_TAG, &change.follow_tag),
     ] {
         set_label(&mut spec.labels, label, value.as_ref());
     }

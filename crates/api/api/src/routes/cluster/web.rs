@@ -1,0 +1,109 @@
+//! `/shoal/web`: the host names that the proxy serves, their certificates and their traffic.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use docker_api::object::WebRouteSummary;
+use docker_api::{ApiRequest, ApiResult};
+use futures::StreamExt as _;
+use manager::ClusterRequest;
+use manager::api::WebPlan;
+use node_network::{LATENCY_BOUNDS_MS, NameStats};
+use serde_json::{Value as Json, json};
+use types::web::RouteTarget;
+
+use crate::routes::node_queries::ask_nodes;
+use crate::token_access::is_visible;
+
+pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
+    let view = &cluster.view;
+    let plan = WebPlan::new(view);
+    let settings = view.web_settings();
+    let summaries = plan.routes.values().filter_map(|planned| {
+        let route = &planned.route;
+        let spec = planned.service.and_then(|id| view.service(id)).map(|service| &service.spec);
+        let wanted = plan.certificates.get(&route.host).map(|wanted| wanted.request(&settings));
+        let record = view.web_certificate(&route.host).filter(|_| wanted.is_some());
+        let is_current = |request: &String| {
+            record.is_some_and(|it| it.request == *request && it.due > cluster.api.now())
+        };
+        spec.is_none_or(|spec| is_visible(&cluster.caller, &spec.labels)).then(|| WebRouteSummary {
+            host: route.host.clone(),
+            path: route.path.clone(),
+            service: spec.map(|spec| spec.name.clone()).unwrap_or_default(),
+            target: match &route.target {
+                RouteTarget::Service { port, .. } => format!("port {port}"),
+                RouteTarget::Redirect(host) => format!("redirect to {host}"),
+                RouteTarget::Api => "API".to_owned(),
+                RouteTarget::Blocked => "blocked".to_owned(),
+            },
+            issuer: record.map(|it| it.current.issuer.clone()).unwrap_or_default(),
+            expires_at: record.map(|it| it.current.not_after).unwrap_or_default(),
+            is_pending: wanted.as_ref().is_some_and(|request| !is_current(request)),
+            error: record.map(|it| it.error.clone()).unwrap_or_default(),
+        })
+    });
+    Ok(docker_api::json(&summaries.collect::<Vec<_>>()))
+}
+
+pub(crate) async fn ca(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
+    Ok(docker_api::json(&json!({ "Certificate": cluster.api.web_ca().await?.certificate })))
+}
+
+pub(crate) async fn renew(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    cluster.renew_certificate(&request.parameter).await?;
+    Ok(docker_api::no_content())
+}
+
+pub(crate) async fn node_stats(node: Arc<node::Node>, _: ApiRequest) -> ApiResult {
+    Ok(docker_api::json(&node.network.web().stats().await))
+}
+
+/// Adds up the counters of all nodes.
+pub(crate) async fn stats(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
+    let plan = WebPlan::new(&cluster.view);
+    let mut sums: BTreeMap<&str, NameStats> =
+        plan.routes.keys().map(|(host, _)| (host.as_str(), NameStats::default())).collect();
+    let mut missing = Vec::new();
+    let mut responses = ask_nodes::<Vec<NameStats>>(&cluster, "", "/shoal/node/web".to_owned())?;
+    while !sums.is_empty()
+        && let Some(response) = responses.next().await
+    {
+        let names = response.map_or_else(
+            |reason| {
+                missing.push(reason);
+                Vec::new()
+            },
+            |(_, names)| names,
+        );
+        for stats in names {
+            let Some(sum) = sums.get_mut(stats.name.as_str()) else { continue };
+            let totals = sum.responses.iter_mut().chain(&mut sum.latency);
+            for (total, count) in totals.zip(stats.responses.into_iter().chain(stats.latency)) {
+                *total = total.saturating_add(count);
+            }
+        }
+    }
+    missing.sort();
+    let names: Json = sums.iter().map(|(name, sum)| (*name, traffic(sum))).collect();
+    Ok(docker_api::json(&json!({ "Names": names, "Missing": missing })))
+}
+
+fn traffic(stats: &NameStats) -> Json {
+    let requests = stats.responses.into_iter().fold(0, u64::saturating_add);
+    // This is the upper bound of a bucket. The last bucket has none.
+    let percentile = |share: f64| {
+        let mut seen = 0.0;
+        let reaches = |count: &u64| {
+            seen += *count as f64;
+            seen >= requests as f64 * share
+        };
+        LATENCY_BOUNDS_MS.get(stats.latency.iter().position(reaches)?)
+    };
+    json!({
+        "Requests": requests,
+        "Errors": stats.responses[4],
+        "MedianMs": percentile(0.5),
+        "P99Ms": percentile(0.99),
+    })
+}

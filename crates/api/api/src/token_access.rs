@@ -1,0 +1,297 @@
+//! Decides which routes and objects a caller without the admin role can reach.
+//!
+//! A route that isn't listed here needs the admin role. What a deploy token may store is checked
+//! again for every change, in `access::authorize_changes`.
+
+use std::sync::Arc;
+
+use access::{AccessTarget, is_shared};
+use docker_api::ApiRequest;
+use manager::ClusterRequest;
+use manager::api::containers::by_any_name;
+use manager::api::find;
+use types::{
+    Caller, ErrorCode, Fault, Labels, Permission, SecretOrConfigKind, ServiceSpec, Task, TaskSpec,
+    labels,
+};
+
+use crate::router::Route;
+use crate::routes::cluster::secrets_and_configs;
+
+/// Replaces the values that the view role must not see.
+const HIDDEN: &str = "<hidden>";
+
+/// How a route is limited to the caller's stacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Rule {
+    /// It reveals nothing about any stack.
+    Public,
+    /// It covers the whole cluster, so the token must too.
+    AllStacks,
+    /// The handler filters its list, or checks the new object or the container.
+    InHandler,
+    /// The path names an object of this kind.
+    Service,
+    Task,
+    Network,
+    File(SecretOrConfigKind),
+    Stack,
+    /// The path or the query names services or tasks.
+    ServiceOrTask,
+}
+
+fn rule(route: &Route) -> Option<Rule> {
+    Some(match route.pattern {
+        "/_ping"
+        | "/version"
+        | "/info"
+        | "/nodes"
+        | "/nodes/{}"
+        | "/shoal/web/ca"
+        | "/distribution/{}/json" => Rule::Public,
+        "/events"
+        | "/shoal/problems"
+        | "/shoal/overview"
+        | "/shoal/usage"
+        | "/shoal/volumes"
+        | "/shoal/web/stats"
+        | "/shoal/explain/node/{}" => Rule::AllStacks,
+        "/services" | "/services/create" | "/tasks" | "/networks" | "/networks/"
+        | "/networks/create" | "/secrets" | "/secrets/create" | "/configs" | "/configs/create"
+        | "/shoal/web" => Rule::InHandler,
+        "/containers/{}/json"
+        | "/containers/{}/logs"
+        | "/containers/{}/stats"
+        | "/containers/{}/archive"
+        | "/containers/{}/exec"
+        | "/exec/{}/start"
+        | "/exec/{}/resize"
+        | "/exec/{}/json" => Rule::InHandler,
+        "/services/{}"
+        | "/services/{}/logs"
+        | "/services/{}/update"
+        | "/shoal/services/{}/history"
+        | "/shoal/services/{}/rollback"
+        | "/shoal/services/{}/run"
+        | "/shoal/services/{}/rebalance"
+        | "/shoal/explain/service/{}" => Rule::Service,
+        "/tasks/{}" | "/tasks/{}/logs" => Rule::Task,
+        "/shoal/explain/task/{}" | "/shoal/explain/any/{}" | "/shoal/logs" => Rule::ServiceOrTask,
+        "/networks/{}" => Rule::Network,
+        "/secrets/{}" | "/secrets/{}/update" | "/shoal/secrets/{}/compare" => {
+            Rule::File(SecretOrConfigKind::Secret)
+        }
+        "/configs/{}" | "/configs/{}/update" | "/shoal/configs/{}/compare" => {
+            Rule::File(SecretOrConfigKind::Config)
+        }
+        "/shoal/stacks/{}/rollback" => Rule::Stack,
+        _ => return None,
+    })
+}
+
+/// The lowest role that may use a route.
+fn required_permission(route: &Route) -> Permission {
+    // These reveal environment variables, or make a manager connect to any registry.
+    let needs_deploy = [
+        "/shoal/services/{}/history",
+        "/distribution/{}/json",
+        "/containers/{}/json",
+        "/exec/{}/json",
+    ];
+    match rule(route) {
+        None => Permission::Admin,
+        Some(_) if needs_deploy.contains(&route.pattern) => Permission::Deploy,
+        Some(_) => route.permission,
+    }
+}
+
+/// Checks what can be decided without the cluster's state.
+pub(crate) fn check_route(caller: &Caller, route: &Route) -> Result<(), Fault> {
+    let required = required_permission(route);
+    if caller.role.permission < required {
+        return access::authorize(caller, required, AccessTarget::None);
+    }
+    if rule(route) == Some(Rule::AllStacks) && caller.role.stacks.is_some() {
+        let message = format!(
+            "Permission denied: {} is limited to its stacks, but this covers the cluster",
+            caller.name
+        );
+        return Err(Fault::new(ErrorCode::PermissionDenied, message));
+    }
+    Ok(())
+}
+
+/// Checks that the objects which a request names are in the caller's stacks.
+pub(crate) fn check_objects(
+    cluster: &ClusterRequest,
+    route: &Route,
+    request: &ApiRequest,
+) -> Result<(), Fault> {
+    cluster.confirm_token()?;
+    if cluster.caller.role.stacks.is_none() {
+        return Ok(());
+    }
+    let view = &cluster.view;
+    let name = request.parameter.as_str();
+    let check_unless_shared =
+        |labels: &Labels| match request.method().is_safe() && is_shared(labels) {
+            true => Ok(()),
+            false => check_stack(&cluster.caller, name, stack_of(labels)),
+        };
+    match rule(route) {
+        Some(Rule::Public | Rule::InHandler) => Ok(()),
+        Some(Rule::Service) => {
+            check_stack(&cluster.caller, name, find::service(view, name)?.spec.stack())
+        }
+        Some(Rule::Task) => check_task(cluster, find::task(view, name)?),
+        Some(Rule::Network) => check_unless_shared(&find::network(view, name)?.spec.labels),
+        Some(Rule::File(kind)) => {
+            check_unless_shared(&secrets_and_configs::resolve(view, kind, name)?.spec.labels)
+        }
+        Some(Rule::Stack) => check_stack(&cluster.caller, name, Some(name)),
+        Some(Rule::ServiceOrTask) if name.is_empty() => {
+            request.query.all("target").try_for_each(|it| check_service_or_task(cluster, it))
+        }
+        Some(Rule::ServiceOrTask) => check_service_or_task(cluster, name),
+        Some(Rule::AllStacks) | None => check_stack(&cluster.caller, route.pattern, None),
+    }
+}
+
+/// Handlers resolve such a name in different orders, so everything that it can mean is checked.
+fn check_service_or_task(cluster: &ClusterRequest, name: &str) -> Result<(), Fault> {
+    let view = &cluster.view;
+    if view.nodes().any(|node| node.hostname() == name) && view.service_by_name(name).is_none() {
+        return check_stack(&cluster.caller, name, None);
+    }
+    let tasks =
+        [find::task(view, name).ok(), find::task_by_name(view, name), by_any_name(view, name).ok()];
+    tasks.iter().flatten().try_for_each(|task| check_task(cluster, task))?;
+    match find::service(view, name) {
+        Ok(service) => check_stack(&cluster.caller, name, service.spec.stack()),
+        Err(_) if tasks.iter().any(Option::is_some) => Ok(()),
+        Err(fault) => Err(fault),
+    }
+}
+
+pub(crate) fn check_task(cluster: &ClusterRequest, task: &Task) -> Result<(), Fault> {
+    let stack = cluster.view.service(task.service).and_then(|service| service.spec.stack());
+    check_stack(&cluster.caller, &find::task_name(&cluster.view, task), stack)
+}
+
+fn check_stack(caller: &Caller, name: &str, stack: Option<&str>) -> Result<(), Fault> {
+    access::authorize(caller, Permission::View, AccessTarget::One { name, stack })
+}
+
+fn stack_of(labels: &Labels) -> Option<&str> {
+    labels.get(labels::STACK).map(String::as_str)
+}
+
+/// Returns `true` if the service with these labels is in the caller's stacks.
+pub(crate) fn is_visible(caller: &Caller, labels: &Labels) -> bool {
+    let stacks = caller.role.stacks.as_ref();
+    stacks.is_none_or(|stacks| stack_of(labels).is_some_and(|stack| stacks.contains(stack)))
+}
+
+/// Like [`is_visible`], for a network, secret or config.
+pub(crate) fn is_visible_or_shared(caller: &Caller, labels: &Labels) -> bool {
+    is_visible(caller, labels) || is_shared(labels)
+}
+
+/// Returns `true` if the caller may see environment variables and the contents of configs.
+pub(crate) fn sees_values(caller: &Caller) -> bool {
+    caller.role.permission >= Permission::Deploy
+}
+
+pub(crate) fn hide_service_values(spec: &mut Arc<ServiceSpec>) {
+    let spec = Arc::make_mut(spec);
+    hide_task_values(&mut spec.task);
+    let is_secret = |key: &str| {
+        let key = key.to_ascii_lowercase();
+        key.contains("auth.users") || key.contains("customrequestheaders")
+    };
+    for (_, value) in spec.labels.iter_mut().filter(|(key, _)| is_secret(key)) {
+        HIDDEN.clone_into(value);
+    }
+}
+
+pub(crate) fn hide_task_values(spec: &mut TaskSpec) {
+    for variable in &mut spec.container.env {
+        if let Some((name, _)) = variable.split_once('=') {
+            *variable = format!("{name}={HIDDEN}");
+        }
+    }
+    for value in spec.log_driver.iter_mut().flat_map(|driver| driver.options.values_mut()) {
+        HIDDEN.clone_into(value);
+    }
+    // The options of a network share may contain its password.
+    let drivers =
+        spec.container.mounts.iter_mut().filter_map(|mount| mount.volume.as_mut()?.driver.as_mut());
+    for value in drivers.flat_map(|driver| driver.options.values_mut()) {
+        HIDDEN.clone_into(value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{AccessRole, CallerTransport};
+
+    use super::*;
+
+    /// Every route that a caller other than an administrator may use, after the first of the
+    /// callers below that may. `all` is a view token for all stacks.
+    const ALLOWED: &str = "
+        nobody GET /_ping
+        view GET /version /info /nodes /nodes/{} /shoal/web /shoal/web/ca
+        view GET /services /services/{} /services/{}/logs /tasks /tasks/{} /tasks/{}/logs
+        view GET /shoal/logs /shoal/explain/service/{} /shoal/explain/task/{} /shoal/explain/any/{}
+        view GET /networks /networks/ /networks/{} /secrets /secrets/{} /configs /configs/{}
+        view GET /containers/{}/logs /containers/{}/stats
+        all GET /events /shoal/problems /shoal/overview /shoal/usage /shoal/volumes
+        all GET /shoal/web/stats /shoal/explain/node/{}
+        deploy GET /shoal/services/{}/history /distribution/{}/json
+        deploy GET /containers/{}/json /containers/{}/archive /exec/{}/json
+        deploy PUT /containers/{}/archive
+        deploy POST /containers/{}/exec /exec/{}/start /exec/{}/resize
+        deploy POST /services/create /services/{}/update /networks/create /shoal/stacks/{}/rollback
+        deploy POST /shoal/services/{}/rollback /shoal/services/{}/run /shoal/services/{}/rebalance
+        deploy POST /secrets/create /secrets/{}/update /shoal/secrets/{}/compare
+        deploy POST /configs/create /configs/{}/update /shoal/configs/{}/compare
+        deploy DELETE /services/{} /networks/{} /secrets/{} /configs/{}
+    ";
+
+    #[test]
+    fn every_route_admits_exactly_its_callers() {
+        let mut listed = std::collections::BTreeMap::new();
+        for line in ALLOWED.trim().lines() {
+            let words: Vec<_> = line.split_whitespace().collect();
+            listed.extend(words[2..].iter().map(|path| (format!("{} {path}", words[1]), words[0])));
+        }
+        let shop = || Some(["shop".to_owned()].into());
+        let callers = [
+            (Permission::Open, shop(), &["nobody"][..]),
+            (Permission::View, shop(), &["nobody", "view"]),
+            (Permission::View, None, &["nobody", "view", "all"]),
+            (Permission::Deploy, shop(), &["nobody", "view", "deploy"]),
+            (Permission::Admin, None, &["nobody", "view", "all", "deploy", "admin"]),
+        ];
+        for route in crate::routes::table().rows() {
+            let key = format!("{} {}", route.method, route.pattern);
+            let group = listed.remove(&key).unwrap_or("admin");
+            for (permission, stacks, groups) in callers.clone() {
+                let role = AccessRole { permission, stacks };
+                let caller = Caller {
+                    name: "ci".into(),
+                    groups: Vec::new(),
+                    via: CallerTransport::Token,
+                    role,
+                };
+                assert_eq!(
+                    check_route(&caller, route).is_ok(),
+                    groups.contains(&group),
+                    "{key}: {caller:?}"
+                );
+            }
+        }
+        assert!(listed.is_empty(), "no such routes: {listed:?}");
+    }
+}

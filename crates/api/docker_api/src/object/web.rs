@@ -1,0 +1,52 @@
+//! Shoal's own objects for host names and API tokens.
+
+use base::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::time;
+
+/// One host name and path that the proxy serves.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct WebRouteSummary {
+    pub host: String,
+    pub path: String,
+    /// Empty for the API's name.
+    pub service: String,
+    /// Such as `port 8000`, `redirect to shop.example.com`, `API` or `blocked`.
+    pub target: String,
+    /// `cluster`, `secret`, the URL of an ACME directory, or empty without a certificate.
+    pub issuer: String,
+    #[serde(with = "time")]
+    pub expires_at: Timestamp,
+    /// A certificate is being issued.
+    pub is_pending: bool,
+    /// Why the last attempt to get a certificate has failed, if it has.
+    pub error: String,
+}
+
+/// The body of `POST /shoal/tokens/create`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct TokenRequest {
+    pub name: String,
+    pub role: String,
+    pub stacks: Vec<String>,
+    pub hosts: Vec<String>,
+    pub lifetime_ms: u64,
+}
+
+/// A token's settings. The token itself is only returned when it is created.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct TokenSummary {
+    pub name: String,
+    pub role: String,
+    pub stacks: Vec<String>,
+    pub hosts: Vec<String>,
+    pub created_by: String,
+    #[serde(with = "time")]
+    pub created_at: Timestamp,
+    #[serde(with = "time")]
+    pub expires_at: Timestamp,
+}

@@ -1,0 +1,103 @@
+//! `shoal web`: the host names that the cluster serves, and their certificates.
+
+use std::time::{Duration, Instant};
+
+use docker_api::object::WebRouteSummary;
+use docker_api::percent_encode;
+use http::Method;
+use serde_json::{Value as Json, json};
+
+use super::print_line;
+use crate::args::ListFormat;
+use crate::client::Daemon;
+use crate::error::CliError;
+use crate::output::{ListLayout, Row, row_of};
+
+/// A little longer than the leader waits for one order.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(16 * 60);
+const POLL_PERIOD: Duration = Duration::from_millis(200);
+
+#[derive(clap::Subcommand, Debug)]
+pub(crate) enum Command {
+    /// List host names, with their services and certificates
+    #[command(visible_alias = "list")]
+    Ls(ListFormat),
+    /// Print the CA certificate that browsers need to trust for private names
+    Ca,
+    /// Get a new certificate for a name now, and wait for the result
+    Renew {
+        /// Host name
+        name: String,
+    },
+}
+
+const ROUTES: ListLayout = ListLayout {
+    table: "{{.Name}}\t{{.Service}}\t{{.Target}}\t{{.Issuer}}\t{{.Status}}",
+    headers: &[
+        ("Name", "NAME"),
+        ("Service", "SERVICE"),
+        ("Target", "TARGET"),
+        ("Issuer", "ISSUER"),
+        ("Status", "CERTIFICATE"),
+    ],
+    id: "Name",
+};
+
+pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), CliError> {
+    match command {
+        Command::Ls(format) => {
+            let routes: Vec<WebRouteSummary> = daemon.get("/shoal/web").await?;
+            ROUTES.print(&format, &routes.iter().map(row).collect::<Vec<_>>())
+        }
+        Command::Ca => {
+            let ca: Json = daemon.get("/shoal/web/ca").await?;
+            let certificate = ca["Certificate"].as_str().map(str::trim_end);
+            print_line(
+                certificate
+                    .ok_or_else(|| CliError::failed("the daemon's response has no certificate"))?,
+            )
+        }
+        Command::Renew { name } => renew(daemon, &name.to_ascii_lowercase()).await,
+    }
+}
+
+async fn renew(daemon: &mut Daemon, name: &str) -> Result<(), CliError> {
+    daemon.execute(Method::POST, &format!("/shoal/web/{}/renew", percent_encode(name))).await?;
+    let deadline = Instant::now() + RENEWAL_TIMEOUT;
+    while Instant::now() < deadline {
+        let routes: Vec<WebRouteSummary> = daemon.get("/shoal/web").await?;
+        match routes.iter().find(|route| route.host == name) {
+            None => return Err(CliError::failed(format!("{name} is no longer served"))),
+            Some(route) if route.is_pending => tokio::time::sleep(POLL_PERIOD).await,
+            Some(route) if route.error.is_empty() => {
+                return print_line(format!(
+                    "The certificate for {name} is valid until {}.",
+                    route.expires_at
+                ));
+            }
+            Some(route) => {
+                return Err(CliError::failed(format!("cannot renew {name}: {}", route.error)));
+            }
+        }
+    }
+    Err(CliError::failed(format!("the renewal of {name} has not finished"))
+        .hint("see `shoal web ls`"))
+}
+
+fn row(route: &WebRouteSummary) -> Row {
+    let status = match route {
+        _ if route.is_pending => "pending".to_owned(),
+        _ if !route.error.is_empty() => format!("failed: {}", route.error),
+        _ if route.issuer.is_empty() => "none".to_owned(),
+        _ => format!("valid until {}", route.expires_at),
+    };
+    // An ACME directory is shown by its host.
+    let issuer = route.issuer.trim_start_matches("https://").split('/').next();
+    row_of(json!({
+        "Name": format!("{}{}", route.host, route.path),
+        "Service": route.service,
+        "Target": route.target,
+        "Issuer": issuer,
+        "Status": status,
+    }))
+}

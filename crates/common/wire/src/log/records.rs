@@ -1,0 +1,141 @@
+//! The stored form of tokens, certificates and the other named records.
+
+use base::Timestamp;
+use bytes::Bytes;
+use types::{
+    AccessRole, AcmeAccount, AcmeOrder, ApiToken, Fault, FollowedTag, IssuedPair, Permission,
+    Record, RecordKey, RecordKind, RedactedString, WebCa, WebCertificate,
+};
+
+use super::stored_fault;
+use crate::store_v1::named_record::Record as Form;
+use crate::{id, id_bytes, store_v1 as form};
+
+impl From<&Record> for form::NamedRecord {
+    fn from(record: &Record) -> Self {
+        let record = match record.clone() {
+            Record::Token(token) => Form::Token(token_to_wire(token)),
+            Record::Certificate(it) => Form::Certificate(certificate_to_wire(it)),
+            Record::AcmeAccount(AcmeAccount { directory, credentials }) => {
+                Form::AcmeAccount(form::AcmeAccountRecord { directory, credentials: credentials.0 })
+            }
+            Record::WebCa(WebCa { certificate, key }) => {
+                Form::WebCa(form::WebCaRecord { certificate, key: key.0 })
+            }
+            Record::FollowedTag(FollowedTag { service, digest, rejected, error }) => {
+                let service = id_bytes(service.0);
+                Form::FollowedTag(form::FollowedTagRecord { service, digest, rejected, error })
+            }
+        };
+        Self { record: Some(record) }
+    }
+}
+
+impl TryFrom<form::NamedRecord> for Record {
+    type Error = Fault;
+
+    fn try_from(record: form::NamedRecord) -> Result<Self, Fault> {
+        Ok(match record.record.ok_or_else(|| stored_fault("has an unknown kind of record"))? {
+            Form::Token(token) => Self::Token(token_from_wire(token)?),
+            Form::Certificate(it) => Self::Certificate(certificate_from_wire(it)),
+            Form::AcmeAccount(it) => Self::AcmeAccount(AcmeAccount {
+                directory: it.directory,
+                credentials: RedactedString(it.credentials),
+            }),
+            Form::WebCa(it) => {
+                Self::WebCa(WebCa { certificate: it.certificate, key: RedactedString(it.key) })
+            }
+            Form::FollowedTag(it) => Self::FollowedTag(FollowedTag {
+                service: id(&it.service, "followed_tag.service")?,
+                digest: it.digest,
+                rejected: it.rejected,
+                error: it.error,
+            }),
+        })
+    }
+}
+
+pub(super) fn key_from_wire(key: form::RemoveRecord) -> Result<RecordKey, Fault> {
+    let kind = RecordKind::ALL.into_iter().find(|kind| *kind as u32 == key.kind);
+    Ok((kind.ok_or_else(|| stored_fault("has an unknown kind of record"))?, key.name))
+}
+
+fn token_to_wire(token: ApiToken) -> form::TokenRecord {
+    form::TokenRecord {
+        name: token.name,
+        digest: Bytes::copy_from_slice(&token.digest),
+        role: token.role.permission.name().to_owned(),
+        stacks: token.role.stacks.into_iter().flatten().collect(),
+        hosts: token.hosts.into_iter().collect(),
+        created: token.created.0,
+        created_by: token.created_by,
+        expires: token.expires.0,
+    }
+}
+
+fn token_from_wire(token: form::TokenRecord) -> Result<ApiToken, Fault> {
+    let permission = Permission::ALL.into_iter().find(|it| it.name() == token.role);
+    let role = AccessRole {
+        permission: permission.ok_or_else(|| stored_fault("has an unknown role"))?,
+        stacks: (!token.stacks.is_empty()).then(|| token.stacks.into_iter().collect()),
+    };
+    Ok(ApiToken {
+        name: token.name,
+        digest: token.digest[..].try_into().map_err(|_| stored_fault("has an invalid digest"))?,
+        role,
+        hosts: token.hosts.into_iter().collect(),
+        created: Timestamp(token.created),
+        created_by: token.created_by,
+        expires: Timestamp(token.expires),
+    })
+}
+
+fn certificate_to_wire(record: WebCertificate) -> form::CertificateRecord {
+    let order = |order: AcmeOrder| {
+        let (token, response) = order.challenge.unzip();
+        form::AcmeOrderRecord {
+            directory: order.directory,
+            url: order.url,
+            key: order.key.0,
+            token,
+            response: response.unwrap_or_default(),
+        }
+    };
+    form::CertificateRecord {
+        name: record.name,
+        issuer: record.current.issuer,
+        chain: record.current.chain,
+        key: record.current.key.0,
+        not_before: record.current.not_before.0,
+        not_after: record.current.not_after.0,
+        request: record.request,
+        due: record.due.0,
+        failures: record.failures,
+        error: record.error,
+        order: record.order.map(order),
+    }
+}
+
+fn certificate_from_wire(record: form::CertificateRecord) -> WebCertificate {
+    let order = |order: form::AcmeOrderRecord| AcmeOrder {
+        directory: order.directory,
+        url: order.url,
+        key: RedactedString(order.key),
+        challenge: order.token.map(|token| (token, order.response)),
+    };
+    WebCertificate {
+        name: record.name,
+        current: IssuedPair {
+            issuer: record.issuer,
+            chain: record.chain,
+            key: RedactedString(record.key),
+            not_before: Timestamp(record.not_before),
+            not_after: Timestamp(record.not_after),
+        },
+        request: record.request,
+        due: Timestamp(record.due),
+        failures: record.failures,
+        error: record.error,
+        order: record.order.map(order),
+    }
+}

@@ -1,0 +1,67 @@
+//! Lets long-running work outside the deciders, such as ordering certificates, act as the leader.
+
+use std::time::Duration;
+
+use interfaces::ChangeCursor;
+use interfaces::store::Store;
+use state::{Change, ChangeAuthor, ChangeSet, Proposal};
+use types::Fault;
+
+use super::ClusterApi;
+use crate::leader::proposal_fault;
+
+const BARRIER_RETRY: Duration = Duration::from_millis(200);
+const PROGRESS_POLL: Duration = Duration::from_millis(25);
+
+impl ClusterApi {
+    /// Runs `work` during each term that this manager leads, once its state is current, and drops
+    /// it when the term ends. Returns when the store has stopped.
+    pub async fn while_leading<F: Future<Output = ()>>(&self, work: impl Fn() -> F) {
+        let mut leadership = self.store.leadership();
+        loop {
+            let term = leadership.borrow_and_update().led_term();
+            let lead = async {
+                while self.store.read_barrier().await.is_err() {
+                    tokio::time::sleep(BARRIER_RETRY).await;
+                }
+                work().await;
+            };
+            let ended = async { leadership.wait_for(|now| now.led_term() != term).await.is_ok() };
+            tokio::select! {
+                biased;
+                is_running = ended => if !is_running { return },
+                () = lead, if term.is_some() => return,
+            }
+        }
+    }
+
+    #[must_use]
+    pub fn watch(&self) -> ChangeCursor {
+        self.store.watch()
+    }
+
+    /// Stores changes together, and returns their Raft index. `caller` appears in the history of
+    /// the services that they update.
+    pub async fn store_changes(
+        &self,
+        author: ChangeAuthor,
+        caller: &str,
+        changes: Vec<Change>,
+    ) -> Result<u64, Fault> {
+        let mut proposal = Proposal::new(self.now(), vec![ChangeSet { author, changes }]);
+        caller.clone_into(&mut proposal.caller);
+        let applied = self.store.propose(proposal).await.map_err(|error| proposal_fault(&error))?;
+        applied.results.into_iter().try_for_each(|result| result.map_err(|it| it.to_fault()))?;
+        Ok(applied.index)
+    }
+
+    /// Waits until all nodes have applied the network map up to `index`, or the time is up.
+    pub async fn wait_for_nodes(&self, index: u64, limit: Duration) {
+        let all = async {
+            while !self.dispatcher.has_reached(index).await {
+                tokio::time::sleep(PROGRESS_POLL).await;
+            }
+        };
+        let _ = tokio::time::timeout(limit, all).await;
+    }
+}

@@ -1,0 +1,99 @@
+//! Checks routes and the proxy's settings, and renews certificates on request.
+
+use std::sync::Arc;
+
+use base::Timestamp;
+use state::{Change, Snapshot};
+use types::web::{CertificateSource, HTTP_CERT};
+use types::{ClusterSpec, ErrorCode, Fault, Record, ServiceId, ServiceSpec, labels, limits};
+
+use super::ClusterRequest;
+
+impl ClusterRequest {
+    /// Checks a service's routes and followed tag, and returns the warnings about them.
+    pub fn check_routes(
+        &self,
+        id: Option<ServiceId>,
+        spec: &ServiceSpec,
+    ) -> Result<Vec<String>, Fault> {
+        if spec.follow_tag_period()?.is_some() {
+            self.require_level(limits::WEB_LEVEL, labels::FOLLOW_TAG)?;
+            if ::web::follow_tag::followed_name(spec).is_none() {
+                return Err(Fault::invalid(
+                    labels::FOLLOW_TAG,
+                    "the image has a digest, but no tag",
+                ));
+            }
+        }
+        let web = ::web::check_service(&self.view, id, spec)?;
+        let known = id.and_then(|id| self.view.service(id));
+        // A certificate that has expired meanwhile must not prevent scaling or a new image.
+        if known.is_some_and(|known| known.spec.labels == spec.labels) {
+            return Ok(web.warnings);
+        }
+        for route in &web.routes {
+            let CertificateSource::Secret(name) = &route.certificate else { continue };
+            let Some(secret) = self.view.secret_for(spec, name) else { continue };
+            let text = base::decode_text(&secret.spec.content.0).unwrap_or_default();
+            pki::web::check(&text, &route.host, self.api.now())
+                .map_err(|error| Fault::invalid(HTTP_CERT, format!("secret {name}: {error}")))?;
+        }
+        Ok(web.warnings)
+    }
+
+    /// Makes a new certificate for this name due now.
+    pub async fn renew_certificate(&self, name: &str) -> Result<(), Fault> {
+        let is_served = ::web::WebPlan::new(&self.view).certificates.contains_key(name);
+        let mut record =
+            self.view.web_certificate(name).filter(|_| is_served).cloned().ok_or_else(|| {
+                let fault = Fault::new(ErrorCode::NotFound, format!("no certificate for {name}"));
+                fault.hint("run `shoal web ls` to see the names")
+            })?;
+        record.due = Timestamp::ZERO;
+        self.write(vec![Change::SetRecord(Arc::new(Record::Certificate(record)))]).await.map(drop)
+    }
+}
+
+impl super::ClusterApi {
+    /// Returns the CA for private names, and creates it if this is its first use.
+    pub async fn web_ca(&self) -> Result<types::WebCa, Fault> {
+        let view = self.snapshot();
+        if view.web_ca().is_none() {
+            if view.format_level() < limits::WEB_LEVEL {
+                let message = "upgrade all managers before you use the HTTP proxy";
+                return Err(Fault::new(ErrorCode::FailedPrecondition, message));
+            }
+            let cluster = super::cluster_record(&view)?.id.to_string();
+            let (certificate, key) =
+                pki::web::generate_ca(&cluster, self.now()).map_err(|error| {
+                    Fault::new(ErrorCode::Internal, base::chain(&error).to_string())
+                })?;
+            let ca = Record::WebCa(types::WebCa { certificate, key: types::RedactedString(key) });
+            let changes = vec![Change::SetRecord(Arc::new(ca))];
+            self.store_changes(state::ChangeAuthor::Cluster, "", changes).await?;
+        }
+        // If another caller was first, its CA is the one that was kept.
+        let stored = self.snapshot().web_ca().cloned();
+        stored.ok_or_else(|| Fault::new(ErrorCode::Internal, "the CA was not stored"))
+    }
+}
+
+/// Checks new settings. Returns the updates that give services with Traefik's labels an address in
+/// the routing mesh, if the settings turn those labels on.
+pub(super) fn follow_settings(view: &Snapshot, spec: &ClusterSpec) -> Result<Vec<Change>, Fault> {
+    if let Some(name) = spec.web_settings().api_name {
+        ::web::check_api_name(view, &name)?;
+    }
+    let dialect = spec.label_dialect(view.format_level());
+    let is_in_mesh =
+        |it: &types::Service| view.revision(it.id, it.revision).is_some_and(|it| it.mesh);
+    let joining = view.services().filter(|service| {
+        service.spec.uses_proxy(dialect) && !is_in_mesh(service) && !service.spec.mode.is_job()
+    });
+    let update = |service: &Arc<types::Service>| Change::UpdateService {
+        id: service.id,
+        expect: service.meta.spec_version,
+        spec: Arc::clone(&service.spec),
+    };
+    Ok(joining.map(update).collect())
+}

@@ -1,0 +1,127 @@
+//! Makes one attempt to get a name's certificate, and stores the result.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use manager::ClusterApi;
+use pki::web::CheckedPair;
+use state::{Change, ChangeAuthor};
+use types::{IssuedPair, Record, RedactedString, SecretOrConfigId, WebCa, WebCertificate};
+use web::certificates::{self, WantedCertificate};
+
+use crate::{IssueError, STORE_RETRY};
+
+#[derive(Clone)]
+pub(crate) struct Issuer {
+    pub cluster: ClusterApi,
+    pub dns_hook: Option<PathBuf>,
+}
+
+impl Issuer {
+    pub(crate) async fn attempt(self, name: String, wanted: WantedCertificate) {
+        if let Err(error) = self.try_attempt(&name, &wanted).await {
+            tracing::warn!(name, error = %base::chain(&error), "cannot update a certificate");
+            tokio::time::sleep(STORE_RETRY).await;
+        }
+    }
+
+    async fn try_attempt(&self, name: &str, wanted: &WantedCertificate) -> Result<(), IssueError> {
+        let view = self.cluster.snapshot();
+        let request = wanted.request(&view.web_settings());
+        let known = view.web_certificate(name).cloned();
+        drop(view);
+        let mut record = match known {
+            Some(known) if known.request == request => known,
+            Some(known) => WebCertificate {
+                name: known.name,
+                current: known.current,
+                request,
+                ..WebCertificate::default()
+            },
+            None => {
+                // Until a name has its real certificate, clients get one from the cluster's CA.
+                let current = self.issue_from_cluster_ca(name).await?;
+                let first = WebCertificate {
+                    name: name.to_owned(),
+                    current,
+                    request,
+                    ..WebCertificate::default()
+                };
+                match wanted {
+                    WantedCertificate::ClusterCa => {
+                        let current = first.current.clone();
+                        return self
+                            .store(&certificates::succeeded(&first, current, self.cluster.now()))
+                            .await
+                            .map(drop);
+                    }
+                    WantedCertificate::Acme => return self.store(&first).await.map(drop),
+                    WantedCertificate::Secret { .. } => first,
+                }
+            }
+        };
+        let issued = match wanted {
+            WantedCertificate::ClusterCa => self.issue_from_cluster_ca(name).await,
+            WantedCertificate::Secret { name: secret, found } => {
+                self.read_secret(name, secret, found.map(|(id, _)| id))
+            }
+            WantedCertificate::Acme => self.order(&mut record).await,
+        };
+        let now = self.cluster.now();
+        let next = match issued {
+            Ok(pair) => {
+                let expires = pair.not_after;
+                tracing::info!(name, issuer = pair.issuer, %expires, "got a certificate");
+                certificates::succeeded(&record, pair, now)
+            }
+            Err(error @ IssueError::Store(_)) => return Err(error),
+            Err(error) => {
+                let error = base::chain(&error).to_string();
+                tracing::warn!(name, error, "cannot get a certificate");
+                certificates::failed(&record, &error, now)
+            }
+        };
+        self.store(&next).await.map(drop)
+    }
+
+    /// Returns the Raft index of the change.
+    pub(crate) async fn store(&self, record: &WebCertificate) -> Result<u64, IssueError> {
+        self.store_record(Record::Certificate(record.clone())).await
+    }
+
+    pub(crate) async fn store_record(&self, record: Record) -> Result<u64, IssueError> {
+        let changes = vec![Change::SetRecord(Arc::new(record))];
+        self.cluster
+            .store_changes(ChangeAuthor::Cluster, "", changes)
+            .await
+            .map_err(IssueError::Store)
+    }
+
+    async fn issue_from_cluster_ca(&self, name: &str) -> Result<IssuedPair, IssueError> {
+        let ca = self.cluster.web_ca().await.map_err(IssueError::Store)?;
+        let WebCa { certificate, key } = &ca;
+        let pair = pki::web::issue((certificate, &key.0), name, self.cluster.now())?;
+        Ok(issued_by(IssuedPair::CLUSTER, pair))
+    }
+
+    fn read_secret(
+        &self,
+        name: &str,
+        secret: &str,
+        id: Option<SecretOrConfigId>,
+    ) -> Result<IssuedPair, IssueError> {
+        let view = self.cluster.snapshot();
+        let found = id.and_then(|id| view.data(id));
+        let found =
+            found.ok_or_else(|| IssueError::Other(format!("secret {secret} does not exist")))?;
+        let text = base::decode_text(&found.spec.content.0).unwrap_or_default();
+        let pair = pki::web::check(&text, name, self.cluster.now());
+        let pair = pair.map_err(|error| IssueError::Other(format!("secret {secret}: {error}")))?;
+        Ok(issued_by(IssuedPair::SECRET, pair))
+    }
+}
+
+pub(crate) fn issued_by(issuer: &str, pair: CheckedPair) -> IssuedPair {
+    let CheckedPair { chain, key, not_before, not_after } = pair;
+    IssuedPair { issuer: issuer.to_owned(), chain, key: RedactedString(key), not_before, not_after }
+}

@@ -1,0 +1,112 @@
+//! Gets and renews the proxy's certificates while this manager leads.
+//!
+//! `core/web` decides what is due. Each step of an order is stored before the next one, so a new
+//! leader finishes what the old one has started.
+
+mod acme;
+mod dns_hook;
+mod http_client;
+mod issuer;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use base::Timestamp;
+use manager::ClusterApi;
+use state::{Change, ChangeAuthor, Snapshot};
+use tokio::task::{Id, JoinSet};
+use types::{Fault, RecordKind};
+use web::certificates::{self, WantedCertificate};
+use web::{WebPlan, WebWatch};
+
+use crate::issuer::Issuer;
+
+/// The most orders in progress. Names that need no CA don't wait for them.
+const ORDERS_AT_ONCE: usize = 4;
+/// The wall clock may jump, so no wait relies on it for longer.
+const WAIT_MAX: Duration = Duration::from_secs(3_600);
+const STORE_RETRY: Duration = Duration::from_secs(1);
+
+#[derive(Debug, thiserror::Error)]
+enum IssueError {
+    /// The attempt is repeated soon, and doesn't count as a failure.
+    #[error("cannot store the certificate's progress: {0}")]
+    Store(Fault),
+    #[error(transparent)]
+    Acme(#[from] instant_acme::Error),
+    #[error(transparent)]
+    Certificate(#[from] pki::web::WebCertificateError),
+    #[error("{0}")]
+    Other(String),
+}
+
+/// Runs until the manager stops. `dns_hook` is the program that publishes DNS challenges.
+pub async fn run(cluster: ClusterApi, dns_hook: Option<PathBuf>) {
+    let issuer = Issuer { cluster: cluster.clone(), dns_hook };
+    cluster.while_leading(|| lead(issuer.clone())).await;
+}
+
+async fn lead(issuer: Issuer) {
+    let cluster = &issuer.cluster;
+    let mut changes = cluster.watch();
+    let mut tasks = JoinSet::new();
+    // The name that each task works on, and whether it is an order.
+    let mut busy: BTreeMap<String, (Id, bool)> = BTreeMap::new();
+    loop {
+        let view = cluster.snapshot();
+        let now = cluster.now();
+        let plan = WebPlan::new(&view);
+        let watch = WebWatch::new(&view);
+        let settings = view.web_settings();
+        let mut next = remove_unused(cluster, &view, &plan).await;
+        for (name, wanted) in plan.certificates {
+            let record = view.web_certificate(&name);
+            let due = certificates::due(record, &wanted.request(&settings));
+            // The first task for any name only issues its temporary certificate.
+            let is_order = wanted == WantedCertificate::Acme && record.is_some();
+            let must_wait = is_order && busy.values().filter(|it| it.1).count() >= ORDERS_AT_ONCE;
+            if due > now {
+                next = next.into_iter().chain([due]).min();
+            } else if !must_wait && !busy.contains_key(&name) {
+                let task = tasks.spawn(issuer.clone().attempt(name.clone(), wanted));
+                busy.insert(name, (task.id(), is_order));
+            }
+        }
+        drop(view);
+        let wait = next.map(|at| at.since(now).as_duration().clamp(STORE_RETRY, WAIT_MAX));
+        let affected = async {
+            loop {
+                let batch = changes.next().await;
+                let view = cluster.snapshot();
+                if batch.may_contain(|event| watch.is_affected_by(&view, event)) {
+                    break;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            Some(ended) = tasks.join_next_with_id() => {
+                let id = ended.map_or_else(|error| error.id(), |(id, ())| id);
+                busy.retain(|_, task| task.0 != id);
+            }
+            () = affected => {}
+            () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
+        }
+    }
+}
+
+/// Removes the certificates of names that are no longer served. Returns when the next is due.
+async fn remove_unused(cluster: &ClusterApi, view: &Snapshot, plan: &WebPlan) -> Option<Timestamp> {
+    let unused = || view.web_certificates().filter(|it| !plan.certificates.contains_key(&it.name));
+    let now = cluster.now();
+    let due = unused().filter(|record| certificates::removal_time(record) <= now);
+    let removals: Vec<_> =
+        due.map(|it| Change::RemoveRecord((RecordKind::Certificate, it.name.clone()))).collect();
+    if !removals.is_empty()
+        && let Err(fault) = cluster.store_changes(ChangeAuthor::Cluster, "", removals).await
+    {
+        tracing::warn!(%fault, "cannot remove unused certificates");
+    }
+    unused().map(certificates::removal_time).min()
+}

@@ -1,0 +1,302 @@
+//! Checks each change that a caller with the deploy role wants to store.
+//!
+//! Every write of the cluster API passes through here, so a new route can't bypass it. A kind of
+//! change that isn't listed is denied.
+
+use std::collections::BTreeSet;
+
+use state::{Change, RollbackTarget, Snapshot};
+use types::web::{host_matches, hosts_overlap};
+use types::{
+    Caller, ErrorCode, Fault, Labels, MountKind, NetworkDriver, Permission, SecretOrConfig,
+    SecretOrConfigId, Service, ServiceId, ServiceSpec, Task, labels,
+};
+use web::WebPlan;
+
+use crate::exclusions::{excluded_setting, of_network};
+
+/// Returns `true` if an administrator has opened this network, secret or config to all stacks.
+#[must_use]
+pub fn is_shared(labels: &Labels) -> bool {
+    labels.get(labels::SHARED).is_some_and(|value| value == "true")
+}
+
+/// # Errors
+/// Names the first object or setting that the caller may not change.
+pub fn authorize_changes(
+    view: &Snapshot,
+    caller: &Caller,
+    changes: &[Change],
+) -> Result<(), Fault> {
+    if caller.is_admin() {
+        return Ok(());
+    }
+    let deployer = Deployer::new(view, caller)?;
+    changes.iter().try_for_each(|change| deployer.check(change)).map_err(|it| denied(caller, &it))
+}
+
+/// Checks that the caller may run commands in a task's container, or copy files to and from it.
+///
+/// # Errors
+/// Fails if the task has settings that the caller couldn't have deployed.
+pub fn authorize_entry(view: &Snapshot, caller: &Caller, task: &Task) -> Result<(), Fault> {
+    if caller.is_admin() {
+        return Ok(());
+    }
+    let deployer = Deployer::new(view, caller)?;
+    let check = || {
+        let service = deployer.own_service(task.service)?;
+        // The task may still run an older spec, or have been connected to another network.
+        let revision =
+            view.revision(task.service, task.revision).ok_or("cannot enter this task")?;
+        let spec = ServiceSpec { task: (*revision.spec).clone(), ..(*service.spec).clone() };
+        deployer.check_contents(&spec)?;
+        let attachments = task.network.iter().flat_map(|it| it.all());
+        let mut networks =
+            attachments.filter(|it| view.ingress().is_none_or(|mesh| mesh.id != it.network));
+        networks.try_for_each(|attachment| deployer.check_network(Some(attachment.network)))
+    };
+    check().map_err(|reason| denied(caller, &reason))
+}
+
+fn denied(caller: &Caller, reason: &str) -> Fault {
+    Fault::new(ErrorCode::PermissionDenied, format!("Permission denied: {} {reason}", caller.name))
+}
+
+/// The reason for a denial, as the rest of a sentence about the caller.
+type Checked<T = ()> = Result<T, String>;
+
+struct Deployer<'a> {
+    view: &'a Snapshot,
+    stacks: &'a BTreeSet<String>,
+    /// The host names that its token is limited to, if any.
+    hosts: Option<&'a BTreeSet<String>>,
+}
+
+impl<'a> Deployer<'a> {
+    fn new(view: &'a Snapshot, caller: &'a Caller) -> Result<Self, Fault> {
+        let stacks = caller.role.stacks.as_ref();
+        let stacks = stacks.filter(|_| caller.role.permission >= Permission::Deploy);
+        let stacks = stacks.ok_or_else(|| denied(caller, "cannot make changes"))?;
+        let token = caller.token_name().and_then(|name| view.token(name));
+        let hosts = token.map(|token| &token.hosts).filter(|hosts| !hosts.is_empty());
+        Ok(Self { view, stacks, hosts })
+    }
+
+    fn check(&self, change: &Change) -> Checked {
+        match change {
+            Change::CreateService { spec, .. } => {
+                self.check_new("service", &spec.name, &spec.labels)?;
+                self.check_spec(None, spec)
+            }
+            Change::UpdateService { id, spec, .. } => self.check_update(*id, spec),
+            Change::RollBack { id, forget: false, .. } => {
+                self.check_rollback(*id, RollbackTarget::Previous)
+            }
+            Change::RollBack { id, forget: true, .. } => {
+                self.check_rollback(*id, RollbackTarget::BeforeFailure)
+            }
+            Change::RestoreVersion { id, number, .. } => {
+                self.check_rollback(*id, RollbackTarget::Version(*number))
+            }
+            Change::RunJob(id) | Change::SetRebalance { id, .. } => {
+                self.check_contents(&self.own_service(*id)?.spec)
+            }
+            Change::RemoveService(id) => self.own_service(*id).map(drop),
+            Change::CreateNetwork { spec, .. } => {
+                self.check_new("network", &spec.name, &spec.labels)?;
+                of_network(spec).map_or(Ok(()), |setting| Err(format!("cannot use {setting}")))
+            }
+            Change::RemoveNetwork(id) => {
+                let spec = &self.view.network(*id).ok_or("cannot remove this network")?.spec;
+                self.check_unshared("network", &spec.name, &spec.labels)
+            }
+            Change::CreateSecretOrConfig { kind, spec, .. } => {
+                self.check_new(kind.name(), &spec.name, &spec.labels)
+            }
+            Change::UpdateSecretOrConfig { id, spec, .. } => {
+                let old = self.own_file(*id)?;
+                keeps_stack(&old.spec.labels, &spec.labels)?;
+                self.check_unshared(old.kind.name(), &spec.name, &spec.labels)
+            }
+            Change::RemoveSecretOrConfig(id) => self.own_file(*id).map(drop),
+            _ => Err("cannot make this change".to_owned()),
+        }
+    }
+
+    fn owns(&self, labels: &Labels) -> bool {
+        labels.get(labels::STACK).is_some_and(|stack| self.stacks.contains(stack))
+    }
+
+    fn check_owned(&self, kind: &str, name: &str, labels: &Labels) -> Checked {
+        if self.owns(labels) {
+            return Ok(());
+        }
+        Err(format!("has no permission for {kind} {name}, which is not in any of its stacks"))
+    }
+
+    /// Other stacks may depend on a shared object, so only an administrator changes it.
+    fn check_unshared(&self, kind: &str, name: &str, labels: &Labels) -> Checked {
+        self.check_owned(kind, name, labels)?;
+        match labels.contains_key(labels::SHARED) {
+            true => Err(format!("cannot share {kind} {name}, or change it while it is shared")),
+            false => Ok(()),
+        }
+    }
+
+    fn check_new(&self, kind: &str, name: &str, labels: &Labels) -> Checked {
+        self.check_unshared(kind, name, labels)?;
+        self.check_name(kind, name, &labels[labels::STACK])
+    }
+
+    /// Names start with the stack's, so that no stack can take a name that another one will use.
+    fn check_name(&self, kind: &str, name: &str, stack: &str) -> Checked {
+        let is_below = |stack: &str| name.strip_prefix(stack).is_some_and(|it| it.starts_with('_'));
+        if !is_below(stack) {
+            return Err(format!("cannot use {kind} {name}: its name must start with {stack}_"));
+        }
+        let deployed = self.view.services().filter_map(|service| service.spec.stack());
+        let granted = self.view.tokens().flat_map(|it| it.role.stacks.iter().flatten());
+        let mut known = deployed.chain(granted.map(String::as_str));
+        match known.find(|it| it.len() > stack.len() && is_below(it) && !self.stacks.contains(*it))
+        {
+            Some(other) => Err(format!("cannot use {kind} {name}: the name is for stack {other}")),
+            None => Ok(()),
+        }
+    }
+
+    fn own_service(&self, id: ServiceId) -> Checked<&'a Service> {
+        let service = self.view.service(id).ok_or("cannot change this service")?;
+        self.check_owned("service", &service.spec.name, &service.spec.labels)?;
+        Ok(service)
+    }
+
+    /// A file that a more powerful service reads would be a way into that service.
+    fn own_file(&self, id: SecretOrConfigId) -> Checked<&'a SecretOrConfig> {
+        let file = self.view.data(id).ok_or("cannot change this secret or config")?;
+        self.check_unshared(file.kind.name(), &file.spec.name, &file.spec.labels)?;
+        let uses = |spec: &ServiceSpec| self.files(spec).iter().any(|it| it.id == id);
+        self.check_users(file.kind.name(), &file.spec.name, uses)?;
+        Ok(file)
+    }
+
+    /// Fails if the object is used by a service that this caller couldn't have deployed.
+    fn check_users(&self, kind: &str, name: &str, uses: impl Fn(&ServiceSpec) -> bool) -> Checked {
+        let is_beyond = |spec: &ServiceSpec| {
+            !self.owns(&spec.labels)
+                || excluded_setting(spec).is_some()
+                || spec.task.networks.iter().any(|it| self.check_network(it.network()).is_err())
+        };
+        match self.view.services().find(|service| uses(&service.spec) && is_beyond(&service.spec)) {
+            Some(user) => {
+                Err(format!("cannot use {kind} {name}: service {} depends on it", user.spec.name))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn check_rollback(&self, id: ServiceId, target: RollbackTarget) -> Checked {
+        // `apply` rejects a rollback that can't be resolved, and says why.
+        match self.view.resolve_rollback(self.own_service(id)?, target) {
+            Ok((spec, _)) => self.check_update(id, &spec),
+            Err(error) => Err(format!("cannot roll back: {error}")),
+        }
+    }
+
+    fn check_update(&self, id: ServiceId, spec: &ServiceSpec) -> Checked {
+        let old = &self.own_service(id)?.spec;
+        keeps_stack(&old.labels, &spec.labels)?;
+        // A failed update would roll back to the old spec.
+        let name = &old.name;
+        self.check_contents(old)
+            .map_err(|it| format!("cannot change service {name}, as it {it}"))?;
+        self.check_spec(Some(id), spec)
+    }
+
+    fn check_spec(&self, id: Option<ServiceId>, spec: &ServiceSpec) -> Checked {
+        self.check_contents(spec)?;
+        let routes = spec.web(self.view.label_dialect()).unwrap_or_default().routes;
+        if routes.is_empty() {
+            return Ok(());
+        }
+        let plan = WebPlan::new(self.view);
+        let is_own = |service: ServiceId| self.own_service(service).is_ok();
+        for route in &routes {
+            let host = &route.host;
+            // An administrator may have given this route to the service.
+            let known = plan.routes.get(&(host.clone(), route.path.clone()));
+            if id.is_some() && known.is_some_and(|known| known.service == id) {
+                continue;
+            }
+            if self.hosts.is_some_and(|all| !all.iter().any(|it| host_matches(it, host))) {
+                return Err(format!("cannot use the name {host}"));
+            }
+            let mut others = plan.routes.values().filter(|it| !it.service.is_some_and(is_own));
+            if others.any(|other| hosts_overlap(&other.route.host, host)) {
+                return Err(format!("cannot use the name {host}, which is not its stack's"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks everything that a task of this spec can reach.
+    fn check_contents(&self, spec: &ServiceSpec) -> Checked {
+        if let Some(setting) = excluded_setting(spec) {
+            return Err(format!("cannot use {setting}"));
+        }
+        let stack = spec.stack().unwrap_or_default();
+        let container = &spec.task.container;
+        if container.labels.get(labels::STACK).is_some_and(|other| other != stack) {
+            return Err("cannot label containers with another stack".to_owned());
+        }
+        spec.task.networks.iter().try_for_each(|it| self.check_network(it.network()))?;
+        for file in self.files(spec).iter().filter(|file| !is_shared(&file.spec.labels)) {
+            self.check_owned(file.kind.name(), &file.spec.name, &file.spec.labels)?;
+        }
+        for name in volumes(spec) {
+            self.check_name("volume", name, stack)?;
+            self.check_users("volume", name, |other| volumes(other).any(|it| it == name))?;
+            let record = self.view.volume(name);
+            if record
+                .is_some_and(|it| it.labels.contains_key(labels::STACK) && !self.owns(&it.labels))
+            {
+                return Err(format!("cannot use volume {name}, which another stack has created"));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_network(&self, id: Option<types::NetworkId>) -> Checked {
+        let network = id.and_then(|id| self.view.network(id));
+        let network = network.filter(|it| it.spec.driver == NetworkDriver::Overlay);
+        let spec = &network.ok_or("cannot use networks other than overlays")?.spec;
+        if is_shared(&spec.labels) {
+            return Ok(());
+        }
+        self.check_owned("network", &spec.name, &spec.labels)
+    }
+
+    /// The secrets and configs that the spec's containers or routes read.
+    fn files(&self, spec: &ServiceSpec) -> Vec<&'a SecretOrConfig> {
+        let mounted = spec.task.container.files().filter_map(|file| self.view.data(file.id));
+        let routes = spec.web(self.view.label_dialect()).unwrap_or_default().routes;
+        let names = routes.iter().flat_map(|route| route.secrets());
+        let named = names.filter_map(|name| self.view.secret_for(spec, name));
+        mounted.chain(named).map(|file| &**file).collect()
+    }
+}
+
+fn volumes(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
+    let mounts = spec.task.container.mounts.iter().filter(|it| it.kind == MountKind::Volume);
+    mounts.map(|mount| mount.source.as_str()).filter(|name| !name.is_empty())
+}
+
+fn keeps_stack(old: &Labels, new: &Labels) -> Checked {
+    match old.get(labels::STACK) == new.get(labels::STACK) {
+        true => Ok(()),
+        false => Err("cannot move an object to another stack".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests;

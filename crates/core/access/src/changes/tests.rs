@@ -1,0 +1,96 @@
+//! Tests which specs and changes a deploy token may store.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use state::ChangeAuthor;
+use testkit::{fixture, service_id};
+use types::{AccessRole, CallerTransport};
+
+use super::*;
+
+/// `PATH VALUE => REASON`: a change to a service's spec, and part of the reason for its denial.
+/// Paths start in the container's spec, unless they start with a slash.
+const CASES: &str = r#"
+    Env ["A=1"] => allowed
+    Mounts [{"Type":"volume","Source":"shop_data","Target":"/a"}] => allowed
+    Mounts [{"Type":"bind","Source":"/","Target":"/a"}] => bind mounts
+    Mounts [{"Source":"/","Target":"/a"}] => cannot use volume /
+    Mounts [{"Type":"volume","Source":"bank_data","Target":"/a"}] => must start with shop_
+    Mounts [{"Type":"volume","Source":"shop_eu_data","Target":"/a"}] => for stack shop_eu
+    Mounts [{"Type":"volume","Source":"shop_{{.Task.Slot}}","Target":"/a"}] => templates
+    Mounts [{"Type":"volume","VolumeOptions":{"DriverConfig":{"Options":{"o":"bind"}}}}] => drivers
+    Mounts [{"Type":"volume","VolumeOptions":{"Labels":{"shoal.backup":"/etc"}}}] => backups
+    CapabilityAdd ["CAP_SYS_ADMIN"] => capabilities
+    Sysctls {"net.ipv4.ip_forward":"1"} => sysctls
+    OomScoreAdj -1000 => oom_score_adj
+    Ulimits [{"Name":"rtprio"}] => ulimit
+    Privileges {"Seccomp":{"Mode":"unconfined"}} => seccomp
+    Privileges {"AppArmor":{"Mode":"disabled"}} => AppArmor
+    Labels {"com.docker.stack.namespace":"bank"} => another stack
+    /Name "web" => must start with shop_
+    /Labels {} => not in any of its stacks
+    /Labels {"com.docker.stack.namespace":"shop","shoal.http":"shop.test"} => allowed
+    /Labels {"com.docker.stack.namespace":"shop","shoal.http":"eu.test/login"} => not its stack's
+    /Labels {"com.docker.stack.namespace":"shop","shoal.http":"*.test"} => not its stack's
+    /EndpointSpec {"Ports":[{"TargetPort":22,"PublishedPort":22}]} => below 1024
+    /TaskTemplate/LogDriver {"Name":"syslog"} => log drivers
+    /TaskTemplate/Networks [{"Target":"host"}] => other than overlays
+"#;
+
+fn spec(value: Value) -> Arc<ServiceSpec> {
+    Arc::new(serde_json::from_value(value).unwrap())
+}
+
+fn service(stack: &str) -> Value {
+    json!({
+        "Name": format!("{stack}_web"),
+        "Labels": { labels::STACK: stack },
+        "TaskTemplate": { "ContainerSpec": { "Image": "a" } },
+    })
+}
+
+fn deployer() -> Caller {
+    let stacks = Some(["shop".to_owned()].into());
+    let role = AccessRole { permission: Permission::Deploy, stacks };
+    Caller { name: "ci".into(), groups: Vec::new(), via: CallerTransport::Token, role }
+}
+
+fn cluster_with(other: Value) -> Snapshot {
+    let mut view = fixture("node a ready").view;
+    let create = Change::CreateService { id: service_id("other"), spec: spec(other) };
+    testkit::apply(&mut view, ChangeAuthor::Api, create);
+    view
+}
+
+#[test]
+fn a_new_service_may_only_use_what_stays_inside_its_stack() {
+    let mut other = service("shop_eu");
+    other["Labels"]["shoal.http"] = json!("eu.test");
+    let view = cluster_with(other);
+    for case in CASES.trim().lines().map(str::trim) {
+        let (setting, expected) = case.split_once(" => ").unwrap();
+        let (path, value) = setting.split_once(' ').unwrap();
+        let whole = format!("TaskTemplate/ContainerSpec/{path}");
+        let mut wanted = service("shop");
+        let keys = path.strip_prefix('/').unwrap_or(&whole).split('/');
+        *keys.fold(&mut wanted, |at, key| &mut at[key]) = serde_json::from_str(value).unwrap();
+        let create = Change::CreateService { id: service_id("new"), spec: spec(wanted) };
+        let result = authorize_changes(&view, &deployer(), &[create]);
+        let found = result.map_or_else(|fault| fault.message, |()| "allowed".to_owned());
+        assert!(found.contains(expected), "{case}: {found}");
+    }
+}
+
+#[test]
+fn a_service_that_an_administrator_has_given_more_can_only_be_removed() {
+    let mut powerful = service("shop");
+    powerful["TaskTemplate"]["ContainerSpec"]["CapabilityAdd"] = json!(["CAP_SYS_ADMIN"]);
+    let view = cluster_with(powerful);
+    let id = service_id("other");
+    let is_allowed = |change| authorize_changes(&view, &deployer(), &[change]).is_ok();
+    assert!(!is_allowed(Change::UpdateService { id, expect: 0, spec: spec(service("shop")) }));
+    assert!(!is_allowed(Change::RunJob(id)));
+    assert!(!is_allowed(Change::SetUnlockKey("key".into())));
+    assert!(is_allowed(Change::RemoveService(id)));
+}

@@ -1,0 +1,133 @@
+//! The table of named records: API tokens, certificates, ACME accounts and followed tags.
+
+use std::sync::Arc;
+
+use types::web::{LabelDialect, WebSettings};
+use types::{
+    AcmeAccount, ApiToken, ErrorCode, Fault, FollowedTag, Record, RecordKey, RecordKind,
+    SecretOrConfig, SecretOrConfigKind, ServiceId, ServiceSpec, WebCa, WebCertificate, limits,
+};
+
+use crate::{ApplyError, Snapshot, StateEvent};
+
+impl Snapshot {
+    pub fn records(&self) -> impl Iterator<Item = &Arc<Record>> {
+        self.records.values()
+    }
+
+    fn records_of(&self, kind: RecordKind) -> impl Iterator<Item = &Record> {
+        let from = self.records.range((kind, String::new())..);
+        from.take_while(move |(key, _)| key.0 == kind).map(|(_, record)| &**record)
+    }
+
+    fn record(&self, kind: RecordKind, name: &str) -> Option<&Record> {
+        self.records.get(&(kind, name.to_owned())).map(Arc::as_ref)
+    }
+
+    pub fn tokens(&self) -> impl Iterator<Item = &ApiToken> {
+        self.records_of(RecordKind::Token).filter_map(|record| match record {
+            Record::Token(token) => Some(token),
+            _ => None,
+        })
+    }
+
+    #[must_use]
+    pub fn token(&self, name: &str) -> Option<&ApiToken> {
+        let Record::Token(token) = self.record(RecordKind::Token, name)? else { return None };
+        Some(token)
+    }
+
+    pub fn web_certificates(&self) -> impl Iterator<Item = &WebCertificate> {
+        self.records_of(RecordKind::Certificate).filter_map(|record| match record {
+            Record::Certificate(certificate) => Some(certificate),
+            _ => None,
+        })
+    }
+
+    #[must_use]
+    pub fn web_certificate(&self, name: &str) -> Option<&WebCertificate> {
+        let Record::Certificate(it) = self.record(RecordKind::Certificate, name)? else {
+            return None;
+        };
+        Some(it)
+    }
+
+    #[must_use]
+    pub fn acme_account(&self, directory: &str) -> Option<&AcmeAccount> {
+        let Record::AcmeAccount(it) = self.record(RecordKind::AcmeAccount, directory)? else {
+            return None;
+        };
+        Some(it)
+    }
+
+    #[must_use]
+    pub fn web_ca(&self) -> Option<&WebCa> {
+        let Record::WebCa(ca) = self.record(RecordKind::WebCa, "")? else { return None };
+        Some(ca)
+    }
+
+    pub fn followed_tags(&self) -> impl Iterator<Item = &FollowedTag> {
+        self.records_of(RecordKind::FollowedTag).filter_map(|record| match record {
+            Record::FollowedTag(tag) => Some(tag),
+            _ => None,
+        })
+    }
+
+    #[must_use]
+    pub fn followed_tag(&self, service: ServiceId) -> Option<&FollowedTag> {
+        let record = self.record(RecordKind::FollowedTag, &service.to_string())?;
+        let Record::FollowedTag(tag) = record else { return None };
+        Some(tag)
+    }
+
+    /// Which labels of a service are read as routes.
+    #[must_use]
+    pub fn label_dialect(&self) -> LabelDialect {
+        let cluster = self.cluster.as_ref();
+        cluster.map_or(LabelDialect::Shoal, |it| it.spec.label_dialect(it.format_level))
+    }
+
+    #[must_use]
+    pub fn web_settings(&self) -> WebSettings {
+        self.cluster.as_ref().map(|cluster| cluster.spec.web_settings()).unwrap_or_default()
+    }
+
+    /// Finds the secret that a label of this service names. One in its own stack comes first.
+    #[must_use]
+    pub fn secret_for(&self, spec: &ServiceSpec, name: &str) -> Option<&Arc<SecretOrConfig>> {
+        let find = |name: &str| self.secret_or_config_by_name(SecretOrConfigKind::Secret, name);
+        spec.stack().and_then(|stack| find(&format!("{stack}_{name}"))).or_else(|| find(name))
+    }
+
+    pub(crate) fn set_record(
+        &mut self,
+        record: &Arc<Record>,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        match &**record {
+            Record::Token(token) if self.token(&token.name).is_some() => {
+                let name = &token.name;
+                let fault = Fault::new(ErrorCode::Conflict, format!("token {name} already exists"));
+                let hint = format!("to replace it, first run `shoal token rm {name}`");
+                return Err(ApplyError::Invalid(fault.hint(hint)));
+            }
+            Record::Token(_) if self.tokens().count() >= limits::TOKENS_MAX => {
+                return Err(ApplyError::Full { what: "tokens", max: limits::TOKENS_MAX });
+            }
+            // Clients may already trust the first CA, and orders belong to the first account.
+            Record::WebCa(_) | Record::AcmeAccount(_)
+                if self.records.contains_key(&record.key()) =>
+            {
+                return Ok(());
+            }
+            _ => {}
+        }
+        self.records.insert(record.key(), Arc::clone(record));
+        events.push(StateEvent::Records);
+        Ok(())
+    }
+
+    pub(crate) fn remove_record(&mut self, key: &RecordKey, events: &mut Vec<StateEvent>) {
+        events.extend(self.records.remove(key).map(|_| StateEvent::Records));
+    }
+}

@@ -1,0 +1,132 @@
+//! Small named records in the cluster's state: API tokens, the proxy's certificates and accounts,
+//! and the progress of services that follow an image tag.
+
+use std::collections::BTreeSet;
+
+use base::Timestamp;
+
+use crate::{AccessRole, RedactedString, ServiceId};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Record {
+    Token(ApiToken),
+    Certificate(WebCertificate),
+    AcmeAccount(AcmeAccount),
+    WebCa(WebCa),
+    FollowedTag(FollowedTag),
+}
+
+/// The numbers are stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RecordKind {
+    Token = 1,
+    Certificate = 2,
+    AcmeAccount = 3,
+    WebCa = 4,
+    FollowedTag = 5,
+}
+
+impl RecordKind {
+    pub const ALL: [Self; 5] =
+        [Self::Token, Self::Certificate, Self::AcmeAccount, Self::WebCa, Self::FollowedTag];
+}
+
+pub type RecordKey = (RecordKind, String);
+
+impl Record {
+    #[must_use]
+    pub fn key(&self) -> RecordKey {
+        match self {
+            Self::Token(token) => (RecordKind::Token, token.name.clone()),
+            Self::Certificate(it) => (RecordKind::Certificate, it.name.clone()),
+            Self::AcmeAccount(account) => (RecordKind::AcmeAccount, account.directory.clone()),
+            Self::WebCa(_) => (RecordKind::WebCa, String::new()),
+            Self::FollowedTag(tag) => (RecordKind::FollowedTag, tag.service.to_string()),
+        }
+    }
+}
+
+/// A bearer token for the API. The token itself is never stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ApiToken {
+    pub name: String,
+    /// The SHA-256 of the token.
+    pub digest: [u8; 32],
+    pub role: AccessRole,
+    /// The host names that its services may use. If there are none, any free name is allowed.
+    pub hosts: BTreeSet<String>,
+    pub created: Timestamp,
+    pub created_by: String,
+    pub expires: Timestamp,
+}
+
+/// The certificate that the proxy serves for a name, and the progress of the next one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WebCertificate {
+    pub name: String,
+    pub current: IssuedPair,
+    /// Identifies the source that the fields below refer to. They start over when it changes.
+    pub request: String,
+    /// When to renew the certificate, or to try again.
+    pub due: Timestamp,
+    /// The number of attempts in a row that have failed, and the last one's error.
+    pub failures: u32,
+    pub error: String,
+    pub order: Option<AcmeOrder>,
+}
+
+/// A certificate chain with its private key, in PEM format.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct IssuedPair {
+    /// `cluster`, `secret`, or the URL of an ACME directory.
+    pub issuer: String,
+    pub chain: String,
+    pub key: RedactedString,
+    pub not_before: Timestamp,
+    pub not_after: Timestamp,
+}
+
+impl IssuedPair {
+    pub const CLUSTER: &str = "cluster";
+    pub const SECRET: &str = "secret";
+
+    #[must_use]
+    pub fn is_from_acme(&self) -> bool {
+        ![Self::CLUSTER, Self::SECRET].contains(&self.issuer.as_str())
+    }
+}
+
+/// An order in progress, with everything that the next leader needs to finish it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AcmeOrder {
+    pub directory: String,
+    pub url: String,
+    pub key: RedactedString,
+    /// The token of the HTTP-01 challenge and the response to it, once they are known.
+    pub challenge: Option<(String, String)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AcmeAccount {
+    pub directory: String,
+    pub credentials: RedactedString,
+}
+
+/// The CA for private names. It is separate from the CA of the nodes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WebCa {
+    pub certificate: String,
+    pub key: RedactedString,
+}
+
+/// What the leader has seen of the tag that a service follows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FollowedTag {
+    pub service: ServiceId,
+    /// The digest that the tag had at the last successful check.
+    pub digest: String,
+    /// Digests that were rolled back, the oldest first.
+    pub rejected: Vec<String>,
+    /// Why the last check has failed, if it has.
+    pub error: String,
+}

@@ -1,0 +1,69 @@
+//! The cluster's settings for the proxy and for certificates. They are labels on the cluster.
+
+use super::{LabelDialect, parse_host};
+use crate::{ClusterSpec, Fault, limits};
+
+/// The host name under which the managers serve the API to callers with a token.
+pub const API_NAME: &str = "shoal.api-name";
+/// `on`: services' Traefik labels are read.
+pub const TRAEFIK_LABELS: &str = "shoal.traefik-labels";
+/// ACME directory URLs, separated by commas.
+pub const ACME_URL: &str = "shoal.acme-url";
+/// The contact address of the ACME account.
+pub const ACME_EMAIL: &str = "shoal.acme-email";
+
+const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WebSettings {
+    pub api_name: Option<String>,
+    /// In the order in which they are tried. There is always at least one.
+    pub acme_urls: Vec<String>,
+    pub acme_email: Option<String>,
+}
+
+impl ClusterSpec {
+    #[must_use]
+    pub fn web_settings(&self) -> WebSettings {
+        let urls = self.labels.get(ACME_URL).map_or(LETS_ENCRYPT, String::as_str);
+        WebSettings {
+            api_name: self.labels.get(API_NAME).and_then(|name| parse_host(name).ok()),
+            acme_urls: urls.split(',').map(|url| url.trim().to_owned()).collect(),
+            acme_email: self.labels.get(ACME_EMAIL).cloned(),
+        }
+    }
+
+    #[must_use]
+    pub fn label_dialect(&self, level: u32) -> LabelDialect {
+        match self.labels.get(TRAEFIK_LABELS) {
+            _ if level < limits::WEB_LEVEL => LabelDialect::None,
+            Some(value) if value == "on" => LabelDialect::ShoalAndTraefik,
+            _ => LabelDialect::Shoal,
+        }
+    }
+
+    pub(crate) fn validate_web_settings(&self, level: u32) -> Result<(), Fault> {
+        for (label, value) in &self.labels {
+            let problem = match label.as_str() {
+                API_NAME if value.starts_with('*') => Some("cannot be a wildcard".to_owned()),
+                API_NAME => parse_host(value).err(),
+                TRAEFIK_LABELS => {
+                    (value != "on" && value != "off").then(|| format!("`{value}`: use on or off"))
+                }
+                ACME_URL => (!value.split(',').all(|url| url.trim().starts_with("https://")))
+                    .then(|| format!("`{value}`: use a directory URL that starts with https://")),
+                ACME_EMAIL => (!value.contains('@') || value.contains([',', ' ', '?']))
+                    .then(|| format!("`{value}` is not an email address")),
+                _ => continue,
+            };
+            let flag = label.replace("shoal.", "--");
+            if let Some(problem) = problem {
+                return Err(Fault::invalid(&flag, problem));
+            }
+            if level < limits::WEB_LEVEL {
+                return Err(crate::validate::needs_upgrade(&flag));
+            }
+        }
+        Ok(())
+    }
+}

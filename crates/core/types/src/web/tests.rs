@@ -1,0 +1,188 @@
+//! Tests for Shoal's and Traefik's labels.
+
+use base::IdGenerator;
+
+use super::*;
+
+/// `labels` has one `KEY=VALUE` on each line. `R.`, `S.` and `M.` abbreviate Traefik's prefixes.
+fn read(labels: &str) -> Result<WebSpec, Fault> {
+    let label = |line: &str| {
+        let (key, value) = line.trim().split_once('=')?;
+        let key =
+            key.replace("R.", "traefik.http.routers.").replace("S.", "traefik.http.services.");
+        Some((key.replace("M.", "traefik.http.middlewares."), value.replace("\\n", "\n")))
+    };
+    let labels = labels.lines().filter_map(label).collect();
+    ServiceSpec { labels, ..ServiceSpec::default() }.web(LabelDialect::ShoalAndTraefik)
+}
+
+fn traefik(labels: &str) -> WebSpec {
+    read(&format!("traefik.enable=true\n{labels}")).unwrap()
+}
+
+fn summary(spec: &WebSpec) -> Vec<String> {
+    spec.routes.iter().map(|it| format!("{}{} {:?}", it.host, it.path, it.action)).collect()
+}
+
+#[test]
+fn names_paths_ports_and_options_are_read() {
+    let spec = read(
+        "shoal.http=Shop.Example.com.:8000, shop.example.com/api/:9000,*.example.com
+         shoal.http-redirect=www.example.com
+         shoal.http-strip=true
+         shoal.http-auth=users
+         shoal.http-headers=X-One: 1\r\\nServer:",
+    )
+    .unwrap();
+    let expected = [
+        "shop.example.com Forward(8000)",
+        "shop.example.com/api Forward(9000)",
+        "*.example.com Forward(80)",
+        "www.example.com Redirect(\"shop.example.com\")",
+    ];
+    assert_eq!(summary(&spec), expected);
+    let api = &spec.routes[1];
+    assert_eq!(api.options.strip_prefixes, ["/api"]);
+    assert_eq!(api.secrets().collect::<Vec<_>>(), ["users"]);
+    let headers = [("x-one".to_owned(), "1".to_owned()), ("server".to_owned(), String::new())];
+    assert_eq!(api.options.response_headers, headers);
+}
+
+#[test]
+fn an_error_names_its_label() {
+    for (label, value) in [
+        (HTTP, ""),
+        (HTTP, "https://a.com"),
+        (HTTP, "a.com:0"),
+        (HTTP, "a.com:80/api"),
+        (HTTP, "a.com/../x"),
+        (HTTP, "a.com,a.com:81"),
+        (HTTP, "a.*.com"),
+        (HTTP, "1.2.3"),
+        (HTTP, "bücher.de"),
+        (HTTP_AUTH, ""),
+        ("shoal.http-auht", "users"),
+        (HTTP_REDIRECT, "a.com"),
+        (HTTP_HEADERS, "Content-Length: 5"),
+        (HTTP_HEADERS, "no colon"),
+        (HTTP_PROTOCOL, "grpc"),
+        (HTTP_STICKY, "yes"),
+    ] {
+        let fault = read(&format!("shoal.http=a.com\n{label}={value}")).unwrap_err();
+        assert_eq!(fault.field, label, "{value}");
+    }
+}
+
+#[test]
+fn private_names_and_wildcards() {
+    for name in ["nas", "a.internal", "*.b.test", "a.home.arpa", "192.0.2.1"] {
+        assert!(is_private_name(name), "{name}");
+    }
+    assert!(!is_private_name("contest.com") && !is_private_name("a.contest"));
+    assert!(host_matches("*.a.com", "b.a.com") && hosts_overlap("b.a.com", "*.a.com"));
+    assert!(!host_matches("*.a.com", "a.com") && !host_matches("*.a.com", "c.b.a.com"));
+}
+
+#[test]
+fn a_typical_traefik_service_needs_no_changes() {
+    let spec = traefik(
+        "traefik.docker.network=public
+         R.app-http.rule=Host(`a.com`) || Host(`b.com`)
+         R.app-http.entrypoints=http
+         R.app-http.middlewares=https-redirect
+         R.app-https.rule=Host(`a.com`, `b.com`)
+         R.app-https.entryPoints=https
+         R.app-https.tls.certresolver=le
+         R.api.rule=Host(`a.com`) && (PathPrefix(`/api`) || PathPrefix(`/docs`))
+         R.api.tls=true
+         R.api.middlewares=both@swarm
+         M.both.chain.middlewares=strip,auth,sts
+         M.strip.stripprefix.prefixes=/api
+         M.auth.basicauth.users=a:1,b:2
+         M.sts.headers.stsSeconds=60
+         S.app.loadbalancer.server.port=8000",
+    );
+    assert_eq!(spec.warnings, [""; 0]);
+    let names = ["a.com/api", "a.com/docs", "a.com", "b.com"];
+    assert_eq!(summary(&spec), names.map(|name| format!("{name} Forward(8000)")));
+    let api = &spec.routes[0];
+    assert_eq!(api.users, [UserList::Inline(RedactedString("a:1\nb:2".into()))]);
+    assert_eq!(api.options.response_headers[0].1, "max-age=60");
+    assert!(spec.routes.iter().all(|route| !route.options.allows_http));
+}
+
+#[test]
+fn a_traefik_label_that_may_restrict_access_blocks_its_route() {
+    for extra in [
+        "R.admin.middlewares=elsewhere",
+        "R.admin.middlewares=auth@file\nM.auth.basicauth.users=a:1",
+        "R.admin.middlewares=m\nM.m.ipallowlist.sourcerange=10.0.0.0/8",
+        "R.admin.middlewares=m\nM.m.basicauth.usersfile=/users",
+        "R.admin.middlewares=m\nM.m.basicauth.realm=only",
+        "R.admin.middlewares=m\nM.m.forwardauth.address=http://login",
+        "R.admin.middlewares=m\nM.m.chain.middlewares=m",
+        "R.admin.tls.options=clients@file",
+        "R.admin.entrypoints=vpn",
+        "R.admin.service=api@internal",
+        "R.twin.rule=Host(`a.com`) && PathPrefix(`/admin`)",
+    ] {
+        let rules = "R.all.rule=Host(`a.com`)\nR.admin.rule=Host(`a.com`) && PathPrefix(`/admin`)";
+        let spec = traefik(&format!("{rules}\n{extra}"));
+        let mut routes = summary(&spec);
+        routes.sort();
+        assert_eq!(routes, ["a.com Forward(80)", "a.com/admin Block"], "{extra}");
+        assert!(spec.warnings.concat().contains("not served"), "{extra}");
+    }
+    let unknown = "R.all.rule=Host(`a.com`)\nR.x.rule=Host(`a.com`) && Method(`POST`)";
+    assert_eq!(summary(&traefik(unknown)), ["a.com Forward(80)"]);
+    assert_eq!(summary(&traefik(&format!("{unknown}\nR.x.middlewares=auth"))), ["a.com Block"]);
+}
+
+#[test]
+fn harmless_traefik_labels_only_warn() {
+    let spec = traefik(
+        "R.a.rule=Host(`a.com`)\nR.a.middlewares=gzip\nM.gzip.compress=true\n\
+         traefik.tcp.routers.b.rule=x",
+    );
+    assert_eq!((summary(&spec), spec.warnings.len()), (vec!["a.com Forward(80)".to_owned()], 2));
+    let disabled = read("R.a.rule=Host(`a.com`)").unwrap();
+    assert!(disabled.routes.is_empty() && disabled.warnings.len() == 1);
+}
+
+#[test]
+fn random_labels_only_produce_canonical_routes() {
+    let words = [
+        "Host(`a.com`)",
+        "Host(`B.com`,`é`)",
+        "PathPrefix(`/x`)",
+        "PathPrefix(`/..`)",
+        "&&",
+        "||",
+        "(",
+        ")",
+        "`",
+        "!",
+        "a.com",
+        ":",
+        "80",
+        "/",
+        ",",
+        "*.",
+        " ",
+        "é",
+    ];
+    let mut random = IdGenerator::new(49);
+    let mut found = 0;
+    for _ in 0..20_000 {
+        let length = random.random_below(7);
+        let mut pick = |_| words[random.random_below(words.len() as u64) as usize];
+        let text: String = (0..length).map(&mut pick).collect();
+        let own = read(&format!("shoal.http={text}")).unwrap_or_default();
+        for route in own.routes.iter().chain(&traefik(&format!("R.a.rule={text}")).routes) {
+            assert_eq!(parse_host(&route.host).as_ref(), Ok(&route.host));
+            assert!(route.path.is_empty() || names::check_path(&route.path).is_ok(), "{text}");
+            found += 1;
+        }
+    }
+    assert!(found > 100, "{found}");
+}

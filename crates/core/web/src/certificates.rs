@@ -1,0 +1,157 @@
+//! Decides when a certificate is issued, renewed, tried again or removed.
+
+use base::{Millis, Timestamp};
+use types::web::WebSettings;
+use types::{IssuedPair, SecretOrConfigId, WebCertificate};
+
+const MINUTE: u64 = 60_000;
+/// The waits after each failure in a row. Let's Encrypt allows five failed checks an hour.
+const RETRY_WAITS: [Millis; 4] =
+    [Millis(MINUTE), Millis(5 * MINUTE), Millis(30 * MINUTE), Millis(360 * MINUTE)];
+/// How long before it expires a certificate from a secret is reported.
+const SECRET_NOTICE: Millis = Millis(14 * 24 * 60 * MINUTE);
+const ERROR_CHARS_MAX: usize = 500;
+
+/// Where a name's certificate should come from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WantedCertificate {
+    ClusterCa,
+    Acme,
+    /// `found` has the secret's ID and the version of its content.
+    Secret {
+        name: String,
+        found: Option<(SecretOrConfigId, u64)>,
+    },
+}
+
+impl WantedCertificate {
+    /// Identifies the source, so that any change to it causes a new attempt.
+    #[must_use]
+    pub fn request(&self, settings: &WebSettings) -> String {
+        match self {
+            Self::ClusterCa => IssuedPair::CLUSTER.to_owned(),
+            Self::Acme => format!("acme {}", settings.acme_urls.join(" ")),
+            Self::Secret { found: Some((id, version)), .. } => format!("secret {id} {version}"),
+            Self::Secret { name, found: None } => format!("secret {name}"),
+        }
+    }
+}
+
+/// Returns when the next attempt for this request is due.
+#[must_use]
+pub fn due(record: Option<&WebCertificate>, request: &str) -> Timestamp {
+    let current = record.filter(|record| record.request == request && record.order.is_none());
+    current.map_or(Timestamp::ZERO, |record| record.due)
+}
+
+/// Returns when the record of a name that is no longer served is removed.
+///
+/// A certificate from ACME is kept while it is valid, because CAs limit how often a name can get
+/// one, and stacks are often removed and deployed again.
+#[must_use]
+pub fn removal_time(record: &WebCertificate) -> Timestamp {
+    if record.current.is_from_acme() { record.current.not_after } else { Timestamp::ZERO }
+}
+
+/// Returns the record after a successful attempt.
+///
+/// Renewal is due after two thirds of the lifetime, since CAs keep shortening it.
+#[must_use]
+pub fn succeeded(record: &WebCertificate, current: IssuedPair, now: Timestamp) -> WebCertificate {
+    let mut margin = Millis(current.not_after.since(current.not_before).0 / 3);
+    let is_from_secret = current.issuer == IssuedPair::SECRET;
+    if is_from_secret {
+        margin = margin.min(SECRET_NOTICE);
+    }
+    let due = current.not_after - margin;
+    let renewed = WebCertificate {
+        name: record.name.clone(),
+        request: record.request.clone(),
+        current,
+        due,
+        ..WebCertificate::default()
+    };
+    match (due <= now, is_from_secret) {
+        (true, true) => {
+            let record = WebCertificate { failures: record.failures, ..renewed };
+            failed(&record, "update its secret with a newer certificate", now)
+        }
+        // A wrong clock must not turn into a stream of orders.
+        (true, false) => WebCertificate { due: now + RETRY_WAITS[2], ..renewed },
+        (false, _) => renewed,
+    }
+}
+
+/// Returns the record after a failed attempt. It keeps its current certificate.
+#[must_use]
+pub fn failed(record: &WebCertificate, error: &str, now: Timestamp) -> WebCertificate {
+    let wait = RETRY_WAITS[(record.failures as usize).min(RETRY_WAITS.len() - 1)];
+    // The text may come from a remote server, and is shown in terminals.
+    let printable = error.chars().map(|it| if it.is_control() { ' ' } else { it });
+    WebCertificate {
+        due: now + wait,
+        failures: record.failures.saturating_add(1),
+        error: printable.take(ERROR_CHARS_MAX).collect(),
+        order: None,
+        ..record.clone()
+    }
+}
+
+/// Chooses the CA for the next order. Each gets two attempts, and then it is the next one's turn.
+#[must_use]
+pub fn directory<'a>(settings: &'a WebSettings, record: &WebCertificate) -> Option<&'a str> {
+    let turn = (record.failures as usize / 2).checked_rem(settings.acme_urls.len())?;
+    Some(&settings.acme_urls[turn])
+}
+
+/// Returns `true` if the next order should use a DNS challenge. Only a wildcard needs one, but it
+/// is also tried after a failure, in case port 80 can't be reached.
+#[must_use]
+pub fn uses_dns(record: &WebCertificate, has_hook: bool) -> bool {
+    record.name.starts_with('*') || has_hook && record.failures % 2 == 1
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: u64 = 24 * 60 * MINUTE;
+
+    fn pair(issuer: &str, days: u64) -> IssuedPair {
+        IssuedPair { issuer: issuer.into(), not_after: Timestamp(days * DAY), ..Default::default() }
+    }
+
+    #[test]
+    fn renewal_follows_the_lifetime() {
+        let record = WebCertificate { failures: 3, error: "old".into(), ..Default::default() };
+        for (issuer, days, due) in
+            [("https://ca", 90, 60), ("https://ca", 6, 4), ("secret", 90, 76)]
+        {
+            let next = succeeded(&record, pair(issuer, days), Timestamp::ZERO);
+            assert_eq!((next.due, next.failures, &*next.error), (Timestamp(due * DAY), 0, ""));
+        }
+        let late = Timestamp(80 * DAY);
+        assert!(succeeded(&record, pair("secret", 90), late).error.contains("update its secret"));
+        assert!(succeeded(&record, pair("https://ca", 90), late).due > late);
+    }
+
+    #[test]
+    fn failures_keep_the_certificate_and_stay_within_the_hourly_limit() {
+        let mut record = WebCertificate { current: pair("https://ca", 90), ..Default::default() };
+        while record.due < Timestamp(60 * MINUTE) {
+            record = failed(&record, "no\nresponse", record.due);
+        }
+        assert_eq!((record.failures, record.error.as_str()), (4, "no response"));
+        assert_eq!(record.current, pair("https://ca", 90));
+        assert_eq!(due(Some(&record), "another source"), Timestamp::ZERO);
+    }
+
+    #[test]
+    fn the_second_ca_takes_over_after_two_failures() {
+        let settings =
+            WebSettings { acme_urls: vec!["a".into(), "b".into()], ..Default::default() };
+        let after =
+            |failures| directory(&settings, &WebCertificate { failures, ..Default::default() });
+        assert_eq!([0, 1, 2, 3, 4].map(after).map(Option::unwrap), ["a", "a", "b", "b", "a"]);
+    }
+}

@@ -1,0 +1,91 @@
+//! Checks a request against the names, ports and secrets that the cluster has.
+
+use state::Snapshot;
+use types::web::{HTTP, HTTP_PORT, HTTPS_PORT, LabelDialect, WebSpec};
+use types::{ErrorCode, Fault, PortProtocol, ServiceId, ServiceSpec, limits};
+
+use crate::WebPlan;
+
+/// Checks a new spec for the service `id`, or for a new service, and returns its routes.
+///
+/// # Errors
+/// Fails if a label is invalid, a name or port is taken, or a secret is missing.
+pub fn check_service(
+    view: &Snapshot,
+    id: Option<ServiceId>,
+    spec: &ServiceSpec,
+) -> Result<WebSpec, Fault> {
+    let dialect = view.label_dialect();
+    if dialect == LabelDialect::None && spec.labels.contains_key(HTTP) {
+        let message = format!("upgrade all managers before you use {HTTP}");
+        return Err(Fault::new(ErrorCode::FailedPrecondition, message));
+    }
+    let mut web = spec.web(dialect)?;
+    if web.routes.is_empty() && proxy_ports(spec).next().is_none() {
+        return Ok(web);
+    }
+    let plan = WebPlan::new(view);
+    let is_other = |service: Option<ServiceId>| service.is_none() || service != id;
+    let others = plan.routes.values().filter(|it| is_other(it.service)).count();
+    let known = id.and_then(|id| view.service(id));
+    let is_new = |port: &u16| known.is_none_or(|it| proxy_ports(&it.spec).all(|old| old != *port));
+    if let Some(port) = proxy_ports(spec).find(is_new).filter(|_| others > 0) {
+        let message = format!("port {port} is used by the cluster's HTTP proxy");
+        let hint = "publish a different port, or serve the service by name with --http";
+        return Err(Fault::invalid("--publish", message).hint(hint));
+    }
+    if others + web.routes.len() > limits::WEB_ROUTES_MAX {
+        let message = format!("a cluster can have at most {} routes", limits::WEB_ROUTES_MAX);
+        return Err(Fault::invalid(HTTP, message));
+    }
+    let api_name = view.web_settings().api_name;
+    for route in &web.routes {
+        let host = route.host.as_str();
+        let path = route.path.as_str();
+        if api_name.as_deref() == Some(host) {
+            return Err(taken(HTTP, format!("{host} is the name of the cluster's API")));
+        }
+        let owner = plan.routes.get(&(host.to_owned(), path.to_owned())).and_then(|it| it.service);
+        if let Some(owner) = owner.filter(|it| Some(*it) != id).and_then(|it| view.service(it)) {
+            let owner = &owner.spec.name;
+            return Err(taken(HTTP, format!("{host}{path} is already used by service {owner}")));
+        }
+        if let Some(name) = route.secrets().find(|name| view.secret_for(spec, name).is_none()) {
+            return Err(Fault::invalid(HTTP, format!("secret not found: {name}")));
+        }
+        crate::plan::read_restrictions(view, spec, route).map_err(|it| Fault::invalid(HTTP, it))?;
+    }
+    if !web.routes.is_empty() {
+        let publishers = view.services().filter(|service| Some(service.id) != id);
+        for spec in publishers.map(|service| &*service.spec).chain([spec]) {
+            web.warnings.extend(proxy_ports(spec).map(|port| {
+                let name = &spec.name;
+                format!("the proxy cannot use port {port} while service {name} publishes it")
+            }));
+        }
+    }
+    Ok(web)
+}
+
+/// # Errors
+/// Fails if a service has a route on this host.
+pub fn check_api_name(view: &Snapshot, name: &str) -> Result<(), Fault> {
+    let plan = WebPlan::new(view);
+    let routes = plan.routes.values().filter(|it| it.route.host == name);
+    match routes.filter_map(|it| view.service(it.service?)).next() {
+        Some(owner) => {
+            Err(taken("--api-name", format!("{name} is used by service {}", owner.spec.name)))
+        }
+        None => Ok(()),
+    }
+}
+
+fn taken(field: &str, message: String) -> Fault {
+    Fault { code: ErrorCode::Conflict, ..Fault::invalid(field, message) }
+}
+
+/// The ports of the proxy that a service publishes.
+fn proxy_ports(spec: &ServiceSpec) -> impl Iterator<Item = u16> {
+    let tcp = spec.ports().iter().filter(|port| port.protocol == PortProtocol::Tcp);
+    tcp.map(|port| port.published).filter(|port| [HTTP_PORT, HTTPS_PORT].contains(port))
+}

@@ -1,0 +1,224 @@
+//! A service's tasks: which one gets a request, and the connections that are kept to each.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use arc_swap::ArcSwap;
+use hyper::client::conn::{http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpSocket, UnixStream};
+
+use crate::body::RequestBody;
+use crate::connection::{HEAD_BYTES_MAX, configure_socket};
+
+/// Long enough for a lost SYN to be repeated once.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Common servers close an idle connection after five seconds, and a request that is sent at that
+/// moment can't always be repeated.
+const IDLE_TIME_MAX: Duration = Duration::from_secs(4);
+const IDLE_CONNECTIONS_MAX: usize = 512;
+/// How long a task that can't be reached is only used if there is no other.
+const AVOID_TIME: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(crate) struct Service {
+    backends: ArcSwap<Vec<Arc<Backend>>>,
+    turn: AtomicUsize,
+}
+
+impl Service {
+    /// The daemon's API, as a service with one task.
+    pub(crate) fn api(socket: PathBuf) -> Self {
+        let backend = Arc::new(Backend::new(String::new(), Address::Unix(socket)));
+        Self { backends: ArcSwap::from_pointee(vec![backend]), turn: AtomicUsize::new(0) }
+    }
+
+    /// Idle connections to tasks that have left are closed, so that those tasks can stop.
+    pub(crate) fn set_tasks(&self, tasks: &[(String, IpAddr)]) {
+        let before = self.backends.load_full();
+        let mut known: std::collections::HashMap<_, _> =
+            before.iter().map(|backend| (backend.task.as_str(), backend)).collect();
+        let backend = |(task, address): &(String, IpAddr)| match known.remove(task.as_str()) {
+            Some(backend) => Arc::clone(backend),
+            None => Arc::new(Backend::new(task.clone(), Address::Ip(*address))),
+        };
+        self.backends.store(Arc::new(tasks.iter().map(backend).collect()));
+        for backend in known.into_values() {
+            *backend.pool.lock() = Pool { is_retired: true, ..Pool::default() };
+        }
+    }
+
+    /// Returns the preferred task if it is usable, and otherwise the less busy of two.
+    pub(crate) fn choose(
+        &self,
+        preferred: &[&str],
+        failed: &[Arc<Backend>],
+    ) -> Option<Arc<Backend>> {
+        let all = self.backends.load();
+        let is_untried = |it: &&Arc<Backend>| !failed.iter().any(|other| Arc::ptr_eq(other, it));
+        let is_usable = |it: &&Arc<Backend>| is_untried(it) && !it.is_avoided();
+        if !preferred.is_empty()
+            && let Some(found) =
+                all.iter().filter(|it| preferred.contains(&it.task.as_str())).find(is_usable)
+        {
+            return Some(Arc::clone(found));
+        }
+        let start = self.turn.fetch_add(1, Ordering::Relaxed).checked_rem(all.len())?;
+        let in_turn = || all[start..].iter().chain(&all[..start]);
+        let load = |it: &&Arc<Backend>| it.active.load(Ordering::Relaxed);
+        let best = in_turn().filter(is_usable).take(2).min_by_key(load);
+        best.or_else(|| in_turn().find(is_untried)).cloned()
+    }
+
+    pub(crate) fn close_idle_connections(&self) {
+        for backend in self.backends.load().iter() {
+            backend.pool.lock().idle.retain(|idle| idle.since.elapsed() < IDLE_TIME_MAX);
+        }
+    }
+}
+
+enum Address {
+    Ip(IpAddr),
+    Unix(PathBuf),
+}
+
+pub(crate) struct Backend {
+    pub task: String,
+    address: Address,
+    /// The number of requests in flight.
+    active: AtomicUsize,
+    pool: Mutex<Pool>,
+}
+
+#[derive(Default)]
+struct Pool {
+    idle: Vec<IdleConnection>,
+    /// One HTTP/2 connection for each port.
+    shared: Vec<(u16, http2::SendRequest<RequestBody>)>,
+    avoided_until: Option<Instant>,
+    is_retired: bool,
+}
+
+struct IdleConnection {
+    port: u16,
+    sender: http1::SendRequest<RequestBody>,
+    since: Instant,
+}
+
+pub(crate) enum Sender {
+    Http1(http1::SendRequest<RequestBody>),
+    Http2(http2::SendRequest<RequestBody>),
+}
+
+/// How to connect to a task.
+#[derive(Clone, Copy)]
+pub(crate) struct Dial {
+    pub source: Option<Ipv4Addr>,
+    pub port: u16,
+    pub is_h2c: bool,
+}
+
+/// The use of a connection for one request. Dropping it returns the connection to its pool.
+pub(crate) struct Lease {
+    backend: Arc<Backend>,
+    port: u16,
+    pub sender: Option<Sender>,
+    pub is_reused: bool,
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        self.backend.active.fetch_sub(1, Ordering::Relaxed);
+        let Some(Sender::Http1(sender)) = self.sender.take() else { return };
+        let mut pool = self.backend.pool.lock();
+        if !pool.is_retired && !sender.is_closed() && pool.idle.len() < IDLE_CONNECTIONS_MAX {
+            pool.idle.push(IdleConnection { port: self.port, sender, since: Instant::now() });
+        }
+    }
+}
+
+impl Backend {
+    fn new(task: String, address: Address) -> Self {
+        Self { task, address, active: AtomicUsize::new(0), pool: Mutex::default() }
+    }
+
+    fn is_avoided(&self) -> bool {
+        self.pool.lock().avoided_until.is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Takes a kept connection if `may_reuse` allows it, or opens a new one.
+    pub(crate) async fn lease(self: &Arc<Self>, dial: Dial, may_reuse: bool) -> io::Result<Lease> {
+        self.active.fetch_add(1, Ordering::Relaxed);
+        let sender = if may_reuse { self.take_kept(dial) } else { None };
+        let is_reused = sender.is_some();
+        let mut lease = Lease { backend: Arc::clone(self), port: dial.port, sender, is_reused };
+        if is_reused {
+            return Ok(lease);
+        }
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(self.connect(dial))).await;
+        let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        let mut pool = self.pool.lock();
+        pool.avoided_until = connected.is_err().then(|| Instant::now() + AVOID_TIME);
+        if let (Ok(Sender::Http2(sender)), false) = (&connected, pool.is_retired) {
+            pool.shared.retain(|(port, _)| *port != dial.port);
+            pool.shared.push((dial.port, sender.clone()));
+        }
+        drop(pool);
+        lease.sender = Some(connected?);
+        Ok(lease)
+    }
+
+    fn take_kept(&self, dial: Dial) -> Option<Sender> {
+        let mut pool = self.pool.lock();
+        if dial.is_h2c {
+            let open = pool.shared.iter().find(|it| it.0 == dial.port && !it.1.is_closed());
+            return open.map(|(_, sender)| Sender::Http2(sender.clone()));
+        }
+        let at = pool.idle.iter().rposition(|it| it.port == dial.port && it.sender.is_ready())?;
+        let idle = pool.idle.remove(at);
+        (idle.since.elapsed() < IDLE_TIME_MAX).then_some(Sender::Http1(idle.sender))
+    }
+
+    async fn connect(&self, dial: Dial) -> io::Result<Sender> {
+        let address = match &self.address {
+            Address::Unix(path) => return handshake(UnixStream::connect(path).await?, false).await,
+            Address::Ip(address) => SocketAddr::new(*address, dial.port),
+        };
+        let socket = TcpSocket::new_v4()?;
+        if let Some(source) = dial.source {
+            // The port is then chosen by `connect`, which can use it again for another task.
+            nix::sys::socket::setsockopt(
+                &socket,
+                nix::sys::socket::sockopt::IpBindAddressNoPort,
+                &true,
+            )?;
+            socket.bind((source, 0).into())?;
+        }
+        let stream = socket.connect(address).await?;
+        configure_socket(&stream)?;
+        handshake(stream, dial.is_h2c).await
+    }
+}
+
+async fn handshake<S>(stream: S, is_h2c: bool) -> io::Result<Sender>
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let stream = TokioIo::new(stream);
+    if is_h2c {
+        let opened = http2::handshake(TokioExecutor::new(), stream).await;
+        let (sender, connection) = opened.map_err(io::Error::other)?;
+        tokio::spawn(connection);
+        return Ok(Sender::Http2(sender));
+    }
+    let opened = http1::Builder::new().max_buf_size(HEAD_BYTES_MAX * 2).handshake(stream).await;
+    let (sender, connection) = opened.map_err(io::Error::other)?;
+    tokio::spawn(connection.with_upgrades());
+    Ok(Sender::Http1(sender))
+}

@@ -1,0 +1,281 @@
+//! Accepts client connections, and limits what each of them can cost.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::io;
+use std::net::IpAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use http::HeaderValue;
+use hyper::server::conn::{http1, http2};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
+use rustls::pki_types::CertificateDer;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{sleep, timeout};
+use tokio_rustls::LazyConfigAcceptor;
+
+use crate::Proxy;
+use crate::head_scanner::{ClientStream, HeadFacts};
+use crate::request::Origin;
+
+pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;
+const CONNECTIONS_MAX: u32 = 10_000;
+const CONNECTIONS_PER_CLIENT_MAX: usize = 2_000;
+const REQUESTS_MAX: usize = 20_000;
+const STREAMS_MAX: u32 = 250;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a connection may take for its first request's head.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// A little longer than the minute for which load balancers keep idle connections.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(65);
+/// How long a peer may leave data unread or unacknowledged.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// A client that cancels more requests than this, and most of its requests, is disconnected.
+const CANCELLED_MAX: usize = 500;
+/// The pause after `accept` has failed, usually for lack of descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+pub(crate) struct Limits {
+    connections: Arc<Semaphore>,
+    by_client: Mutex<HashMap<IpAddr, usize>>,
+    requests: AtomicUsize,
+}
+
+impl Limits {
+    pub(crate) fn new() -> Self {
+        Self {
+            connections: Arc::new(Semaphore::new(CONNECTIONS_MAX as usize)),
+            by_client: Mutex::default(),
+            requests: AtomicUsize::new(0),
+        }
+    }
+
+    pub(crate) async fn all_closed(&self) {
+        drop(self.connections.acquire_many(CONNECTIONS_MAX).await);
+    }
+}
+
+/// Counts a connection until it is dropped.
+pub(crate) struct ConnectionSlot {
+    proxy: Arc<Proxy>,
+    network: IpAddr,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Drop for ConnectionSlot {
+    fn drop(&mut self) {
+        let mut by_client = self.proxy.limits.by_client.lock();
+        if let Some(count) = by_client.remove(&self.network).filter(|count| *count > 1) {
+            by_client.insert(self.network, count - 1);
+        }
+    }
+}
+
+/// One client connection, as its requests see it.
+pub(crate) struct Client {
+    pub proxy: Arc<Proxy>,
+    pub address: IpAddr,
+    pub address_header: HeaderValue,
+    /// The name that the client asked for in its TLS handshake, if there was one.
+    pub tls_name: Option<String>,
+    pub certificates: Vec<CertificateDer<'static>>,
+    pub head: Arc<HeadFacts>,
+    started: AtomicUsize,
+    active: AtomicUsize,
+    cancelled: AtomicUsize,
+    misbehaves: Notify,
+}
+
+/// Counts a request until its response has been sent.
+pub(crate) struct RequestSlot {
+    client: Arc<Client>,
+    pub is_answered: bool,
+    pub is_over_limit: bool,
+}
+
+impl RequestSlot {
+    pub(crate) fn new(client: &Arc<Client>) -> Self {
+        client.started.fetch_add(1, Relaxed);
+        client.active.fetch_add(1, Relaxed);
+        let is_over_limit = client.proxy.limits.requests.fetch_add(1, Relaxed) >= REQUESTS_MAX;
+        Self { client: Arc::clone(client), is_answered: false, is_over_limit }
+    }
+}
+
+impl Drop for RequestSlot {
+    fn drop(&mut self) {
+        let client = &self.client;
+        client.active.fetch_sub(1, Relaxed);
+        client.proxy.limits.requests.fetch_sub(1, Relaxed);
+        if !self.is_answered {
+            let cancelled = client.cancelled.fetch_add(1, Relaxed);
+            if cancelled > CANCELLED_MAX.max(client.started.load(Relaxed) / 2) {
+                client.misbehaves.notify_one();
+            }
+        }
+    }
+}
+
+/// Makes the kernel give up on a peer that has vanished or stopped reading.
+pub(crate) fn configure_socket(stream: &TcpStream) -> io::Result<()> {
+    let socket = SockRef::from(stream);
+    let probes = TcpKeepalive::new().with_time(STALL_TIMEOUT / 2).with_interval(STALL_TIMEOUT / 6);
+    socket.set_tcp_nodelay(true)?;
+    socket.set_tcp_keepalive(&probes)?;
+    socket.set_tcp_user_timeout(Some(STALL_TIMEOUT))
+}
+
+impl Proxy {
+    /// Accepts connections until it is dropped. Those that are open then continue.
+    pub async fn serve(self: Arc<Self>, listener: TcpListener, is_tls: bool) {
+        while let Ok(permit) = Arc::clone(&self.limits.connections).acquire_owned().await {
+            let Ok((stream, peer)) = listener.accept().await else {
+                sleep(ACCEPT_PAUSE).await;
+                continue;
+            };
+            let address = peer.ip().to_canonical();
+            // An IPv6 client usually has a whole /64.
+            let network = match address {
+                IpAddr::V4(_) => address,
+                IpAddr::V6(v6) => IpAddr::V6((v6.to_bits() >> 64 << 64).into()),
+            };
+            let count =
+                *self.limits.by_client.lock().entry(network).and_modify(|n| *n += 1).or_insert(1);
+            let slot = ConnectionSlot { proxy: Arc::clone(&self), network, _permit: permit };
+            if count <= CONNECTIONS_PER_CLIENT_MAX || self.table.load().trusts(address) {
+                tokio::spawn(serve_client(stream, address, is_tls, slot));
+            }
+        }
+    }
+}
+
+/// Errors only concern this client, so they aren't logged.
+async fn serve_client(
+    stream: TcpStream,
+    address: IpAddr,
+    is_tls: bool,
+    slot: ConnectionSlot,
+) -> io::Result<()> {
+    configure_socket(&stream)?;
+    let mut client = Client {
+        proxy: Arc::clone(&slot.proxy),
+        address,
+        address_header: Origin::address_header(address),
+        tls_name: None,
+        certificates: Vec::new(),
+        head: Arc::default(),
+        started: AtomicUsize::new(0),
+        active: AtomicUsize::new(0),
+        cancelled: AtomicUsize::new(0),
+        misbehaves: Notify::new(),
+    };
+    let head = Arc::clone(&client.head);
+    if !is_tls {
+        Box::pin(serve_http1(ClientStream::new(stream, head, slot), Arc::new(client))).await;
+        return Ok(());
+    }
+    // A client that connects to an IP address sends no name.
+    let local = stream.local_addr()?.ip().to_canonical();
+    let handshake = async {
+        let start = LazyConfigAcceptor::new(Default::default(), stream).await?;
+        let hello = start.client_hello();
+        let name = hello.server_name().map_or_else(|| local.to_string(), str::to_owned);
+        let config = client.proxy.table.load().tls_config(name.trim_end_matches('.'));
+        let config = config.ok_or(io::ErrorKind::NotFound)?;
+        io::Result::Ok((start.into_stream(config).await?, name))
+    };
+    let (stream, name) = timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake)).await??;
+    let session = stream.get_ref().1;
+    let is_http2 = session.alpn_protocol() == Some(b"h2");
+    client.certificates = session.peer_certificates().unwrap_or_default().to_vec();
+    client.tls_name = Some(name);
+    let stream = ClientStream::new(stream, head, slot);
+    match is_http2 {
+        true => Box::pin(serve_http2(stream, Arc::new(client))).await,
+        false => Box::pin(serve_http1(stream, Arc::new(client))).await,
+    }
+    Ok(())
+}
+
+/// A draining proxy doesn't close an idle HTTP/1 connection, since a request may be on its way.
+/// The next response closes it instead.
+async fn serve_http1<S>(stream: S, client: Arc<Client>)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let caller = Arc::clone(&client);
+    let service = service_fn(move |request| {
+        let slot = RequestSlot::new(&caller);
+        let client = Arc::clone(&caller);
+        async move { Ok::<_, Infallible>(client.proxy.respond(&client, slot, request).await) }
+    });
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(IDLE_TIMEOUT)
+        .max_header_size(HEAD_BYTES_MAX)
+        .max_buf_size(HEAD_BYTES_MAX * 2)
+        .serve_connection(TokioIo::new(stream), service)
+        .with_upgrades();
+    let mut connection = pin!(connection);
+    let is_open = timeout(FIRST_REQUEST_TIMEOUT, &mut connection).await.is_err();
+    if is_open && client.started.load(Relaxed) > 0 {
+        drop(connection.await);
+    }
+}
+
+async fn serve_http2<S>(stream: S, client: Arc<Client>)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let caller = Arc::clone(&client);
+    let service = service_fn(move |request| {
+        let slot = RequestSlot::new(&caller);
+        let client = Arc::clone(&caller);
+        async move { Ok::<_, Infallible>(client.proxy.respond(&client, slot, request).await) }
+    });
+    let mut connection = http2::Builder::new(TokioExecutor::new())
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(STREAMS_MAX)
+        .max_header_list_size(HEAD_BYTES_MAX as u32)
+        .max_send_buf_size(HEAD_BYTES_MAX)
+        .serve_connection(TokioIo::new(stream), service);
+    let mut draining = client.proxy.draining.subscribe();
+    tokio::select! {
+        biased;
+        _ = &mut connection => return,
+        () = client.misbehaves.notified() => return,
+        () = client.idle(FIRST_REQUEST_TIMEOUT) => {}
+        () = async { drop(draining.wait_for(|is_draining| *is_draining).await) } => {}
+    }
+    Pin::new(&mut connection).graceful_shutdown();
+    tokio::select! {
+        biased;
+        _ = connection => {}
+        () = client.misbehaves.notified() => {}
+        () = client.idle(HANDSHAKE_TIMEOUT) => {}
+    }
+}
+
+impl Client {
+    /// Returns after a whole period without any request. The first period is `first`.
+    async fn idle(&self, first: Duration) {
+        let mut period = first;
+        loop {
+            let before = self.started.load(Relaxed);
+            let was_idle = self.active.load(Relaxed) == 0;
+            sleep(period).await;
+            if was_idle && self.started.load(Relaxed) == before {
+                return;
+            }
+            period = IDLE_TIMEOUT;
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! webd, the HTTP proxy that serves services by host name on ports 80 and 443.
+//!
+//! It is a separate process, so it keeps serving while the daemon restarts. It accepts connections
+//! on sockets from the host's network namespace, and connects to tasks from the routing mesh's.
+//! It runs without privileges, keeps its keys only in memory, and serves whatever the daemon last
+//! told it. [`WebSupervisor`] is the daemon's side.
+
+mod backend;
+mod body;
+mod connection;
+mod desired;
+mod forward;
+mod head_scanner;
+mod launch;
+mod passwords;
+mod process;
+mod protocol;
+mod proxy;
+pub mod request;
+mod stats;
+mod supervisor;
+mod table;
+mod tls;
+
+pub use process::run_if_webd;
+pub use protocol::ProxyUpdate;
+pub use proxy::Proxy;
+pub use stats::{LATENCY_BOUNDS_MS, NameStats};
+pub use supervisor::{WebOptions, WebSupervisor, api_socket};

@@ -1,0 +1,287 @@
+//! Finds a request's route, and applies the route's redirects, restrictions and headers.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Instant;
+
+use arc_swap::ArcSwap;
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, header};
+use hyper::body::Incoming;
+use hyper::upgrade::OnUpgrade;
+use parking_lot::Mutex;
+use rustls::pki_types::UnixTime;
+use tokio::sync::watch;
+use types::web::RouteTarget;
+
+use crate::backend::{Dial, Service};
+use crate::body::{RequestBody, ResponseBody, text_response};
+use crate::connection::{Client, Limits, RequestSlot};
+use crate::forward::Forwarding;
+use crate::request::{self, FORWARDED_PREFIX, FORWARDED_PROTO, Origin, Rejection};
+use crate::table::{HeaderRule, Route, Table, TableBuilder};
+use crate::{NameStats, ProxyUpdate};
+
+const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+/// Longer URLs aren't matched against a route's redirects.
+const URL_BYTES_MAX: usize = 8 << 10;
+
+type Outcome = Result<Response<ResponseBody>, Rejection>;
+
+/// The proxy's state, which all connections share.
+pub struct Proxy {
+    pub(crate) table: ArcSwap<Table>,
+    pub(crate) limits: Limits,
+    pub(crate) draining: watch::Sender<bool>,
+    builder: Mutex<TableBuilder>,
+    api: Service,
+}
+
+/// A request whose route has been found.
+struct Routed<'a> {
+    client: &'a Client,
+    table: &'a Table,
+    route: &'a Route,
+    /// The host name, and the `Host` header for the task.
+    name: String,
+    host: HeaderValue,
+    head: Parts,
+}
+
+impl Proxy {
+    /// Creates a proxy without routes. Requests for the API go to the Unix socket `api`.
+    #[must_use]
+    pub fn new(api: PathBuf) -> Arc<Self> {
+        Arc::new(Self {
+            table: ArcSwap::default(),
+            limits: Limits::new(),
+            draining: watch::Sender::new(false),
+            builder: Mutex::default(),
+            api: Service::api(api),
+        })
+    }
+
+    /// Puts an update into effect, and describes the parts that can't be used.
+    pub fn apply(&self, update: ProxyUpdate) -> Vec<String> {
+        let mut problems = Vec::new();
+        let mut builder = self.builder.lock();
+        if let Some(table) = builder.apply(update, &self.table.load(), &mut problems) {
+            self.table.store(Arc::new(table));
+        }
+        problems
+    }
+
+    #[must_use]
+    pub fn stats(&self) -> Vec<NameStats> {
+        self.table.load().hosts.iter().map(|(name, host)| host.counters.read(name)).collect()
+    }
+
+    pub(crate) fn close_idle_connections(&self) {
+        self.builder.lock().services.values().for_each(|it| it.close_idle_connections());
+    }
+
+    /// Asks clients to connect again, and waits until all have left. Stop accepting first.
+    pub async fn drain(&self) {
+        self.draining.send_replace(true);
+        self.limits.all_closed().await;
+    }
+
+    pub(crate) async fn respond(
+        &self,
+        client: &Client,
+        mut slot: RequestSlot,
+        request: Request<Incoming>,
+    ) -> Response<ResponseBody> {
+        let is_http1 = request.version() < Version::HTTP_2;
+        let outcome = match slot.is_over_limit {
+            true => Err((StatusCode::SERVICE_UNAVAILABLE, "the proxy has too many requests")),
+            false => self.route(client, request).await,
+        };
+        let is_malformed =
+            matches!(outcome, Err((StatusCode::BAD_REQUEST | StatusCode::NOT_IMPLEMENTED, _)));
+        let mut response = outcome.unwrap_or_else(rejection_response);
+        if is_http1 && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            client.head.expect_next_request();
+            if is_malformed || *self.draining.borrow() {
+                response
+                    .headers_mut()
+                    .insert(header::CONNECTION, HeaderValue::from_static("close"));
+            }
+        }
+        slot.is_answered = true;
+        response.body_mut().slot = Some(slot);
+        response
+    }
+
+    async fn route(&self, client: &Client, request: Request<Incoming>) -> Outcome {
+        let started = Instant::now();
+        let (head, body) = request.into_parts();
+        let (name, host) = request::check_head(&head, client.head.has_length())?;
+        let table = self.table.load_full();
+        let path = head.uri.path();
+        if let Some(response) =
+            path.strip_prefix(CHALLENGE_PATH).and_then(|it| table.challenges.get(it))
+        {
+            return Ok(text_response(StatusCode::OK, response.clone()));
+        }
+        let normalized = request::normalize_path(path)?;
+        let found = table.find(&name, path);
+        let address = |found: Option<(_, &Arc<Route>)>| found.map(|(_, route)| Arc::as_ptr(route));
+        // Otherwise `/public/../admin` would reach the task without the password for `/admin`.
+        if normalized != path && address(table.find(&name, &normalized)) != address(found) {
+            return Err((StatusCode::BAD_REQUEST, "the path is ambiguous"));
+        }
+        let (entry, route) =
+            found.ok_or((StatusCode::NOT_FOUND, "no service has this name and path"))?;
+        let routed = Routed { client, table: &table, route, name, host, head };
+        let mut outcome = self.serve_route(routed, body).await;
+        if let Ok(response) = &mut outcome {
+            apply_rules(response.headers_mut(), &route.response_headers);
+        }
+        let status = outcome.as_ref().map_or_else(|rejection| rejection.0, Response::status);
+        entry.counters.record(status, started.elapsed());
+        outcome
+    }
+
+    async fn serve_route(&self, mut routed: Routed<'_>, body: Incoming) -> Outcome {
+        if let Some(redirect) = routed.redirect() {
+            return redirect;
+        }
+        routed.check_client_certificate()?;
+        let route = routed.route;
+        for users in &route.users {
+            let checked =
+                users.check(routed.head.headers.get(header::AUTHORIZATION).cloned()).await;
+            checked.map_err(|status| (status, "a valid user name and password are required"))?;
+        }
+        let (service, port) = match (&route.spec.target, &route.service) {
+            (RouteTarget::Service { port, .. }, Some(service)) => (&**service, *port),
+            (RouteTarget::Api, _) => (&self.api, 0),
+            _ => return Err((StatusCode::SERVICE_UNAVAILABLE, "this route is not served")),
+        };
+        let options = &route.spec.options;
+        let upgrade = routed.take_upgrade();
+        routed.rewrite()?;
+        let sticky = (!options.sticky_cookie.is_empty()).then(|| {
+            let path = if route.spec.path.is_empty() { "/" } else { &route.spec.path };
+            let secure = if routed.client.tls_name.is_some() { "; Secure" } else { "" };
+            (options.sticky_cookie.as_str(), format!("Path={path}; HttpOnly; SameSite=Lax{secure}"))
+        });
+        let dial = Dial { source: routed.table.source, port, is_h2c: options.is_h2c };
+        let body = RequestBody::new(body, options.is_h2c);
+        Forwarding { service, dial, sticky, upgrade }.send(routed.head, body).await
+    }
+}
+
+impl Routed<'_> {
+    fn redirect(&self) -> Option<Outcome> {
+        let spec = &self.route.spec;
+        let is_tls = self.client.tls_name.is_some();
+        if spec.target == RouteTarget::Api && !is_tls {
+            return Some(Err((StatusCode::FORBIDDEN, "the API is only served over HTTPS")));
+        }
+        let is_secure = is_tls
+            || self.table.trusts(self.client.address)
+                && self.head.headers.get(FORWARDED_PROTO).is_some_and(|scheme| scheme == "https");
+        let scheme = if is_secure || !spec.options.allows_http { "https" } else { "http" };
+        let path = self.head.uri.path_and_query().map_or("/", |path| path.as_str());
+        let url = |host: &str| format!("{scheme}://{host}{path}");
+        let permanent = StatusCode::PERMANENT_REDIRECT;
+        if let RouteTarget::Redirect(host) = &spec.target {
+            return Some(redirect_response(permanent, &url(host)));
+        }
+        if !is_secure && !spec.options.allows_http {
+            return Some(redirect_response(permanent, &url(&self.name)));
+        }
+        for (pattern, rule) in self.route.patterns.iter().zip(&spec.options.redirects) {
+            if path.len() > URL_BYTES_MAX {
+                return Some(Err((StatusCode::URI_TOO_LONG, "the URL is too long")));
+            }
+            let own = url(&self.name);
+            let target = pattern.replace(&own, &rule.replacement);
+            if target != own {
+                let status =
+                    if rule.is_permanent { permanent } else { StatusCode::TEMPORARY_REDIRECT };
+                return Some(redirect_response(status, &target));
+            }
+        }
+        None
+    }
+
+    /// The handshake has only proved that the client has the key. It may have been for another
+    /// name or another route's CA.
+    fn check_client_certificate(&self) -> Result<(), Rejection> {
+        let Some(verifier) = &self.route.clients else { return Ok(()) };
+        let is_valid = self.client.certificates.split_first().is_some_and(|(own, issuers)| {
+            verifier.verify_client_cert(own, issuers, UnixTime::now()).is_ok()
+        });
+        match &self.client.tls_name {
+            _ if is_valid => Ok(()),
+            // Browsers then open a connection for this name.
+            Some(name) if *name != self.name => {
+                Err((StatusCode::MISDIRECTED_REQUEST, "this connection is for another name"))
+            }
+            _ => Err((StatusCode::FORBIDDEN, "a valid client certificate is required")),
+        }
+    }
+
+    fn take_upgrade(&mut self) -> Option<(HeaderValue, OnUpgrade)> {
+        let protocol = request::wanted_upgrade(&self.head)?;
+        // A tunnel of HTTP/2 would carry requests for any path past the other routes' passwords.
+        let text = protocol.to_str().ok()?.to_ascii_lowercase();
+        let is_tunnel = text.contains("h2") || text.contains("http/");
+        if is_tunnel && self.route.spec.target != RouteTarget::Api {
+            return None;
+        }
+        Some((protocol, self.head.extensions.remove()?))
+    }
+
+    /// Prepares the headers and the path for the task.
+    fn rewrite(&mut self) -> Result<(), Rejection> {
+        let origin = Origin {
+            address: self.client.address_header.clone(),
+            is_tls: self.client.tls_name.is_some(),
+            is_trusted: self.table.trusts(self.client.address),
+        };
+        let Parts { headers, uri, .. } = &mut self.head;
+        request::prepare_headers(headers, self.host.clone(), &origin);
+        apply_rules(headers, &self.route.request_headers);
+        let prefixes = &self.route.spec.options.strip_prefixes;
+        let whole = uri.path_and_query().map_or("/", |path| path.as_str());
+        let Some(prefix) = prefixes.iter().find(|it| !it.is_empty() && whole.starts_with(*it))
+        else {
+            return Ok(());
+        };
+        let invalid = (StatusCode::BAD_REQUEST, "the path is invalid");
+        let rest = &whole[prefix.len()..];
+        *uri =
+            format!("/{}", rest.strip_prefix('/').unwrap_or(rest)).parse().map_err(|_| invalid)?;
+        headers.insert(FORWARDED_PREFIX, prefix.parse().map_err(|_| invalid)?);
+        Ok(())
+    }
+}
+
+fn apply_rules(headers: &mut HeaderMap, rules: &[HeaderRule]) {
+    for (name, value) in rules {
+        match value {
+            Some(value) => headers.insert(name, value.clone()),
+            None => headers.remove(name),
+        };
+    }
+}
+
+fn redirect_response(status: StatusCode, url: &str) -> Outcome {
+    let location = url.parse().map_err(|_| (StatusCode::BAD_REQUEST, "the URL is invalid"))?;
+    let mut response = text_response(status, String::new());
+    response.headers_mut().insert(header::LOCATION, location);
+    Ok(response)
+}
+
+fn rejection_response((status, reason): Rejection) -> Response<ResponseBody> {
+    let mut response = text_response(status, format!("{status}: {reason}\n"));
+    if status == StatusCode::UNAUTHORIZED {
+        let challenge = HeaderValue::from_static("Basic realm=\"restricted\", charset=\"UTF-8\"");
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+    }
+    response
+}

@@ -1,0 +1,291 @@
+//! Supervises webd from inside the daemon: starts it for the first route, keeps it up to date,
+//! replaces it without closing its ports, and dismisses it after the last route.
+//!
+//! The daemon keeps copies of the listening sockets, so if webd crashes, new connections wait for
+//! its successor instead of being refused.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ipnet::IpNet;
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use serde::de::DeserializeOwned;
+use tokio::net::UnixStream;
+use tokio::net::unix::pipe;
+use tokio::sync::{Mutex, Notify, watch};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use types::web::{HTTP_PORT, HTTPS_PORT};
+use types::{NetworkMapUpdate, PortBinding, PortProtocol};
+
+use crate::NameStats;
+use crate::desired::DesiredState;
+use crate::launch::{self, Listeners, WorkDir};
+use crate::protocol::{self, API_SOCKET, Hello, ProxyUpdate, Request};
+
+/// A webd that takes longer to respond is killed.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often taken ports and failed starts are tried again.
+const CHECK_PERIOD: Duration = Duration::from_secs(2);
+/// Keeps a webd that crashes at once from using a whole core.
+const RESTART_PAUSE: Duration = Duration::from_millis(20);
+
+/// This node's settings for the proxy.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WebOptions {
+    /// This node never opens the proxy's ports.
+    pub is_disabled: bool,
+    pub trusted_proxies: Vec<IpNet>,
+}
+
+/// Returns the path of the socket to which webd forwards requests for the API.
+///
+/// # Errors
+/// Fails if its directory can't be created.
+pub fn api_socket(run_dir: &Path) -> io::Result<PathBuf> {
+    let dir = WorkDir::below(run_dir);
+    dir.create()?;
+    Ok(dir.0.join(API_SOCKET))
+}
+
+/// Clones share the same webd.
+#[derive(Clone)]
+pub struct WebSupervisor {
+    state: Arc<Mutex<State>>,
+    wake: Arc<Notify>,
+    taken: watch::Receiver<BTreeSet<u16>>,
+}
+
+struct State {
+    dir: WorkDir,
+    build: String,
+    /// The routing mesh's network namespace.
+    namespace: PathBuf,
+    options: WebOptions,
+    /// The ports that services and containers publish, which take precedence.
+    published: watch::Receiver<BTreeSet<PortBinding>>,
+    desired: DesiredState,
+    listeners: Listeners,
+    running: Option<Running>,
+    /// An earlier daemon may have left a webd behind.
+    may_find_one: bool,
+    wake: Arc<Notify>,
+    taken: watch::Sender<BTreeSet<u16>>,
+}
+
+/// A connection to a webd.
+struct Running {
+    stream: UnixStream,
+    hello: Hello,
+    process: std::os::fd::OwnedFd,
+    /// It has everything but the unsent changes.
+    is_synced: bool,
+    /// Has a task that ends when webd exits.
+    watcher: JoinSet<()>,
+}
+
+impl WebSupervisor {
+    #[must_use]
+    pub fn new(
+        run_dir: &Path,
+        build: String,
+        namespace: PathBuf,
+        options: WebOptions,
+        published: watch::Receiver<BTreeSet<PortBinding>>,
+    ) -> Self {
+        let wake = Arc::new(Notify::new());
+        let (sender, taken) = watch::channel(BTreeSet::new());
+        let state = State {
+            dir: WorkDir::below(run_dir),
+            build,
+            namespace,
+            options,
+            published,
+            desired: DesiredState::default(),
+            listeners: Listeners::new(),
+            running: None,
+            may_find_one: true,
+            wake: Arc::clone(&wake),
+            taken: sender,
+        };
+        Self { state: Arc::new(Mutex::new(state)), wake, taken }
+    }
+
+    /// The proxy's ports that other processes of the host are using.
+    #[must_use]
+    pub fn taken_ports(&self) -> watch::Receiver<BTreeSet<u16>> {
+        self.taken.clone()
+    }
+
+    /// Applies an update of the network map, and returns once webd has too. A webd that can't be
+    /// updated is restarted by [`Self::run`], so that the node's other networking doesn't wait.
+    pub async fn update(&self, update: &NetworkMapUpdate) {
+        let mut state = self.state.lock().await;
+        state.desired.apply(update);
+        if update.full || state.desired.has_changes() {
+            state.reconcile().await;
+            self.wake.notify_one();
+        }
+    }
+
+    /// Stops the proxy, because this node has left its cluster.
+    pub async fn stop(&self) {
+        self.update(&NetworkMapUpdate { full: true, ..NetworkMapUpdate::default() }).await;
+    }
+
+    /// Returns the counters of each name since webd was started.
+    pub async fn stats(&self) -> Vec<NameStats> {
+        // A caller that gives up must not leave a response unread.
+        let state = Arc::clone(&self.state);
+        let asked = tokio::spawn(async move {
+            let mut state = state.lock().await;
+            let stats = state.running.as_mut()?.call(&Request::Stats).await;
+            stats.inspect_err(|_| state.running = None).ok()
+        });
+        asked.await.ok().flatten().unwrap_or_default()
+    }
+
+    /// Restarts webd and retries its ports until it is dropped. It is idle without routes.
+    pub async fn run(&self) {
+        loop {
+            let is_wanted = self.state.lock().await.reconcile().await;
+            tokio::select! {
+                biased;
+                () = self.wake.notified() => sleep(RESTART_PAUSE).await,
+                () = sleep(CHECK_PERIOD), if is_wanted => {}
+            }
+        }
+    }
+}
+
+impl State {
+    /// Returns `true` if this node should have a proxy.
+    async fn reconcile(&mut self) -> bool {
+        let is_wanted = self.desired.has_routes() && !self.options.is_disabled;
+        let result = match is_wanted {
+            true => self.ensure_running().await,
+            false if self.desired.is_known || self.options.is_disabled => self.dismiss(),
+            false => Ok(()),
+        };
+        if let Err(error) = result {
+            let log = std::fs::read_to_string(self.dir.log()).unwrap_or_default();
+            tracing::error!(%error, output = log.trim(), "cannot run the HTTP proxy; retrying");
+            self.running = None;
+            self.may_find_one = true;
+        }
+        is_wanted
+    }
+
+    fn dismiss(&mut self) -> io::Result<()> {
+        self.dir.dismiss()?;
+        self.desired.take_changes(false);
+        self.listeners.clear();
+        self.running = None;
+        self.taken.send_if_modified(|taken| !std::mem::take(taken).is_empty());
+        Ok(())
+    }
+
+    async fn ensure_running(&mut self) -> io::Result<()> {
+        if self.running.take_if(|it| it.watcher.try_join_next().is_some()).is_some() {
+            tracing::warn!("the HTTP proxy has exited; restarting it");
+        }
+        if self.running.is_none()
+            && std::mem::take(&mut self.may_find_one)
+            && let Ok(Ok((stream, hello, listeners))) =
+                timeout(REPLY_TIMEOUT, self.dir.connect()).await
+        {
+            self.listeners.extend(listeners);
+            self.running = Some(Running::new(stream, hello, &self.wake)?);
+        }
+        self.open_ports()?;
+        let wanted = Hello {
+            build: self.build.clone(),
+            namespace: std::fs::metadata(&self.namespace)?.ino(),
+            ports: self.listeners.keys().copied().collect(),
+            ..Hello::default()
+        };
+        let is_current = |it: &Running| Hello { socket: 0, pid: 0, ..it.hello.clone() } == wanted;
+        if let Some(mut running) = self.running.take_if(|it| is_current(it)) {
+            self.send_changes(&mut running).await?;
+            self.running = Some(running);
+            return Ok(());
+        }
+        tracing::info!(ports = ?wanted.ports, "starting the HTTP proxy");
+        let (stream, hello) = self.dir.start(&self.namespace, wanted, &self.listeners).await?;
+        let mut next = Running::new(stream, hello, &self.wake)?;
+        self.send_changes(&mut next).await?;
+        self.dir.make_current(next.hello.pid)?;
+        self.running = Some(next);
+        Ok(())
+    }
+
+    fn open_ports(&mut self) -> io::Result<()> {
+        let mut taken = BTreeSet::new();
+        for port in [HTTP_PORT, HTTPS_PORT] {
+            let is_this = |it: &PortBinding| it.protocol == PortProtocol::Tcp && it.port == port;
+            if self.listeners.contains_key(&port) || self.published.borrow().iter().any(is_this) {
+                continue;
+            }
+            match launch::listen(port) {
+                Ok(socket) => drop(self.listeners.insert(port, socket)),
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => _ = taken.insert(port),
+                Err(error) => return Err(error),
+            }
+        }
+        self.taken.send_if_modified(|known| std::mem::replace(known, taken) != *known);
+        Ok(())
+    }
+
+    async fn send_changes(&mut self, running: &mut Running) -> io::Result<()> {
+        let is_full = !std::mem::replace(&mut running.is_synced, true);
+        if !is_full && !self.desired.has_changes() {
+            return Ok(());
+        }
+        let update = ProxyUpdate {
+            is_full,
+            changes: self.desired.take_changes(is_full),
+            source: self.desired.source,
+            trusted_proxies: self.options.trusted_proxies.clone(),
+        };
+        for problem in running.call::<Vec<String>>(&Request::Update(update)).await? {
+            tracing::warn!(problem, "the HTTP proxy cannot use a route or certificate");
+        }
+        Ok(())
+    }
+}
+
+impl Running {
+    fn new(stream: UnixStream, hello: Hello, wake: &Arc<Notify>) -> io::Result<Self> {
+        let pid = i32::try_from(hello.pid).ok().and_then(Pid::from_raw);
+        let pid = pid.ok_or_else(|| io::Error::other("it has no process ID"))?;
+        let process = pidfd_open(pid, PidfdFlags::empty())?;
+        // A pidfd becomes readable when its process exits. Nothing is ever read from it.
+        let exit = pipe::Receiver::from_owned_fd_unchecked(process.try_clone()?)?;
+        let wake = Arc::clone(wake);
+        let mut watcher = JoinSet::new();
+        watcher.spawn(async move {
+            drop(exit.readable().await);
+            wake.notify_one();
+        });
+        Ok(Self { stream, hello, process, is_synced: false, watcher })
+    }
+
+    async fn call<T: DeserializeOwned>(&mut self, request: &Request) -> io::Result<T> {
+        let exchange = async {
+            protocol::send(&mut self.stream, request).await?;
+            protocol::receive(&mut self.stream).await
+        };
+        let Ok(response) = timeout(REPLY_TIMEOUT, exchange).await else {
+            let _ = pidfd_send_signal(&self.process, Signal::KILL);
+            return Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "it did not respond, and was killed",
+            ));
+        };
+        response
+    }
+}

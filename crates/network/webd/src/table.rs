@@ -1,0 +1,206 @@
+//! The routes and certificates in the form in which requests look them up.
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use http::{HeaderName, HeaderValue};
+use ipnet::IpNet;
+use regex_lite::{Regex, RegexBuilder};
+use rustls::ServerConfig;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::sign::CertifiedKey;
+use types::web::{ProxyRoute, RouteTarget, WebPart};
+
+use crate::backend::Service;
+use crate::passwords::Users;
+use crate::stats::Counters;
+use crate::{ProxyUpdate, tls};
+
+/// Matching takes time in proportion to the compiled size.
+const REGEX_BYTES_MAX: usize = 32 << 10;
+
+/// A header to set, or to remove if it has no value.
+pub(crate) type HeaderRule = (HeaderName, Option<HeaderValue>);
+
+#[derive(Default)]
+pub(crate) struct Route {
+    pub spec: ProxyRoute,
+    /// Only for a route to a service.
+    pub service: Option<Arc<Service>>,
+    pub users: Vec<Users>,
+    pub clients: Option<Arc<dyn ClientCertVerifier>>,
+    pub request_headers: Vec<HeaderRule>,
+    pub response_headers: Vec<HeaderRule>,
+    /// One for each of the spec's redirects.
+    pub patterns: Vec<Regex>,
+}
+
+impl Route {
+    fn compile(spec: &ProxyRoute) -> Result<Self, String> {
+        let rule = |(name, value): &(String, String)| {
+            let invalid = || format!("header {name} is invalid");
+            let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?;
+            Ok((name.parse().map_err(|_| invalid())?, Some(value).filter(|it| !it.is_empty())))
+        };
+        let rules = |all: &[(String, String)]| all.iter().map(rule).collect::<Result<_, String>>();
+        let pattern = |text: &str| RegexBuilder::new(text).size_limit(REGEX_BYTES_MAX).build();
+        let patterns = spec.options.redirects.iter().map(|it| pattern(&it.pattern));
+        Ok(Self {
+            spec: spec.clone(),
+            service: None,
+            users: spec.users.iter().map(|list| Users::parse(&list.0)).collect::<Result<_, _>>()?,
+            clients: spec.client_ca.as_deref().map(tls::client_verifier).transpose()?,
+            request_headers: rules(&spec.options.request_headers)?,
+            response_headers: rules(&spec.options.response_headers)?,
+            patterns: patterns.collect::<Result<_, _>>().map_err(|error| error.to_string())?,
+        })
+    }
+
+    fn matches(&self, path: &str) -> bool {
+        path.strip_prefix(&self.spec.path).is_some_and(|rest| {
+            self.spec.options.matches_partial_segments || rest.is_empty() || rest.starts_with('/')
+        })
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Host {
+    /// The longest path comes first.
+    routes: Vec<Arc<Route>>,
+    tls: Option<Arc<ServerConfig>>,
+    pub counters: Arc<Counters>,
+}
+
+#[derive(Default)]
+pub(crate) struct Table {
+    pub hosts: HashMap<String, Host>,
+    pub challenges: HashMap<String, String>,
+    pub source: Option<Ipv4Addr>,
+    pub trusted_proxies: Vec<IpNet>,
+}
+
+impl Table {
+    /// The name's own entry, and then that of its wildcard.
+    fn hosts_for(&self, name: &str) -> impl Iterator<Item = &Host> {
+        let wildcard =
+            std::iter::once_with(move || self.hosts.get(&format!("*.{}", name.split_once('.')?.1)));
+        self.hosts.get(name).into_iter().chain(wildcard.flatten())
+    }
+
+    pub(crate) fn find(&self, name: &str, path: &str) -> Option<(&Host, &Arc<Route>)> {
+        self.hosts_for(name)
+            .find_map(|host| Some((host, host.routes.iter().find(|route| route.matches(path))?)))
+    }
+
+    pub(crate) fn trusts(&self, client: std::net::IpAddr) -> bool {
+        self.trusted_proxies.iter().any(|network| network.contains(&client))
+    }
+
+    pub(crate) fn tls_config(&self, name: &str) -> Option<Arc<ServerConfig>> {
+        self.hosts_for(name).find_map(|host| host.tls.clone())
+    }
+}
+
+/// Everything that the daemon has sent, by key. A part is only compiled when it changes.
+#[derive(Default)]
+pub(crate) struct TableBuilder {
+    routes: BTreeMap<String, Arc<Route>>,
+    keys: BTreeMap<String, (String, Arc<CertifiedKey>)>,
+    challenges: BTreeMap<String, (String, String)>,
+    /// By the key of their backends.
+    pub services: HashMap<String, Arc<Service>>,
+}
+
+impl TableBuilder {
+    /// Returns a new table unless only backends have changed. Those are changed in place.
+    pub(crate) fn apply(
+        &mut self,
+        update: ProxyUpdate,
+        old: &Table,
+        problems: &mut Vec<String>,
+    ) -> Option<Table> {
+        let mut is_changed = update.is_full || update.source != old.source;
+        if update.is_full {
+            self.routes.retain(|key, _| update.changes.contains_key(key));
+            self.keys.retain(|key, _| update.changes.contains_key(key));
+            self.challenges.clear();
+            self.services.retain(|key, _| update.changes.contains_key(key));
+        }
+        for (key, part) in update.changes {
+            is_changed |= !matches!(part.as_deref(), Some(WebPart::Backends { .. }));
+            if let Err(problem) = self.set(key.clone(), part.as_deref()) {
+                problems.push(format!("{key}: {problem}"));
+            }
+        }
+        let table = Table {
+            source: update.source,
+            trusted_proxies: update.trusted_proxies,
+            ..Table::default()
+        };
+        is_changed.then(|| self.fill(table, old, problems))
+    }
+
+    fn set(&mut self, key: String, part: Option<&WebPart>) -> Result<(), String> {
+        match part {
+            Some(WebPart::Route(spec)) => return self.set_route(key, spec),
+            Some(WebPart::Certificate { name, chain, key: private }) => {
+                self.keys.insert(key, (name.clone(), tls::certified_key(chain, &private.0)?));
+            }
+            Some(WebPart::Challenge { token, response }) => {
+                self.challenges.insert(key, (token.clone(), response.clone()));
+            }
+            Some(WebPart::Backends { tasks, .. }) => {
+                self.services.entry(key).or_default().set_tasks(tasks);
+            }
+            None => {
+                self.routes.remove(&key);
+                self.keys.remove(&key);
+                self.challenges.remove(&key);
+                self.services.remove(&key).inspect(|service| service.set_tasks(&[]));
+            }
+        }
+        Ok(())
+    }
+
+    fn set_route(&mut self, key: String, spec: &ProxyRoute) -> Result<(), String> {
+        // A route that can't be compiled still takes its requests, and rejects them.
+        let blocked = || {
+            let spec = ProxyRoute { target: RouteTarget::Blocked, client_ca: None, ..spec.clone() };
+            Route { spec, ..Route::default() }
+        };
+        let (mut route, result) = match Route::compile(spec) {
+            Ok(route) => (route, Ok(())),
+            Err(problem) => (blocked(), Err(problem)),
+        };
+        if let RouteTarget::Service { id, .. } = &route.spec.target {
+            let key = WebPart::Backends { service: id.clone(), tasks: Vec::new() }.key();
+            route.service = Some(Arc::clone(self.services.entry(key).or_default()));
+        }
+        self.routes.insert(key, Arc::new(route));
+        result
+    }
+
+    fn fill(&self, mut table: Table, old: &Table, problems: &mut Vec<String>) -> Table {
+        // In reverse order of their keys, a path comes before its prefixes.
+        for route in self.routes.values().rev() {
+            table.hosts.entry(route.spec.host.clone()).or_default().routes.push(Arc::clone(route));
+        }
+        for (name, host) in &mut table.hosts {
+            if let Some(known) = old.hosts.get(name) {
+                host.counters = Arc::clone(&known.counters);
+            }
+        }
+        for (name, key) in self.keys.values() {
+            let routes = table.hosts_for(name).flat_map(|host| &host.routes);
+            let cas: Vec<&str> = routes.filter_map(|it| it.spec.client_ca.as_deref()).collect();
+            match (tls::server_config(key, &cas.join("\n")), table.hosts.get_mut(name)) {
+                (Ok(config), Some(host)) => host.tls = Some(config),
+                (Ok(_), None) => {}
+                (Err(problem), _) => problems.push(format!("{name}: {problem}")),
+            }
+        }
+        table.challenges = self.challenges.values().cloned().collect();
+        table
+    }
+}

@@ -1,0 +1,174 @@
+//! Sends raw requests through the proxy on loopback, and compares its answers with nginx's.
+
+#![cfg(test)]
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::runtime::Runtime;
+use types::web::{ProxyRoute, RouteOptions, RouteTarget, WebPart};
+use webd::{Proxy, ProxyUpdate};
+
+/// Requests that two servers might read differently, with our status and nginx's. `|` ends a line.
+const MALFORMED: [(&str, u16, u16); 20] = [
+    ("GET / HTTP/1.1|Host: a.test||", 200, 200),
+    ("GET / HTTP/1.1||", 400, 400),
+    ("GET / HTTP/1.1|Host: a.test|Host: b.test||", 400, 400),
+    ("GET / HTTP/1.1|Host: a.test/x||", 400, 400),
+    ("GET / HTTP/1.1|Host: a..test||", 400, 400),
+    ("GET / HTTP/1.1|Host : a.test||", 400, 400),
+    ("GET / HTTP/1.1|Host: a.test|A: b| folded||", 400, 400),
+    ("GET / HTTP/1.1|Host: a.test|A: b\0c||", 400, 400),
+    ("GET /../a HTTP/1.1|Host: a.test||", 400, 400),
+    ("GET /%00 HTTP/1.1|Host: a.test||", 400, 400),
+    ("GET /%zz HTTP/1.1|Host: a.test||", 400, 400),
+    ("GET /a b HTTP/1.1|Host: a.test||", 400, 400),
+    ("TRACE / HTTP/1.1|Host: a.test||", 405, 405),
+    ("POST / HTTP/1.1|Host: a.test|Content-Length: 1|Content-Length: 2||ab", 400, 400),
+    ("POST / HTTP/1.1|Host: a.test|Content-Length: +1||a", 400, 400),
+    ("POST / HTTP/1.1|Host: a.test|Content-Length: 5|Transfer-Encoding: chunked||0||", 400, 400),
+    ("POST / HTTP/1.1|Host: a.test|Transfer-Encoding: chunked|Content-Length: 5||0||", 400, 400),
+    ("POST / HTTP/1.1|Host: a.test|Transfer-Encoding: gzip, chunked||0||", 501, 501),
+    ("POST / HTTP/1.1|Host: a.test|Transfer-Encoding: identity||", 400, 501),
+    ("POST / HTTP/1.0|Host: a.test|Transfer-Encoding: chunked||0||", 400, 400),
+];
+
+fn listen() -> (TcpListener, u16) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    (listener, port)
+}
+
+fn read_head(reader: &mut impl BufRead) -> String {
+    let lines = reader.lines().map_while(Result::ok).take_while(|line| !line.is_empty());
+    lines.map(|line| line + "\n").collect()
+}
+
+/// Responds with the request's head. After an upgrade, it echoes everything.
+fn respond(mut stream: &TcpStream) -> std::io::Result<()> {
+    let mut reader = BufReader::new(stream);
+    let head = read_head(&mut reader);
+    if head.contains("upgrade: websocket") {
+        stream
+            .write_all(b"HTTP/1.1 101 OK\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n")?;
+        return std::io::copy(&mut reader, &mut stream).map(drop);
+    }
+    write!(
+        stream,
+        "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{head}",
+        head.len()
+    )
+}
+
+fn start_task() -> u16 {
+    let (listener, port) = listen();
+    std::thread::spawn(move || {
+        for stream in listener.incoming().map_while(Result::ok) {
+            std::thread::spawn(move || respond(&stream));
+        }
+    });
+    port
+}
+
+/// Serves `a.test`, whose first task doesn't accept connections.
+fn start_proxy(task_port: u16) -> (Runtime, u16) {
+    let route = ProxyRoute {
+        host: "a.test".into(),
+        target: RouteTarget::Service { id: "a".into(), port: task_port },
+        options: RouteOptions {
+            allows_http: true,
+            sticky_cookie: "task".into(),
+            ..Default::default()
+        },
+        ..ProxyRoute::default()
+    };
+    let tasks = vec![
+        ("dead".into(), Ipv4Addr::new(127, 0, 0, 2).into()),
+        ("live".into(), Ipv4Addr::LOCALHOST.into()),
+    ];
+    let parts = [WebPart::Route(Box::new(route)), WebPart::Backends { service: "a".into(), tasks }];
+    let changes = parts.into_iter().map(|part| (part.key(), Some(Arc::new(part)))).collect();
+    let proxy = Proxy::new("unused".into());
+    assert!(proxy.apply(ProxyUpdate { is_full: true, changes, ..Default::default() }).is_empty());
+    let runtime = Runtime::new().unwrap();
+    let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+    let port = listener.local_addr().unwrap().port();
+    runtime.spawn(proxy.serve(listener, false));
+    (runtime, port)
+}
+
+fn send(port: u16, request: &str) -> BufReader<TcpStream> {
+    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    stream.write_all(request.replace('|', "\r\n").as_bytes()).unwrap();
+    BufReader::new(stream)
+}
+
+fn status(port: u16, request: &str) -> u16 {
+    let head = read_head(&mut send(port, request));
+    head.split(' ').nth(1).and_then(|code| code.parse().ok()).unwrap_or_default()
+}
+
+#[test]
+fn malformed_requests_are_rejected() {
+    let (_runtime, port) = start_proxy(start_task());
+    for (request, expected, _) in MALFORMED {
+        assert_eq!(status(port, request), expected, "{request}");
+    }
+    let large = format!("GET / HTTP/1.1|Host: a.test|A: {}||", "a".repeat(66_000));
+    assert_eq!(status(port, &large), 431);
+}
+
+#[test]
+fn nginx_rejects_the_same_requests() {
+    let dir = tempfile::tempdir().unwrap();
+    let port = listen().1;
+    let task = start_task();
+    let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        .map(|kind| format!("{kind}_temp_path {kind};"))
+        .concat();
+    let server =
+        format!("listen 127.0.0.1:{port}; location / {{ proxy_pass http://127.0.0.1:{task}; }}");
+    let config = format!(
+        "daemon off; master_process off; pid pid; events {{}} \
+         http {{ access_log off; {temporary} server {{ {server} }} }}"
+    );
+    std::fs::write(dir.path().join("nginx.conf"), config).unwrap();
+    let started = Command::new("nginx")
+        .args(["-e", "error.log", "-c", "nginx.conf", "-p"])
+        .arg(dir.path())
+        .spawn();
+    let Ok(mut nginx) = started else { return testkit::skip("nginx is not installed") };
+    for _ in (0..1_000).take_while(|_| TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err()) {
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    let found = MALFORMED.map(|(request, ..)| (request, status(port, request)));
+    nginx.kill().unwrap();
+    nginx.wait().unwrap();
+    assert_eq!(found, MALFORMED.map(|(request, _, expected)| (request, expected)));
+}
+
+#[test]
+fn a_request_avoids_a_dead_task_and_cannot_forge_its_origin() {
+    let (_runtime, port) = start_proxy(start_task());
+    let forged = "X-Forwarded-For: 192.0.2.1|X_Real_IP: 192.0.2.1|Forwarded: for=192.0.2.1";
+    let request =
+        format!("POST / HTTP/1.1|Host: a.test|Cookie: task=dead|{forged}|Connection: close||");
+    let mut response = String::new();
+    send(port, &request).read_to_string(&mut response).unwrap();
+    assert!(response.contains("set-cookie: task=live;"), "{response}");
+    assert!(response.contains("x-forwarded-for: 127.0.0.1\n") && !response.contains("192.0.2.1"));
+}
+
+#[test]
+fn a_websocket_carries_bytes_in_both_directions() {
+    let (_runtime, port) = start_proxy(start_task());
+    let mut stream =
+        send(port, "GET / HTTP/1.1|Host: a.test|Connection: Upgrade|Upgrade: websocket||");
+    assert!(read_head(&mut stream).starts_with("HTTP/1.1 101"));
+    stream.get_mut().write_all(b"ping\n\n").unwrap();
+    assert_eq!(read_head(&mut stream), "ping\n");
+}

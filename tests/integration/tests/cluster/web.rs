@@ -1,0 +1,164 @@
+//! Tests services that are served by host name, with curl as the client.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::{Result, ensure};
+use integration::{Host, IMAGE, LONG, Lab, joined, wait_until};
+
+use crate::registry::{PASSWORD, PASSWORD_HASH, USER};
+
+/// Sends requests from the lab's client to `host`. The CA is in the lab's `ca.pem`.
+pub(crate) fn curl(lab: &Lab, host: &Host, args: &str) -> Result<String> {
+    let ca = lab.folder().join("ca.pem");
+    let options = format!("-sS -m 10 --noproxy * --connect-to ::{}: {args}", host.address());
+    let args = ["--cacert", ca.to_str().unwrap()].into_iter().chain(options.split(' '));
+    lab.client().inside("curl", &args.collect::<Vec<_>>())?.ok()
+}
+
+fn status(lab: &Lab, host: &Host, args: &str) -> Result<String> {
+    curl(lab, host, &format!("-o /dev/null -w %{{http_code}} {args}"))
+}
+
+pub(crate) fn wait_for_status(lab: &Lab, host: &Host, args: &str, expected: &str) {
+    wait_until(&format!("status {expected} for {args}"), LONG, || {
+        let found = status(lab, host, args)?;
+        ensure!(found == expected, "the status is {found}");
+        Ok(true)
+    })
+    .unwrap();
+}
+
+/// A cluster, and a client that trusts its CA for private names.
+pub(crate) fn lab_with_client(managers: usize, workers: usize) -> Lab {
+    let mut lab = joined(managers, workers).unwrap();
+    lab.add_client().unwrap();
+    std::fs::write(lab.folder().join("ca.pem"), lab.host(1).run("web ca").unwrap()).unwrap();
+    lab
+}
+
+fn is_listening(host: &Host) -> bool {
+    !host.inside("ss", &["-Hltn", "sport = :443"]).unwrap().ok().unwrap().trim().is_empty()
+}
+
+#[test]
+fn a_name_is_served_by_every_node_until_its_service_is_removed() {
+    let lab = lab_with_client(1, 1);
+    let manager = lab.host(1);
+    let worker = lab.host(2);
+    assert!(!is_listening(manager));
+    manager
+        .run(&format!(
+            "service create --name shop --http shop.test \
+             --label shoal.http-redirect=www.shop.test {IMAGE}"
+        ))
+        .unwrap();
+    for host in lab.hosts() {
+        wait_for_status(&lab, host, "--http2 https://shop.test/", "200");
+        wait_for_status(&lab, host, "--http1.1 https://shop.test/", "200");
+    }
+    let redirect = |url: &str| curl(&lab, worker, &format!("-w %{{redirect_url}} {url}")).unwrap();
+    assert_eq!(redirect("http://shop.test/a?b"), "https://shop.test/a?b");
+    assert_eq!(redirect("http://www.shop.test/a"), "https://shop.test/a");
+    assert_eq!(status(&lab, worker, "http://other.test/").unwrap(), "404");
+    let taken = manager.attempt(&format!("service create -d --name copy --http shop.test {IMAGE}"));
+    assert!(taken.unwrap().failure().unwrap().contains("already used by service shop"));
+
+    let users = lab.folder().join("users");
+    std::fs::write(&users, format!("{USER}:{PASSWORD_HASH}\r\n")).unwrap();
+    manager.run(&format!("secret create staff {}", users.display())).unwrap();
+    manager
+        .run(&format!(
+            "service create -d --name admin --http shop.test/admin \
+             --label shoal.http-auth=staff --label shoal.http-strip=true {IMAGE}"
+        ))
+        .unwrap();
+    wait_for_status(&lab, worker, "https://shop.test/admin/json", "401");
+    wait_for_status(
+        &lab,
+        worker,
+        &format!("-u {USER}:{PASSWORD} https://shop.test/admin/json"),
+        "200",
+    );
+    assert_eq!(status(&lab, worker, "--path-as-is https://shop.test/x/../admin/").unwrap(), "400");
+
+    manager.run("web renew shop.test").unwrap();
+    let listed = manager.run("web ls --format {{.Name}},{{.Service}},{{.Issuer}}").unwrap();
+    assert_eq!(
+        listed,
+        "shop.test,shop,cluster\nshop.test/admin,admin,cluster\nwww.shop.test,shop,cluster\n"
+    );
+    let socket = manager.socket().display().to_string();
+    let stats =
+        manager.inside("curl", &["-s", "--unix-socket", &socket, "http://shoal/shoal/web/stats"]);
+    assert!(
+        stats.unwrap().json().unwrap()["Names"]["shop.test"]["Requests"].as_u64().unwrap() >= 8
+    );
+
+    manager.run("service rm shop admin").unwrap();
+    wait_until("the ports to close", LONG, || Ok(!lab.hosts().iter().any(is_listening))).unwrap();
+}
+
+#[test]
+fn no_request_fails_during_an_update_a_drain_and_an_upgrade() {
+    let lab = lab_with_client(1, 1);
+    let manager = lab.host(1);
+    let worker = lab.host(2);
+    manager
+        .run(&format!(
+            "service create --name shop --replicas 2 --update-monitor 1s --http shop.test {IMAGE}"
+        ))
+        .unwrap();
+    wait_for_status(&lab, worker, "https://shop.test/", "200");
+    let is_done = AtomicBool::new(false);
+    let send = |protocol: &str| {
+        while !is_done.load(Ordering::Relaxed) {
+            let statuses =
+                status(&lab, worker, &format!("{protocol} --rate 100/s https://shop.test/?[1-50]"));
+            assert_eq!(statuses.unwrap(), "200".repeat(50), "{protocol}");
+        }
+    };
+    let change = || {
+        manager.run("service update --env-add A=1 shop")?;
+        manager.run(&format!("node update --availability drain {}", worker.name()))?;
+        wait_until("the drain", LONG, || {
+            Ok(manager.spread("shop")?.get(manager.name()) == Some(&2))
+        })?;
+        worker.kill()?;
+        worker.use_another_build()?;
+        worker.start()?;
+        wait_until("the new proxy", LONG, || {
+            Ok(worker.log().matches("starting the HTTP proxy").count() == 2)
+        })?;
+        manager.run("service update --env-add A=2 shop")
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| send("--http1.1"));
+        scope.spawn(|| send("--http2"));
+        let changed = change();
+        is_done.store(true, Ordering::Relaxed);
+        changed.unwrap();
+    });
+}
+
+#[test]
+fn traefik_labels_work_after_one_setting_and_unknown_restrictions_block_the_route() {
+    let lab = lab_with_client(1, 0);
+    let manager = lab.host(1);
+    let router = "traefik.http.routers.blog";
+    manager
+        .run(&format!(
+            "service create --name blog --label traefik.enable=true \
+             --label {router}.rule=Host(`blog.test`) --label {router}.tls=true {IMAGE}"
+        ))
+        .unwrap();
+    assert!(!is_listening(manager));
+    manager.run("swarm update --traefik-labels on").unwrap();
+    wait_for_status(&lab, manager, "https://blog.test/", "200");
+    let updated = manager
+        .attempt(&format!("service update -d --label-add {router}.middlewares=sso@file blog"))
+        .unwrap();
+    assert!(updated.err.contains("sso@file"), "{updated:?}");
+    wait_for_status(&lab, manager, "https://blog.test/", "503");
+    wait_until("the reason", LONG, || Ok(manager.run("explain blog")?.contains("not served")))
+        .unwrap();
+}
