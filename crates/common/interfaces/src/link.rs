@@ -40,4 +40,9 @@ pub trait SessionDialer<Tx, Rx>: Send + Sync + 'static {
         &self,
         address: &str,
     ) -> impl Future<Output = Result<SessionLink<Tx, Rx>, DialError>> + Send;
+
+    /// Asks a manager for the leader's address. Returns `None` if it doesn't name one.
+    fn find_leader(&self, _manager: &str) -> impl Future<Output = Option<String>> + Send {
+        std::future::ready(None)
+    }
 }

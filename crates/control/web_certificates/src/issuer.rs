@@ -76,9 +76,13 @@ impl Issuer {
             }
             Err(error @ IssueError::Store(_)) => return Err(error),
             Err(error) => {
+                let is_temporary = error.is_temporary();
                 let error = base::chain(&error).to_string();
                 tracing::warn!(name, error, "cannot get a certificate");
-                certificates::failed(&record, &error, now)
+                match is_temporary {
+                    true => certificates::interrupted(&record, &error, now),
+                    false => certificates::failed(&record, &error, now),
+                }
             }
         };
         self.store(&next).await.map(drop)

@@ -41,6 +41,18 @@ enum IssueError {
     Other(String),
 }
 
+impl IssueError {
+    /// The CA couldn't be reached, or was unable to respond.
+    fn is_temporary(&self) -> bool {
+        use instant_acme::Error;
+        match self {
+            Self::Acme(Error::Other(_) | Error::Timeout(_) | Error::Json(_)) => true,
+            Self::Acme(Error::Api(problem)) => problem.status.is_some_and(|status| status >= 500),
+            _ => false,
+        }
+    }
+}
+
 /// Runs until the manager stops. `dns_hook` is the program that publishes DNS challenges.
 pub async fn run(cluster: ClusterApi, dns_hook: Option<PathBuf>) {
     let issuer = Issuer { cluster: cluster.clone(), dns_hook };

@@ -6,12 +6,11 @@
 use std::collections::BTreeSet;
 
 use state::{Change, RollbackTarget, Snapshot};
-use types::web::{host_matches, hosts_overlap};
+use types::web::{LabelDialect, WebRoute, host_matches, hosts_overlap};
 use types::{
     Caller, ErrorCode, Fault, Labels, MountKind, NetworkDriver, Permission, SecretOrConfig,
     SecretOrConfigId, Service, ServiceId, ServiceSpec, Task, labels,
 };
-use web::WebPlan;
 
 use crate::exclusions::{excluded_setting, of_network};
 
@@ -99,10 +98,11 @@ impl<'a> Deployer<'a> {
             Change::RestoreVersion { id, number, .. } => {
                 self.check_rollback(*id, RollbackTarget::Version(*number))
             }
-            Change::RunJob(id) | Change::SetRebalance { id, .. } => {
+            // A removed service's volumes would keep the options that an administrator gave them.
+            Change::RunJob(id) | Change::SetRebalance { id, .. } | Change::RemoveService(id) => {
                 self.check_contents(&self.own_service(*id)?.spec)
             }
-            Change::RemoveService(id) => self.own_service(*id).map(drop),
+
             Change::CreateNetwork { spec, .. } => {
                 self.check_new("network", &spec.name, &spec.labels)?;
                 of_network(spec).map_or(Ok(()), |setting| Err(format!("cannot use {setting}")))
@@ -112,7 +112,8 @@ impl<'a> Deployer<'a> {
                 self.check_unshared("network", &spec.name, &spec.labels)
             }
             Change::CreateSecretOrConfig { kind, spec, .. } => {
-                self.check_new(kind.name(), &spec.name, &spec.labels)
+                self.check_new(kind.name(), &spec.name, &spec.labels)?;
+                self.check_users(kind.name(), &spec.name, |it| names_secret(it, &spec.name))
             }
             Change::UpdateSecretOrConfig { id, spec, .. } => {
                 let old = self.own_file(*id)?;
@@ -182,11 +183,8 @@ impl<'a> Deployer<'a> {
 
     /// Fails if the object is used by a service that this caller couldn't have deployed.
     fn check_users(&self, kind: &str, name: &str, uses: impl Fn(&ServiceSpec) -> bool) -> Checked {
-        let is_beyond = |spec: &ServiceSpec| {
-            !self.owns(&spec.labels)
-                || excluded_setting(spec).is_some()
-                || spec.task.networks.iter().any(|it| self.check_network(it.network()).is_err())
-        };
+        let is_beyond =
+            |spec: &ServiceSpec| !self.owns(&spec.labels) || self.check_settings(spec).is_err();
         match self.view.services().find(|service| uses(&service.spec) && is_beyond(&service.spec)) {
             Some(user) => {
                 Err(format!("cannot use {kind} {name}: service {} depends on it", user.spec.name))
@@ -215,32 +213,47 @@ impl<'a> Deployer<'a> {
 
     fn check_spec(&self, id: Option<ServiceId>, spec: &ServiceSpec) -> Checked {
         self.check_contents(spec)?;
-        let routes = spec.web(self.view.label_dialect()).unwrap_or_default().routes;
-        if routes.is_empty() {
+        let known = id.and_then(|id| self.view.service(id)).map(|it| routes(&it.spec));
+        let mut wanted = routes(spec);
+        // An administrator may have given the service the routes that it has.
+        wanted.retain(|new| {
+            !known.iter().flatten().any(|old| old.host == new.host && old.path == new.path)
+        });
+        if wanted.is_empty() {
             return Ok(());
         }
-        let plan = WebPlan::new(self.view);
-        let is_own = |service: ServiceId| self.own_service(service).is_ok();
-        for route in &routes {
-            let host = &route.host;
-            // An administrator may have given this route to the service.
-            let known = plan.routes.get(&(host.clone(), route.path.clone()));
-            if id.is_some() && known.is_some_and(|known| known.service == id) {
-                continue;
-            }
+        let taken = self.names_of_others();
+        for WebRoute { host, .. } in &wanted {
             if self.hosts.is_some_and(|all| !all.iter().any(|it| host_matches(it, host))) {
                 return Err(format!("cannot use the name {host}"));
             }
-            let mut others = plan.routes.values().filter(|it| !it.service.is_some_and(is_own));
-            if others.any(|other| hosts_overlap(&other.route.host, host)) {
+            if taken.iter().any(|other| hosts_overlap(other, host)) {
                 return Err(format!("cannot use the name {host}, which is not its stack's"));
             }
         }
         Ok(())
     }
 
+    /// Includes the names that a service would get back if its update were rolled back.
+    fn names_of_others(&self) -> Vec<String> {
+        let others = self.view.services().filter(|service| !self.owns(&service.spec.labels));
+        let specs = others.flat_map(|service| {
+            let is_updating = service.update.as_ref().is_some_and(|it| it.state.is_in_progress());
+            service.previous.iter().filter(move |_| is_updating).chain([&service.spec])
+        });
+        let names = specs.flat_map(|spec| routes(spec)).map(|route| route.host);
+        names.chain(self.view.web_settings().api_name).collect()
+    }
+
     /// Checks everything that a task of this spec can reach.
     fn check_contents(&self, spec: &ServiceSpec) -> Checked {
+        self.check_settings(spec)?;
+        let check = |name| self.check_users("volume", name, |it| volumes(it).any(|it| it == name));
+        volumes(spec).try_for_each(check)
+    }
+
+    /// Checks the spec itself, whichever other services share its volumes.
+    fn check_settings(&self, spec: &ServiceSpec) -> Checked {
         if let Some(setting) = excluded_setting(spec) {
             return Err(format!("cannot use {setting}"));
         }
@@ -255,7 +268,7 @@ impl<'a> Deployer<'a> {
         }
         for name in volumes(spec) {
             self.check_name("volume", name, stack)?;
-            self.check_users("volume", name, |other| volumes(other).any(|it| it == name))?;
+
             let record = self.view.volume(name);
             if record
                 .is_some_and(|it| it.labels.contains_key(labels::STACK) && !self.owns(&it.labels))
@@ -279,11 +292,22 @@ impl<'a> Deployer<'a> {
     /// The secrets and configs that the spec's containers or routes read.
     fn files(&self, spec: &ServiceSpec) -> Vec<&'a SecretOrConfig> {
         let mounted = spec.task.container.files().filter_map(|file| self.view.data(file.id));
-        let routes = spec.web(self.view.label_dialect()).unwrap_or_default().routes;
+        let routes = routes(spec);
         let names = routes.iter().flat_map(|route| route.secrets());
         let named = names.filter_map(|name| self.view.secret_for(spec, name));
         mounted.chain(named).map(|file| &**file).collect()
     }
+}
+
+/// Traefik's labels count even while they are off, since turning them on checks no permissions.
+fn routes(spec: &ServiceSpec) -> Vec<WebRoute> {
+    spec.web(LabelDialect::ShoalAndTraefik).unwrap_or_default().routes
+}
+
+/// Returns `true` if the service's routes would read a secret of this name once it exists.
+fn names_secret(spec: &ServiceSpec, secret: &str) -> bool {
+    let short = spec.stack().and_then(|stack| secret.strip_prefix(stack)?.strip_prefix('_'));
+    routes(spec).iter().flat_map(WebRoute::secrets).any(|it| it == secret || Some(it) == short)
 }
 
 fn volumes(spec: &ServiceSpec) -> impl Iterator<Item = &str> {

@@ -38,9 +38,17 @@ impl WantedCertificate {
 }
 
 /// Returns when the next attempt for this request is due.
+///
+/// A change to the list of CAs doesn't replace a certificate whose CA is still in it.
 #[must_use]
 pub fn due(record: Option<&WebCertificate>, request: &str) -> Timestamp {
-    let current = record.filter(|record| record.request == request && record.order.is_none());
+    let is_satisfied = |record: &WebCertificate| {
+        let mut listed = request.strip_prefix("acme ").unwrap_or_default().split(' ');
+        record.request.starts_with("acme ")
+            && record.failures == 0
+            && listed.any(|url| url == record.current.issuer)
+    };
+    let current = record.filter(|record| record.request == request || is_satisfied(record));
     current.map_or(Timestamp::ZERO, |record| record.due)
 }
 
@@ -95,6 +103,14 @@ pub fn failed(record: &WebCertificate, error: &str, now: Timestamp) -> WebCertif
         order: None,
         ..record.clone()
     }
+}
+
+/// Returns the record after an attempt that lost contact with the CA. The CA may have issued the
+/// certificate already, so its second attempt continues the same order.
+#[must_use]
+pub fn interrupted(record: &WebCertificate, error: &str, now: Timestamp) -> WebCertificate {
+    let order = record.order.clone().filter(|_| record.failures.is_multiple_of(2));
+    WebCertificate { order, ..failed(record, error, now) }
 }
 
 /// Chooses the CA for the next order. Each gets two attempts, and then it is the next one's turn.
@@ -153,5 +169,27 @@ mod tests {
         let after =
             |failures| directory(&settings, &WebCertificate { failures, ..Default::default() });
         assert_eq!([0, 1, 2, 3, 4].map(after).map(Option::unwrap), ["a", "a", "b", "b", "a"]);
+    }
+
+    #[test]
+    fn a_certificate_is_kept_while_its_ca_is_listed() {
+        let first = WebCertificate { request: "acme https://a".into(), ..Default::default() };
+        let record = succeeded(&first, pair("https://a", 90), Timestamp::ZERO);
+        assert_eq!(due(Some(&record), "acme https://b https://a"), Timestamp(60 * DAY));
+        assert_eq!(due(Some(&record), "acme https://b"), Timestamp::ZERO);
+    }
+
+    #[test]
+    fn an_interrupted_order_is_continued_once_after_a_wait() {
+        let order = types::AcmeOrder {
+            directory: "https://a".into(),
+            url: "https://a/order".into(),
+            key: types::RedactedString("key".into()),
+            challenge: None,
+        };
+        let record = WebCertificate { order: Some(order), ..Default::default() };
+        let first = interrupted(&record, "timed out", Timestamp::ZERO);
+        assert_eq!((&first.order, due(Some(&first), "")), (&record.order, Timestamp(MINUTE)));
+        assert_eq!(interrupted(&first, "timed out", first.due).order, None);
     }
 }

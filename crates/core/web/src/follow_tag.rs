@@ -42,12 +42,8 @@ pub fn decide(view: &Snapshot, service: &Service, found: Result<&str, &str>) -> 
         // A new image would hide whether the current update works.
         Ok(_) if service.update.as_ref().is_some_and(|it| it.state.is_in_progress()) => {}
         Ok(digest) => {
-            // Tasks without a digest have pulled whatever the tag was when it was first checked.
-            let before =
-                running.or(Some(&record.digest).filter(|it| !it.is_empty()).map(|it| &**it));
-            if before.is_some_and(|it| it != digest)
-                && !record.rejected.iter().any(|it| it == digest)
-            {
+            // An image without a digest is pinned too, or a rollback would pull the bad tag again.
+            if running != Some(digest) && !record.rejected.iter().any(|it| it == digest) {
                 let mut spec = ServiceSpec::clone(&service.spec);
                 spec.task.container.image = format!("{name}@{digest}");
                 let expect = service.meta.spec_version;

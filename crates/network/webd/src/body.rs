@@ -98,7 +98,11 @@ impl Body for ResponseBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        Pin::new(&mut self.inner).poll_frame(cx)
+        let polled = Pin::new(&mut self.inner).poll_frame(cx);
+        if let Some(slot) = &mut self.slot {
+            slot.record_poll(polled.is_ready());
+        }
+        polled
     }
 
     fn is_end_stream(&self) -> bool {

@@ -1,6 +1,5 @@
 //! Accepts client connections, and limits what each of them can cost.
 
-use std::collections::HashMap;
 use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
@@ -13,23 +12,21 @@ use http::HeaderValue;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use parking_lot::Mutex;
+
 use rustls::pki_types::CertificateDer;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::LazyConfigAcceptor;
 
 use crate::Proxy;
 use crate::head_scanner::{ClientStream, HeadFacts};
+use crate::limits::{ClientShare, ConnectionSlot};
 use crate::request::Origin;
 
 pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;
-const CONNECTIONS_MAX: u32 = 10_000;
-const CONNECTIONS_PER_CLIENT_MAX: usize = 2_000;
-const REQUESTS_MAX: usize = 20_000;
 const STREAMS_MAX: u32 = 250;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection may take for its first request's head.
@@ -43,42 +40,6 @@ const CANCELLED_MAX: usize = 500;
 /// The pause after `accept` has failed, usually for lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-pub(crate) struct Limits {
-    connections: Arc<Semaphore>,
-    by_client: Mutex<HashMap<IpAddr, usize>>,
-    requests: AtomicUsize,
-}
-
-impl Limits {
-    pub(crate) fn new() -> Self {
-        Self {
-            connections: Arc::new(Semaphore::new(CONNECTIONS_MAX as usize)),
-            by_client: Mutex::default(),
-            requests: AtomicUsize::new(0),
-        }
-    }
-
-    pub(crate) async fn all_closed(&self) {
-        drop(self.connections.acquire_many(CONNECTIONS_MAX).await);
-    }
-}
-
-/// Counts a connection until it is dropped.
-pub(crate) struct ConnectionSlot {
-    proxy: Arc<Proxy>,
-    network: IpAddr,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl Drop for ConnectionSlot {
-    fn drop(&mut self) {
-        let mut by_client = self.proxy.limits.by_client.lock();
-        if let Some(count) = by_client.remove(&self.network).filter(|count| *count > 1) {
-            by_client.insert(self.network, count - 1);
-        }
-    }
-}
-
 /// One client connection, as its requests see it.
 pub(crate) struct Client {
     pub proxy: Arc<Proxy>,
@@ -88,9 +49,13 @@ pub(crate) struct Client {
     pub tls_name: Option<String>,
     pub certificates: Vec<CertificateDer<'static>>,
     pub head: Arc<HeadFacts>,
+    pub share: Arc<ClientShare>,
     started: AtomicUsize,
     active: AtomicUsize,
     cancelled: AtomicUsize,
+    /// The number of responses whose last chunk the client has yet to accept.
+    blocked: AtomicUsize,
+    chunks_accepted: AtomicUsize,
     misbehaves: Notify,
 }
 
@@ -99,22 +64,35 @@ pub(crate) struct RequestSlot {
     client: Arc<Client>,
     pub is_answered: bool,
     pub is_over_limit: bool,
+    is_blocked: bool,
 }
 
 impl RequestSlot {
     pub(crate) fn new(client: &Arc<Client>) -> Self {
         client.started.fetch_add(1, Relaxed);
         client.active.fetch_add(1, Relaxed);
-        let is_over_limit = client.proxy.limits.requests.fetch_add(1, Relaxed) >= REQUESTS_MAX;
-        Self { client: Arc::clone(client), is_answered: false, is_over_limit }
+        let is_over_limit = !client.proxy.limits.start_request(&client.share);
+        Self { client: Arc::clone(client), is_answered: false, is_over_limit, is_blocked: false }
+    }
+
+    /// Records that the connection has asked for more of the response, and whether it got a chunk.
+    pub(crate) fn record_poll(&mut self, has_chunk: bool) {
+        if std::mem::replace(&mut self.is_blocked, has_chunk) {
+            self.client.chunks_accepted.fetch_add(1, Relaxed);
+            self.client.blocked.fetch_sub(1, Relaxed);
+        }
+        self.client.blocked.fetch_add(usize::from(has_chunk), Relaxed);
     }
 }
 
 impl Drop for RequestSlot {
     fn drop(&mut self) {
+        self.record_poll(false);
         let client = &self.client;
         client.active.fetch_sub(1, Relaxed);
-        client.proxy.limits.requests.fetch_sub(1, Relaxed);
+        if !self.is_over_limit {
+            client.proxy.limits.end_request(&client.share);
+        }
         if !self.is_answered {
             let cancelled = client.cancelled.fetch_add(1, Relaxed);
             if cancelled > CANCELLED_MAX.max(client.started.load(Relaxed) / 2) {
@@ -142,15 +120,7 @@ impl Proxy {
                 continue;
             };
             let address = peer.ip().to_canonical();
-            // An IPv6 client usually has a whole /64.
-            let network = match address {
-                IpAddr::V4(_) => address,
-                IpAddr::V6(v6) => IpAddr::V6((v6.to_bits() >> 64 << 64).into()),
-            };
-            let count =
-                *self.limits.by_client.lock().entry(network).and_modify(|n| *n += 1).or_insert(1);
-            let slot = ConnectionSlot { proxy: Arc::clone(&self), network, _permit: permit };
-            if count <= CONNECTIONS_PER_CLIENT_MAX || self.table.load().trusts(address) {
+            if let Some(slot) = ConnectionSlot::new(&self, address, permit) {
                 tokio::spawn(serve_client(stream, address, is_tls, slot));
             }
         }
@@ -165,18 +135,7 @@ async fn serve_client(
     slot: ConnectionSlot,
 ) -> io::Result<()> {
     configure_socket(&stream)?;
-    let mut client = Client {
-        proxy: Arc::clone(&slot.proxy),
-        address,
-        address_header: Origin::address_header(address),
-        tls_name: None,
-        certificates: Vec::new(),
-        head: Arc::default(),
-        started: AtomicUsize::new(0),
-        active: AtomicUsize::new(0),
-        cancelled: AtomicUsize::new(0),
-        misbehaves: Notify::new(),
-    };
+    let mut client = Client::new(address, &slot);
     let head = Arc::clone(&client.head);
     if !is_tls {
         Box::pin(serve_http1(ClientStream::new(stream, head, slot), Arc::new(client))).await;
@@ -265,17 +224,71 @@ where
 }
 
 impl Client {
-    /// Returns after a whole period without any request. The first period is `first`.
+    fn new(address: IpAddr, slot: &ConnectionSlot) -> Self {
+        Self {
+            proxy: Arc::clone(&slot.proxy),
+            address,
+            address_header: Origin::address_header(address),
+            tls_name: None,
+            certificates: Vec::new(),
+            head: Arc::default(),
+            share: Arc::clone(&slot.share),
+            started: AtomicUsize::new(0),
+            active: AtomicUsize::new(0),
+            cancelled: AtomicUsize::new(0),
+            blocked: AtomicUsize::new(0),
+            chunks_accepted: AtomicUsize::new(0),
+            misbehaves: Notify::new(),
+        }
+    }
+
+    /// Returns after a whole period without any request, or in which the client has accepted none
+    /// of the data that waits for it. TCP can't notice that, as HTTP/2 has its own flow control.
+    /// The first period is `first`.
     async fn idle(&self, first: Duration) {
         let mut period = first;
         loop {
-            let before = self.started.load(Relaxed);
+            let started = self.started.load(Relaxed);
+            let accepted = self.chunks_accepted.load(Relaxed);
             let was_idle = self.active.load(Relaxed) == 0;
+            let was_blocked = period >= STALL_TIMEOUT && self.blocked.load(Relaxed) > 0;
             sleep(period).await;
-            if was_idle && self.started.load(Relaxed) == before {
+            if was_idle && self.started.load(Relaxed) == started
+                || was_blocked && self.chunks_accepted.load(Relaxed) == accepted
+            {
                 return;
             }
             period = IDLE_TIMEOUT;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::Empty;
+    use hyper::client::conn::http2::{Builder, SendRequest};
+    use tokio::task::JoinHandle;
+
+    use super::*;
+    use crate::limits::test_slot;
+
+    async fn connect(window: u32) -> (SendRequest<Empty<bytes::Bytes>>, JoinHandle<()>) {
+        let slot = test_slot(&Proxy::new("unused".into()), "127.0.0.1").unwrap();
+        let client = Arc::new(Client::new([127, 0, 0, 1].into(), &slot));
+        let (near, far) = tokio::io::duplex(1 << 16);
+        let server = tokio::spawn(serve_http2(far, client));
+        let mut builder = Builder::new(TokioExecutor::new());
+        let handshake = builder.initial_stream_window_size(window).handshake(TokioIo::new(near));
+        let (sender, connection) = handshake.await.unwrap();
+        tokio::spawn(connection);
+        (sender, server)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_http2_client_that_accepts_no_data_is_disconnected() {
+        let (mut sender, server) = connect(0).await;
+        let request = http::Request::get("https://a.test/").body(Empty::new()).unwrap();
+        let _unread = sender.send_request(request).await.unwrap();
+        timeout(Duration::from_secs(300), server).await.unwrap().unwrap();
     }
 }

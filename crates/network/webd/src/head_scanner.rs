@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::connection::ConnectionSlot;
+use crate::limits::ConnectionSlot;
 
 const NAME: &[u8] = b"content-length";
 
@@ -42,19 +42,23 @@ pub(crate) struct ClientStream<S> {
     /// The length of the current line so far, and whether it differs from `NAME`.
     column: usize,
     differs: bool,
+    has_started: bool,
     _slot: ConnectionSlot,
 }
 
 impl<S> ClientStream<S> {
     pub(crate) fn new(stream: S, facts: Arc<HeadFacts>, slot: ConnectionSlot) -> Self {
-        Self { stream, facts, column: 0, differs: false, _slot: slot }
+        Self { stream, facts, column: 0, differs: false, has_started: false, _slot: slot }
     }
 
     fn scan(&mut self, bytes: &[u8]) {
         for byte in bytes {
             match byte {
                 b'\r' => {}
+                // Empty lines before a request are allowed.
+                b'\n' if self.column == 0 && !self.has_started => {}
                 b'\n' if self.column == 0 => {
+                    self.has_started = false;
                     return self.facts.is_complete.store(true, Ordering::Relaxed);
                 }
                 b'\n' => (self.column, self.differs) = (0, false),
@@ -64,6 +68,7 @@ impl<S> ClientStream<S> {
                 _ => {
                     self.differs |= NAME.get(self.column) != Some(&byte.to_ascii_lowercase());
                     self.column += 1;
+                    self.has_started = true;
                 }
             }
         }

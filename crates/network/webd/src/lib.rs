@@ -12,6 +12,7 @@ mod desired;
 mod forward;
 mod head_scanner;
 mod launch;
+mod limits;
 mod passwords;
 mod process;
 mod protocol;

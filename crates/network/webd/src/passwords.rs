@@ -30,8 +30,13 @@ impl Users {
         Ok(Self { hashes: parse_users(text)?.into_iter().collect(), accepted: Mutex::default() })
     }
 
-    /// Fails with the status to respond with.
-    pub(crate) async fn check(&self, header: Option<HeaderValue>) -> Result<(), StatusCode> {
+    /// Fails with the status to respond with. A client waits for its own `queue` first, so that its
+    /// guesses can't keep other clients from logging in.
+    pub(crate) async fn check(
+        &self,
+        header: Option<HeaderValue>,
+        queue: &Semaphore,
+    ) -> Result<(), StatusCode> {
         let denied = StatusCode::UNAUTHORIZED;
         let credentials = header.as_ref().and_then(decode).ok_or(denied)?;
         let key = digest(&SHA256, &credentials).as_ref().to_vec();
@@ -42,8 +47,9 @@ impl Users {
         let known = self.hashes.get(String::from_utf8_lossy(&credentials[..colon]).as_ref());
         // An unknown user takes as long as a wrong password.
         let hash = known.or_else(|| self.hashes.values().next()).ok_or(denied)?.clone();
-        let turn = tokio::time::timeout(HASHING_WAIT_MAX, HASHING.acquire()).await;
-        let turn = turn.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
+        let turns = async { (queue.acquire().await, HASHING.acquire().await) };
+        let turns = tokio::time::timeout(HASHING_WAIT_MAX, turns).await;
+        let (_own_turn, turn) = turns.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
         let verified = tokio::task::spawn_blocking(move || {
             let _turn = turn;
             verify(&credentials[colon + 1..], &hash)
@@ -117,14 +123,16 @@ mod tests {
         let others =
             "b:$apr1$r31.....$HqJZimcKQFAMYayBlzkrA/\r\nc:{SHA}VBPuJHI7uixaa6LQGWx4s+5GKNE=";
         let users = Users::parse(&format!("# staff\na:{bcrypt}\n{others}")).unwrap();
+        let queue = Semaphore::new(1);
+        let check = |header| users.check(header, &queue);
         let header = |text: String| format!("Basic {}", STANDARD.encode(text)).parse().ok();
         for name in ["a", "b", "c"] {
-            assert_eq!(users.check(header(format!("{name}:myPassword"))).await, Ok(()), "{name}");
-            assert!(users.check(header(format!("{name}:other"))).await.is_err());
-            assert!(users.check(header(format!("{name}:"))).await.is_err());
+            assert_eq!(check(header(format!("{name}:myPassword"))).await, Ok(()), "{name}");
+            assert!(check(header(format!("{name}:other"))).await.is_err());
+            assert!(check(header(format!("{name}:"))).await.is_err());
         }
-        assert!(users.check(header("nobody:myPassword".into())).await.is_err());
-        assert!(users.check(None).await.is_err());
+        assert!(check(header("nobody:myPassword".into())).await.is_err());
+        assert!(check(None).await.is_err());
         assert!(Users::parse("a:plain").is_err() && Users::parse("").is_err());
     }
 }

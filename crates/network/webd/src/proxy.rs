@@ -16,8 +16,9 @@ use types::web::RouteTarget;
 
 use crate::backend::{Dial, Service};
 use crate::body::{RequestBody, ResponseBody, text_response};
-use crate::connection::{Client, Limits, RequestSlot};
+use crate::connection::{Client, RequestSlot};
 use crate::forward::Forwarding;
+use crate::limits::Limits;
 use crate::request::{self, FORWARDED_PREFIX, FORWARDED_PROTO, Origin, Rejection};
 use crate::table::{HeaderRule, Route, Table, TableBuilder};
 use crate::{NameStats, ProxyUpdate};
@@ -128,7 +129,11 @@ impl Proxy {
         let found = table.find(&name, path);
         let address = |found: Option<(_, &Arc<Route>)>| found.map(|(_, route)| Arc::as_ptr(route));
         // Otherwise `/public/../admin` would reach the task without the password for `/admin`.
-        if normalized != path && address(table.find(&name, &normalized)) != address(found) {
+        let is_ambiguous = || {
+            address(table.find(&name, &normalized)) != address(found)
+                || request::has_parent_segment(path) && table.has_several_routes(&name)
+        };
+        if normalized != path && is_ambiguous() {
             return Err((StatusCode::BAD_REQUEST, "the path is ambiguous"));
         }
         let (entry, route) =
@@ -150,8 +155,8 @@ impl Proxy {
         routed.check_client_certificate()?;
         let route = routed.route;
         for users in &route.users {
-            let checked =
-                users.check(routed.head.headers.get(header::AUTHORIZATION).cloned()).await;
+            let credentials = routed.head.headers.get(header::AUTHORIZATION).cloned();
+            let checked = users.check(credentials, &routed.client.share.hashing).await;
             checked.map_err(|status| (status, "a valid user name and password are required"))?;
         }
         let (service, port) = match (&route.spec.target, &route.service) {

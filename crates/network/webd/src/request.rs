@@ -106,6 +106,13 @@ pub fn normalize_path(path: &str) -> Result<Cow<'_, str>, Rejection> {
     Ok(Cow::Owned(format!("/{}", segments.join("/"))))
 }
 
+/// Returns `true` if some server might read a segment of this path as `..`. Servers differ in which
+/// segment that removes.
+pub(crate) fn has_parent_segment(path: &str) -> bool {
+    let decoded = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
+    decoded.split(['/', '\\']).any(|segment| segment.split(';').next() == Some(".."))
+}
+
 fn tokens<'a>(
     headers: &'a HeaderMap,
     name: &HeaderName,

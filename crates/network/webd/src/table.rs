@@ -93,6 +93,10 @@ impl Table {
             .find_map(|host| Some((host, host.routes.iter().find(|route| route.matches(path))?)))
     }
 
+    pub(crate) fn has_several_routes(&self, name: &str) -> bool {
+        self.hosts_for(name).flat_map(|host| &host.routes).nth(1).is_some()
+    }
+
     pub(crate) fn trusts(&self, client: std::net::IpAddr) -> bool {
         self.trusted_proxies.iter().any(|network| network.contains(&client))
     }

@@ -13,7 +13,7 @@ use types::web::{ProxyRoute, RouteOptions, RouteTarget, WebPart};
 use webd::{Proxy, ProxyUpdate};
 
 /// Requests that two servers might read differently, with our status and nginx's. `|` ends a line.
-const MALFORMED: [(&str, u16, u16); 20] = [
+const MALFORMED: [(&str, u16, u16); 21] = [
     ("GET / HTTP/1.1|Host: a.test||", 200, 200),
     ("GET / HTTP/1.1||", 400, 400),
     ("GET / HTTP/1.1|Host: a.test|Host: b.test||", 400, 400),
@@ -31,6 +31,7 @@ const MALFORMED: [(&str, u16, u16); 20] = [
     ("POST / HTTP/1.1|Host: a.test|Content-Length: +1||a", 400, 400),
     ("POST / HTTP/1.1|Host: a.test|Content-Length: 5|Transfer-Encoding: chunked||0||", 400, 400),
     ("POST / HTTP/1.1|Host: a.test|Transfer-Encoding: chunked|Content-Length: 5||0||", 400, 400),
+    ("|POST / HTTP/1.1|Host: a.test|Content-Length: 5|Transfer-Encoding: chunked||0||", 400, 400),
     ("POST / HTTP/1.1|Host: a.test|Transfer-Encoding: gzip, chunked||0||", 501, 501),
     ("POST / HTTP/1.1|Host: a.test|Transfer-Encoding: identity||", 400, 501),
     ("POST / HTTP/1.0|Host: a.test|Transfer-Encoding: chunked||0||", 400, 400),

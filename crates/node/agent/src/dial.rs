@@ -11,7 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 use wire::v1::dispatcher_client::DispatcherClient;
-use wire::v1::{LogsPublish, ManagerMessage, NodeMessage};
+use wire::v1::{LogsPublish, ManagerMessage, ManagersRequest, NodeMessage};
 
 use crate::logs::LogUplink;
 
@@ -63,6 +63,11 @@ impl SessionDialer<NodeMessage, ManagerMessage> for GrpcDialer {
         })?;
         tokio::spawn(pump(stream.into_inner(), far.tx));
         Ok(near)
+    }
+
+    async fn find_leader(&self, manager: &str) -> Option<String> {
+        let response = self.client(manager).ok()?.managers(ManagersRequest::default()).await;
+        Some(response.ok()?.into_inner().leader).filter(|leader| !leader.is_empty())
     }
 }
 

@@ -72,6 +72,11 @@ impl ManagerChoice {
         address
     }
 
+    /// Returns the next manager in turn, except for this one.
+    pub(crate) fn other_than(&mut self, address: &str) -> Option<String> {
+        (0..2).filter_map(|_| self.next_in_turn()).find(|other| other != address)
+    }
+
     fn next_in_turn(&mut self) -> Option<String> {
         let count = self.candidates().count();
         let address = self.candidates().nth(self.next % count.max(1)).cloned();

@@ -8,6 +8,7 @@ mod contact;
 mod directives;
 mod halt;
 mod heartbeat;
+mod leader_check;
 mod log_uploads;
 mod network_check;
 mod network_map;
@@ -86,6 +87,8 @@ struct Session {
     idle_until: Millis,
     /// Send time of the oldest unanswered heartbeat.
     heartbeat_sent: Option<Millis>,
+    /// How often the other managers were asked who leads, since this one last responded.
+    leader_checks: u32,
     /// How far this node's clock is ahead of the manager's, and the error bound.
     clock_offset: Option<(i64, u64)>,
     /// The first report of a session lists all tasks.
@@ -141,6 +144,7 @@ pub struct Agent<R, N, C, D> {
     uploads: BTreeMap<Id, AbortHandle>,
     upload_tasks: JoinSet<Id>,
     checks: Checks,
+    leader_check: JoinSet<Option<String>>,
     /// Secrets and configs.
     secrets: watch::Sender<SecretsAndConfigs>,
     calls: mpsc::Sender<ManagerCall>,
@@ -160,6 +164,7 @@ enum Wakeup {
     Volumes,
     Halt,
     Checked(Option<CheckResult>),
+    Leader(Option<String>),
 }
 
 impl<R, N, C, D> Agent<R, N, C, D>
@@ -226,6 +231,7 @@ where
             uploads: BTreeMap::new(),
             upload_tasks: JoinSet::new(),
             checks: Checks::new(),
+            leader_check: JoinSet::new(),
             secrets: watch::Sender::new(SecretsAndConfigs::default()),
             calls: options.calls,
             volumes,
@@ -256,6 +262,7 @@ where
                 () = self.volumes.changed(&clock) => Wakeup::Volumes,
                 Some(_) = self.upload_tasks.join_next() => Wakeup::Uploaded,
                 Some(done) = self.checks.join_next() => Wakeup::Checked(done.ok()),
+                Some(named) = self.leader_check.join_next() => Wakeup::Leader(named.ok().flatten()),
                 () = clock.sleep_until(at) => Wakeup::Timer,
             };
             match cause {
@@ -269,6 +276,7 @@ where
                 Wakeup::Volumes | Wakeup::Halt => {}
                 Wakeup::Uploaded => self.uploads.retain(|_, upload| !upload.is_finished()),
                 Wakeup::Checked(done) => done.into_iter().for_each(|done| self.checked(done)),
+                Wakeup::Leader(leader) => self.follow_new_leader(leader),
                 Wakeup::Timer => self.on_timer(),
             }
             while self.loops.try_join_next().is_some() {}
@@ -281,7 +289,9 @@ where
     fn next_timer(&self) -> Millis {
         let session = match &self.connection {
             Connection::Waiting { until } | Connection::Dialling { until, .. } => *until,
-            Connection::Up(session) => session.next_heartbeat().min(session.deadline()),
+            Connection::Up(session) => {
+                session.next_heartbeat().min(session.deadline()).min(session.next_leader_check())
+            }
         };
         session.min(self.contact.deadline())
     }
@@ -289,6 +299,7 @@ where
     fn on_timer(&mut self) {
         let now = self.node.clock.monotonic();
         self.contact.expire(now);
+        self.check_leader_if_due(now);
         match &mut self.connection {
             Connection::Waiting { until } if *until <= now => self.dial(now),
             Connection::Dialling { until, .. } if *until <= now => {
@@ -334,6 +345,7 @@ where
                     lease: None,
                     idle_until: Millis::ZERO,
                     heartbeat_sent: None,
+                    leader_checks: 0,
                     clock_offset: None,
                     inventory_due: true,
                     partial: Vec::new(),
@@ -399,6 +411,7 @@ where
         self.uploads.values().for_each(AbortHandle::abort);
         self.uploads.clear();
         self.checks.abort_all();
+        self.leader_check.abort_all();
         self.orders.send_if_modified(|orders| std::mem::take(&mut orders.connected));
     }
 
@@ -406,6 +419,7 @@ where
         let now = self.node.clock.monotonic();
         if let Connection::Up(session) = &mut self.connection {
             session.last_received = now;
+            session.leader_checks = 0;
         }
         let is_contact = !matches!(message.message, Some(In::Redirect(_)) | None);
         match message.message {

@@ -30,5 +30,6 @@ pub mod run;
 pub mod scheduler;
 pub mod takeover;
 pub mod tunnel;
+pub mod web;
 
 pub use figure::Figure;

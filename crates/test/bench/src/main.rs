@@ -27,7 +27,8 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 #[derive(Parser)]
 struct Args {
     /// Benchmarks to run: containers, pull, scheduler, raft, failover, create, takeover,
-    /// elections, idle, rollout, cluster, plug, network, dns, reach, tunnel, api, run, build
+    /// elections, idle, rollout, cluster, plug, network, dns, reach, tunnel, api, run, build,
+    /// web
     /// [default: all]. The parts of plug are plug-database, plug-files, plug-resync, plug-restore
     /// and plug-pgbench
     names: Vec<String>,
@@ -77,7 +78,7 @@ impl From<Figure> for Row {
     }
 }
 
-const BENCHMARKS: [&str; 24] = [
+const BENCHMARKS: [&str; 25] = [
     "containers",
     "pull",
     "scheduler",
@@ -102,6 +103,7 @@ const BENCHMARKS: [&str; 24] = [
     "api",
     "run",
     "build",
+    "web",
 ];
 
 fn main() -> Result<()> {
@@ -134,6 +136,9 @@ fn measure_scale(args: &Args, wanted: &dyn Fn(&str) -> bool) -> Result<()> {
     }
     if wanted("idle") {
         show(bench::idle::measure()?)?;
+    }
+    if wanted("web") {
+        show(bench::web::measure(args.rounds)?)?;
     }
     if wanted("rollout") {
         show(bench::rollout::measure()?)?;

@@ -176,3 +176,23 @@ fn check_kept(lab: &Lab, acknowledged: &BTreeSet<String>) {
     }
     println!("{} acknowledged writes are there", acknowledged.len());
 }
+
+#[test]
+fn nodes_follow_a_new_leader_without_waiting_for_their_session_to_time_out() {
+    let lab = joined(3, 0).unwrap();
+    // A session then only times out after ten minutes.
+    lab.host(1).run("swarm update --dispatcher-heartbeat 200s").unwrap();
+    let name = lab.host(1).leader().unwrap();
+    let (leader, others): (Vec<_>, Vec<_>) = lab.hosts().iter().partition(|it| it.name() == name);
+    let create = |service: &str| {
+        let placement = format!("--mode global --constraint node.hostname!={name}");
+        let command = format!("service create -d --name {service} {placement} {IMAGE}");
+        wait_until("a leader", LONG, || others[0].run(&command).map(|_| true)).unwrap();
+        others[0].wait_for_running(service, 2, LONG).unwrap();
+    };
+    create("before");
+    leader[0].freeze().unwrap();
+    wait_until("another leader", LONG, || Ok(others[0].leader()? != name)).unwrap();
+    create("after");
+    leader[0].thaw().unwrap();
+}

@@ -79,7 +79,10 @@ fn a_name_is_served_by_every_node_until_its_service_is_removed() {
         &format!("-u {USER}:{PASSWORD} https://shop.test/admin/json"),
         "200",
     );
-    assert_eq!(status(&lab, worker, "--path-as-is https://shop.test/x/../admin/").unwrap(), "400");
+    for path in ["/x/../admin/", "/%61dmin/", "/%61dmin/;/../json", "//admin"] {
+        let args = format!("--path-as-is https://shop.test{path}");
+        assert_eq!(status(&lab, worker, &args).unwrap(), "400", "{path}");
+    }
 
     manager.run("web renew shop.test").unwrap();
     let listed = manager.run("web ls --format {{.Name}},{{.Service}},{{.Issuer}}").unwrap();

@@ -16,10 +16,12 @@ use super::{ClusterRequest, find};
 impl ClusterRequest {
     /// Returns the new service's ID.
     pub async fn create_service(&self, spec: ServiceSpec) -> Result<ServiceId, Fault> {
-        let spec = validated(&self.view, spec)?;
-        self.check_routes(None, &spec)?;
+        let spec = Arc::new(validated(&self.view, spec)?);
         let id = self.api.new_id();
-        let change = Change::CreateService { id: ServiceId(id), spec: Arc::new(spec) };
+        let change = Change::CreateService { id: ServiceId(id), spec: Arc::clone(&spec) };
+        // Errors about routes name other services, so permissions are checked first.
+        access::authorize_changes(&self.view, &self.caller, std::slice::from_ref(&change))?;
+        self.check_routes(None, &spec)?;
         Ok(ServiceId(self.write(vec![change]).await?.unwrap_or(id)))
     }
 
@@ -31,14 +33,18 @@ impl ClusterRequest {
         spec: ServiceSpec,
     ) -> Result<(), Fault> {
         let mut spec = validated(&self.view, spec)?;
-        self.check_routes(Some(id), &spec)?;
+
         let known = self.view.service(id);
         known.map_or(Ok(()), |known| self.view.check_scaling(known, &spec))?;
         if let Some(known) = known.filter(|_| spec.task.container.registry_auth.0.is_empty()) {
             // The credentials are never returned, so a client can't send them back.
             spec.task.container.registry_auth.clone_from(&known.spec.task.container.registry_auth);
         }
-        self.write(vec![Change::UpdateService { id, expect, spec: Arc::new(spec) }]).await.map(drop)
+        let spec = Arc::new(spec);
+        let change = Change::UpdateService { id, expect, spec: Arc::clone(&spec) };
+        access::authorize_changes(&self.view, &self.caller, std::slice::from_ref(&change))?;
+        self.check_routes(Some(id), &spec)?;
+        self.write(vec![change]).await.map(drop)
     }
 
     /// Starts a run of a job now, whatever its schedule.

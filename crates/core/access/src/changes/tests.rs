@@ -83,7 +83,20 @@ fn a_new_service_may_only_use_what_stays_inside_its_stack() {
 }
 
 #[test]
-fn a_service_that_an_administrator_has_given_more_can_only_be_removed() {
+fn traefik_labels_are_checked_before_they_are_turned_on() {
+    let with_rule = |stack: &str| {
+        let mut value = service(stack);
+        value["Labels"]["traefik.enable"] = json!("true");
+        value["Labels"]["traefik.http.routers.a.rule"] = json!("Host(`bank.test`)");
+        value
+    };
+    let create = Change::CreateService { id: service_id("new"), spec: spec(with_rule("shop")) };
+    let denied = authorize_changes(&cluster_with(with_rule("bank")), &deployer(), &[create]);
+    assert!(denied.unwrap_err().message.contains("not its stack's"));
+}
+
+#[test]
+fn a_service_that_an_administrator_has_given_more_cannot_be_changed() {
     let mut powerful = service("shop");
     powerful["TaskTemplate"]["ContainerSpec"]["CapabilityAdd"] = json!(["CAP_SYS_ADMIN"]);
     let view = cluster_with(powerful);
@@ -92,5 +105,34 @@ fn a_service_that_an_administrator_has_given_more_can_only_be_removed() {
     assert!(!is_allowed(Change::UpdateService { id, expect: 0, spec: spec(service("shop")) }));
     assert!(!is_allowed(Change::RunJob(id)));
     assert!(!is_allowed(Change::SetUnlockKey("key".into())));
-    assert!(is_allowed(Change::RemoveService(id)));
+    assert!(!is_allowed(Change::RemoveService(id)));
+}
+
+#[test]
+fn a_token_cannot_reach_into_an_administrators_service_through_shared_objects() {
+    let volume =
+        |name: &str| json!({ "Type": "volume", "Source": name, "Target": format!("/{name}") });
+    let mut powerful = service("shop");
+    powerful["Name"] = json!("shop_admin");
+    powerful["Labels"]["shoal.http"] = json!("admin.test");
+    powerful["Labels"]["shoal.http-auth"] = json!("staff");
+    powerful["TaskTemplate"]["ContainerSpec"]["Mounts"] =
+        json!([volume("bank"), volume("shop_code")]);
+    let view = cluster_with(powerful);
+    let denial = |change| authorize_changes(&view, &deployer(), &[change]).unwrap_err().message;
+    let mut wanted = service("shop");
+    wanted["TaskTemplate"]["ContainerSpec"]["Mounts"] = json!([volume("shop_code")]);
+    let create = Change::CreateService { id: service_id("new"), spec: spec(wanted) };
+    assert!(denial(create).contains("shop_admin depends on it"));
+    let users = types::SecretOrConfigSpec {
+        name: "shop_staff".into(),
+        labels: [(labels::STACK.to_owned(), "shop".to_owned())].into(),
+        ..Default::default()
+    };
+    let shadow = Change::CreateSecretOrConfig {
+        id: SecretOrConfigId(service_id("secret").0),
+        kind: types::SecretOrConfigKind::Secret,
+        spec: Arc::new(users),
+    };
+    assert!(denial(shadow).contains("shop_admin depends on it"));
 }

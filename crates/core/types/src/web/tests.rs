@@ -139,6 +139,19 @@ fn a_traefik_label_that_may_restrict_access_blocks_its_route() {
 }
 
 #[test]
+fn chains_cannot_multiply_a_large_middleware() {
+    let spec = traefik(&format!(
+        "R.a.rule=Host(`a.com`)\nR.a.middlewares={}\nM.c.chain.middlewares={}\n\
+         M.h.headers.customResponseHeaders.x={}",
+        "c,".repeat(1_000),
+        "h,".repeat(16),
+        "a".repeat(1_000),
+    ));
+    assert_eq!(summary(&spec), ["a.com Block"]);
+    assert!(spec.routes[0].options.response_headers.len() < 40);
+}
+
+#[test]
 fn harmless_traefik_labels_only_warn() {
     let spec = traefik(
         "R.a.rule=Host(`a.com`)\nR.a.middlewares=gzip\nM.gzip.compress=true\n\

@@ -30,6 +30,8 @@ const IGNORED: [&str; 7] = [
 ];
 const PLAIN_ENTRY_POINTS: [&str; 2] = ["web", "http"];
 const TLS_ENTRY_POINTS: [&str; 4] = ["websecure", "web-secure", "web-secured", "https"];
+/// A name usually has one router for HTTP and one for HTTPS.
+const ROUTERS_MAX: usize = 2 * ROUTES_PER_SERVICE_MAX;
 
 pub(super) fn is_enabled(labels: &Labels) -> bool {
     labels.get("traefik.enable").is_some_and(|value| value.eq_ignore_ascii_case("true"))
@@ -57,9 +59,13 @@ pub(super) fn parse(labels: &Labels) -> WebSpec {
     let (secure, plain): (Vec<_>, Vec<_>) =
         config.routers.iter().partition(|(_, options)| uses_tls(options));
     let mut must_block_all = false;
-    for (name, options) in secure.into_iter().chain(plain) {
+    let mut secure_routes = 0;
+    for (name, options) in secure.into_iter().chain(plain).take(ROUTERS_MAX) {
+        if spec.routes.len() > ROUTES_PER_SERVICE_MAX {
+            break;
+        }
         match rule::parse(options.get("rule").copied().unwrap_or_default()) {
-            Ok(matches) => config.add_routes(name, options, matches, &mut spec),
+            Ok(matches) => config.add_routes(name, options, matches, secure_routes, &mut spec),
             Err(reason) => {
                 // Its requests would reach another router, without these middlewares.
                 let may_restrict =
@@ -70,8 +76,11 @@ pub(super) fn parse(labels: &Labels) -> WebSpec {
                 must_block_all |= may_restrict;
             }
         }
+        if uses_tls(options) {
+            secure_routes = spec.routes.len();
+        }
     }
-    if spec.routes.len() > ROUTES_PER_SERVICE_MAX {
+    if spec.routes.len() > ROUTES_PER_SERVICE_MAX || config.routers.len() > ROUTERS_MAX {
         let limit = ROUTES_PER_SERVICE_MAX;
         spec.warnings.push(format!("a service can have at most {limit} names, so none is served"));
         spec.routes.truncate(limit);
@@ -106,11 +115,13 @@ impl<'a> Config<'a> {
         config
     }
 
+    /// The first `secure_routes` in the spec are those of routers for HTTPS.
     fn add_routes(
         &self,
         name: &str,
         options: &Options<'_>,
         matches: Vec<(String, String)>,
+        secure_routes: usize,
         spec: &mut WebSpec,
     ) {
         let mut warnings = Vec::new();
@@ -122,13 +133,13 @@ impl<'a> Config<'a> {
         }
         let mut is_used = false;
         for (host, path) in matches {
-            match spec.routes.iter_mut().find(|it| it.host == host && it.path == path) {
+            match spec.routes.iter().position(|it| it.host == host && it.path == path) {
                 None => spec.routes.push(WebRoute { host, path, ..shared.clone() }),
-                Some(_) if !uses_tls(options) && self.has_tls_twin(&host, &path) => continue,
+                Some(twin) if !uses_tls(options) && twin < secure_routes => continue,
                 Some(other) => {
                     warnings
                         .push(format!("another router has {host}{path} too, so it is not served"));
-                    other.action = RouteAction::Block;
+                    spec.routes[other].action = RouteAction::Block;
                 }
             }
             is_used = true;
@@ -136,12 +147,6 @@ impl<'a> Config<'a> {
         if is_used {
             spec.warnings.extend(warnings.iter().map(|it| format!("Traefik router {name}: {it}")));
         }
-    }
-
-    fn has_tls_twin(&self, host: &str, path: &str) -> bool {
-        let secure = self.routers.values().filter(|options| uses_tls(options));
-        let mut matches = secure.filter_map(|it| rule::parse(it.get("rule")?).ok()).flatten();
-        matches.any(|other| other.0 == host && other.1 == path)
     }
 
     /// Fails with the reason why the router must not be served.
@@ -171,8 +176,9 @@ impl<'a> Config<'a> {
         if !entry_points.is_empty() && !entry_points.iter().any(is_public) {
             return Err(format!("entry point {} may be private", entry_points.join(", ")));
         }
+        let mut bytes_left = middlewares::BYTES_MAX;
         for name in names(options, "middlewares") {
-            middlewares::apply(&self.middlewares, &name, route, warnings, 0)?;
+            middlewares::apply(&self.middlewares, &name, route, warnings, 0, &mut bytes_left)?;
         }
         self.apply_service(options, route, warnings)
     }

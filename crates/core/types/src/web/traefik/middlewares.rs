@@ -7,6 +7,8 @@ use crate::web::{CertificateSource, RegexRedirect, UserList, WebRoute};
 
 const CHAIN_DEPTH_MAX: usize = 2;
 const CHAIN_LENGTH_MAX: usize = 16;
+/// The most text in one router's middlewares. A chain counts its members each time it names them.
+pub(super) const BYTES_MAX: usize = 32 << 10;
 /// Leaving these out lets nobody in who would have been rejected.
 const HARMLESS: [&str; 4] = ["compress", "retry", "circuitbreaker", "contenttype"];
 /// Options of the `headers` middleware whose value is that of a response header.
@@ -31,12 +33,15 @@ pub(super) fn apply(
     route: &mut WebRoute,
     warnings: &mut Vec<String>,
     depth: usize,
+    bytes_left: &mut usize,
 ) -> Result<(), String> {
     let missing = || format!("middleware {name} is not defined in this service's labels");
     let options = all.get(name).ok_or_else(missing)?;
     let unsupported = |option: &str| format!("{option} in middleware {name} is not supported");
     let is_set = |key: &str| options.get(key).is_some_and(|it| it.eq_ignore_ascii_case("true"));
     for (option, value) in options {
+        let left = bytes_left.checked_sub(name.len() + option.len() + value.len());
+        *bytes_left = left.ok_or_else(|| format!("its middlewares exceed {BYTES_MAX} bytes"))?;
         let (kind, setting) = option.split_once('.').unwrap_or((option, ""));
         match (kind, setting) {
             ("basicauth", "users") => {
@@ -73,7 +78,9 @@ pub(super) fn apply(
                 if depth == CHAIN_DEPTH_MAX || members.len() > CHAIN_LENGTH_MAX {
                     return Err(format!("middleware {name} is too long a chain"));
                 }
-                members.iter().try_for_each(|it| apply(all, it, route, warnings, depth + 1))?;
+                members
+                    .iter()
+                    .try_for_each(|it| apply(all, it, route, warnings, depth + 1, bytes_left))?;
             }
             ("headers", "allowedhosts") => return Err(unsupported(option)),
             ("headers", _) if apply_header(options, setting, value, route)? => {}

@@ -1,0 +1,56 @@
+//! Finds out whether a silent leader has been replaced.
+//!
+//! A leader whose host has failed closes no connection, and a busy one looks the same. So the node
+//! keeps its session, and asks the other managers who leads.
+
+use std::sync::Arc;
+
+use base::Millis;
+use interfaces::network::NodeNetworking;
+use interfaces::runtime::ContainerBackend;
+use interfaces::{Clock, SessionDialer};
+use wire::v1::{ManagerMessage, NodeMessage};
+
+use super::{Agent, Connection, Session};
+use crate::logs::LogUplink;
+
+/// The time without a reply before the first check. It doubles after each, so that a leader that is
+/// only slow doesn't cause a flood of connections to the other managers.
+const FIRST_CHECK: Millis = Millis(1_000);
+
+impl Session {
+    pub(super) fn next_leader_check(&self) -> Millis {
+        let Some(sent) = self.heartbeat_sent else { return Millis::MAX };
+        let wait = FIRST_CHECK.saturating_mul(1 << self.leader_checks.min(16));
+        Millis(sent.max(self.last_received).0 + wait.0)
+    }
+}
+
+impl<R, N, C, D> Agent<R, N, C, D>
+where
+    R: ContainerBackend,
+    N: NodeNetworking,
+    C: Clock,
+    D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
+{
+    pub(super) fn check_leader_if_due(&mut self, now: Millis) {
+        let Connection::Up(session) = &mut self.connection else { return };
+        if now < session.next_leader_check() {
+            return;
+        }
+        session.leader_checks += 1;
+        self.leader_check.abort_all();
+        let Some(other) = self.managers.other_than(&session.address) else { return };
+        let dialer = Arc::clone(&self.dialer);
+        self.leader_check.spawn(async move { dialer.find_leader(&other).await });
+    }
+
+    pub(super) fn follow_new_leader(&mut self, leader: Option<String>) {
+        let Connection::Up(session) = &self.connection else { return };
+        let is_still_silent = session.leader_checks > 0;
+        if let Some(leader) = leader.filter(|it| is_still_silent && *it != session.address) {
+            self.managers.redirected(leader);
+            self.close_session("another manager leads");
+        }
+    }
+}
