@@ -213,12 +213,18 @@ impl<'a> Deployer<'a> {
 
     fn check_spec(&self, id: Option<ServiceId>, spec: &ServiceSpec) -> Checked {
         self.check_contents(spec)?;
-        let known = id.and_then(|id| self.view.service(id)).map(|it| routes(&it.spec));
-        let mut wanted = routes(spec);
-        // An administrator may have given the service the routes that it has.
-        wanted.retain(|new| {
-            !known.iter().flatten().any(|old| old.host == new.host && old.path == new.path)
-        });
+        let old = id.and_then(|id| self.view.service(id)).map(|service| &*service.spec);
+        // An administrator may have given the service the routes that it has. One in Traefik's
+        // labels doesn't count as served while those are off.
+        let added = |dialect| {
+            let known = old.map(|old| routes_in(old, dialect)).unwrap_or_default();
+            let is_known = move |new: &WebRoute| {
+                known.iter().any(|old| old.host == new.host && old.path == new.path)
+            };
+            routes_in(spec, dialect).into_iter().filter(move |new| !is_known(new))
+        };
+        let wanted: Vec<_> =
+            added(self.view.label_dialect()).chain(added(LabelDialect::ShoalAndTraefik)).collect();
         if wanted.is_empty() {
             return Ok(());
         }
@@ -301,7 +307,12 @@ impl<'a> Deployer<'a> {
 
 /// Traefik's labels count even while they are off, since turning them on checks no permissions.
 fn routes(spec: &ServiceSpec) -> Vec<WebRoute> {
-    spec.web(LabelDialect::ShoalAndTraefik).unwrap_or_default().routes
+    let own = routes_in(spec, LabelDialect::Shoal);
+    if own.is_empty() { routes_in(spec, LabelDialect::ShoalAndTraefik) } else { own }
+}
+
+fn routes_in(spec: &ServiceSpec, dialect: LabelDialect) -> Vec<WebRoute> {
+    spec.web(dialect).unwrap_or_default().routes
 }
 
 /// Returns `true` if the service's routes would read a secret of this name once it exists.

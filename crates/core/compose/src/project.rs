@@ -4,6 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use types::web::{HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS};
+
 use crate::error::suggestion;
 use crate::fields::{self, FieldEffect, PROJECT, RESOURCES};
 use crate::{ComposeError, Environment, LoadOptions, Location, Variable, YamlNode, render};
@@ -136,7 +138,16 @@ impl Project {
     /// Removes networks, volumes, secrets and configs that no enabled service uses.
     pub fn drop_unused(&mut self) {
         let used = self.services().flat_map(|(_, service)| references(service));
-        let used: BTreeSet<_> = used.map(|(kind, name, _)| (kind, name.to_owned())).collect();
+        let mut used: BTreeSet<_> = used.map(|(kind, name, _)| (kind, name.to_owned())).collect();
+        // The proxy reads these secrets, so no container has to mount them.
+        for (_, service) in self.services() {
+            for label in [HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS] {
+                let wanted = service["deploy"]["labels"][label].text().trim();
+                let secrets = self.root["secrets"].entries().filter(|_| !wanted.is_empty());
+                let named = secrets.filter(|(key, it)| [key, it["name"].text()].contains(&wanted));
+                used.extend(named.map(|(key, _)| ("secrets", key.to_owned())));
+            }
+        }
         for kind in RESOURCES {
             self.root.entry(kind).map_mut().retain(|name, _| used.contains(&(kind, name.clone())));
         }

@@ -61,6 +61,14 @@ impl<'a> ReachabilityProblems<'a> {
         let problems = self.web.get_or_init(|| web::WebPlan::new(self.view)).problems(service.id);
         let mut reasons: Vec<_> =
             problems.iter().map(|it| reason(it.code, it.message.clone(), 0)).collect();
+        let nodes = self.active(service).filter_map(|task| self.view.node(task.node?));
+        let outdated = nodes.filter(|it| it.description.format_level < types::limits::WEB_LEVEL);
+        let outdated: BTreeSet<_> = outdated.map(|node| node.hostname().to_owned()).collect();
+        if !outdated.is_empty() {
+            let names = shortened(outdated.into_iter(), ", ");
+            let message = format!("the proxy cannot reach tasks on {names}: upgrade Shoal there");
+            reasons.push(reason(web::WebProblem::NOT_SERVED, message, 0));
+        }
         for port in [types::web::HTTP_PORT, types::web::HTTPS_PORT] {
             let publisher = self.view.mesh_port(PortProtocol::Tcp, port);
             let nodes = self.taken.get(&(PortProtocol::Tcp, port));

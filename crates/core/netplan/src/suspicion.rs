@@ -57,6 +57,20 @@ impl NetworkPlanner {
         (self.finalize(all), update)
     }
 
+    /// Returns the tasks on suspected nodes, with whether they still take new connections.
+    #[must_use]
+    pub fn suspected_endpoints(&self) -> Vec<EndpointPart> {
+        let mut all = Vec::new();
+        for (_, table) in self.tables().filter(|_| !self.suspected.is_empty()) {
+            let suspects = table.endpoints.values().filter(|it| table.is_suspected(it));
+            for service in suspects.filter_map(|it| it.service).collect::<BTreeSet<_>>() {
+                let judged = table.effective_endpoints(service).into_iter();
+                all.extend(judged.filter(|it| table.is_suspected(it)));
+            }
+        }
+        all
+    }
+
     /// Returns the peers of all networks, for the path monitor. Networks that are not in `touched`
     /// are taken from `before`.
     #[must_use]

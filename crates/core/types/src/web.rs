@@ -180,10 +180,14 @@ impl ServiceSpec {
         if !routes.is_empty() && self.is_unreachable_for_proxy() {
             return Err(Fault::invalid(HTTP, unreachable));
         }
-        if !routes.is_empty() || dialect == LabelDialect::Shoal {
+        if dialect == LabelDialect::Shoal {
             return Ok(WebSpec { routes, warnings: Vec::new() });
         }
         let spec = traefik::parse(&self.labels);
+        labels::check_mix(&self.labels, &spec)?;
+        if !routes.is_empty() {
+            return Ok(WebSpec { routes, warnings: Vec::new() });
+        }
         if !spec.routes.is_empty() && self.is_unreachable_for_proxy() {
             return Ok(WebSpec { routes: Vec::new(), warnings: vec![unreachable.to_owned()] });
         }

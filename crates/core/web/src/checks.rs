@@ -1,7 +1,9 @@
 //! Checks a request against the names, ports and secrets that the cluster has.
 
 use state::Snapshot;
-use types::web::{HTTP, HTTP_PORT, HTTPS_PORT, LabelDialect, WebSpec};
+use types::web::{
+    HTTP, HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS, HTTP_PORT, HTTPS_PORT, LabelDialect, WebSpec,
+};
 use types::{ErrorCode, Fault, PortProtocol, ServiceId, ServiceSpec, limits};
 
 use crate::WebPlan;
@@ -51,11 +53,19 @@ pub fn check_service(
             return Err(taken(HTTP, format!("{host}{path} is already used by service {owner}")));
         }
         if let Some(name) = route.secrets().find(|name| view.secret_for(spec, name).is_none()) {
-            return Err(Fault::invalid(HTTP, format!("secret not found: {name}")));
+            let names_it = |it: &&str| spec.labels.get(*it).is_some_and(|it| it.trim() == name);
+            let label = [HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS].into_iter().find(names_it);
+            return Err(Fault::invalid(label.unwrap_or(HTTP), format!("secret not found: {name}")));
         }
         crate::plan::read_restrictions(view, spec, route).map_err(|it| Fault::invalid(HTTP, it))?;
     }
     if !web.routes.is_empty() {
+        if let Some(node) = view.nodes().find(|it| it.description.format_level < limits::WEB_LEVEL)
+        {
+            let name = node.hostname();
+            web.warnings
+                .push(format!("the proxy cannot reach tasks on {name} until you upgrade it"));
+        }
         let publishers = view.services().filter(|service| Some(service.id) != id);
         for spec in publishers.map(|service| &*service.spec).chain([spec]) {
             web.warnings.extend(proxy_ports(spec).map(|port| {

@@ -42,8 +42,16 @@ pub fn decide(view: &Snapshot, service: &Service, found: Result<&str, &str>) -> 
         // A new image would hide whether the current update works.
         Ok(_) if service.update.as_ref().is_some_and(|it| it.state.is_in_progress()) => {}
         Ok(digest) => {
-            // An image without a digest is pinned too, or a rollback would pull the bad tag again.
-            if running != Some(digest) && !record.rejected.iter().any(|it| it == digest) {
+            // Tasks without a digest have pulled whatever the tag was when it was first checked.
+            let before = running.or(Some(&*record.digest).filter(|it| !it.is_empty()));
+            let mut digest = digest.to_owned();
+            if let Some(before) =
+                before.filter(|it| *it != digest && !record.rejected.contains(&digest))
+            {
+                // Pin the current image first, or a rollback would pull the moved tag again.
+                if running.is_none() && !service.spec.mode.is_job() {
+                    before.clone_into(&mut digest);
+                }
                 let mut spec = ServiceSpec::clone(&service.spec);
                 spec.task.container.image = format!("{name}@{digest}");
                 let expect = service.meta.spec_version;
@@ -53,7 +61,7 @@ pub fn decide(view: &Snapshot, service: &Service, found: Result<&str, &str>) -> 
                     spec: Arc::new(spec),
                 });
             }
-            digest.clone_into(&mut record.digest);
+            record.digest = digest;
             record.error.clear();
         }
     }

@@ -9,4 +9,4 @@ pub mod follow_tag;
 mod plan;
 
 pub use checks::{check_api_name, check_service};
-pub use plan::{PlannedRoute, WebPlan, WebProblem, WebWatch};
+pub use plan::{PlannedRoute, WebPlan, WebProblem, WebWatch, check_client_ca};

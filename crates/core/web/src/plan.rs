@@ -196,6 +196,17 @@ fn has_labels(spec: &ServiceSpec) -> bool {
     spec.labels.keys().any(|key| key.starts_with("shoal.http") || key.starts_with("traefik."))
 }
 
+/// Checks the content of a secret with the CAs for client certificates.
+///
+/// # Errors
+/// Rejects a private key, because every node gets this text.
+pub fn check_client_ca(text: &str) -> Result<(), &'static str> {
+    match text.contains("BEGIN CERTIFICATE") && !text.contains("PRIVATE KEY") {
+        true => Ok(()),
+        false => Err("must contain only CA certificates, in PEM format"),
+    }
+}
+
 /// Returns the route's user lists and its CA for clients.
 pub(crate) fn read_restrictions(
     view: &Snapshot,
@@ -215,10 +226,9 @@ pub(crate) fn read_restrictions(
         types::web::parse_users(&text).map_err(|reason| format!("{source}: {reason}"))?;
         Ok(RedactedString(text))
     };
-    // Every node gets this text, so a private key must not be in it.
-    let ca = |name: &str| match read(name)? {
-        text if text.contains("BEGIN CERTIFICATE") && !text.contains("PRIVATE KEY") => Ok(text),
-        _ => Err(format!("secret {name} must contain only CA certificates, in PEM format")),
+    let ca = |name: &str| {
+        let text = read(name)?;
+        check_client_ca(&text).map(|()| text).map_err(|reason| format!("secret {name} {reason}"))
     };
     let users = wanted.users.iter().map(users).collect::<Result<_, String>>()?;
     Ok((users, wanted.client_ca.as_deref().map(ca).transpose()?))

@@ -489,6 +489,7 @@ impl NodeNetworking for NodeNetwork {
             None => Ok(()),
         };
         self.path.update(update.clone()).await?;
+        self.path.apply_suspicions(&mut update).await?;
         self.encryption.mark_applied();
         self.web.update(&update).await;
         let reported = match reported {

@@ -53,9 +53,10 @@ pub(crate) struct Client {
     started: AtomicUsize,
     active: AtomicUsize,
     cancelled: AtomicUsize,
-    /// The number of responses whose last chunk the client has yet to accept.
-    blocked: AtomicUsize,
-    chunks_accepted: AtomicUsize,
+    /// The number of responses whose last chunk the client has yet to accept, by whether that chunk
+    /// is from an even or an odd `period`.
+    blocked: [AtomicUsize; 2],
+    period: AtomicUsize,
     misbehaves: Notify,
 }
 
@@ -64,7 +65,7 @@ pub(crate) struct RequestSlot {
     client: Arc<Client>,
     pub is_answered: bool,
     pub is_over_limit: bool,
-    is_blocked: bool,
+    blocked_in: Option<usize>,
 }
 
 impl RequestSlot {
@@ -72,16 +73,18 @@ impl RequestSlot {
         client.started.fetch_add(1, Relaxed);
         client.active.fetch_add(1, Relaxed);
         let is_over_limit = !client.proxy.limits.start_request(&client.share);
-        Self { client: Arc::clone(client), is_answered: false, is_over_limit, is_blocked: false }
+        Self { client: Arc::clone(client), is_answered: false, is_over_limit, blocked_in: None }
     }
 
     /// Records that the connection has asked for more of the response, and whether it got a chunk.
     pub(crate) fn record_poll(&mut self, has_chunk: bool) {
-        if std::mem::replace(&mut self.is_blocked, has_chunk) {
-            self.client.chunks_accepted.fetch_add(1, Relaxed);
-            self.client.blocked.fetch_sub(1, Relaxed);
+        let now = has_chunk.then(|| self.client.period.load(Relaxed) % 2);
+        if let Some(parity) = std::mem::replace(&mut self.blocked_in, now) {
+            self.client.blocked[parity].fetch_sub(1, Relaxed);
         }
-        self.client.blocked.fetch_add(usize::from(has_chunk), Relaxed);
+        if let Some(parity) = now {
+            self.client.blocked[parity].fetch_add(1, Relaxed);
+        }
     }
 }
 
@@ -147,7 +150,12 @@ async fn serve_client(
         let start = LazyConfigAcceptor::new(Default::default(), stream).await?;
         let hello = start.client_hello();
         let name = hello.server_name().map_or_else(|| local.to_string(), str::to_owned);
-        let config = client.proxy.table.load().tls_config(name.trim_end_matches('.'));
+        let table = client.proxy.table.load_full();
+        // Behind NAT, the address that it has used isn't the local one.
+        let by_address =
+            || table.tls_config_for_address().filter(|_| hello.server_name().is_none());
+        let config = table.tls_config(name.trim_end_matches('.')).or_else(by_address);
+        drop(table);
         let config = config.ok_or(io::ErrorKind::NotFound)?;
         io::Result::Ok((start.into_stream(config).await?, name))
     };
@@ -236,25 +244,25 @@ impl Client {
             started: AtomicUsize::new(0),
             active: AtomicUsize::new(0),
             cancelled: AtomicUsize::new(0),
-            blocked: AtomicUsize::new(0),
-            chunks_accepted: AtomicUsize::new(0),
+            blocked: Default::default(),
+            period: AtomicUsize::new(0),
             misbehaves: Notify::new(),
         }
     }
 
-    /// Returns after a whole period without any request, or in which the client has accepted none
-    /// of the data that waits for it. TCP can't notice that, as HTTP/2 has its own flow control.
+    /// Returns after a whole period without any request, or in which the client has accepted no
+    /// more of some response. TCP can't notice that, as HTTP/2 has its own flow control.
     /// The first period is `first`.
     async fn idle(&self, first: Duration) {
         let mut period = first;
         loop {
             let started = self.started.load(Relaxed);
-            let accepted = self.chunks_accepted.load(Relaxed);
+
             let was_idle = self.active.load(Relaxed) == 0;
-            let was_blocked = period >= STALL_TIMEOUT && self.blocked.load(Relaxed) > 0;
+            let earlier = (period >= STALL_TIMEOUT).then(|| self.period.fetch_add(1, Relaxed) % 2);
             sleep(period).await;
             if was_idle && self.started.load(Relaxed) == started
-                || was_blocked && self.chunks_accepted.load(Relaxed) == accepted
+                || earlier.is_some_and(|parity| self.blocked[parity].load(Relaxed) > 0)
             {
                 return;
             }
@@ -289,6 +297,6 @@ mod tests {
         let (mut sender, server) = connect(0).await;
         let request = http::Request::get("https://a.test/").body(Empty::new()).unwrap();
         let _unread = sender.send_request(request).await.unwrap();
-        timeout(Duration::from_secs(300), server).await.unwrap().unwrap();
+        timeout(Duration::from_secs(330), server).await.unwrap().unwrap();
     }
 }

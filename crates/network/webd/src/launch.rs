@@ -94,6 +94,20 @@ impl WorkDir {
         fs::rename(self.0.join(NEXT_SOCKET), self.0.join(CONTROL_SOCKET))
     }
 
+    /// Kills the current webd, unless its process ID now belongs to another program.
+    pub(crate) fn kill_current(&self) -> io::Result<()> {
+        let pid = fs::read_to_string(self.0.with_file_name(PID_FILE)).unwrap_or_default();
+        let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        let mut args = command.split(|byte| *byte == 0).skip(1);
+        if args.next() == Some(crate::process::SUBCOMMAND.as_bytes())
+            && args.next() == Some(self.0.as_os_str().as_encoded_bytes())
+            && let Some(pid) = pid.parse().ok().and_then(rustix::process::Pid::from_raw)
+        {
+            rustix::process::kill_process(pid, rustix::process::Signal::KILL)?;
+        }
+        self.dismiss()
+    }
+
     /// Makes the current webd drain and exit, once no daemon is connected to it.
     pub(crate) fn dismiss(&self) -> io::Result<()> {
         remove_if_present(&self.0.join(CONTROL_SOCKET))

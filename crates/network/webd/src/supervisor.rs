@@ -193,13 +193,21 @@ impl State {
         if self.running.take_if(|it| it.watcher.try_join_next().is_some()).is_some() {
             tracing::warn!("the HTTP proxy has exited; restarting it");
         }
-        if self.running.is_none()
-            && std::mem::take(&mut self.may_find_one)
-            && let Ok(Ok((stream, hello, listeners))) =
-                timeout(REPLY_TIMEOUT, self.dir.connect()).await
-        {
-            self.listeners.extend(listeners);
-            self.running = Some(Running::new(stream, hello, &self.wake)?);
+        if self.running.is_none() && std::mem::take(&mut self.may_find_one) {
+            match timeout(REPLY_TIMEOUT, self.dir.connect()).await {
+                Ok(Ok((stream, hello, listeners))) => {
+                    self.listeners.extend(listeners);
+                    // After a crash during a hand-over its ID is unknown, so it is replaced.
+                    self.running = Running::new(stream, hello, &self.wake).ok();
+                }
+                Ok(Err(_)) => {}
+                Err(_) => {
+                    self.dir.kill_current()?;
+                    return Err(io::Error::other(
+                        "the previous proxy did not respond, and was killed",
+                    ));
+                }
+            }
         }
         self.open_ports()?;
         let wanted = Hello {

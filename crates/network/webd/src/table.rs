@@ -101,6 +101,12 @@ impl Table {
         self.trusted_proxies.iter().any(|network| network.contains(&client))
     }
 
+    /// Returns the configuration of the lowest name that is an IP address.
+    pub(crate) fn tls_config_for_address(&self) -> Option<Arc<ServerConfig>> {
+        let address = self.hosts.keys().filter_map(|name| name.parse::<Ipv4Addr>().ok()).min()?;
+        self.tls_config(&address.to_string())
+    }
+
     pub(crate) fn tls_config(&self, name: &str) -> Option<Arc<ServerConfig>> {
         self.hosts_for(name).find_map(|host| host.tls.clone())
     }

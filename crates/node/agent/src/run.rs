@@ -40,6 +40,7 @@ use wire::v1::{self, ManagerMessage, NodeMessage};
 
 use self::contact::ManagerContact;
 pub use self::contact::PathLinks;
+use self::leader_check::NamedLeader;
 use self::network_check::{CheckResult, Checks};
 use self::network_map::{Queue, apply_queued};
 pub use self::options::{AgentHandle, AgentOptions, ManagerCall, NodeDirectives};
@@ -89,6 +90,8 @@ struct Session {
     heartbeat_sent: Option<Millis>,
     /// How often the other managers were asked who leads, since this one last responded.
     leader_checks: u32,
+    /// The address by which the other managers know this one.
+    advertised: Option<String>,
     /// How far this node's clock is ahead of the manager's, and the error bound.
     clock_offset: Option<(i64, u64)>,
     /// The first report of a session lists all tasks.
@@ -144,7 +147,7 @@ pub struct Agent<R, N, C, D> {
     uploads: BTreeMap<Id, AbortHandle>,
     upload_tasks: JoinSet<Id>,
     checks: Checks,
-    leader_check: JoinSet<Option<String>>,
+    leader_check: JoinSet<Option<NamedLeader>>,
     /// Secrets and configs.
     secrets: watch::Sender<SecretsAndConfigs>,
     calls: mpsc::Sender<ManagerCall>,
@@ -164,7 +167,7 @@ enum Wakeup {
     Volumes,
     Halt,
     Checked(Option<CheckResult>),
-    Leader(Option<String>),
+    Leader(Option<NamedLeader>),
 }
 
 impl<R, N, C, D> Agent<R, N, C, D>
@@ -346,6 +349,7 @@ where
                     idle_until: Millis::ZERO,
                     heartbeat_sent: None,
                     leader_checks: 0,
+                    advertised: None,
                     clock_offset: None,
                     inventory_due: true,
                     partial: Vec::new(),
@@ -423,7 +427,10 @@ where
         }
         let is_contact = !matches!(message.message, Some(In::Redirect(_)) | None);
         match message.message {
-            Some(In::Welcome(welcome)) => self.follow(welcome)?,
+            Some(In::Welcome(welcome)) => {
+                self.follow(welcome)?;
+                self.learn_advertised_address();
+            }
             Some(In::Dismiss(dismissed)) => self.dismiss(&dismissed),
             Some(In::Images(images)) => {
                 crate::images::apply_update(self.node.images.as_ref(), images)

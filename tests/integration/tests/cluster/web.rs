@@ -84,6 +84,10 @@ fn a_name_is_served_by_every_node_until_its_service_is_removed() {
         assert_eq!(status(&lab, worker, &args).unwrap(), "400", "{path}");
     }
 
+    let failure = |command: &str| manager.attempt(command).unwrap().failure().unwrap();
+    assert!(failure("secret rm staff").contains("in use by shop.test of service admin"));
+    assert!(failure("secret update staff /etc/passwd").contains("in use by shop.test"));
+
     manager.run("web renew shop.test").unwrap();
     let listed = manager.run("web ls --format {{.Name}},{{.Service}},{{.Issuer}}").unwrap();
     assert_eq!(
@@ -141,6 +145,43 @@ fn no_request_fails_during_an_update_a_drain_and_an_upgrade() {
         is_done.store(true, Ordering::Relaxed);
         changed.unwrap();
     });
+}
+
+#[test]
+fn a_stack_creates_and_updates_the_secrets_that_only_its_labels_name() {
+    let lab = lab_with_client(1, 0);
+    let host = lab.host(1);
+    let file = lab.folder().join("wiki.yml");
+    let labels = "{shoal.http: wiki.test, shoal.http-auth: staff}";
+    let service = format!("{{image: {IMAGE}, deploy: {{labels: {labels}}}}}");
+    std::fs::write(
+        &file,
+        format!("services: {{web: {service}}}\nsecrets: {{staff: {{file: users}}}}"),
+    )
+    .unwrap();
+    for (user, expected) in [(USER, "200"), ("other", "401")] {
+        std::fs::write(lab.folder().join("users"), format!("{user}:{PASSWORD_HASH}")).unwrap();
+        host.run(&format!("stack deploy -c {} wiki", file.display())).unwrap();
+        wait_for_status(&lab, host, &format!("-u {USER}:{PASSWORD} https://wiki.test/"), expected);
+    }
+}
+
+#[test]
+fn a_proxy_that_was_killed_or_hangs_is_replaced() {
+    let lab = lab_with_client(1, 0);
+    let host = lab.host(1);
+    host.run(&format!("service create --name shop --http shop.test {IMAGE}")).unwrap();
+    let signal = |name: &str| {
+        let pid = std::fs::read_to_string(host.run_dir().join("webd/webd.pid")).unwrap();
+        host.inside("sh", &["-c", &format!("kill -{name} {pid}")]).unwrap().ok().unwrap();
+    };
+    wait_for_status(&lab, host, "https://shop.test/", "200");
+    signal("KILL");
+    wait_for_status(&lab, host, "https://shop.test/", "200");
+    host.kill().unwrap();
+    signal("STOP");
+    host.start().unwrap();
+    wait_for_status(&lab, host, "https://shop.test/", "200");
 }
 
 #[test]

@@ -136,7 +136,9 @@ fn configs_run() {
 fn hang_up() {
     let mut container =
         Container::start(ShimInput::new("trap 'exit 9' HUP; sleep 4321 & echo ready; wait"));
-    eventually("it sleeps", || container.commands().iter().any(|item| item.contains("4321")));
+    // The shell's own command line has that number too, even before it has set its trap.
+    let is_sleep = |item: &String| item.contains("4321") && !item.contains("trap");
+    eventually("it sleeps", || container.commands().iter().any(is_sleep));
     container.send(&ShimRequest::HangUp);
     assert_eq!(container.wait().0, 9);
 }

@@ -28,11 +28,17 @@ impl ClusterRequest {
         expect: u64,
         spec: SecretOrConfigSpec,
     ) -> Result<(), Fault> {
-        let change = Change::UpdateSecretOrConfig { id, expect, spec: Arc::new(spec) };
+        let spec = Arc::new(spec);
+        let change = Change::UpdateSecretOrConfig { id, expect, spec: Arc::clone(&spec) };
+        access::authorize_changes(&self.view, &self.caller, std::slice::from_ref(&change))?;
+        self.check_route_secret(id, Some(&spec.content.0))?;
         self.write(vec![change]).await.map(drop)
     }
 
     pub async fn remove_secret_or_config(&self, id: SecretOrConfigId) -> Result<(), Fault> {
-        self.write(vec![Change::RemoveSecretOrConfig(id)]).await.map(drop)
+        let changes = vec![Change::RemoveSecretOrConfig(id)];
+        access::authorize_changes(&self.view, &self.caller, &changes)?;
+        self.check_route_secret(id, None)?;
+        self.write(changes).await.map(drop)
     }
 }

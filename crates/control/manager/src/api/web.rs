@@ -5,7 +5,9 @@ use std::sync::Arc;
 use base::Timestamp;
 use state::{Change, Snapshot};
 use types::web::{CertificateSource, HTTP_CERT};
-use types::{ClusterSpec, ErrorCode, Fault, Record, ServiceId, ServiceSpec, labels, limits};
+use types::{
+    ClusterSpec, ErrorCode, Fault, Record, SecretOrConfigId, ServiceId, ServiceSpec, labels, limits,
+};
 
 use super::ClusterRequest;
 
@@ -39,6 +41,45 @@ impl ClusterRequest {
                 .map_err(|error| Fault::invalid(HTTP_CERT, format!("secret {name}: {error}")))?;
         }
         Ok(web.warnings)
+    }
+
+    /// Checks that every route that reads this secret still works with `content`. `None` stands for
+    /// the secret's removal.
+    pub(super) fn check_route_secret(
+        &self,
+        id: SecretOrConfigId,
+        content: Option<&[u8]>,
+    ) -> Result<(), Fault> {
+        let Some(secret) = self.view.data(id).filter(|it| Some(&*it.spec.content.0) != content)
+        else {
+            return Ok(());
+        };
+        let text = content.map(|bytes| base::decode_text(bytes).unwrap_or_default());
+        for spec in self.view.services().map(|service| &service.spec) {
+            let is_this =
+                |name: &str| self.view.secret_for(spec, name).is_some_and(|it| it.id == id);
+            let routes = spec.web(self.view.label_dialect()).unwrap_or_default().routes;
+            for route in routes.iter().filter(|route| route.secrets().any(is_this)) {
+                let checked = match (&text, &route.certificate) {
+                    (None, _) => Err("remove the label or the service first".to_owned()),
+                    (Some(text), CertificateSource::Secret(name)) if is_this(name) => {
+                        let pair = pki::web::check(text, &route.host, self.api.now());
+                        pair.map(drop).map_err(|error| error.to_string())
+                    }
+                    (Some(text), _) if route.client_ca.as_deref().is_some_and(is_this) => {
+                        ::web::check_client_ca(text).map_err(|reason| format!("it {reason}"))
+                    }
+                    (Some(text), _) => types::web::parse_users(text).map(drop),
+                };
+                checked.map_err(|reason| {
+                    let name = &secret.spec.name;
+                    let user = format!("{} of service {}", route.host, spec.name);
+                    let message = format!("secret {name} is in use by {user}: {reason}");
+                    Fault::new(ErrorCode::FailedPrecondition, message)
+                })?;
+            }
+        }
+        Ok(())
     }
 
     /// Makes a new certificate for this name due now.

@@ -3,7 +3,7 @@
 use super::names::{check_path, parse_header, parse_host};
 use super::{
     CertificateSource, HTTP_PORT, ROUTES_PER_SERVICE_MAX, RouteAction, RouteOptions, UserList,
-    WebRoute,
+    WebRoute, WebSpec,
 };
 use crate::{Fault, Labels};
 
@@ -78,6 +78,26 @@ pub(super) fn parse(labels: &Labels) -> Result<Vec<WebRoute>, Fault> {
         add_route(&mut routes, route, HTTP_REDIRECT)?;
     }
     Ok(routes)
+}
+
+/// A service's routes come from one kind of labels, so a restriction in the other kind would be
+/// dropped. `traefik` is what Traefik's labels ask for.
+pub(super) fn check_mix(labels: &Labels, traefik: &WebSpec) -> Result<(), Fault> {
+    let has = |label: &&str| labels.contains_key(*label);
+    if !has(&HTTP) {
+        let option = OPTIONS.into_iter().find(has).filter(|_| !traefik.routes.is_empty());
+        return option.map_or(Ok(()), |option| {
+            let fault = Fault::invalid(option, "does not apply to routes from Traefik's labels");
+            Err(fault.hint(format!("name the routes in {HTTP} instead")))
+        });
+    }
+    let is_restricted = traefik.routes.iter().any(|route| !route.users.is_empty())
+        || traefik.warnings.iter().any(|warning| warning.ends_with(" served"));
+    if is_restricted && ![HTTP_AUTH, HTTP_CLIENTS].iter().any(has) {
+        let fault = Fault::invalid(HTTP, "would replace Traefik's labels, which restrict access");
+        return Err(fault.hint(format!("set {HTTP_AUTH} too, or remove traefik.enable")));
+    }
+    Ok(())
 }
 
 fn add_route(routes: &mut Vec<WebRoute>, route: WebRoute, label: &str) -> Result<(), Fault> {

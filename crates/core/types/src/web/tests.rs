@@ -152,6 +152,18 @@ fn chains_cannot_multiply_a_large_middleware() {
 }
 
 #[test]
+fn mixing_both_kinds_of_labels_never_drops_a_restriction() {
+    let router = "traefik.enable=true\nR.a.rule=Host(`a.com`)";
+    let protected =
+        format!("{router}\nR.a.middlewares=m\nM.m.basicauth.users=a:1\nshoal.http=a.com");
+    assert_eq!(read(&format!("{router}\nshoal.http-auth=users")).unwrap_err().field, HTTP_AUTH);
+    assert_eq!(read(&protected).unwrap_err().field, HTTP);
+    assert!(read(&format!("{protected}\nshoal.http-auth=users")).is_ok());
+    let exact = traefik("R.a.rule=Host(`a.com`) && Path(`/admin`)\nR.a.middlewares=m@file");
+    assert_eq!(summary(&exact), ["a.com/admin Block"]);
+}
+
+#[test]
 fn harmless_traefik_labels_only_warn() {
     let spec = traefik(
         "R.a.rule=Host(`a.com`)\nR.a.middlewares=gzip\nM.gzip.compress=true\n\

@@ -64,7 +64,8 @@ pub(super) fn parse(labels: &Labels) -> WebSpec {
         if spec.routes.len() > ROUTES_PER_SERVICE_MAX {
             break;
         }
-        match rule::parse(options.get("rule").copied().unwrap_or_default()) {
+        let rule = options.get("rule").copied().unwrap_or_default();
+        match rule::parse(rule) {
             Ok(matches) => config.add_routes(name, options, matches, secure_routes, &mut spec),
             Err(reason) => {
                 // Its requests would reach another router, without these middlewares.
@@ -74,6 +75,13 @@ pub(super) fn parse(labels: &Labels) -> WebSpec {
                 spec.warnings
                     .push(format!("Traefik router {name}: {reason}, so {affected} served"));
                 must_block_all |= may_restrict;
+                // Another service may serve the rest of that host.
+                let widened = rule::parse(&rule.replace("Path(", "PathPrefix("));
+                for (host, path) in widened.into_iter().flatten().filter(|_| may_restrict) {
+                    if !spec.routes.iter().any(|it| it.host == host && it.path == path) {
+                        spec.routes.push(WebRoute { host, path, ..WebRoute::default() });
+                    }
+                }
             }
         }
         if uses_tls(options) {

@@ -94,6 +94,19 @@ impl DataPath {
         Ok(update)
     }
 
+    /// Applies the current suspicions to the endpoints of an update that has just been applied.
+    pub async fn apply_suspicions(
+        &self,
+        update: &mut NetworkMapUpdate,
+    ) -> Result<(), RuntimeError> {
+        let step = "cannot list the unreachable peers";
+        let judged = self.with_node(step, |node| Ok(node.planner.suspected_endpoints())).await?;
+        let keys: BTreeSet<_> = judged.iter().map(|part| (part.network, part.task)).collect();
+        update.endpoints.retain(|part| !keys.contains(&(part.network, part.task)));
+        update.endpoints.extend(judged);
+        Ok(())
+    }
+
     /// Monitors the paths until shutdown.
     pub async fn watch_peers(&self, shutdown: impl Future<Output = ()> + Send) {
         let mut shutdown = std::pin::pin!(shutdown);

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use base::Millis;
+use futures::FutureExt as _;
 use interfaces::network::NodeNetworking;
 use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
@@ -17,6 +18,12 @@ use crate::logs::LogUplink;
 /// The time without a reply before the first check. It doubles after each, so that a leader that is
 /// only slow doesn't cause a flood of connections to the other managers.
 const FIRST_CHECK: Millis = Millis(1_000);
+
+/// The leader's advertised address, and who has named it.
+pub(super) enum NamedLeader {
+    BySessionManager(String),
+    ByOtherManager(String),
+}
 
 impl Session {
     pub(super) fn next_leader_check(&self) -> Millis {
@@ -42,13 +49,34 @@ where
         self.leader_check.abort_all();
         let Some(other) = self.managers.other_than(&session.address) else { return };
         let dialer = Arc::clone(&self.dialer);
-        self.leader_check.spawn(async move { dialer.find_leader(&other).await });
+        self.leader_check.spawn(async move {
+            dialer.find_leader(&other).await.map(NamedLeader::ByOtherManager)
+        });
     }
 
-    pub(super) fn follow_new_leader(&mut self, leader: Option<String>) {
-        let Connection::Up(session) = &self.connection else { return };
+    /// A session may have been opened through a DNS name or NAT, while the other managers only know
+    /// the address that the leader advertises.
+    pub(super) fn learn_advertised_address(&mut self) {
+        let Connection::Up(session) = &mut self.connection else { return };
+        let address = session.address.clone();
+        if self.managers.managers().contains(&address) {
+            session.advertised = Some(address);
+            return;
+        }
+        let dialer = Arc::clone(&self.dialer);
+        let named = async move { dialer.find_leader(&address).await };
+        self.leader_check.spawn(named.map(|it| it.map(NamedLeader::BySessionManager)));
+    }
+
+    pub(super) fn follow_new_leader(&mut self, named: Option<NamedLeader>) {
+        let Connection::Up(session) = &mut self.connection else { return };
+        let leader = match named {
+            None => return,
+            Some(NamedLeader::BySessionManager(own)) => return session.advertised = Some(own),
+            Some(NamedLeader::ByOtherManager(leader)) => leader,
+        };
         let is_still_silent = session.leader_checks > 0;
-        if let Some(leader) = leader.filter(|it| is_still_silent && *it != session.address) {
+        if is_still_silent && session.advertised.as_ref().is_some_and(|own| *own != leader) {
             self.managers.redirected(leader);
             self.close_session("another manager leads");
         }

@@ -24,9 +24,8 @@ pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
         let spec = planned.service.and_then(|id| view.service(id)).map(|service| &service.spec);
         let wanted = plan.certificates.get(&route.host).map(|wanted| wanted.request(&settings));
         let record = view.web_certificate(&route.host).filter(|_| wanted.is_some());
-        let is_current = |request: &String| {
-            record.is_some_and(|it| it.request == *request && it.due > cluster.api.now())
-        };
+        let is_current =
+            |request: &String| manager::api::certificate_due(record, request) > cluster.api.now();
         spec.is_none_or(|spec| is_visible(&cluster.caller, &spec.labels)).then(|| WebRouteSummary {
             host: route.host.clone(),
             path: route.path.clone(),
