@@ -54,7 +54,7 @@ export async function go(page, path) {
 /** The paths of all screens, with a service and a node. */
 export const screens = (service) => Object.entries({
   overview: '', node: `nodes/${shoal('node inspect -f {{.ID}} h3')}`,
-  ...Object.fromEntries(['nodes', 'networks', 'volumes', 'secrets', 'deploy'].map((name) => [name, name])),
+  ...Object.fromEntries(['nodes', 'networks', 'web', 'volumes', 'secrets', 'deploy'].map((name) => [name, name])),
   ...Object.fromEntries(['tasks', 'logs', 'shell', 'events', 'change', 'versions', 'settings'].map((tab) => [tab, `services/${service}/${tab}`])),
 });
 

@@ -132,6 +132,8 @@ impl Site {
                 "GET",
                 ["shoal", "overview" | "usage" | "explain", ..]
                 | ["shoal", "services", _, "history"]
+                | ["shoal", "web"]
+                | ["shoal", "web", "stats"]
                 | ["services", _],
             ) => compressed(self.daemon.send(target, None).await?, &headers),
             ("POST", ["commands"]) => {
