@@ -1,6 +1,7 @@
 #!/usr/bin/env node
 // Stands in for the browser of `shoal ui`: scales the first service to 2, and then ends that command.
 
+import assert from 'node:assert/strict';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 const link = new URL(process.argv[2]);
@@ -11,6 +12,7 @@ try {
   const session = await ask('/session', {});
   Object.assign(headers, { cookie: session.headers.get('set-cookie').split(';')[0], 'shoal-token': (await session.json()).token });
   const { Services } = await json('/shoal/overview');
+  for (const path of ['/shoal/web', '/shoal/web/stats']) await json(path).then(({ message }) => assert.equal(message, undefined, path));
   const number = await json('/commands', { words: ['service', 'scale', `${Services[0].Name}=2`] });
   while ((await json(`/commands/${number}`)).code === null) await sleep(200);
 } finally {
