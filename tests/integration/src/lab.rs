@@ -96,6 +96,10 @@ impl Lab {
         Ok(())
     }
 
+    pub(crate) fn switch(&self) -> &str {
+        &self.switch
+    }
+
     /// The namespace of the bridge that connects the hosts.
     pub(crate) fn switch_netns(&self) -> PathBuf {
         Path::new("/run/netns").join(&self.switch)

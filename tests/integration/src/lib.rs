@@ -21,6 +21,7 @@ mod load;
 mod postgres;
 mod registry;
 mod s3;
+mod sites;
 mod traffic;
 mod wait;
 mod webhook;
@@ -41,6 +42,7 @@ pub use load::{DatagramStream, DeliveryStats};
 pub use postgres::{MACHINE_IMAGE, MACHINE_MOUNT, import_machine};
 pub use registry::Registry;
 pub use s3::{S3_ENDPOINT, S3_KEY, serve_s3};
+pub use sites::{PlacedTask, Sites, Uplink, deploy_everywhere};
 pub use traffic::{
     WhoamiResponse, connections, connects_to, in_namespace, udp_refused, whoami_tcp, whoami_udp,
     whoami_with_marker,

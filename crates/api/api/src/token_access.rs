@@ -55,6 +55,7 @@ fn rule(route: &Route) -> Option<Rule> {
         | "/shoal/usage"
         | "/shoal/volumes"
         | "/shoal/web/stats"
+        | "/shoal/nodes/{}/paths"
         | "/shoal/explain/node/{}" => Rule::AllStacks,
         "/services" | "/services/create" | "/tasks" | "/networks" | "/networks/"
         | "/networks/create" | "/secrets" | "/secrets/create" | "/configs" | "/configs/create"
@@ -247,7 +248,7 @@ mod tests {
         view GET /networks /networks/ /networks/{} /secrets /secrets/{} /configs /configs/{}
         view GET /containers/{}/logs /containers/{}/stats
         all GET /events /shoal/problems /shoal/overview /shoal/usage /shoal/volumes
-        all GET /shoal/web/stats /shoal/explain/node/{}
+        all GET /shoal/web/stats /shoal/explain/node/{} /shoal/nodes/{}/paths
         deploy GET /shoal/services/{}/history /distribution/{}/json
         deploy GET /containers/{}/json /containers/{}/archive /exec/{}/json
         deploy PUT /containers/{}/archive

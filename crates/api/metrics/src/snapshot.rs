@@ -16,6 +16,8 @@ pub struct MetricsSnapshot {
     /// `None`: it could not be asked in time.
     pub encryption: Option<EncryptionMetrics>,
     pub names: Vec<NameMetrics>,
+    /// The bytes that this node has relayed between sites. `None` if there is only one site.
+    pub relayed_bytes: Option<u64>,
 }
 
 /// The requests that this node's proxy has answered for one host name.

@@ -80,6 +80,10 @@ impl Collector for FactsCollector {
             out.tunnels(&encryption.tunnels)?;
             out.peers(&encryption.tunnels)?;
         }
+        if let Some(bytes) = facts.relayed_bytes {
+            let help = "Traffic that this node has relayed between nodes in other sites";
+            out.counters("shoal_relayed", help, &Unit::Bytes, [(Labels::new(), bytes)])?;
+        }
         out.names(&facts.names)
     }
 }

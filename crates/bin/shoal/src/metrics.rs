@@ -62,7 +62,15 @@ async fn collect(node: &Node) -> Result<MetricsSnapshot, Unavailable> {
     };
     let build = BuildMetrics { version: crate::BUILD.version, commit: crate::BUILD.commit };
     let names = node.network.web().stats().await.into_iter().map(name_metrics).collect();
-    Ok(MetricsSnapshot { build, member, manager, encryption: encryption(node).await, names })
+    let relayed_bytes = node.network.relayed_bytes().await;
+    Ok(MetricsSnapshot {
+        build,
+        member,
+        manager,
+        encryption: encryption(node).await,
+        names,
+        relayed_bytes,
+    })
 }
 
 fn name_metrics(stats: node_network::NameStats) -> metrics::NameMetrics {

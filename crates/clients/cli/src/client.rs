@@ -4,6 +4,8 @@
 
 mod host;
 
+pub(crate) use self::host::SshTarget;
+
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
@@ -77,6 +79,17 @@ pub(crate) fn query<'a>(pairs: impl IntoIterator<Item = (&'a str, Option<&'a str
 }
 
 impl Daemon {
+    /// Returns the name or address that the daemon's host was reached by, unless it is this host.
+    pub(crate) fn remote_name(&self) -> Option<&str> {
+        let name = match &self.host {
+            Host::Unix(_) => return None,
+            Host::Ssh { target, .. } => target.rsplit('@').next()?,
+            Host::Tcp { host, .. } => host,
+        };
+        Some(name)
+            .filter(|name| *name != "localhost" && !name.starts_with("127.") && !name.contains(':'))
+    }
+
     /// Sends a request without a body, and ignores the response body.
     pub(crate) async fn execute(&mut self, method: Method, path: &str) -> Result<(), CliError> {
         self.fetch(method, path).await.map(drop)

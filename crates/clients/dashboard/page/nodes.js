@@ -6,9 +6,10 @@ import { h } from './dom.js';
 import { eventTable } from './events.js';
 import { bytes, count, href, percent } from './format.js';
 import { volumeTable } from './resources.js';
+import { load } from './store.js';
 import { table } from './table.js';
 import { explanation, taskPanel } from './tasks.js';
-import { heading, pairs, panel, tag } from './widgets.js';
+import { heading, loaded, pairs, panel, tag } from './widgets.js';
 
 const CARDS_MAX = 8;
 const METERS = /** @type {const} */ (['Processor', 'Memory', 'Disk']);
@@ -63,6 +64,20 @@ export function nodes(cluster, id) {
   ];
 }
 
+/** The paths from one node to the nodes in other sites. @param {string} id */
+function pathPanel(id) {
+  /** @type {Column<PeerPath & { ID: string }>[]} */
+  const columns = [
+    { head: 'Peer', cell: ({ ID, Peer }) => h('a.name', { href: href('nodes', ID) }, Peer) },
+    { head: 'Path', cell: ({ Path, Reason }) => tag(Path, Path === 'none' ? 'bad' : Reason ? 'idle' : 'ok') },
+    { head: 'Round trip', class: 'number', cell: ({ RoundTripMs }) => (RoundTripMs === null ? '–' : `${RoundTripMs} ms`) },
+    { head: 'Why not direct', class: 'text wide', cell: ({ Reason }) => Reason },
+  ];
+  /** @param {PeerPath[]} paths */
+  const list = (paths) => table('Paths', columns, paths.map((path) => ({ ...path, ID: path.PeerID })), 'No paths.');
+  return panel('Paths to other sites', null, loaded(load(`/shoal/nodes/${id}/paths`, { periodic: true }), list));
+}
+
 /** @param {Cluster} cluster @param {string} id */
 function nodeScreen(cluster, id) {
   const node = cluster.Nodes.find((one) => one.ID === id);
@@ -73,10 +88,11 @@ function nodeScreen(cluster, id) {
       node.Availability !== 'active' && changeButton(activate), node.Availability !== 'drain' && changeButton(drain),
       node.State === 'down' && changeButton(retire, 'danger')),
     explanation('node', node), charts(loadUsage(`node=${id}`)), taskPanel(cluster, `node=${id}`),
+    cluster.Nodes.some((other) => other !== node && (other.Site !== node.Site || node.Site === 'none')) && pathPanel(id),
     panel('Volumes', null, volumeTable(cluster, id)),
     panel('Events', null, eventTable((event) => event.Actor.ID === id)),
     panel('Details', null, pairs([
-      ['ID', id], ['Version', node.Version], ['Certificate', node.Certificate],
+      ['ID', id], ['Version', node.Version], ['Site', node.Site], ['Certificate', node.Certificate],
       ['Labels', Object.entries(node.Labels).map((pair) => pair.join('=')).join('\n')],
     ])),
   ];

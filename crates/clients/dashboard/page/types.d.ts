@@ -15,9 +15,11 @@ interface Service extends Named {
 
 interface ClusterNode extends Named {
   Role: string; Reachable: boolean | null; State: string; Message: string; Since: number; Availability: string;
-  Address: string; Version: string; Cores: number; Memory: number; Labels: Record<string, string>;
+  Address: string; Site: string; Version: string; Cores: number; Memory: number; Labels: Record<string, string>;
   Tasks: number; OnlyCopies?: string[]; Certificate: string; Conditions: { Code: number; Message: string }[];
 }
+
+interface PeerPath { PeerID: string; Peer: string; Path: string; Reason: string; RoundTripMs: number | null }
 
 interface Network extends Named { Driver: string; Ingress: boolean; Encrypted: boolean; Subnets: string[]; Services: string[] }
 interface DataFile extends Named { Kind: string; Updated: number }

@@ -134,6 +134,7 @@ impl Site {
                 | ["shoal", "services", _, "history"]
                 | ["shoal", "web"]
                 | ["shoal", "web", "stats"]
+                | ["shoal", "nodes", _, "paths"]
                 | ["services", _],
             ) => compressed(self.daemon.send(target, None).await?, &headers),
             ("POST", ["commands"]) => {

@@ -273,3 +273,13 @@ impl AsyncWrite for TlsConn {
         self.stream.is_write_vectored()
     }
 }
+
+impl TlsConn {
+    /// Prepares the connection for datagrams, which should be dropped rather than delayed.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects an option.
+    pub fn limit_queue(&self) -> io::Result<()> {
+        crate::connect::limit_queue(self.stream.get_ref().0)
+    }
+}

@@ -20,6 +20,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::detour::{self, Detours};
 use crate::identity::CertificateRole;
 use crate::limits::{CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, KEEP_ALIVE_PERIOD, KEEP_ALIVE_TIMEOUT};
 use crate::tls::{NodeTls, PROTOCOL_HTTP, TlsError};
@@ -31,15 +32,20 @@ pub use crate::verify::{ExpectedPeer, PeerMismatch};
 pub struct TlsDialer {
     config: Arc<ClientConfig>,
     own_route: OwnRoute,
+    detours: Detours,
 }
+
+/// A TCP connection, or a stream that another manager passes on.
+pub trait Transport: AsyncRead + AsyncWrite + Unpin + Send {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Transport for T {}
 
 /// This manager's advertised address, and the local one that leads to the same port. It is only set
 /// while the host doesn't have the advertised address.
 pub(crate) type OwnRoute = Arc<OnceLock<(String, SocketAddr)>>;
 
 impl TlsDialer {
-    pub(crate) fn from_config(config: Arc<ClientConfig>) -> Self {
-        Self { config, own_route: OwnRoute::default() }
+    pub(crate) fn from_config(config: Arc<ClientConfig>, detours: Detours) -> Self {
+        Self { config, own_route: OwnRoute::default(), detours }
     }
 }
 
@@ -58,7 +64,11 @@ pub fn connector_for(
     expected: ExpectedPeer,
     protocol: &[u8],
 ) -> Result<TlsDialer, TlsError> {
-    Ok(TlsDialer { config: tls.client_config(expected, protocol)?, own_route: tls.own_route() })
+    Ok(TlsDialer {
+        config: tls.client_config(expected, protocol)?,
+        own_route: tls.own_route(),
+        detours: tls.detours().clone(),
+    })
 }
 
 /// A channel to `address` (`host:port`), dialled at the first call and again after each break.
@@ -93,7 +103,61 @@ impl TlsDialer {
         &self,
         address: &str,
     ) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>> {
-        dial(Arc::clone(&self.config), &self.route(address)).await
+        self.dial(&self.route(address)).await
+    }
+
+    /// Like [`Self::open`], for datagrams. It never takes a detour.
+    ///
+    /// # Errors
+    /// Fails on a timeout, or if the peer is not the expected one.
+    pub async fn open_for_datagrams(&self, address: &str) -> io::Result<impl Transport + use<>> {
+        let tcp = connect(address).await?;
+        limit_queue(&tcp)?;
+        handshake(Arc::clone(&self.config), tcp, address).await
+    }
+
+    async fn dial(&self, address: &str) -> io::Result<TlsStream<Box<dyn Transport>>> {
+        let Some((via, head_start)) = self.detours.find(address) else {
+            let tcp: Box<dyn Transport> = Box::new(connect(address).await?);
+            return handshake(Arc::clone(&self.config), tcp, address).await;
+        };
+        let direct = async {
+            let tcp: Box<dyn Transport> = Box::new(connect(address).await?);
+            // In another site, the leader's private address may be somebody else's.
+            Ok((handshake(Arc::clone(&self.config), tcp, address).await?, false))
+        };
+        let has_failed = tokio::sync::Notify::new();
+        let detour = async {
+            let _ = timeout(head_start, has_failed.notified()).await;
+            let passed = self.pass_through(&via, address).await?;
+            Ok((handshake(Arc::clone(&self.config), passed, address).await?, true))
+        };
+        let mut direct = std::pin::pin!(direct);
+        let mut detour = std::pin::pin!(detour);
+        let (stream, was_needed) = tokio::select! {
+            biased;
+            result = &mut direct => match result {
+                Err::<_, io::Error>(error) => {
+                    has_failed.notify_one();
+                    detour.await.map_err(|_: io::Error| error)?
+                }
+                Ok(opened) => opened,
+            },
+            result = &mut detour => match result {
+                Ok(opened) => opened,
+                Err(_) => direct.await?,
+            },
+        };
+        self.detours.set_needed(address, was_needed);
+        Ok(stream)
+    }
+
+    async fn pass_through(&self, via: &str, target: &str) -> io::Result<Box<dyn Transport>> {
+        let mut config = ClientConfig::clone(&self.config);
+        config.alpn_protocols = vec![detour::PROTOCOL.to_vec()];
+        let mut stream = handshake(Arc::new(config), connect(via).await?, via).await?;
+        timeout(CONNECT_TIMEOUT, detour::request(&mut stream, target)).await??;
+        Ok(Box::new(stream))
     }
 
     fn route(&self, address: &str) -> String {
@@ -122,7 +186,7 @@ pub fn is_unknown_protocol(error: &(dyn std::error::Error + 'static)) -> bool {
 }
 
 impl tower::Service<Uri> for TlsDialer {
-    type Response = TokioIo<TlsStream<TcpStream>>;
+    type Response = TokioIo<TlsStream<Box<dyn Transport>>>;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
 
@@ -131,17 +195,31 @@ impl tower::Service<Uri> for TlsDialer {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let config = Arc::clone(&self.config);
+        let dialer = self.clone();
         let address = self.route(uri.authority().map_or("", http::uri::Authority::as_str));
-        Box::pin(async move { dial(config, &address).await.map(TokioIo::new) })
+        Box::pin(async move { dialer.dial(&address).await.map(TokioIo::new) })
     }
 }
 
-async fn dial(config: Arc<ClientConfig>, address: &str) -> io::Result<TlsStream<TcpStream>> {
-    let late = |what: &str| io::Error::new(io::ErrorKind::TimedOut, format!("{what} {address}"));
+/// Keeps little unsent data in the kernel, so that a slow link drops datagrams instead of delaying
+/// them, and gives up soon on a path that has stopped working.
+pub(crate) fn limit_queue(tcp: &TcpStream) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    {
+        SockRef::from(tcp).set_tcp_notsent_lowat(32 << 10)?;
+        SockRef::from(tcp).set_tcp_user_timeout(Some(std::time::Duration::from_secs(3)))?;
+    }
+    tcp.set_nodelay(true)
+}
+
+fn late(what: &str, address: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, format!("{what} {address}"))
+}
+
+async fn connect(address: &str) -> io::Result<TcpStream> {
     let tcp = timeout(CONNECT_TIMEOUT, TcpStream::connect(address))
         .await
-        .map_err(|_| late("no connection to"))??;
+        .map_err(|_| late("no connection to", address))??;
     tcp.set_nodelay(true)?;
     // A followed log or a shell sends nothing while it waits, and would never notice a dead peer.
     let probes = TcpKeepalive::new()
@@ -149,12 +227,20 @@ async fn dial(config: Arc<ClientConfig>, address: &str) -> io::Result<TlsStream<
         .with_interval(KEEP_ALIVE_PERIOD)
         .with_retries(KEEP_ALIVE_PROBES);
     SockRef::from(&tcp).set_tcp_keepalive(&probes)?;
+    Ok(tcp)
+}
+
+async fn handshake<S: Transport>(
+    config: Arc<ClientConfig>,
+    tcp: S,
+    address: &str,
+) -> io::Result<TlsStream<S>> {
     // The name is fixed. The verifier reads the peer's identity from its subject.
     let name = ServerName::try_from(CertificateRole::Manager.organizational_unit())
         .map_err(io::Error::other)?;
     timeout(HANDSHAKE_TIMEOUT, TlsConnector::from(config).connect(name, tcp))
         .await
-        .map_err(|_| late("no TLS handshake with"))?
+        .map_err(|_| late("no TLS handshake with", address))?
 }
 
 /// Large enough for one big log entry in flight, so that round trips don't stall a stream.

@@ -65,6 +65,21 @@ impl ProtocolDivert {
 /// # Errors
 /// Only when the provider lacks TLS 1.3, which a build decides.
 pub fn diverted_stream(
+    diverted: mpsc::Receiver<DivertedConnection>,
+    tls: &Arc<NodeTls>,
+    protocol: &[u8],
+) -> Result<impl Stream<Item = io::Result<TlsConn>> + Send + use<>, TlsError> {
+    let is_known = |it: &io::Result<TlsConn>| {
+        futures::future::ready(it.as_ref().is_ok_and(|it| it.connect_info().identity.is_some()))
+    };
+    Ok(diverted_stream_for_anyone(diverted, tls, protocol)?.filter(is_known))
+}
+
+/// Like [`diverted_stream`], but the caller must limit the peers without a certificate itself.
+///
+/// # Errors
+/// Only when the provider lacks TLS 1.3, which a build decides.
+pub fn diverted_stream_for_anyone(
     mut diverted: mpsc::Receiver<DivertedConnection>,
     tls: &Arc<NodeTls>,
     protocol: &[u8],
@@ -83,6 +98,5 @@ async fn handshake(diverted: DivertedConnection, config: Arc<ServerConfig>) -> O
         let start = StartHandshake::from_parts(accepted, TcpStream::from_std(tcp)?);
         start.into_stream(config).await.map(Some)
     };
-    let connection = finish(timeout(DIVERTED_HANDSHAKE_TIMEOUT, shake).await, addr);
-    connection.filter(|connection| connection.connect_info().identity.is_some())
+    finish(timeout(DIVERTED_HANDSHAKE_TIMEOUT, shake).await, addr)
 }

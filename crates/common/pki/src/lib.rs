@@ -12,6 +12,7 @@ mod client_tls;
 pub mod connect;
 pub mod data_key;
 mod deadline;
+pub mod detour;
 pub mod direct;
 pub mod divert;
 pub mod files;

@@ -20,6 +20,8 @@ use crate::verify::{PeerMismatch, PinVerifier, provider};
 pub struct PinnedConnector {
     pin: Arc<RootPin>,
     config: Arc<ClientConfig>,
+    /// The managers through which the leader may be reached.
+    pub detours: crate::detour::Detours,
 }
 
 impl PinnedConnector {
@@ -37,13 +39,13 @@ impl PinnedConnector {
             .with_no_client_auth();
         config.alpn_protocols = vec![PROTOCOL_HTTP.to_vec()];
         config.resumption = Resumption::disabled();
-        Ok(Self { pin, config: Arc::new(config) })
+        Ok(Self { pin, config: Arc::new(config), detours: Default::default() })
     }
 
     /// For `Endpoint::connect_with_connector_lazy`; see [`crate::channel`].
     #[must_use]
     pub fn connector(&self) -> TlsDialer {
-        TlsDialer::from_config(Arc::clone(&self.config))
+        TlsDialer::from_config(Arc::clone(&self.config), self.detours.clone())
     }
 
     /// The root of the cluster, PEM, once a handshake was done.

@@ -26,6 +26,7 @@ pub struct NodeTls {
     own: ArcSwap<OwnCertificate>,
     trust: ArcSwap<Trust>,
     own_route: OwnRoute,
+    detours: crate::detour::Detours,
 }
 
 struct OwnCertificate {
@@ -47,13 +48,24 @@ impl NodeTls {
         let (own, trust) = load(key, chain_pem, roots_pem)?;
         let own = ArcSwap::from_pointee(own);
         let trust = ArcSwap::from_pointee(trust);
-        Ok(Arc::new(Self { own, trust, own_route: OwnRoute::default() }))
+        Ok(Arc::new(Self {
+            own,
+            trust,
+            own_route: OwnRoute::default(),
+            detours: Default::default(),
+        }))
     }
 
     /// Makes this node's dialers connect to `local` instead of `advertised`, so that a manager
     /// reaches itself at an address that its host doesn't have. Only the first call has an effect.
     pub fn reach_self_at(&self, advertised: std::net::SocketAddr, local: std::net::SocketAddr) {
         let _ = self.own_route.set((advertised.to_string(), local));
+    }
+
+    /// The managers through which this node's dialers may reach the leader.
+    #[must_use]
+    pub fn detours(&self) -> &crate::detour::Detours {
+        &self.detours
     }
 
     pub(crate) fn own_route(&self) -> OwnRoute {

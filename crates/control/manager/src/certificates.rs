@@ -163,11 +163,11 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
         node: NodeId,
         request: v1::MembershipJoinRequest,
     ) -> Result<u64, Fault> {
-        let v1::MembershipJoinRequest { address, format_level } = request;
+        let v1::MembershipJoinRequest { address, format_level, trial_secret } = request;
         self.check_leads()?;
-        if address.parse::<std::net::SocketAddr>().is_err() {
+        let Ok(parsed) = address.parse() else {
             return Err(Fault::invalid("--advertise-addr", "must be an address and a port"));
-        }
+        };
         let view = self.store.snapshot();
         let known = view.node(node).ok_or_else(|| removed_error(node))?;
         let reads = format_level.max(1);
@@ -183,6 +183,9 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
         if known.spec.role != NodeRole::Manager {
             let message = "this node does not have the manager role: promote it first";
             return Err(Fault::new(ErrorCode::FailedPrecondition, message));
+        }
+        if let Ok(secret) = trial_secret[..].try_into() {
+            peers::trial::dial(known.hostname(), parsed, u128::from_be_bytes(secret)).await?;
         }
         // 63 random bits, so that it is never reused and differs from the node ID.
         let raft_id = (self.new_id().as_u128() as u64 >> 1).max(1);

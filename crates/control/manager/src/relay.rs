@@ -60,6 +60,11 @@ impl PeerRelay {
         Self { api, transfers: watch::Sender::default(), reporting: Arc::default(), node, handler }
     }
 
+    #[must_use]
+    pub fn cluster(&self) -> &ClusterApi {
+        &self.api
+    }
+
     /// Takes connections until the stream of them ends.
     pub async fn serve(self, incoming: impl Stream<Item = io::Result<TlsConn>>) {
         let mut incoming = std::pin::pin!(incoming);
@@ -158,7 +163,10 @@ impl PeerRelay {
 }
 
 /// Stops as soon as either direction ends, since the other end may be a dead host.
-async fn relay(caller: PeerStream, called: TlsConn) -> io::Result<()> {
+pub(crate) async fn relay(
+    caller: PeerStream,
+    called: impl tokio::io::AsyncRead + tokio::io::AsyncWrite,
+) -> io::Result<()> {
     let (up, mut to_caller) = tokio::io::split(caller);
     let (down, mut to_called) = tokio::io::split(called);
     let mut up = BufReader::with_capacity(RELAY_BYTES, up);

@@ -135,6 +135,9 @@ impl Diagnoser<'_> {
         if found.answered > 0 {
             return None;
         }
+        if !tunnel.path.is_empty() {
+            return Some(format!("no response on the path between the sites ({})", tunnel.path));
+        }
         let own = self.view.node_name(node);
         let other = self.view.node_name(peer);
         let keys = |of: NodeId| self.view.node(of)?.description.data_path.encryption.as_ref();
@@ -193,7 +196,7 @@ impl Diagnoser<'_> {
                 return format!(
                     "NAT between the nodes: {at} receives packets from {seen}, which is not a \
                      node's address, and none from {own} ({from}); give {from} a --data-path-addr \
-                     that is not behind NAT"
+                     that is not behind NAT, or the label shoal.site=none"
                 );
             }
         }

@@ -8,6 +8,7 @@
 
 mod journal;
 mod parts;
+mod site_table;
 mod web_table;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +17,7 @@ use state::{Snapshot, StateEvent};
 use types::{LocalNodePart, NetworkId, NetworkMapUpdate, NodeId, PeerPart, ServiceId, TaskId};
 
 use self::journal::Journal;
+use self::site_table::{SentSites, SiteTable};
 use self::web_table::{WebParts, WebTable};
 
 /// The parts of all networks, and the nodes on each.
@@ -44,6 +46,7 @@ pub struct NetworkMap {
     /// Nodes whose own part or memberships have changed.
     dirty_nodes: BTreeSet<NodeId>,
     web: WebTable,
+    sites: SiteTable,
     /// Which labels were read when the services' parts were built.
     dialect: types::web::LabelDialect,
 }
@@ -58,6 +61,7 @@ pub struct SentNetworkMap {
     /// The last change that was sent for each network.
     networks: BTreeMap<NetworkId, u64>,
     web: WebParts,
+    sites: SentSites,
 }
 
 impl NetworkMap {
@@ -84,6 +88,7 @@ impl NetworkMap {
         for endpoint in view.external_endpoints() {
             self.refresh_task(view, endpoint.id);
         }
+        self.sites.refresh();
     }
 
     /// Refreshes the parts that an event affects.
@@ -107,9 +112,10 @@ impl NetworkMap {
         }
     }
 
-    /// Brings the proxy's routes up to date. That is done once for a whole batch of events.
+    /// Brings the proxy's routes and the sites up to date. That is done once for a batch of events.
     pub fn refresh_routes(&mut self, view: &Snapshot) {
-        if self.web.is_stale && self.web.refresh(view) {
+        let have_sites_changed = self.sites.refresh();
+        if self.web.is_stale && self.web.refresh(view) || have_sites_changed {
             self.dirty_nodes.extend(view.nodes().map(|node| node.id));
         }
     }
@@ -119,6 +125,7 @@ impl NetworkMap {
     pub fn is_dirty(&self) -> bool {
         self.has_dirty_idle_peers
             || self.web.is_stale
+            || self.sites.is_stale()
             || !(self.dirty_networks.is_empty() && self.dirty_nodes.is_empty())
     }
 
@@ -190,6 +197,11 @@ impl NetworkMap {
         node: NodeId,
         received: &mut SentNetworkMap,
     ) -> Option<NetworkMapUpdate> {
+        // Until its first report is stored, a node has no site, and would send to all in the clear.
+        let status = view.node(node).map(|node| &node.status);
+        if status.is_some_and(|it| it.address.is_empty() && it.state == types::NodeState::Unknown) {
+            return None;
+        }
         let none = BTreeSet::new();
         let wanted = self.memberships.get(&node).unwrap_or(&none);
         let missed = |(id, reported): (&NetworkId, &u64)| {
@@ -224,6 +236,7 @@ impl NetworkMap {
     ) {
         update.index = self.index;
         update.web = self.web.changes_since(&mut received.web);
+        update.far = self.sites.changes_since(node, &mut received.sites);
         let own = parts::local_node(view, node);
         if own != received.own {
             received.own.clone_from(&own);
@@ -290,6 +303,7 @@ impl NetworkMap {
 
     fn refresh_node(&mut self, view: &Snapshot, id: NodeId) {
         self.dirty_nodes.insert(id);
+        self.sites.refresh_node(view, id);
         let is_there = view.node(id).is_some_and(|node| node.number != 0);
         if let Some(ingress) = self.ingress {
             match is_there {

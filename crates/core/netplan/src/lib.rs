@@ -19,6 +19,7 @@ mod overlay;
 mod planner;
 mod ports;
 pub mod probes;
+mod sites;
 mod state;
 mod suspicion;
 mod tunnel;
@@ -27,10 +28,10 @@ mod update;
 pub use balance::{CLASSES, SlotChange, class_of, rearrange};
 pub use element_keys::ElementBytes;
 pub use local_networks::{BridgePolicy, UsedSubnets, choose_subnets};
-pub use mesh::{MeshSubnets, RETURN_TABLE};
+pub use mesh::{FAR_RETURN_TABLE, MeshSubnets, RETURN_TABLE};
 pub use node_addresses::{
-    GATEWAY_MAC, HOST_MAC, MARK, MARK_MASK, MESH_MAC, RETURN_HOP, RETURN_MAC, link_v4, link_v6,
-    mark_of, node_mac, number_of, task_mac, tunnel_v4,
+    FAR_MARK, GATEWAY_MAC, HOST_MAC, MARK, MARK_MASK, MESH_MAC, RETURN_HOP, RETURN_MAC, far_mac,
+    link_v4, link_v6, mark_of, node_mac, number_of, task_mac, tunnel_v4, vxlan_for,
 };
 pub use overlay::MAIN_TABLE;
 pub use planner::{
@@ -48,6 +49,10 @@ pub use update::{PendingUpdate, ROUTES_AT_ONCE};
 pub mod link {
     pub const LOOPBACK: &str = "lo";
     pub const VXLAN: &str = "vx";
+    /// An unencrypted network's VXLAN device for peers in other sites. It sends through the tunnel.
+    pub const FAR_VXLAN: &str = "vx1";
+    /// The device for other sites in the tunnel namespace.
+    pub const FAR_TUNNEL: &str = "far0";
     /// The mesh namespace's link to the host.
     pub const UP: &str = "up";
     /// The prefix of every link to a container.

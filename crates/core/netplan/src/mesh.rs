@@ -77,15 +77,18 @@ impl MeshPlan {
         mesh
     }
 
-    /// Sets the route for replies to traffic from other nodes, once there is an ingress network.
-    pub(crate) fn set_return_route(&mut self, present: bool, changes: &mut StateChanges) {
+    /// Sets the routes for replies to traffic from near and from far nodes.
+    pub(crate) fn set_return_routes(&mut self, near: bool, far: bool, changes: &mut StateChanges) {
         let wanted = &mut self.fabric.desired;
-        for net in [DEFAULT_V4, DEFAULT_V6] {
-            let to = present.then(|| RouteTarget::via(link::VXLAN, RETURN_HOP));
-            wanted.set_route(RouteKey { table: RETURN_TABLE, net }, to, changes);
+        for (device, table, present) in
+            [(link::VXLAN, RETURN_TABLE, near), (link::FAR_VXLAN, FAR_RETURN_TABLE, far)]
+        {
+            for net in [DEFAULT_V4, DEFAULT_V6] {
+                let to = present.then(|| RouteTarget::via(device, RETURN_HOP));
+                wanted.set_route(RouteKey { table, net }, to, changes);
+            }
+            wanted.set_neighbour(device, RETURN_HOP.into(), present.then_some(RETURN_MAC), changes);
         }
-        let hardware = present.then_some(RETURN_MAC);
-        wanted.set_neighbour(link::VXLAN, RETURN_HOP.into(), hardware, changes);
     }
 
     /// Removes the ports that a service no longer publishes.
@@ -525,3 +528,4 @@ const DEFAULT_V6: IpNet = IpNet::V6(Ipv6Net::new_assert(Ipv6Addr::UNSPECIFIED, 0
 
 /// The routing table for replies to other nodes.
 pub const RETURN_TABLE: u32 = 100;
+pub const FAR_RETURN_TABLE: u32 = 101;

@@ -25,6 +25,8 @@ pub(crate) struct NetworkTable {
     pub(crate) hosts_changed: bool,
     /// Node numbers that get no new connections while other backends are available.
     pub(crate) suspected: BTreeSet<u32>,
+    /// The numbers of all nodes in other sites.
+    pub(crate) far: BTreeSet<u32>,
 }
 
 impl NetworkTable {
@@ -38,6 +40,7 @@ impl NetworkTable {
             hosts: BTreeMap::new(),
             hosts_changed: false,
             suspected: BTreeSet::new(),
+            far: BTreeSet::new(),
         }
     }
 

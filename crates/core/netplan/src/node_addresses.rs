@@ -16,6 +16,19 @@ pub const fn node_mac(number: u32) -> MacAddress {
     [0x02, 0x53, (MARK >> 24) as u8, a, b, c]
 }
 
+/// Returns the MAC address of a node's VXLAN devices for other sites.
+#[must_use]
+pub const fn far_mac(number: u32) -> MacAddress {
+    let [_, a, b, c] = number.to_be_bytes();
+    [0x02, 0x53, (FAR_MARK >> 24) as u8, a, b, c]
+}
+
+/// Returns the VXLAN device that has the forwarding entry for a node's MAC address.
+#[must_use]
+pub const fn vxlan_for(mac: MacAddress) -> &'static str {
+    if mac[2] == (FAR_MARK >> 24) as u8 { crate::link::FAR_VXLAN } else { crate::link::VXLAN }
+}
+
 /// Returns the mark of connections that this node forwarded here.
 #[must_use]
 pub const fn mark_of(number: u32) -> u32 {
@@ -69,6 +82,8 @@ pub fn task_mac(v4: Option<Ipv4Addr>, v6: Option<Ipv6Addr>) -> MacAddress {
 
 /// The upper byte of every mark that Shoal sets on connections and packets.
 pub const MARK: u32 = 0x0100_0000;
+/// The same for connections that came from another site.
+pub const FAR_MARK: u32 = 0x0200_0000;
 pub const MARK_MASK: u32 = 0xff00_0000;
 
 /// The MAC address of the node's end of every link to a container. Each container sees only its own

@@ -8,17 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
-use types::{
-    EndpointMode, EndpointPart, NetworkPart, PeerPart, PortProtocol, ServiceId, ServicePart,
-};
+use types::{EndpointMode, EndpointPart, NetworkPart, PortProtocol, ServiceId, ServicePart};
 
 use crate::balance::{CLASSES, SlotChange, class_of, rearrange};
 use crate::element_keys::{ElementBytes, KeyBuilder};
 use crate::network_map::NetworkTable;
-use crate::node_addresses::{LINK_NET, link_v4, link_v6, node_mac};
+use crate::node_addresses::{LINK_NET, far_mac, link_v4, link_v6, node_mac, vxlan_for};
 use crate::state::{
     DesiredState, ElementEdit, ElementValue, MacAddress, RouteKey, RouteTarget, StateChanges,
 };
+use crate::tunnel::Membership;
 use crate::{link, set};
 
 /// An address and port that a load balancer sends new connections to.
@@ -195,6 +194,10 @@ pub(crate) struct NetworkPlan {
     local: BTreeMap<IpAddr, LocalEndpoint>,
     /// The MTUs of peers that support less than the network's.
     mtus: BTreeMap<u32, u32>,
+    /// This node's number, while the network has a device for other sites.
+    far_number: Option<u32>,
+    /// The peers that are reached through that device.
+    far_peers: BTreeSet<u32>,
 }
 
 impl NetworkPlan {
@@ -281,25 +284,57 @@ impl NetworkPlan {
         self.desired.set_route(key, present.then(|| RouteTarget::link(link::VXLAN)), changes);
     }
 
-    /// `at` is the underlay address to which the peer's VXLAN packets are sent.
-    pub(crate) fn add_peer(&mut self, peer: &PeerPart, at: IpAddr, changes: &mut StateChanges) {
-        let hardware = node_mac(peer.number);
-        let hop = IpAddr::V6(link_v6(peer.number));
-        self.desired.set_forwarding(hardware, Some(at), changes);
-        self.desired.set_neighbour(link::VXLAN, hop, Some(hardware), changes);
-        let before = self.mtus.get(&peer.number).copied().unwrap_or_default();
-        if peer.mtu == 0 {
-            self.mtus.remove(&peer.number);
+    /// `own` is this node's number if the network should have a device for other sites.
+    pub(crate) fn set_far_device(&mut self, own: Option<u32>, changes: &mut StateChanges) {
+        let before = std::mem::replace(&mut self.far_number, own).filter(|it| Some(*it) != own);
+        for (number, present) in [(before, false), (own, true)] {
+            let Some(net) = number.map(|number| host_net(link_v6(number).into())) else { continue };
+            self.desired.set_address(link::FAR_VXLAN, net, present, changes);
+        }
+    }
+
+    /// Sets a peer's entries on the near or the far device, or with `None` removes them.
+    fn set_peer_entries(
+        &mut self,
+        number: u32,
+        is_far: bool,
+        at: Option<IpAddr>,
+        changes: &mut StateChanges,
+    ) {
+        let mac = if is_far { far_mac(number) } else { node_mac(number) };
+        let hop = IpAddr::V6(link_v6(number));
+        self.desired.set_forwarding(mac, at, changes);
+        self.desired.set_neighbour(vxlan_for(mac), hop, at.map(|_| mac), changes);
+        if is_far {
+            let key = RouteKey { table: MAIN_TABLE, net: host_net(hop) };
+            self.desired.set_route(key, at.map(|_| RouteTarget::link(link::FAR_VXLAN)), changes);
+        }
+    }
+
+    /// `mtu` is zero if the peer supports the network's.
+    pub(crate) fn add_peer(&mut self, peer: &Membership, mtu: u32, changes: &mut StateChanges) {
+        let is_far = peer.uses_far_device();
+        self.set_peer_entries(peer.number, is_far, Some(peer.destination()), changes);
+        self.set_peer_entries(peer.number, !is_far, None, changes);
+        let has_moved = if is_far {
+            self.far_peers.insert(peer.number)
         } else {
-            self.mtus.insert(peer.number, peer.mtu);
+            self.far_peers.remove(&peer.number)
+        };
+        let before = match mtu {
+            0 => self.mtus.remove(&peer.number),
+            mtu => self.mtus.insert(peer.number, mtu),
+        };
+        if has_moved || before.unwrap_or_default() != mtu {
+            self.update_routes_to(peer.number, changes);
         }
-        if before == peer.mtu {
-            return;
-        }
+    }
+
+    fn update_routes_to(&mut self, number: u32, changes: &mut StateChanges) {
         let theirs: Vec<IpAddr> = self
             .remote
             .iter()
-            .filter(|(_, n)| **n == peer.number)
+            .filter(|(_, n)| **n == number)
             .map(|(address, _)| *address)
             .collect();
         for address in theirs {
@@ -309,8 +344,11 @@ impl NetworkPlan {
 
     pub(crate) fn remove_peer(&mut self, number: u32, changes: &mut StateChanges) {
         self.mtus.remove(&number);
-        self.desired.set_forwarding(node_mac(number), None, changes);
-        self.desired.set_neighbour(link::VXLAN, link_v6(number).into(), None, changes);
+        let was_far = self.far_peers.remove(&number);
+        self.set_peer_entries(number, was_far, None, changes);
+        if was_far {
+            self.update_routes_to(number, changes);
+        }
     }
 
     /// Adds an endpoint at the location that the network map gives.
@@ -369,11 +407,13 @@ impl NetworkPlan {
     /// Updates the route to one address.
     fn update_route(&mut self, address: IpAddr, changes: &mut StateChanges) {
         let key = RouteKey { table: MAIN_TABLE, net: host_net(address) };
+        let device =
+            |number| if self.far_peers.contains(number) { link::FAR_VXLAN } else { link::VXLAN };
         let to = match (self.local.get(&address), self.remote.get(&address)) {
             (Some(end), _) => Some(RouteTarget::link(&end.link)),
             (None, Some(number)) if Some(*number) != self.number => Some(RouteTarget {
                 mtu: self.mtus.get(number).copied().unwrap_or_default(),
-                ..RouteTarget::via(link::VXLAN, link_v6(*number))
+                ..RouteTarget::via(device(number), link_v6(*number))
             }),
             _ => None,
         };

@@ -176,6 +176,7 @@ pub struct NetworkPlanner {
     pub(crate) mesh: MeshPlan,
     pub(crate) host: HostPlan,
     pub(crate) tunnel: TunnelPlan,
+    pub(crate) far: types::site::FarMap,
     /// Where managers listen.
     pub(crate) managers: BTreeSet<SocketAddr>,
     pub(crate) containers: BTreeMap<String, LocalContainer>,
@@ -204,6 +205,7 @@ impl NetworkPlanner {
             mesh: MeshPlan::new(links),
             host: HostPlan::new(links, gateway),
             tunnel: TunnelPlan::default(),
+            far: types::site::FarMap::default(),
             managers: BTreeSet::new(),
             containers: BTreeMap::new(),
             node_addresses: BTreeMap::new(),

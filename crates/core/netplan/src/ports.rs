@@ -162,7 +162,10 @@ impl NetworkPlanner {
         let changes = all.entry(NamespaceId::Mesh).or_default();
         self.mesh.set_host_ports(held, changes);
         self.mesh.set_bound_ports(&narrow, changes);
-        let peers = self.ingress.iter().flat_map(|table| table.peers.values());
+        // Another site's private address is somebody else's here.
+        let peers = self.ingress.iter().flat_map(|table| {
+            table.peers.values().filter(|peer| !table.far.contains(&peer.number))
+        });
         let own = self.node_addresses.values().flatten().copied();
         self.mesh.set_node_addresses(peers, own, all.entry(NamespaceId::Mesh).or_default());
         self.guard_bridges(all);

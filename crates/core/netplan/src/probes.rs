@@ -34,6 +34,8 @@ pub struct ProbePeer {
     pub mtu: u32,
     /// This node may send traffic to the peer on this network.
     pub is_in_use: bool,
+    /// It is reached through the network's device for other sites.
+    pub uses_far_device: bool,
 }
 
 /// The peers of all of this node's networks that have any.

@@ -13,6 +13,7 @@ use crate::network_map::NetworkTable;
 use crate::overlay::addresses;
 use crate::planner::{NamespaceChanges, NamespaceId, NetworkPlanner};
 use crate::probes::{AllPeers, NetworkPeers, ProbePeer};
+use crate::tunnel::Membership;
 
 impl NetworkPlanner {
     /// Keeps new connections away from exactly these nodes, by number. The returned update lists
@@ -83,7 +84,11 @@ impl NetworkPlanner {
             }
             let peer = |part: &types::PeerPart| ProbePeer {
                 node: part.node,
-                mtu: if part.mtu == 0 { table.part.mtu } else { part.mtu.min(table.part.mtu) },
+                mtu: match Membership::of(table, part).mtu(table.part.mtu, part) {
+                    0 => table.part.mtu,
+                    mtu => mtu.min(table.part.mtu),
+                },
+                uses_far_device: Membership::of(table, part).uses_far_device(),
                 // Every node is on the routing mesh, but only its tasks bring it onto an overlay.
                 // A tunnel needs traffic to keep its keys fresh.
                 is_in_use: scope != NamespaceId::Mesh

@@ -3,11 +3,13 @@
 //!
 //! It holds the routes to the peers' tunnel addresses, and which peer may send with which VNI, so a
 //! member of one network cannot inject packets into another. The host drops unencrypted packets of
-//! these networks. The namespace exists as long as the node is on an encrypted network.
+//! these networks. The namespace exists as long as the node is on an encrypted network or has peers
+//! in other sites.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use types::site::FAR_MTU;
 use types::{NetworkKey, NetworkPart, NodeId, PeerEncryption, PeerPart, PortProtocol};
 
 use crate::element_keys::KeyBuilder;
@@ -30,6 +32,8 @@ pub(crate) struct TunnelPlan {
     shared: BTreeMap<u32, BTreeSet<u32>>,
     /// The key generation that is used for each peer.
     uses: BTreeMap<u32, u32>,
+    /// The peers in other sites, if there is a tunnel to them.
+    far: Option<BTreeSet<u32>>,
 }
 
 /// A node at the other end of the tunnel.
@@ -46,11 +50,32 @@ pub struct TunnelNode {
 
 impl TunnelPlan {
     pub(crate) fn is_needed(&self) -> bool {
-        !self.networks.is_empty()
+        !self.networks.is_empty() || self.far.is_some()
+    }
+
+    /// `own` is this node's number if it has a tunnel to other sites.
+    pub(crate) fn set_far(
+        &mut self,
+        own: Option<u32>,
+        far: BTreeSet<u32>,
+        changes: &mut StateChanges,
+    ) {
+        self.far = own.map(|_| far);
+        match own {
+            Some(own) => self.set_own(own, changes),
+            None => self.release_if_unused(changes),
+        }
+        for number in self.shared.keys().copied().collect::<Vec<_>>() {
+            self.update_route(number, changes);
+        }
     }
 
     fn open(&mut self, vni: u32, own: u32, changes: &mut StateChanges) {
         self.networks.insert(vni);
+        self.set_own(own, changes);
+    }
+
+    fn set_own(&mut self, own: u32, changes: &mut StateChanges) {
         if let Some(before) = self.own.replace(own).filter(|before| *before != own) {
             self.set_own_address(before, false, changes);
         }
@@ -69,7 +94,11 @@ impl TunnelPlan {
             self.remove_peer(vni, number, changes);
         }
         self.networks.remove(&vni);
-        if self.networks.is_empty()
+        self.release_if_unused(changes);
+    }
+
+    fn release_if_unused(&mut self, changes: &mut StateChanges) {
+        if !self.is_needed()
             && let Some(own) = self.own.take()
         {
             self.set_own_address(own, false, changes);
@@ -97,8 +126,11 @@ impl TunnelPlan {
     /// A peer that shares no key generation with this node gets no route.
     fn update_route(&mut self, number: u32, changes: &mut StateChanges) {
         let key = RouteKey { table: MAIN_TABLE, net: host_net(tunnel_v4(number).into()) };
-        let used = self.uses.get(&number).filter(|_| self.shared.contains_key(&number));
-        let to = used.map(|generation| RouteTarget::link(link::tunnel(*generation)));
+        let device = match self.far.as_ref().is_some_and(|far| far.contains(&number)) {
+            true => Some(link::FAR_TUNNEL),
+            false => self.uses.get(&number).map(|generation| link::tunnel(*generation)),
+        };
+        let to = device.filter(|_| self.shared.contains_key(&number)).map(RouteTarget::link);
         self.desired.set_route(key, to, changes);
     }
 }
@@ -108,33 +140,55 @@ impl TunnelPlan {
 pub(crate) struct Membership {
     pub(crate) vni: u32,
     pub(crate) encrypted: bool,
+    pub(crate) is_far: bool,
     pub(crate) number: u32,
     pub(crate) address: IpAddr,
 }
 
 impl Membership {
-    pub(crate) fn of(part: &NetworkPart, peer: &PeerPart) -> Self {
-        let vni = part.vni;
-        let encrypted = part.encrypted;
-        Self { vni, encrypted, number: peer.number, address: peer.address }
+    pub(crate) fn of(table: &NetworkTable, peer: &PeerPart) -> Self {
+        let NetworkPart { vni, encrypted, .. } = table.part;
+        let is_far = table.far.contains(&peer.number);
+        Self { vni, encrypted, is_far, number: peer.number, address: peer.address }
+    }
+
+    fn is_tunnelled(&self) -> bool {
+        self.encrypted || self.is_far
+    }
+
+    /// An encrypted network's only device already sends through the tunnel.
+    pub(crate) fn uses_far_device(&self) -> bool {
+        self.is_far && !self.encrypted
+    }
+
+    /// Returns the MTU towards the peer, or zero for the network's.
+    pub(crate) fn mtu(&self, network: u32, peer: &PeerPart) -> u32 {
+        match self.is_far {
+            true if network > FAR_MTU => FAR_MTU,
+            true => 0,
+            false => peer.mtu,
+        }
     }
 
     /// Returns the address to which the network's VXLAN packets are sent.
     pub(crate) fn destination(&self) -> IpAddr {
-        if self.encrypted { tunnel_v4(self.number).into() } else { self.address }
+        if self.is_tunnelled() { tunnel_v4(self.number).into() } else { self.address }
     }
 }
 
 /// The memberships of all peers of one network.
 pub(crate) fn memberships(table: &NetworkTable) -> Vec<Membership> {
-    table.peers.values().map(|peer| Membership::of(&table.part, peer)).collect()
+    table.peers.values().map(|peer| Membership::of(table, peer)).collect()
 }
 
 /// Returns `true` if a peer of the network still sends from that address, either this one or its
 /// replacement.
 pub(crate) fn is_shared(table: &NetworkTable, gone: &Membership) -> bool {
-    let all = table.peers.values().map(|peer| Membership::of(&table.part, peer));
-    all.into_iter().any(|peer| peer.destination() == gone.destination())
+    let all = table.peers.values().map(|peer| Membership::of(table, peer));
+    all.into_iter().any(|peer| {
+        (peer.is_far, peer.destination()) == (gone.is_far, gone.destination())
+            || peer.encrypted && peer.number == gone.number
+    })
 }
 
 /// Sets how the host treats a network's unencrypted packets.
@@ -170,7 +224,7 @@ impl NetworkPlanner {
 
     /// Allows a peer's packets, from its address and over the right transport.
     pub(crate) fn allow_peer(&mut self, peer: &Membership, all: &mut NamespaceChanges) {
-        if peer.encrypted {
+        if peer.is_tunnelled() {
             let changes = all.entry(NamespaceId::Tunnel).or_default();
             self.tunnel.allow_peer(peer.vni, peer.number, changes);
         } else {
@@ -179,7 +233,7 @@ impl NetworkPlanner {
     }
 
     pub(crate) fn disallow_peer(&mut self, peer: &Membership, all: &mut NamespaceChanges) {
-        if peer.encrypted {
+        if peer.is_tunnelled() {
             let changes = all.entry(NamespaceId::Tunnel).or_default();
             self.tunnel.remove_peer(peer.vni, peer.number, changes);
         } else {
@@ -204,18 +258,25 @@ impl NetworkPlanner {
         self.finalize(all)
     }
 
-    /// Returns `true` if the node is on an encrypted network.
+    /// Returns `true` if the node needs the tunnel namespace.
     #[must_use]
     pub fn is_tunnelled(&self) -> bool {
         self.tunnel.is_needed()
     }
 
-    /// Returns the nodes that share an encrypted network with this one, by number.
+    #[must_use]
+    pub fn has_encrypted_network(&self) -> bool {
+        !self.tunnel.networks.is_empty()
+    }
+
+    /// Returns the near nodes that share an encrypted network with this one, by number.
     #[must_use]
     pub fn tunnel_nodes(&self) -> BTreeMap<u32, TunnelNode> {
         let mut nodes: BTreeMap<u32, TunnelNode> = BTreeMap::new();
         let tables = self.overlays.values().map(|overlay| &overlay.table).chain(&self.ingress);
-        for peer in tables.filter(|t| t.part.encrypted).flat_map(|table| table.peers.values()) {
+        let far = self.far_numbers();
+        let peers = tables.filter(|t| t.part.encrypted).flat_map(|table| table.peers.values());
+        for peer in peers.filter(|peer| !far.contains(&peer.number)) {
             let node = nodes.entry(peer.number).or_insert_with(|| TunnelNode {
                 node: peer.node,
                 name: peer.name.clone(),

@@ -58,6 +58,11 @@ impl NetworkPlanner {
         }
         let renumbered = self.own.as_ref().map(|own| own.number) != before;
         self.apply_removals(&update, &mut all);
+        // This comes before the peers, so that a far one is never treated as near.
+        if update.full || update.far.is_some() || renumbered {
+            let kept = || if update.full { Default::default() } else { self.far.clone() };
+            self.set_far(update.far.clone().unwrap_or_else(kept), &mut all);
+        }
         for part in &update.networks {
             self.put_network(part, &mut all);
         }
@@ -112,7 +117,7 @@ impl NetworkPlanner {
         for (network, node) in &update.removed_peers {
             let Some((scope, table, plan)) = self.network_mut(*network) else { continue };
             let Some(peer) = table.peers.remove(node) else { continue };
-            let membership = Membership::of(&table.part, &peer);
+            let membership = Membership::of(table, &peer);
             plan.remove_peer(peer.number, all.entry(scope).or_default());
             if !is_shared(table, &membership) {
                 self.disallow_peer(&membership, all);
@@ -155,10 +160,11 @@ impl NetworkPlanner {
         }
         self.mesh.fabric.remove_subnets(&table.part.subnets, changes);
         self.mesh.fabric.leave(changes);
-        self.mesh.set_return_route(false, changes);
+        self.mesh.fabric.set_far_device(None, changes);
+        self.mesh.set_return_routes(false, false, changes);
     }
 
-    fn put_network(&mut self, part: &NetworkPart, all: &mut NamespaceChanges) {
+    pub(crate) fn put_network(&mut self, part: &NetworkPart, all: &mut NamespaceChanges) {
         if part.driver != NetworkDriver::Overlay {
             return;
         }
@@ -176,8 +182,11 @@ impl NetworkPlanner {
             self.reattach_containers(part.id, all);
         }
         let suspected = self.suspected.clone();
+        let far = self.far_numbers();
+        let has_far_device = !far.is_empty() && !part.encrypted;
         let Some((scope, table, plan)) = self.network_mut(part.id) else { return };
         table.suspected = suspected;
+        table.far = far;
         let earlier = memberships(table);
         let before = std::mem::replace(&mut table.part, part.clone());
         let peers = memberships(table);
@@ -190,11 +199,12 @@ impl NetworkPlanner {
             .collect();
         plan.remove_subnets(&gone, changes);
         plan.add_base(part, own, changes);
+        plan.set_far_device(has_far_device.then_some(own), changes);
         for (peer, to) in table.peers.values().zip(&peers) {
-            plan.add_peer(peer, to.destination(), changes);
+            plan.add_peer(to, to.mtu(part.mtu, peer), changes);
         }
         if scope == NamespaceId::Mesh {
-            self.mesh.set_return_route(true, changes);
+            self.mesh.set_return_routes(true, has_far_device, changes);
         }
         if (before.vni, before.encrypted) != (part.vni, part.encrypted) {
             for peer in &earlier {
@@ -233,9 +243,9 @@ impl NetworkPlanner {
         if let Some(before) = before.as_ref().filter(|before| before.number != peer.number) {
             plan.remove_peer(before.number, changes);
         }
-        let membership = Membership::of(&table.part, peer);
-        plan.add_peer(peer, membership.destination(), changes);
-        let before = before.map(|before| Membership::of(&table.part, &before));
+        let membership = Membership::of(table, peer);
+        plan.add_peer(&membership, membership.mtu(table.part.mtu, peer), changes);
+        let before = before.map(|before| Membership::of(table, &before));
         if let Some(before) = before.filter(|before| !is_shared(table, before)) {
             self.disallow_peer(&before, all);
         }
@@ -351,7 +361,8 @@ impl NetworkPlanner {
 
 /// Returns `true` if the update may change the published ports or the addresses of nodes.
 fn touches_ports(update: &NetworkMapUpdate) -> bool {
-    !(update.services.is_empty()
+    !(update.far.is_none()
+        && update.services.is_empty()
         && update.removed_services.is_empty()
         && update.peers.is_empty()
         && update.removed_peers.is_empty()

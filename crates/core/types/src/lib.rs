@@ -45,6 +45,7 @@ mod secret_or_config;
 mod security_options;
 mod service;
 mod shared_image;
+pub mod site;
 mod size;
 mod spec;
 mod spec_changes;

@@ -100,6 +100,8 @@ pub const MONITORING_LEVEL: u32 = 4;
 pub const PLUGINS_LEVEL: u32 = 4;
 /// The first format level with the proxy, API tokens and followed tags.
 pub const WEB_LEVEL: u32 = 4;
+/// The first format level with sites.
+pub const SITES_LEVEL: u32 = 4;
 pub const TOKENS_MAX: usize = 1_000;
 /// The most routes in a cluster. Every node is sent all of them, with their certificates.
 pub const WEB_ROUTES_MAX: usize = 2_000;

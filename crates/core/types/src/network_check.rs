@@ -52,7 +52,7 @@ pub struct PathCheck {
     pub wanted_mtu: u32,
     /// The largest packet that got through, or zero.
     pub measured_mtu: u32,
-    /// On an encrypted network.
+    /// On an encrypted network, and between sites.
     pub tunnel: Option<TunnelCheck>,
 }
 
@@ -71,6 +71,9 @@ pub struct TunnelCheck {
     pub drops: BTreeMap<String, u64>,
     /// Fault of the tunnel that the node reports; empty: none that it knows of.
     pub problem: String,
+    /// For a peer in another site: the path, and why it isn't direct.
+    pub path: String,
+    pub reason: String,
 }
 
 impl PathCheck {

@@ -120,6 +120,8 @@ pub struct NetworkMapUpdate {
     pub removed_endpoints: Vec<(NetworkId, TaskId)>,
     /// The proxy's routes and certificates, which every node gets.
     pub web: crate::web::WebChanges,
+    /// The whole tunnel between sites, if it has changed. A full update leaves out an empty one.
+    pub far: Option<crate::site::FarMap>,
 }
 
 impl NetworkMapUpdate {
@@ -137,6 +139,7 @@ impl NetworkMapUpdate {
             && self.endpoints.is_empty()
             && self.removed_endpoints.is_empty()
             && self.web.is_empty()
+            && self.far.is_none()
     }
 
     /// The number of parts, including removals.
@@ -162,6 +165,7 @@ impl NetworkMapUpdate {
         self.index = later.index;
         self.own = later.own.or(self.own.take());
         self.web.extend(later.web);
+        self.far = later.far.or(self.far.take());
         let gone: BTreeSet<NetworkId> = later.removed_networks.iter().copied().collect();
         self.peers.retain(|part| !gone.contains(&part.network));
         self.services.retain(|part| !gone.contains(&part.network));

@@ -194,6 +194,10 @@ impl NodeDescription {
         if level < crate::limits::PLUGINS_LEVEL {
             self.plugins.clear();
         }
+        if level < crate::limits::SITES_LEVEL {
+            self.data_path.far_port = 0;
+            self.data_path.site = crate::site::SiteOrigin::Unknown;
+        }
         self
     }
 }
@@ -210,6 +214,10 @@ pub struct DataPath {
     pub routes: Vec<IpNet>,
     /// `None` until reported.
     pub encryption: Option<NodeEncryption>,
+    /// The UDP port of its tunnel to other sites. It is zero if its release has none.
+    pub far_port: u16,
+    /// The leader decides on this. What the node reports is only a hint.
+    pub site: crate::site::SiteOrigin,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

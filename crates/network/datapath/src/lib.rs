@@ -65,6 +65,7 @@ pub use crate::tunnel::encryption::{
     UserSpaceTunnel,
 };
 pub use local_networks::PluginEndpoint;
+pub use netplan::tunnel_v4 as tunnel_address;
 pub use netplan::{AttachedBy, HostPortPlan, LinkOptions, LocalContainer, LocalLink, PluginLink};
 
 /// The settings for opening the data path.

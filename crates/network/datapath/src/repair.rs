@@ -83,7 +83,7 @@ impl DataPathState {
         !planner.containers().is_empty()
             || !planner.bindings().is_empty()
             || planner.networks().next().is_some()
-            || planner.is_tunnelled()
+            || planner.has_encrypted_network()
     }
 
     fn may_have_changed(&mut self) -> bool {

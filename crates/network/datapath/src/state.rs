@@ -213,10 +213,13 @@ impl DataPathState {
     /// Applies an update from the managers, and returns once the kernel has it. The result lists
     /// the backends, on any node, that left the load balancers.
     pub(crate) fn update(&mut self, update: &NetworkMapUpdate) -> io::Result<TrackedAddresses> {
+        let open_ports = self.open_ports();
+        let kinds = self.tunnel_kinds();
         let started = self.planner.begin_update(update);
+        let has_other_tunnels = kinds != self.tunnel_kinds();
         let mut whole: BTreeSet<NamespaceId> =
             update.networks.iter().map(|part| self.scope_of(part.id)).collect();
-        if update.own.is_some() || (update.full && !self.has_full_map) {
+        if update.own.is_some() || has_other_tunnels || (update.full && !self.has_full_map) {
             whole.extend(self.scopes());
         }
         self.has_full_map |= update.full;
@@ -225,15 +228,22 @@ impl DataPathState {
         let changes = self.finish_update(update, started, &mut whole);
         self.update_peers(update);
         self.apply_changes(changes, &whole)?;
-        let tunnelled = self.handles.contains_key(&NamespaceId::Tunnel);
-        if update.full || !update.removed_networks.is_empty() {
+
+        if update.full || has_other_tunnels || !update.removed_networks.is_empty() {
             self.remove_stale_sandboxes()?;
         }
         self.update_tunnel_nodes(update)?;
-        if update.own.is_some() || tunnelled != self.handles.contains_key(&NamespaceId::Tunnel) {
+        if update.own.is_some() || open_ports != self.open_ports() {
             self.open_firewalls()?;
         }
         Ok(self.take_removed_backends())
+    }
+
+    /// Which devices the namespaces need depends on these.
+    fn tunnel_kinds(&self) -> [bool; 3] {
+        let planner = &self.planner;
+        let has_far = planner.far().is_some();
+        [has_far, planner.has_far_peers(), has_far && planner.has_encrypted_network()]
     }
 
     fn take_removed_backends(&mut self) -> TrackedAddresses {
@@ -254,9 +264,10 @@ impl DataPathState {
         touched.extend(update.peers.iter().map(|part| part.network));
         touched.extend(update.removed_peers.iter().map(|(network, _)| *network));
         touched.extend(self.planner.take_changed_mesh());
-        if update.full || !touched.is_empty() {
+        let is_all = update.full || update.far.is_some();
+        if is_all || !touched.is_empty() {
             self.peers.all =
-                self.planner.peers(&self.peers.all, |n| update.full || touched.contains(&n));
+                self.planner.peers(&self.peers.all, |n| is_all || touched.contains(&n));
             self.peers.changed = true;
         }
     }

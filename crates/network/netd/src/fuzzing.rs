@@ -204,6 +204,12 @@ fn tunnel() -> TunnelConfig {
         address: [10, 0, 0, 1].into(),
         mtu: 1_440,
         key_file: "/key".into(),
+        far: Some(traversal::Settings {
+            is_relay: true,
+            relays: [(2, vec![([192, 0, 2, 9], 2377).into()])].into(),
+            local: vec![([10, 1, 0, 1], 2377).into()],
+            routes: "10.1.0.0/24".parse().into_iter().collect(),
+        }),
         peers: vec![peer(2, Some("192.0.2.2:7947")), peer(3, Some("[fd00::3]:1")), peer(4, None)],
     }
 }
@@ -224,6 +230,14 @@ fn tunnel_status() -> TunnelStatus {
         failure: Some("none".into()),
         drops,
         peers: vec![peer],
+        relayed_bytes: 9,
+        paths: vec![traversal::PathStatus {
+            number: 2,
+            route: Some(traversal::Route::Relay(3)),
+            round_trip: Some(base::Millis(14)),
+            obstacle: Some(traversal::Obstacle::Nat),
+            needs_tcp: true,
+        }],
         ..TunnelStatus::default()
     }
 }

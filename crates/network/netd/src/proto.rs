@@ -16,7 +16,7 @@ use types::{NetworkId, PortBinding, PortProtocol};
 
 use crate::codec::{CodecError, Reader, Writer};
 use crate::part::network_id;
-use crate::tunnels::{put_statuses, put_tunnels, read_statuses, read_tunnels};
+use crate::tunnels::{far, put_statuses, put_tunnels, read_statuses, read_tunnels};
 use crate::{
     DnsClient, Forwarding, MapSource, QueryOrigin, TunnelConfig, TunnelStatus, UpstreamServer,
 };
@@ -194,6 +194,7 @@ impl Request {
             Self::Tunnels { more, tunnels } => {
                 w.flag(*more);
                 put_tunnels(&mut w, tunnels);
+                far::put_settings(&mut w, tunnels);
                 TUNNELS
             }
             Self::TunnelStatus => TUNNEL_STATUS,
@@ -236,7 +237,10 @@ impl Request {
                         .collect(),
                 )
             }
-            TUNNELS => Self::Tunnels { more: r.flag()?, tunnels: read_tunnels(r)? },
+            TUNNELS => Self::Tunnels {
+                more: r.flag()?,
+                tunnels: read_tunnels(r).and_then(|all| far::read_settings(r, all))?,
+            },
             TUNNEL_STATUS => Self::TunnelStatus,
             STATUS => Self::Status,
             YIELD => Self::Yield,
@@ -279,6 +283,7 @@ impl Reply {
             Self::Tunnels { more, tunnels } => {
                 w.flag(*more);
                 put_statuses(&mut w, tunnels);
+                far::put_paths(&mut w, tunnels);
                 TUNNELS_REPLY
             }
         };
@@ -304,7 +309,10 @@ impl Reply {
                 counters: r.list(Reader::u64)?,
                 containers: r.list(|r| Ok((r.text()?, r.u16()?)))?,
             },
-            TUNNELS_REPLY => Self::Tunnels { more: r.flag()?, tunnels: read_statuses(r)? },
+            TUNNELS_REPLY => Self::Tunnels {
+                more: r.flag()?,
+                tunnels: read_statuses(r).and_then(|all| far::read_paths(r, all))?,
+            },
             _ => return Ok(None),
         }))
     }

@@ -615,6 +615,7 @@ mod tests {
             address: [10, 99, 0, 1].into(),
             mtu: 1_400,
             key_file,
+            far: None,
             peers: Vec::new(),
         };
         let is_free = || UdpSocket::bind(("0.0.0.0", wanted.port)).is_ok();

@@ -4,6 +4,7 @@
 //! Neither ever contains a private key, only the path of its file.
 
 mod device;
+pub(crate) mod far;
 mod running;
 mod supervisor;
 
@@ -38,6 +39,8 @@ pub struct TunnelConfig {
     /// stores the key nowhere else.
     pub key_file: PathBuf,
     pub peers: Vec<TunnelPeer>,
+    /// Set if the peers are in other sites, so that their paths have to be found.
+    pub far: Option<traversal::Settings>,
 }
 
 /// A node at the other end of a tunnel.
@@ -70,6 +73,9 @@ pub struct TunnelStatus {
     /// All drops by cause, including packets that belong to no peer.
     pub drops: BTreeMap<String, u64>,
     pub peers: Vec<TunnelPeerStatus>,
+    /// The paths to peers in other sites, and the bytes that were relayed between them.
+    pub paths: Vec<traversal::PathStatus>,
+    pub relayed_bytes: u64,
 }
 
 /// The current state of a tunnel's peer.
@@ -202,6 +208,7 @@ pub(crate) fn read_tunnels(r: &mut Reader<'_>) -> Result<Vec<TunnelConfig>, Code
             port: r.u16()?,
             address: r.array::<4>()?.into(),
             mtu: r.u32()?,
+            far: None,
             key_file: path(r)?,
             peers: r.list(|r| {
                 Ok(TunnelPeer {
@@ -256,6 +263,7 @@ pub(crate) fn read_statuses(r: &mut Reader<'_>) -> Result<Vec<TunnelStatus>, Cod
             traffic: read_traffic(r)?,
             drops: read_drops(r)?,
             peers: r.list(read_peer_status)?,
+            ..TunnelStatus::default()
         })
     })
 }

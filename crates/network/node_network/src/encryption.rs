@@ -18,6 +18,7 @@ use types::NetworkMapUpdate;
 
 use super::{NodeNetwork, RETRY_PERIOD};
 use crate::keys::{DesiredKeys, Keys, NetworkKeys};
+use crate::sites::{self, FAR_TUNNEL};
 
 /// The node's key state. Clones share the same state.
 #[derive(Clone, Debug)]
@@ -122,6 +123,7 @@ impl NodeNetwork {
         let mut tunnels = self.path.tunnels();
         let mut rotation = self.path.rotation();
         let mut informed = self.encryption.has_update.subscribe();
+        let mut hints = self.site_hints.subscribe();
         tunnels.mark_changed();
         rotation.mark_changed();
         let mut last = LastObservation::default();
@@ -129,9 +131,10 @@ impl NodeNetwork {
         let mut untold = false;
         let mut unsettled = false;
         loop {
+            let has_far = tunnels.borrow().iter().any(|tunnel| tunnel.far.is_some());
             let count = tunnels.borrow().len();
             let is_busy = Instant::now() < busy_until;
-            let pause = match count > 1 || is_busy || untold || unsettled {
+            let pause = match count > 1 + usize::from(has_far) || is_busy || untold || unsettled {
                 true => BUSY_PERIOD,
                 false => POLL_PERIOD,
             };
@@ -140,6 +143,7 @@ impl NodeNetwork {
                 () = &mut shutdown => Wakeup::Shutdown,
                 Ok(()) = tunnels.changed() => Wakeup::Tunnels,
                 Ok(()) = informed.changed() => Wakeup::Tunnels,
+                Ok(()) = hints.changed(), if has_far => Wakeup::Tunnels,
                 Ok(()) = rotation.changed() => Wakeup::Rotation,
                 () = self.encryption.unsettled.notified() => Wakeup::Rotation,
                 () = tokio::time::sleep(pause), if count > 0 || untold || unsettled => Wakeup::Time,
@@ -189,7 +193,9 @@ impl NodeNetwork {
         }
         let tunnels = wanted.into_iter().map(|tunnel| {
             let key_file = self.encryption.files.file(tunnel.generation);
-            to_netd(tunnel, key_file)
+            let mut config = to_netd(&tunnel, key_file);
+            sites::configure(&mut config, &tunnel, &self.site_hints.borrow());
+            config
         });
         match self.netd.set_tunnels(tunnels.collect()).await {
             Ok(()) => true,
@@ -213,8 +219,14 @@ impl NodeNetwork {
                 return false;
             }
         };
-        let wanted: BTreeSet<u32> =
-            self.path.tunnels().borrow().iter().map(|tunnel| tunnel.generation).collect();
+        let wanted: BTreeSet<u32> = self
+            .path
+            .tunnels()
+            .borrow()
+            .iter()
+            .map(|it| if it.far.is_some() { FAR_TUNNEL } else { it.generation })
+            .collect();
+        self.update_tcp_relays(seen.iter().find(|tunnel| tunnel.generation == FAR_TUNNEL));
         let mut now = LastObservation::default();
         // A removed tunnel loses its device before netd is told.
         for tunnel in seen.iter().filter(|tunnel| wanted.contains(&tunnel.generation)) {
@@ -228,7 +240,8 @@ impl NodeNetwork {
                 now.failed.insert(tunnel.generation);
             }
         }
-        let seen = seen.into_iter().map(from_netd).collect();
+        let seen =
+            seen.into_iter().filter(|it| it.generation != FAR_TUNNEL).map(from_netd).collect();
         if let Err(error) = self.path.report_tunnels(seen).await {
             tracing::warn!(
                 error = %chain(&error),
@@ -241,8 +254,8 @@ impl NodeNetwork {
     }
 }
 
-fn to_netd(tunnel: datapath::UserSpaceTunnel, key_file: std::path::PathBuf) -> netd::TunnelConfig {
-    let peers = tunnel.peers.into_iter().map(|peer| netd::TunnelPeer {
+fn to_netd(tunnel: &datapath::UserSpaceTunnel, key_file: std::path::PathBuf) -> netd::TunnelConfig {
+    let peers = tunnel.peers.iter().map(|peer| netd::TunnelPeer {
         number: peer.number,
         key: peer.key,
         endpoint: peer.endpoint,
@@ -251,8 +264,9 @@ fn to_netd(tunnel: datapath::UserSpaceTunnel, key_file: std::path::PathBuf) -> n
     });
     netd::TunnelConfig {
         generation: tunnel.generation,
-        netns: tunnel.netns,
-        device: tunnel.device,
+        netns: tunnel.netns.clone(),
+        device: tunnel.device.clone(),
+        far: None,
         port: tunnel.port,
         address: tunnel.address,
         mtu: tunnel.mtu,

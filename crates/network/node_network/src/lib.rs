@@ -19,6 +19,7 @@ mod keys;
 mod local_networks;
 mod plugins;
 mod ports;
+mod sites;
 mod standalone;
 mod suspicion;
 
@@ -59,6 +60,7 @@ pub use webd::{
 use encryption::EncryptionKeys;
 use keys::NetworkKeys;
 use local_networks::LocalNetworks;
+pub use sites::TcpRelay;
 
 /// How often ports that another process holds are retried.
 const RESERVE_PERIOD: Duration = Duration::from_secs(2);
@@ -106,6 +108,8 @@ pub struct NodeNetwork {
     local_networks: LocalNetworks,
     plugins: Arc<plugins::PluginResources>,
     encryption: EncryptionKeys,
+    site_hints: watch::Sender<sites::SiteHints>,
+    tcp_relays: watch::Sender<Vec<TcpRelay>>,
     /// The names on local networks that were last sent to netd.
     local_dns: Arc<tokio::sync::Mutex<Option<NetworkMapUpdate>>>,
     /// The result of each container's last attempt to attach to its networks.
@@ -172,6 +176,8 @@ impl NodeNetwork {
             index: Arc::default(),
             external_endpoints: watch::Sender::default(),
             reserving: Arc::default(),
+            site_hints: watch::Sender::default(),
+            tcp_relays: watch::Sender::default(),
             change_lock: Arc::default(),
         };
         this.restore_local().await.context("the node's local networks")?;
@@ -540,7 +546,7 @@ impl NodeNetworking for NodeNetwork {
     }
 
     async fn diagnose(&self, network: NetworkId) -> Result<NetworkCheck, RuntimeError> {
-        self.path.diagnose(network).await
+        self.diagnose_with_sites(network).await
     }
 
     async fn list_attached(&self) -> Result<Vec<String>, RuntimeError> {

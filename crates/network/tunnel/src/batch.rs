@@ -152,7 +152,7 @@ impl Run {
     }
 }
 
-fn is_gso_error(error: &io::Error) -> bool {
+pub(crate) fn is_gso_error(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EMSGSIZE | libc::EIO))
 }
 

@@ -11,8 +11,11 @@ use std::thread::JoinHandle;
 use boringtun::noise::rate_limiter::RateLimiter;
 use boringtun::x25519;
 use parking_lot::{Mutex, MutexGuard};
+use traversal::{PathStatus, Settings};
 
 use crate::counters::{Counters, DropCause, DropCounters, TrafficCounters};
+use crate::far::FarPaths;
+use crate::far::routes::{number_of, virtual_address};
 use crate::key::{PrivateKey, PublicKey};
 use crate::peer::{ParkedTotal, Peer, PeerConfig, PeerStatus};
 use crate::peer_table::{PeerTable, SharedPeerTable, check_peers};
@@ -54,6 +57,9 @@ pub struct TunnelStatus {
     pub offload: Offload,
     /// Why the tunnel has stopped working, if its device or socket is gone.
     pub failure: Option<String>,
+    /// The paths to peers in other sites, and the bytes that were relayed between them.
+    pub paths: Vec<PathStatus>,
+    pub relayed_bytes: u64,
 }
 
 /// State that the engine's threads share.
@@ -71,6 +77,7 @@ pub(crate) struct Shared {
     pub(crate) newcomers: NewPeers,
     pub(crate) turns: ThreadMode,
     pub(crate) wake: StopSignal,
+    pub(crate) far: Option<FarPaths>,
     outbound: Mutex<Outbound>,
     stopped: AtomicBool,
     failure: Mutex<Option<String>>,
@@ -89,6 +96,28 @@ impl TunnelEngine {
         tun: Tun,
         socket: TunnelSocket,
         options: TunnelOptions,
+    ) -> Result<Self, TunnelError> {
+        Self::start_with(key, tun, socket, options, None)
+    }
+
+    /// Starts an engine for peers in other sites. Configure it with [`Self::set_far_peers`].
+    pub fn start_far(
+        key: &PrivateKey,
+        tun: Tun,
+        mut socket: TunnelSocket,
+        options: TunnelOptions,
+    ) -> Result<Self, TunnelError> {
+        let far = FarPaths::new(number_of(options.address))?;
+        socket.use_routes(Arc::clone(&far.routes)).map_err(TunnelError::Start)?;
+        Self::start_with(key, tun, socket, options, Some(far))
+    }
+
+    fn start_with(
+        key: &PrivateKey,
+        tun: Tun,
+        socket: TunnelSocket,
+        options: TunnelOptions,
+        far: Option<FarPaths>,
     ) -> Result<Self, TunnelError> {
         let public = key.public().point();
         // Each handshake counts twice: once to find its sender, and once to respond.
@@ -109,6 +138,7 @@ impl TunnelEngine {
             newcomers: NewPeers::default(),
             turns: ThreadMode::default(),
             wake: StopSignal::new().map_err(TunnelError::Start)?,
+            far,
             stopped: AtomicBool::new(false),
             failure: Mutex::new(None),
         });
@@ -184,6 +214,23 @@ impl TunnelEngine {
         Ok(())
     }
 
+    /// Like [`Self::set_peers`], but a peer's endpoint is only one of the addresses that are tried.
+    pub fn set_far_peers(
+        &self,
+        settings: Settings,
+        wanted: &[PeerConfig],
+    ) -> Result<(), TunnelError> {
+        let hide = |peer: &PeerConfig| PeerConfig {
+            endpoint: Some(virtual_address(number_of(peer.address))),
+            ..*peer
+        };
+        self.set_peers(&wanted.iter().map(hide).collect::<Vec<_>>())?;
+        if let Some(far) = &self.shared.far {
+            far.configure(&self.shared, &self.shared.key, settings, wanted);
+        }
+        Ok(())
+    }
+
     /// Gives the peer an index that neither the old nor the new set uses.
     fn create_peer(&self, config: PeerConfig, old: &PeerTable, new: &[Arc<Peer>]) -> Peer {
         let shared = &self.shared;
@@ -208,6 +255,11 @@ impl TunnelEngine {
             drops: shared.counters.drops(),
             offload: shared.tun.offload(),
             failure: self.failure(),
+            paths: shared.far.as_ref().map(FarPaths::statuses).unwrap_or_default(),
+            relayed_bytes: shared
+                .far
+                .as_ref()
+                .map_or(0, |far| far.relayed_bytes.load(Ordering::Relaxed)),
         }
     }
 

@@ -12,6 +12,7 @@
 
 mod counters;
 mod engine;
+mod far;
 mod key;
 mod peer;
 mod peer_table;

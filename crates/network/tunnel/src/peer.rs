@@ -13,6 +13,7 @@ use boringtun::noise::{Tunn, TunnResult};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::counters::{Counters, DropCounters, TrafficCounters};
+use crate::far::routes::virtual_number;
 use crate::key::{PrivateKey, PublicKey};
 
 /// The configuration of a peer.
@@ -48,7 +49,7 @@ pub(crate) struct Peer {
     pub(crate) index: u32,
     pub(crate) counters: Counters,
     /// This node lets the peer retry a handshake first.
-    yields: bool,
+    pub(crate) yields: bool,
     /// When to try GSO again, in milliseconds since the start. Zero means that it is enabled.
     no_gso_until: AtomicU64,
     created_at: Instant,
@@ -172,9 +173,10 @@ impl PeerState {
         self.tunn.as_ref().is_some_and(|tunn| tunn.time_since_last_handshake().is_some())
     }
 
-    /// Records the source of an authenticated packet.
+    /// Records the source of an authenticated packet. Only probes change the path to a peer with a
+    /// virtual address.
     pub(crate) fn learn_endpoint(&mut self, from: SocketAddr) {
-        if self.endpoint != Some(from) {
+        if self.endpoint != Some(from) && self.endpoint.and_then(virtual_number).is_none() {
             self.endpoint = Some(from);
         }
     }

@@ -11,11 +11,15 @@ use std::sync::Arc;
 use boringtun::noise::errors::WireGuardError;
 use boringtun::noise::handshake::parse_handshake_anon;
 use boringtun::noise::{Packet, Tunn, TunnResult};
+use traversal::Route;
+use traversal::datagram::{HEADER_BYTES, Header};
 
 use crate::batch::SendBatch;
 use crate::coalesce::Coalescer;
 use crate::counters::DropCause;
 use crate::engine::Shared;
+use crate::far::FarPaths;
+use crate::far::routes::virtual_address;
 use crate::key::PublicKey;
 use crate::peer::{Peer, PeerState};
 use crate::peer_table::{CachedPeerTable, PeerTable};
@@ -70,7 +74,10 @@ impl<'a> Inbound<'a> {
         for at in 0..count {
             let (bytes, size, from) = self.inbox.get(at);
             self.messages += bytes.len().div_ceil(size) as u64;
-            self.receiver.process(table, bytes, size, from);
+            match &self.receiver.shared.far {
+                Some(far) => self.receiver.process_far(far, table, bytes, size, from),
+                None => self.receiver.process(table, bytes, size, from),
+            }
         }
     }
 }
@@ -108,6 +115,48 @@ impl Receiver<'_> {
                 }
             };
             rest = &rest[run..];
+        }
+    }
+
+    /// Sorts out the datagrams for relays and for finding paths.
+    fn process_far(
+        &mut self,
+        far: &FarPaths,
+        table: &PeerTable,
+        bytes: &[u8],
+        size: usize,
+        from: SocketAddr,
+    ) {
+        let shared = self.shared;
+        let mut rest = bytes;
+        while !rest.is_empty() {
+            let header = Header::parse(&rest[..size.min(rest.len())]);
+            let alike = rest.chunks(size).take_while(|datagram| Header::parse(datagram) == header);
+            let run;
+            (run, rest) = rest.split_at(alike.map(<[u8]>::len).sum());
+            match header {
+                None => self.process(table, run, size, from),
+                Some(Header::Forward(to)) => far.forward(shared, to, run, size, from),
+                Some(Header::Stream(to)) => far.add_stream(shared, to, from),
+                Some(Header::Control(sender)) => {
+                    run.chunks(size)
+                        .for_each(|it| far.receive(shared, sender, it, Route::Direct(from)));
+                }
+                Some(Header::Relayed(sender)) => {
+                    let Some(relay) = far.routes.read().sender(from) else {
+                        shared.counters.count_drop(DropCause::UnknownPeer);
+                        continue;
+                    };
+                    for inner in run.chunks(size).map(|datagram| &datagram[HEADER_BYTES..]) {
+                        match Header::parse(inner) == Some(Header::Control(sender)) {
+                            true => far.receive(shared, sender, inner, Route::Relay(relay)),
+                            false => {
+                                self.process(table, inner, inner.len(), virtual_address(sender))
+                            }
+                        }
+                    }
+                }
+            }
         }
     }
 

@@ -79,6 +79,9 @@ pub(crate) fn run(shared: &Shared) {
             for peer in &shared.tables.newest().peers {
                 update(shared, peer, &mut buffer);
             }
+            shared
+                .newcomers
+                .add(shared.far.iter().flat_map(|far| far.tick(shared)).collect::<Vec<_>>());
             due = now + PERIOD;
         }
     }

@@ -7,6 +7,9 @@ use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::time::Duration;
 
+use traversal::datagram::{HEADER_BYTES, Header};
+
+use crate::far::routes::{Hop, SharedRoutes, virtual_number};
 use crate::sys::{NO_ADDRESS, RawAddress, check, check_size, decode, encode};
 
 /// A UDP socket that is configured for the tunnel.
@@ -14,6 +17,8 @@ use crate::sys::{NO_ADDRESS, RawAddress, check, check_size, decode, encode};
 pub struct TunnelSocket {
     socket: UdpSocket,
     v6: bool,
+    /// Resolves the virtual addresses of peers in other sites.
+    routes: Option<SharedRoutes>,
 }
 
 impl TunnelSocket {
@@ -26,7 +31,7 @@ impl TunnelSocket {
     /// Takes over a bound socket from any namespace.
     pub fn adopt(socket: UdpSocket) -> io::Result<Self> {
         let v6 = socket.local_addr()?.is_ipv6();
-        let adopted = Self { socket, v6 };
+        let adopted = Self { socket, v6, routes: None };
         adopted.socket.set_write_timeout(Some(SEND_TIMEOUT))?;
         adopted.set_buffer(libc::SO_RCVBUFFORCE, libc::SO_RCVBUF, RECEIVE_BUFFER)?;
         adopted.set_buffer(libc::SO_SNDBUFFORCE, libc::SO_SNDBUF, SEND_BUFFER)?;
@@ -60,8 +65,65 @@ impl TunnelSocket {
         check(result).map(drop)
     }
 
-    /// One datagram.
+    /// Paths across the internet often lose the ICMP errors about their MTU, so routers may
+    /// fragment this socket's datagrams.
+    pub(crate) fn use_routes(&mut self, routes: SharedRoutes) -> io::Result<()> {
+        self.routes = Some(routes);
+        self.set_option(libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_DONT)
+    }
+
+    /// Returns `None` for a real address, and fails for a virtual one without a route.
+    fn resolve(&self, to: SocketAddr) -> io::Result<Option<Hop>> {
+        let Some((routes, number)) = self.routes.as_ref().zip(virtual_number(to)) else {
+            return Ok(None);
+        };
+        routes.read().hop(number).map(Some).ok_or(io::ErrorKind::HostUnreachable.into())
+    }
+
+    /// Sends one datagram.
     pub(crate) fn send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
+        match self.resolve(to)? {
+            Some(hop) => self.send_to_hop(datagram, datagram.len(), hop),
+            None => self.send_one(datagram, to),
+        }
+    }
+
+    /// Sends datagrams of `size` bytes each, with a header if the hop is a relay.
+    pub(crate) fn send_to_hop(&self, all: &[u8], size: usize, hop: Hop) -> io::Result<()> {
+        let Some(to) = hop.forward_to else { return self.send_all(all, size, hop.address) };
+        let mut framed = Vec::with_capacity(all.len() + all.len().div_ceil(size) * HEADER_BYTES);
+        for datagram in all.chunks(size) {
+            framed.extend(Header::Forward(to).to_bytes());
+            framed.extend_from_slice(datagram);
+        }
+        self.send_all(&framed, size + HEADER_BYTES, hop.address)
+    }
+
+    /// Sends datagrams of `size` bytes each, one by one if the path doesn't take them together.
+    pub(crate) fn send_all(&self, all: &[u8], size: usize, to: SocketAddr) -> io::Result<()> {
+        if all.len() > size {
+            match self.send_with(all, to, ControlMessage::segment(size as u16)) {
+                Err(error) if crate::batch::is_gso_error(&error) => {}
+                result => return result,
+            }
+        }
+        all.chunks(size).try_for_each(|datagram| self.send_one(datagram, to))
+    }
+
+    pub(crate) fn send_with_ttl(
+        &self,
+        datagram: &[u8],
+        to: SocketAddr,
+        ttl: i32,
+    ) -> io::Result<()> {
+        let (level, kind) = match to {
+            SocketAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_TTL),
+            SocketAddr::V6(_) => (libc::IPPROTO_IPV6, libc::IPV6_HOPLIMIT),
+        };
+        self.send_with(datagram, to, ControlMessage::new(level, kind, &ttl.to_ne_bytes()))
+    }
+
+    fn send_one(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
         let (address, size) = encode(to, self.v6).ok_or_else(unreachable_family)?;
         // SAFETY: the datagram and the address outlive the call.
         let result = unsafe {
@@ -79,10 +141,17 @@ impl TunnelSocket {
 
     /// Sends datagrams of `size` bytes each with one system call. The last may be shorter.
     pub(crate) fn send_segments(&self, all: &[u8], size: u16, to: SocketAddr) -> io::Result<()> {
+        match self.resolve(to)? {
+            Some(hop) => self.send_to_hop(all, size.into(), hop),
+            None => self.send_with(all, to, ControlMessage::segment(size)),
+        }
+    }
+
+    fn send_with(&self, all: &[u8], to: SocketAddr, mut control: ControlMessage) -> io::Result<()> {
         let (mut address, length) = encode(to, self.v6).ok_or_else(unreachable_family)?;
         let mut vector =
             libc::iovec { iov_base: all.as_ptr().cast_mut().cast(), iov_len: all.len() };
-        let mut control = ControlMessage::segment(size);
+
         // SAFETY: all zeros is a valid empty message.
         let mut message: libc::msghdr = unsafe { std::mem::zeroed() };
         message.msg_name = (&raw mut address).cast();
@@ -120,14 +189,18 @@ struct ControlMessage {
 
 impl ControlMessage {
     fn segment(size: u16) -> Self {
+        Self::new(libc::SOL_UDP, libc::UDP_SEGMENT, &size.to_ne_bytes())
+    }
+
+    fn new(level: i32, kind: i32, bytes: &[u8]) -> Self {
         let mut value = [0; 8];
-        value[..2].copy_from_slice(&size.to_ne_bytes());
+        value[..bytes.len()].copy_from_slice(bytes);
         // SAFETY: all zeros is a valid empty header.
         let mut header: libc::cmsghdr = unsafe { std::mem::zeroed() };
         // SAFETY: a computation on a number.
-        header.cmsg_len = unsafe { libc::CMSG_LEN(2) } as _;
-        header.cmsg_level = libc::SOL_UDP;
-        header.cmsg_type = libc::UDP_SEGMENT;
+        header.cmsg_len = unsafe { libc::CMSG_LEN(bytes.len() as u32) } as _;
+        header.cmsg_level = level;
+        header.cmsg_type = kind;
         Self { header, value }
     }
 

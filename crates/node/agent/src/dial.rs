@@ -6,11 +6,13 @@ use std::sync::Arc;
 
 use interfaces::{DialError, SessionDialer, SessionLink};
 use pki::NodeTls;
+use pki::detour::Detours;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 use wire::v1::dispatcher_client::DispatcherClient;
+use wire::v1::manager_message::Message;
 use wire::v1::{LogsPublish, ManagerMessage, ManagersRequest, NodeMessage};
 
 use crate::logs::LogUplink;
@@ -61,23 +63,42 @@ impl SessionDialer<NodeMessage, ManagerMessage> for GrpcDialer {
                 _ => DialError::Unreachable { address, problem },
             }
         })?;
-        tokio::spawn(pump(stream.into_inner(), far.tx));
+        tokio::spawn(pump(
+            stream.into_inner(),
+            far.tx,
+            self.tls.detours().clone(),
+            address.to_owned(),
+        ));
         Ok(near)
     }
 
     async fn find_leader(&self, manager: &str) -> Option<String> {
         let response = self.client(manager).ok()?.managers(ManagersRequest::default()).await;
-        Some(response.ok()?.into_inner().leader).filter(|leader| !leader.is_empty())
+        let leader = response.ok()?.into_inner().leader;
+        self.tls.detours().add(&leader, manager);
+        Some(leader).filter(|leader| !leader.is_empty())
     }
 }
 
-async fn pump(mut stream: Streaming<ManagerMessage>, tx: mpsc::Sender<ManagerMessage>) {
+async fn pump(
+    mut stream: Streaming<ManagerMessage>,
+    tx: mpsc::Sender<ManagerMessage>,
+    detours: Detours,
+    address: String,
+) {
     loop {
         tokio::select! {
             biased;
             () = tx.closed() => return,
             message = stream.message() => match message {
-                Ok(Some(message)) => if tx.send(message).await.is_err() { return },
+                Ok(Some(message)) => {
+                    if let Some(Message::Redirect(redirect)) = &message.message {
+                        detours.add(&redirect.leader, &address);
+                    }
+                    if tx.send(message).await.is_err() {
+                        return;
+                    }
+                }
                 Ok(None) | Err(_) => return,
             }
         }

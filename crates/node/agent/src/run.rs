@@ -160,7 +160,7 @@ enum Wakeup {
     Timer,
     Updates(Vec<TaskUpdate>),
     Dialled(DialResult),
-    Message(Option<ManagerMessage>),
+    Message(Option<Box<ManagerMessage>>),
     Described,
     Conditions,
     Uploaded,
@@ -272,7 +272,7 @@ where
                 Wakeup::Shutdown => return Ok(()),
                 Wakeup::Updates(updates) => self.apply_task_updates(updates)?,
                 Wakeup::Dialled(dialled) => self.dialled(dialled),
-                Wakeup::Message(Some(message)) => self.handle_message(message)?,
+                Wakeup::Message(Some(message)) => self.handle_message(*message)?,
                 Wakeup::Message(None) => self.close_session("closed by the manager"),
                 Wakeup::Described => self.send_description(),
                 Wakeup::Conditions => self.send_heartbeat(),
@@ -546,6 +546,6 @@ async fn next_event(connection: &mut Connection) -> Wakeup {
     match connection {
         Connection::Waiting { .. } => std::future::pending().await,
         Connection::Dialling { dial, .. } => Wakeup::Dialled(dial.await),
-        Connection::Up(session) => Wakeup::Message(session.link.rx.recv().await),
+        Connection::Up(session) => Wakeup::Message(session.link.rx.recv().await.map(Box::new)),
     }
 }

@@ -226,7 +226,10 @@ pub(crate) fn change(
         let source = std::mem::replace(&mut new.path, known.data_path.clone());
         new.advertise_from = (!source.is_fixed()).then_some(source.named);
     }
-    Ok(MemberSettings::new(new, known.remotes.clone()))
+    Ok(MemberSettings {
+        joined_by: known.joined_by.clone(),
+        ..MemberSettings::new(new, known.remotes.clone())
+    })
 }
 
 fn parse(

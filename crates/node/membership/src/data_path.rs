@@ -5,7 +5,10 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use anyhow::Context as _;
 use base::chain;
+
+use types::site::SiteOrigin;
 use types::{DataPath, NodeDescription};
 
 use super::Membership;
@@ -19,6 +22,8 @@ impl Membership {
         new.data_path = self.data_path().await;
         self.description.send_if_modified(|known| {
             new.trust.clone_from(&known.trust);
+            new.data_path.far_port = known.data_path.far_port;
+            new.data_path.site = known.data_path.site;
             let changed = *known != new;
             if changed {
                 *known = new;
@@ -35,6 +40,9 @@ impl Membership {
             tracing::warn!(error = %chain(&error), "the data path has no address yet");
         }
         let path = self.data_path().await;
+        let is_separate = !settings.data_path.is_at(settings.advertise.ip());
+        let site = if is_separate { SiteOrigin::Local } else { SiteOrigin::Unknown };
+        let path = DataPath { far_port: settings.listen.port(), site, ..path };
         self.description.send_if_modified(|known| {
             let changed = known.data_path != path;
             known.data_path = path;
@@ -52,6 +60,17 @@ impl Membership {
     /// Returns `None` if this node is not in a cluster.
     async fn member_settings(&self) -> Option<MemberSettings> {
         self.active.lock().await.member.as_ref().map(|member| member.settings.clone())
+    }
+
+    /// Opens the port that this node would listen on as a manager, until a connection has sent
+    /// `secret` or a few seconds have passed. Returns the address that it would advertise.
+    ///
+    /// # Errors
+    /// Fails if this node is not in a cluster, or the port is in use.
+    pub async fn open_trial_port(&self, secret: u128) -> anyhow::Result<SocketAddr> {
+        let settings = self.member_settings().await.context("this node is not in a cluster")?;
+        peers::trial::listen(settings.listen, secret, peers::trial::DIAL_TIME).await?;
+        Ok(settings.advertise)
     }
 
     /// Follows a change of the host's address, unless the user specified a fixed one.
@@ -101,7 +120,10 @@ impl Membership {
     /// Inspects this node's data path. If that fails, the previous description is kept.
     pub(super) async fn data_path(&self) -> DataPath {
         match self.network().survey().await {
-            Ok(path) => path,
+            Ok(path) => {
+                self.network().set_host_routes(&path.routes);
+                path
+            }
             Err(error) => {
                 tracing::warn!(error = %chain(&error), "cannot determine the data path's status");
                 self.description.borrow().data_path.clone()

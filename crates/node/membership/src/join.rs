@@ -2,16 +2,19 @@
 
 use std::sync::Arc;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use interfaces::Clock as _;
 use pki::files::StoredIdentity;
 use pki::{JoinToken, NodeKey, NodeTls};
-use types::{Fault, NodeRole};
+use types::{ErrorCode, Fault, NodeRole};
 use wire::v1;
 
 use crate::checks::{add_default_ports, check_joined_ports, check_not_member};
 use crate::swarm_dir::MemberSettings;
 use crate::{JoinOptions, JoinedNode, Member, Membership, address, internal, leader_calls};
+
+/// Longer than a call to the leader is retried.
+const TRIAL_TIME: std::time::Duration = std::time::Duration::from_secs(60);
 
 impl Membership {
     /// Joins a cluster with a token.
@@ -44,6 +47,10 @@ impl Membership {
         )
         .await?;
         let mut settings = MemberSettings::new(addresses, remotes);
+        let is_unlisted = |it: &&String| {
+            !issued.managers.contains(it) && it.parse::<std::net::SocketAddr>().is_ok()
+        };
+        settings.joined_by = settings.remotes.iter().filter(is_unlisted).cloned().collect();
         settings.set_remotes(&issued.managers);
         let joined = JoinedNode {
             node: wire::id(&issued.node_id, "node_id")?,
@@ -55,12 +62,35 @@ impl Membership {
             Ok(member) => active.member = Some(member),
             Err(error) => {
                 let _ = self.dir.abandon();
-                return Err(internal(&error));
+                let refusal = error
+                    .downcast_ref::<Fault>()
+                    .filter(|it| it.code == ErrorCode::FailedPrecondition);
+                return Err(refusal.cloned().unwrap_or_else(|| internal(&error)));
             }
         }
         active.error = None;
         active.wait_until_ready().await?;
         Ok(joined)
+    }
+
+    /// The leader first checks that it reaches this node's port.
+    async fn join_as_manager(
+        self: &Arc<Self>,
+        settings: &MemberSettings,
+        tls: &Arc<NodeTls>,
+    ) -> Result<wiring::RunningManager> {
+        let secret = self.parts.ids.fork().generate().as_u128();
+        // If the port can't be opened, starting the manager reports why.
+        let trial = peers::trial::listen(settings.listen, secret, TRIAL_TIME).await.ok();
+        let address = settings.advertise.to_string();
+        let secret = trial.as_ref().map(|_| secret);
+        let raft_id = leader_calls::join_managers(tls, &settings.remotes, &address, secret).await;
+        if let Some(trial) = trial {
+            trial.abort();
+            let _ = trial.await;
+        }
+        self.open_manager(settings, tls, raft_id.context("the managers did not accept this node")?)
+            .await
     }
 
     async fn start_joined(
@@ -73,7 +103,7 @@ impl Membership {
         self.dir.identity().save(&stored)?;
         let tls = NodeTls::new(&stored.key, &stored.chain_pem, &stored.roots_pem)?;
         let manager = match tls.identity().role {
-            pki::CertificateRole::Manager => Some(self.start_manager(&settings, &tls).await?),
+            pki::CertificateRole::Manager => Some(self.join_as_manager(&settings, &tls).await?),
             pki::CertificateRole::Worker => None,
         };
         self.dir.save(&settings)?;

@@ -130,7 +130,15 @@ where
     let pinned = PinnedConnector::new(token.digest).map_err(|error| internal(error.to_string()))?;
     let result = call_leader(remotes, |address| {
         let called = dial(&address, pinned.connector()).map(&call);
-        async move { called?.await.map(tonic::Response::into_inner) }
+        let detours = pinned.detours.clone();
+        async move {
+            let response = called?.await.map(tonic::Response::into_inner);
+            let fault = response.as_ref().err().map(status_to_fault);
+            if let Some(redirect) = fault.filter(|fault| fault.field == "leader") {
+                detours.add(&redirect.hint, &address);
+            }
+            response
+        }
     })
     .await;
     match (result, pinned.root_pem()) {
@@ -198,10 +206,17 @@ pub(crate) async fn join_managers(
     tls: &Arc<NodeTls>,
     managers: &[String],
     own_address: &str,
+    trial_secret: Option<u128>,
 ) -> Result<u64, Fault> {
     call_as_member(tls, managers, |channel| async move {
         let format_level = types::limits::FORMAT_LEVEL;
-        let request = v1::MembershipJoinRequest { address: own_address.to_owned(), format_level };
+        let request = v1::MembershipJoinRequest {
+            trial_secret: trial_secret
+                .map(|it| it.to_be_bytes().to_vec().into())
+                .unwrap_or_default(),
+            address: own_address.to_owned(),
+            format_level,
+        };
         MembershipClient::new(channel).join(request).await
     })
     .await

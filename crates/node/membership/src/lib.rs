@@ -28,6 +28,7 @@ mod rpc_access;
 mod shutdown;
 mod status;
 mod swarm_dir;
+mod tcp_relays;
 mod udp_ports;
 mod unlock;
 
@@ -223,7 +224,7 @@ impl Membership {
             Some(raft_id) => raft_id,
             None => {
                 let address = settings.advertise.to_string();
-                leader_calls::join_managers(tls, &settings.remotes, &address)
+                leader_calls::join_managers(tls, &settings.remotes, &address, None)
                     .await
                     .context("the managers did not accept this node")?
             }
@@ -304,11 +305,14 @@ impl Membership {
         let this = Arc::clone(self);
         let orders = handle.directives.clone();
         let volumes = self.parts.volumes.run(NodeId(tls.identity().node), handle.volumes.clone());
+        let own_tls = Arc::clone(&tls);
+        let entries = settings.named_remotes().collect();
         let background = tokio::spawn(async move {
             tokio::join!(
                 run_renewal(Arc::clone(&this), orders),
                 this.parts.networks.reconcile_external_endpoints(),
                 this.parts.image_sharing.run(),
+                tcp_relays::run(this.network(), &own_tls, entries),
                 this.run_cluster_backups(),
                 volumes
             );

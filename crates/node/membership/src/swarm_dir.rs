@@ -36,17 +36,31 @@ pub(crate) struct MemberSettings {
     /// written if the data path doesn't imply it, because earlier releases reject unknown fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advertise_from: Option<String>,
+    /// The addresses that this node joined by, if no manager advertises them. They usually lead to
+    /// a manager through NAT.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub joined_by: Vec<String>,
 }
 
 impl MemberSettings {
     pub(crate) fn new(addresses: Addresses, remotes: Vec<String>) -> Self {
         let Addresses { listen, advertise, path: data_path, advertise_from } = addresses;
-        Self { format: FORMAT, listen, advertise, data_path, remotes, advertise_from }
+        Self {
+            format: FORMAT,
+            listen,
+            advertise,
+            data_path,
+            remotes,
+            advertise_from,
+            joined_by: Vec::new(),
+        }
     }
 
-    /// The managers that are known by a host name, which stays valid when their address changes.
+    /// The host names and translated addresses of managers, which stay valid when the list changes.
     pub(crate) fn named_remotes(&self) -> impl Iterator<Item = String> {
-        self.remotes.iter().filter(|remote| remote.parse::<SocketAddr>().is_err()).cloned()
+        let is_stable =
+            |it: &&String| it.parse::<SocketAddr>().is_err() || self.joined_by.contains(it);
+        self.remotes.iter().filter(is_stable).cloned()
     }
 
     /// Replaces the managers' addresses, and keeps their names.

@@ -3,7 +3,9 @@
 //! Workers have no permanent port, so both ends meet at a manager. The called node then opens a
 //! port for this one caller. If the caller cannot reach that port, the manager relays the stream.
 
+pub mod datagrams;
 pub mod protocol;
+pub mod trial;
 
 use std::collections::BTreeMap;
 use std::io;

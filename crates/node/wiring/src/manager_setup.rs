@@ -203,7 +203,20 @@ fn open_port(
     tasks.spawn(run_until_stopped(stopped.clone(), answers));
     let (met, streams) = diverted(tls, peers::protocol::PROTOCOL)?;
     tasks.spawn(run_until_stopped(stopped.clone(), managers.relay.clone().serve(streams)));
-    let incoming = pki::accept_stream(listener, tls)?;
+    let api = managers.relay.cluster();
+    // A node that is joining has no certificate yet.
+    let (detoured, detours) = mpsc::channel(DIVERTED_MAX);
+    let detoured = ProtocolDivert::new(pki::detour::PROTOCOL, detoured);
+    let detours = pki::divert::diverted_stream_for_anyone(detours, tls, pki::detour::PROTOCOL)?;
+    tasks.spawn(run_until_stopped(
+        stopped.clone(),
+        manager::passage::serve_detours(api.clone(), detours),
+    ));
+    let (bridged, bridges) = diverted(tls, peers::datagrams::PROTOCOL)?;
+    let bridges =
+        manager::passage::serve_datagrams(api.clone(), bridges, listener.local_addr()?.port());
+    tasks.spawn(run_until_stopped(stopped.clone(), bridges));
+    let incoming = pki::accept_stream(listener, tls)?.divert(detoured).divert(bridged);
     let incoming =
         incoming.divert(managers.store.raft().divert()).divert(taker).divert(called).divert(met);
     tasks.spawn(serve(manager::router(managers), incoming, stopped));

@@ -28,6 +28,7 @@ pub mod restore;
 pub mod rollout;
 pub mod run;
 pub mod scheduler;
+pub mod sites;
 pub mod takeover;
 pub mod tunnel;
 pub mod web;

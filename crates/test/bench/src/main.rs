@@ -28,7 +28,7 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 struct Args {
     /// Benchmarks to run: containers, pull, scheduler, raft, failover, create, takeover,
     /// elections, idle, rollout, cluster, plug, network, dns, reach, tunnel, api, run, build,
-    /// web
+    /// web, sites
     /// [default: all]. The parts of plug are plug-database, plug-files, plug-resync, plug-restore
     /// and plug-pgbench
     names: Vec<String>,
@@ -78,7 +78,7 @@ impl From<Figure> for Row {
     }
 }
 
-const BENCHMARKS: [&str; 25] = [
+const BENCHMARKS: [&str; 26] = [
     "containers",
     "pull",
     "scheduler",
@@ -104,6 +104,7 @@ const BENCHMARKS: [&str; 25] = [
     "run",
     "build",
     "web",
+    "sites",
 ];
 
 fn main() -> Result<()> {
@@ -139,6 +140,9 @@ fn measure_scale(args: &Args, wanted: &dyn Fn(&str) -> bool) -> Result<()> {
     }
     if wanted("web") {
         show(bench::web::measure(args.rounds)?)?;
+    }
+    if wanted("sites") {
+        show(bench::sites::measure(args.rounds)?)?;
     }
     if wanted("rollout") {
         show(bench::rollout::measure()?)?;

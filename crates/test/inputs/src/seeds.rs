@@ -101,15 +101,9 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
             "sha256:deadbeef",
             "[::1]:5000/x",
         ]),
-        "constraint" => texts(&[
-            "node.role==manager",
-            "node.labels.zone != a b",
-            "node.ip==10.0.0.0/8",
-            "engine.labels.disk == ssd",
-            "node.platform.arch==x86_64",
-            "prefer node.labels.kernel>=6.6 || service!=db",
-        ]),
+        "constraint" => texts(CONSTRAINTS),
         "schedule" => texts(&["*/5 1-3,7 * jan mon-fri\nEurope/Berlin", "@daily", "0 2 29 2 ?"]),
+        "path_message" => path_messages(),
         "web_labels" | "web_request" => texts(&crate::web::SEEDS),
         "cdi_file" => texts(&CDI_FILES),
         "plugin_config" => texts(&[PLUGIN_CONFIG]),
@@ -219,9 +213,29 @@ pub(crate) fn checked_network() -> (Snapshot, Network) {
 }
 
 /// Returns a node's report on its paths to itself, a known node and an unknown node.
+const CONSTRAINTS: &[&str] = &[
+    "node.role==manager",
+    "node.labels.zone != a b",
+    "node.ip==10.0.0.0/8",
+    "engine.labels.disk == ssd",
+    "node.platform.arch==x86_64",
+    "prefer node.labels.kernel>=6.6 || service!=db",
+];
+
+fn path_messages() -> Vec<Vec<u8>> {
+    let address = ([192, 0, 2, 1], 2377).into();
+    let probe =
+        traversal::Message::Probe { token: 1, replies_to: 2, seen: Some(address), is_full: false };
+    let offer =
+        traversal::Message::Offer { addresses: vec![address], is_open: true, has_udp: true };
+    vec![probe.encode(), offer.encode()]
+}
+
 fn network_check() -> Vec<u8> {
     let (view, network) = checked_network();
     let tunnel = TunnelCheck {
+        path: "relay a".into(),
+        reason: "idle".into(),
         backend: EncryptionBackend::UserSpace,
         generation: 2,
         handshake_age: Some(Millis(61_000)),

@@ -21,7 +21,7 @@ pub struct Target {
     pub run: fn(&[u8]),
 }
 
-pub const TARGETS: [Target; 38] = [
+pub const TARGETS: [Target; 39] = [
     Target { name: "api_body", run: api_body },
     Target { name: "dockerfile", run: dockerfile },
     Target { name: "compose_file", run: compose_file },
@@ -60,6 +60,7 @@ pub const TARGETS: [Target; 38] = [
     Target { name: "tunnel_join", run: tunnel_join },
     Target { name: "web_labels", run: crate::web::labels },
     Target { name: "web_request", run: crate::web::request },
+    Target { name: "path_message", run: path_message },
 ];
 
 /// The target of that name.
@@ -392,3 +393,9 @@ fn tunnel_join(bytes: &[u8]) {
 }
 
 const TUNNEL_HEADER: usize = 24;
+
+fn path_message(bytes: &[u8]) {
+    if let Some(message) = traversal::Message::decode(bytes) {
+        assert_eq!(traversal::Message::decode(&message.encode()), Some(message));
+    }
+}

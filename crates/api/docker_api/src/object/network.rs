@@ -179,6 +179,11 @@ pub struct TunnelStatus {
     pub received_bytes: u64,
     pub drops: BTreeMap<String, u64>,
     pub problem: String,
+    /// For a peer in another site: the path, and why it isn't direct.
+    #[serde(skip_serializing_if = "is_default")]
+    pub path: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub reason: String,
 }
 
 impl From<TunnelCheck> for TunnelStatus {
@@ -192,6 +197,8 @@ impl From<TunnelCheck> for TunnelStatus {
             received_bytes: check.received_bytes,
             drops: check.drops,
             problem: check.problem,
+            path: check.path,
+            reason: check.reason,
             ..Self::default()
         }
     }

@@ -28,6 +28,9 @@ pub struct Node {
     /// Faults of the node, such as a clock that is ahead.
     #[serde(skip_serializing_if = "is_default")]
     pub conditions: Vec<String>,
+    /// Empty for the default site.
+    #[serde(skip_serializing_if = "is_default")]
+    pub site: String,
     #[serde(rename = "TLSStatus", skip_serializing_if = "is_default")]
     pub tls_status: String,
     #[serde(with = "time", skip_serializing_if = "is_default")]

@@ -206,22 +206,53 @@ fn cannot_connect(path: &Path, source: &io::Error) -> CliError {
     CliError::failed(message).hint(hint)
 }
 
-fn start_ssh(target: &str, port: Option<u16>) -> Result<SshStream, CliError> {
-    let mut command = Command::new("ssh");
-    if let Some(port) = port {
-        command.arg("-p").arg(port.to_string());
+/// A host that the system's `ssh` connects to, with the user's own configuration.
+#[derive(Clone, Debug)]
+pub(crate) struct SshTarget {
+    target: String,
+    port: Option<u16>,
+}
+
+impl SshTarget {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        match parse_ssh(text.strip_prefix("ssh://").unwrap_or(text))? {
+            Host::Ssh { target, port } => Ok(Self { target, port }),
+            _ => Err("the hostname is missing or invalid".into()),
+        }
     }
-    let mut child = command
-        .args(["-o", "ConnectTimeout=30", "-o", "ServerAliveInterval=20", "-T", "--", target])
+
+    /// Returns `ssh` with its arguments, up to the remote command.
+    pub(crate) fn command(&self, needs_terminal: bool) -> Command {
+        let mut command = Command::new("ssh");
+        if let Some(port) = self.port {
+            command.arg("-p").arg(port.to_string());
+        }
+        command.args(["-o", "ConnectTimeout=30", "-o", "ServerAliveInterval=20"]);
+        command.args([if needs_terminal { "-t" } else { "-T" }, "--", &self.target]);
+        command.stderr(Stdio::inherit()).kill_on_drop(true);
+        command
+    }
+
+    pub(crate) fn start_error(source: io::Error) -> CliError {
+        CliError::failed(format!("cannot start ssh: {source}")).hint("install openssh-client")
+    }
+}
+
+impl std::fmt::Display for SshTarget {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&self.target)?;
+        self.port.map_or(Ok(()), |port| write!(formatter, ":{port}"))
+    }
+}
+
+fn start_ssh(target: &str, port: Option<u16>) -> Result<SshStream, CliError> {
+    let mut child = SshTarget { target: target.to_owned(), port }
+        .command(false)
         .args(["shoal", "system", "dial-stdio"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
-        .stderr(Stdio::inherit())
-        .kill_on_drop(true)
         .spawn()
-        .map_err(|source| {
-            CliError::failed(format!("cannot start ssh: {source}")).hint("install openssh-client")
-        })?;
+        .map_err(SshTarget::start_error)?;
     let (Some(stdin), Some(stdout)) = (child.stdin.take(), child.stdout.take()) else {
         return Err(CliError::failed("cannot open ssh's standard input and output"));
     };

@@ -22,6 +22,7 @@ pub(crate) mod login;
 pub(crate) mod network;
 mod network_check;
 pub(crate) mod node;
+mod node_add;
 mod pin_image;
 pub(crate) mod plugin;
 pub(crate) mod secret_and_config;
@@ -103,6 +104,7 @@ pub(crate) async fn run(
         Command::Push(args) => push(&mut connect().await?, &args).await,
         Command::Search(args) => search(&mut connect().await?, &args).await,
         Command::Swarm(command) => swarm::run(&mut connect().await?, command).await,
+        Command::Node(node::Command::Add(args)) if args.init => node_add::run(None, &args).await,
         Command::Node(command) => node::run(&mut connect().await?, command).await,
         Command::Service(command) => service::run(&mut connect().await?, command).await,
         Command::Secret(command) => {

@@ -132,7 +132,7 @@ pub(crate) struct Inspect {
     pub(crate) networks: Vec<String>,
 }
 
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Debug, Default)]
 pub(crate) struct Check {
     /// Output format: `table`, `json`, a Go template, or `table TEMPLATE`
     #[arg(long, value_name = "TEMPLATE")]

@@ -14,15 +14,38 @@ use crate::error::CliError;
 use crate::output::status::{StatusLine, WithoutTerminal};
 use crate::output::{ListLayout, Row, human, row_of};
 
+/// How often a new node's paths are checked before their problems count.
+const NEW_NODE_ATTEMPTS: usize = 3;
+
 pub(super) async fn run(daemon: &mut Daemon, args: &Check) -> Result<(), CliError> {
+    print(&collect(daemon, args).await?, args)
+}
+
+/// Checks the paths from a node that has just joined.
+pub(super) async fn run_for_node(daemon: &mut Daemon, name: &str) -> Result<(), CliError> {
+    let args = Check::default();
+    let mut paths = Vec::new();
+    for _ in 0..NEW_NODE_ATTEMPTS {
+        paths = collect(daemon, &args).await?;
+        // A peer that is down is not this node's problem.
+        paths.retain(|path| {
+            path.node == name && (path.peer.is_empty() || !path.problem.ends_with(" is down"))
+        });
+        if paths.iter().all(|path| path.problem.is_empty()) {
+            break;
+        }
+    }
+    print(&paths, &args)
+}
+
+async fn collect(daemon: &mut Daemon, args: &Check) -> Result<Vec<CheckedPath>, CliError> {
     let networks = args.networks.iter().map(|name| format!("&network={}", percent_encode(name)));
     let path =
         format!("/shoal/networks/check?onlyBad={}{}", args.quiet, networks.collect::<String>());
     let response = daemon.send(request(Method::GET, &path, docker_api::Body::default())?).await?;
     let mut lines = JsonLines::new(response);
     let mut progress = StatusLine::new(WithoutTerminal::Nothing);
-    let mut rows = Vec::new();
-    let mut bad = 0;
+    let mut paths = Vec::new();
     while let Some(line) = lines.next::<CheckLine>().await? {
         if !line.error.is_empty() {
             return Err(CliError::failed(line.error));
@@ -30,20 +53,29 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Check) -> Result<(), CliErro
         if let Some(now) = line.progress {
             progress.show(&answered(now));
         }
-        if let Some(path) = line.path {
-            bad += usize::from(!path.problem.is_empty());
-            rows.push(row(&path));
-        }
+        paths.extend(line.path);
     }
     progress.end();
+    Ok(paths)
+}
+
+fn print(paths: &[CheckedPath], args: &Check) -> Result<(), CliError> {
+    let rows: Vec<Row> = paths.iter().map(row).collect();
+    let bad = paths.iter().filter(|path| !path.problem.is_empty()).count();
     let format = ListFormat { format: args.format.clone(), quiet: args.quiet };
-    PATHS.print(&format, &rows)?;
+    let has_sites = rows.iter().any(|row| row["Path"].as_str().is_some_and(|it| !it.is_empty()));
+    ListLayout { table: if has_sites { TABLE_WITH_PATHS } else { PATHS.table }, ..PATHS }
+        .print(&format, &rows)?;
     match bad {
         0 => Ok(()),
         1 => Err(CliError::failed("found 1 network problem")),
         count => Err(CliError::failed(format!("found {count} network problems"))),
     }
 }
+
+/// Only a cluster with several sites gets the extra columns, so other output stays as it was.
+const TABLE_WITH_PATHS: &str = "{{.Network}}\t{{.Node}}\t{{.Peer}}\t{{.Path}}\t{{.Loss}}\t\
+                                {{.RoundTrip}}\t{{.MTU}}\t{{.State}}\t{{.Reason}}";
 
 const PATHS: ListLayout = ListLayout {
     table: "{{.Network}}\t{{.Node}}\t{{.Peer}}\t{{.Loss}}\t{{.RoundTrip}}\t{{.MTU}}\t{{.State}}",
@@ -52,6 +84,8 @@ const PATHS: ListLayout = ListLayout {
         ("Node", "NODE"),
         ("Peer", "PEER"),
         ("Address", "ADDRESS"),
+        ("Path", "PATH"),
+        ("Reason", "WHY NOT DIRECT"),
         ("Loss", "LOSS"),
         ("RoundTrip", "ROUND TRIP"),
         ("MTU", "MTU"),
@@ -88,6 +122,8 @@ fn row(path: &CheckedPath) -> Row {
         "Node": path.node,
         "Peer": path.peer,
         "Address": path.address,
+        "Path": of_tunnel(&|tunnel| tunnel.path.clone()),
+        "Reason": of_tunnel(&|tunnel| tunnel.reason.clone()),
         "Loss": if responded { of_path(format!("{}%", path.loss_percent)) } else { String::new() },
         "RoundTrip": if responded { milliseconds(path.round_trip_us) } else { String::new() },
         "MTU": mtu,

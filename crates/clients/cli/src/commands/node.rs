@@ -4,6 +4,7 @@ use clap::Subcommand;
 use docker_api::object::{Info, Node};
 use docker_api::percent_encode;
 use serde_json::{Value as Json, json};
+use types::site::{DEFAULT_SITE, PeerPath};
 use types::{ErrorCode, NodeRole, NodeSpec};
 
 use super::batch::{self, IfMissing};
@@ -18,6 +19,8 @@ use crate::output::{ListLayout, Row, human, pretty, row_of};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
+    /// Install Shoal on a host over ssh and join it to the swarm, or repair or upgrade it
+    Add(super::node_add::Add),
     /// List the nodes in the swarm
     #[command(visible_alias = "list")]
     Ls(Ls),
@@ -108,6 +111,7 @@ pub(crate) struct Rm {
 
 pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), CliError> {
     match command {
+        Command::Add(args) => super::node_add::run(Some(daemon), &args).await,
         Command::Ls(args) => ls(daemon, &args).await,
         Command::Inspect(args) => inspect(daemon, &args).await,
         Command::Ps(args) => ps(daemon, args).await,
@@ -117,6 +121,11 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Rm(args) => rm(daemon, &args).await,
     }
 }
+
+/// Only a cluster with several sites gets the extra columns, so other output stays as Docker's.
+const TABLE_WITH_SITES: &str = "{{.ID}}{{if .Self}} *{{else}}  {{end}}\t{{.Hostname}}\t\
+                                {{.Status}}\t{{.Availability}}\t{{.ManagerStatus}}\t\
+                                {{.EngineVersion}}\t{{.Site}}\t{{.Path}}\t{{.RoundTrip}}";
 
 const NODES: ListLayout = ListLayout {
     table: "{{.ID}}{{if .Self}} *{{else}}  {{end}}\t{{.Hostname}}\t{{.Status}}\t\
@@ -132,11 +141,18 @@ const NODES: ListLayout = ListLayout {
         ("TLSStatus", "TLS STATUS"),
         ("Tasks", "TASKS"),
         ("Conditions", "CONDITIONS"),
+        ("Site", "SITE"),
+        ("Path", "PATH"),
+        ("RoundTrip", "ROUND TRIP"),
+        ("Reason", "WHY NOT DIRECT"),
     ],
     id: "ID",
 };
 
-fn row(node: &Node, own: &str) -> Row {
+/// `paths` are those from the node that the CLI is connected to.
+fn row(node: &Node, own: &str, paths: &[PeerPath]) -> Row {
+    let path = paths.iter().find(|path| path.peer_id == node.id).cloned().unwrap_or_default();
+    let site = if node.site.is_empty() { DEFAULT_SITE } else { &node.site };
     let manager = match &node.manager_status {
         None => String::new(),
         Some(manager) if manager.leader => "Leader".to_owned(),
@@ -152,6 +168,8 @@ fn row(node: &Node, own: &str) -> Row {
         "Status": status, "Availability": human::title(node.spec.availability.name()),
         "ManagerStatus": manager, "EngineVersion": node.description.engine.engine_version,
         "TLSStatus": node.tls_status, "Tasks": node.tasks, "Conditions": conditions,
+        "Site": site, "Path": path.path, "Reason": path.reason,
+        "RoundTrip": path.round_trip_ms.map(|time| format!("{time}ms")).unwrap_or_default(),
     }))
 }
 
@@ -185,8 +203,14 @@ async fn ls(daemon: &mut Daemon, args: &Ls) -> Result<(), CliError> {
     let own = own_id(daemon).await?;
     let mut nodes: Vec<Node> = daemon.list("/nodes", &wanted).await?;
     nodes.sort_by(|a, b| human::natural_cmp(&a.description.hostname, &b.description.hostname));
-    let rows: Vec<Row> = nodes.iter().map(|node| row(node, &own)).collect();
-    NODES.print(&args.format, &rows)
+    // A token may not ask for the paths, and the list is useful without them.
+    let paths: Vec<PeerPath> = match nodes.iter().any(|node| !node.site.is_empty()) {
+        true => daemon.get("/shoal/node/paths").await.unwrap_or_default(),
+        false => Vec::new(),
+    };
+    let rows: Vec<Row> = nodes.iter().map(|node| row(node, &own, &paths)).collect();
+    let table = if paths.is_empty() { NODES.table } else { TABLE_WITH_SITES };
+    ListLayout { table, ..NODES }.print(&args.format, &rows)
 }
 
 async fn own_id(daemon: &mut Daemon) -> Result<String, CliError> {

@@ -186,7 +186,7 @@ impl Settings {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Join {
-    /// Join token, from `shoal swarm join-token`
+    /// Join token, from `shoal swarm join-token`, or - to read it from standard input
     #[arg(long, value_name = "TOKEN")]
     pub(crate) token: String,
     #[command(flatten)]
@@ -376,6 +376,14 @@ async fn unlock(daemon: &mut Daemon) -> Result<(), CliError> {
     daemon.post("/swarm/unlock", &object::UnlockKey { unlock_key }).await
 }
 
+/// Other users of the host can see a command's arguments, but not its input.
+fn read_token() -> Result<String, CliError> {
+    let text = std::io::read_to_string(std::io::Read::take(std::io::stdin(), 1_024));
+    let text =
+        text.map_err(|error| CliError::usage("--token", format!("cannot read it: {error}")))?;
+    Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
+}
+
 fn join_text(role: Role, token: &str, address: &str) -> String {
     format!(
         "To add a {} to this swarm, run the following command:\n\n    \
@@ -386,7 +394,7 @@ fn join_text(role: Role, token: &str, address: &str) -> String {
 
 async fn join(daemon: &mut Daemon, args: Join) -> Result<(), CliError> {
     let request = object::JoinRequest {
-        join_token: args.token,
+        join_token: if args.token == "-" { read_token()? } else { args.token },
         remote_addrs: vec![args.remote],
         listen_addr: args.addresses.listen_addr,
         advertise_addr: args.addresses.advertise_addr,

@@ -32,6 +32,7 @@ mod node;
 mod plugin;
 mod secret_or_config;
 mod service;
+mod site;
 mod spec;
 mod task;
 mod volume;

@@ -411,6 +411,8 @@ impl From<&DataPath> for v1::DataPath {
             mtu: path.mtu,
             routes: path.routes.iter().map(ToString::to_string).collect(),
             encryption: path.encryption.as_ref().map(Into::into),
+            far_port: path.far_port.into(),
+            site: path.site as u32,
         }
     }
 }
@@ -424,6 +426,8 @@ impl From<v1::DataPath> for DataPath {
             mtu: path.mtu,
             routes: path.routes.iter().filter_map(|route| route.parse().ok()).collect(),
             encryption: path.encryption.and_then(|of| of.try_into().ok()),
+            far_port: path.far_port.try_into().unwrap_or_default(),
+            site: types::site::SiteOrigin::ALL.get(path.site as usize).copied().unwrap_or_default(),
         }
     }
 }

@@ -85,6 +85,8 @@ impl From<&TunnelCheck> for v1::TunnelCheck {
             received_bytes: tunnel.received_bytes,
             drops: tunnel.drops.clone(),
             trouble: tunnel.problem.clone(),
+            path: tunnel.path.clone(),
+            reason: tunnel.reason.clone(),
         }
     }
 }
@@ -103,6 +105,8 @@ impl TryFrom<v1::TunnelCheck> for TunnelCheck {
             received_bytes: tunnel.received_bytes,
             drops: drops.into_iter().take(TUNNEL_DROPS_MAX).collect(),
             problem: sanitize(tunnel.trouble),
+            path: sanitize(tunnel.path),
+            reason: sanitize(tunnel.reason),
         })
     }
 }

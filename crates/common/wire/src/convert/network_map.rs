@@ -20,6 +20,7 @@ impl From<&NetworkMapUpdate> for v1::NetworkMap {
             full: update.full,
             more: false,
             web: super::web::changes_to_wire(&update.web),
+            far: update.far.as_ref().map(Into::into),
             own: update.own.as_ref().map(Into::into),
             networks: update.networks.iter().map(Into::into).collect(),
             removed_networks: update.removed_networks.iter().map(|id| id_bytes(id.0)).collect(),
@@ -63,6 +64,7 @@ impl TryFrom<v1::NetworkMap> for NetworkMapUpdate {
             endpoints: all(update.endpoints)?,
             removed_endpoints: removals(&update.removed_endpoints)?,
             web: super::web::changes_from_wire(update.web),
+            far: update.far.map(TryInto::try_into).transpose()?,
         })
     }
 }

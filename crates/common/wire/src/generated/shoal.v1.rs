@@ -1078,6 +1078,12 @@ pub struct DataPath {
     pub routes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "4")]
     pub encryption: ::core::option::Option<NodeEncryption>,
+    /// UDP port of the tunnel to other sites; zero if it has none
+    #[prost(uint32, tag = "5")]
+    pub far_port: u32,
+    /// set by the leader: 1 kept from before sites, 2 local, 3 remote
+    #[prost(uint32, tag = "6")]
+    pub site: u32,
 }
 /// A node's end of encrypted networks.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1119,6 +1125,12 @@ pub struct TunnelCheck {
     /// fault that the node sees; empty if there is none
     #[prost(string, tag = "7")]
     pub trouble: ::prost::alloc::string::String,
+    /// for a peer in another site, such as "direct"
+    #[prost(string, tag = "8")]
+    pub path: ::prost::alloc::string::String,
+    /// why that path isn't direct
+    #[prost(string, tag = "9")]
+    pub reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeStatus {
@@ -4601,6 +4613,40 @@ pub struct NetworkMap {
     pub removed_endpoints: ::prost::alloc::vec::Vec<RemovedPart>,
     #[prost(message, repeated, tag = "14")]
     pub web: ::prost::alloc::vec::Vec<WebChange>,
+    /// set if it has changed
+    #[prost(message, optional, tag = "15")]
+    pub far: ::core::option::Option<FarMap>,
+}
+/// The tunnel between sites. Without peers, the node has none.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FarMap {
+    #[prost(uint32, tag = "1")]
+    pub port: u32,
+    #[prost(bool, tag = "2")]
+    pub is_relay: bool,
+    #[prost(message, repeated, tag = "3")]
+    pub peers: ::prost::alloc::vec::Vec<FarPeer>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FarPeer {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub number: u32,
+    /// empty until it has published one
+    #[prost(bytes = "bytes", tag = "4")]
+    pub key: ::prost::bytes::Bytes,
+    /// ADDRESS:PORT; empty if it has no known public address
+    #[prost(string, tag = "5")]
+    pub endpoint: ::prost::alloc::string::String,
+    #[prost(bool, tag = "6")]
+    pub is_far: bool,
+    #[prost(bool, tag = "7")]
+    pub is_relay: bool,
+    #[prost(bool, tag = "8")]
+    pub is_manager: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OwnPart {
@@ -6221,6 +6267,9 @@ pub struct MembershipJoinRequest {
     /// highest that the caller reads; zero means the first
     #[prost(uint32, tag = "2")]
     pub format_level: u32,
+    /// If it has 16 bytes, the node listens at its address and expects the leader to send them.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub trial_secret: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MembershipJoinResponse {

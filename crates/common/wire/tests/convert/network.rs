@@ -60,6 +60,8 @@ fn allocations_round_trip() {
         mtu: 1500,
         routes: vec!["10.0.0.0/16".parse().unwrap()],
         encryption: Some(types::NodeEncryption::default()),
+        far_port: 2377,
+        site: types::site::SiteOrigin::Remote,
     };
     assert_eq!(DataPath::from(v1::DataPath::from(&path)), path);
 }

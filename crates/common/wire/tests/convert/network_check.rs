@@ -12,6 +12,8 @@ use wire::{bad_paths, id_bytes, v1};
 
 fn tunnel() -> TunnelCheck {
     TunnelCheck {
+        path: "relay a".into(),
+        reason: "idle".into(),
         backend: EncryptionBackend::Kernel,
         generation: 3,
         handshake_age: Some(Millis(1_200)),

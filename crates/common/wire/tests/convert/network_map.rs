@@ -24,6 +24,20 @@ fn update() -> NetworkMapUpdate {
     let v4 = "10.0.1.5".parse().ok();
     let v6 = "fd00::5".parse().ok();
     NetworkMapUpdate {
+        far: Some(types::site::FarMap {
+            port: 2377,
+            is_relay: true,
+            peers: vec![types::site::FarPeer {
+                node: testkit::node_id("a"),
+                name: "a".into(),
+                number: 2,
+                key: Some(types::NetworkKey([2; 32])),
+                endpoint: "[2001:db8::1]:443".parse().ok(),
+                is_far: true,
+                is_relay: false,
+                is_manager: true,
+            }],
+        }),
         full: true,
         index: 77,
         web: web_changes(),

@@ -17,6 +17,8 @@ impl ClusterRequest {
     pub async fn update_node(&self, id: NodeId, expect: u64, spec: NodeSpec) -> Result<(), Fault> {
         types::validate_node_spec(&spec)?;
         let view = &self.view;
+        view.node(id)
+            .map_or(Ok(()), |it| types::site::check_labels(&it.spec.labels, &spec.labels))?;
         let store = &self.api.store;
         let demoted = view
             .node(id)

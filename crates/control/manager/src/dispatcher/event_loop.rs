@@ -11,6 +11,8 @@ use interfaces::{ChangeBatch, ChangeCursor, Clock};
 use state::{Change, ChangeAuthor, ChangeSet, Snapshot};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
+use types::DataPath;
+use types::site::SiteOrigin;
 use types::{ConditionCode, NodeDescription, NodeId, NodeState};
 use wire::v1::manager_message::Message as Out;
 use wire::v1::node_message::Message as In;
@@ -325,6 +327,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         };
         let mut description = NodeDescription::from(form);
         description.images.sort();
+        description.data_path.site = self.place(node, &description.data_path);
         let output =
             description.data_path.encryption.iter().flat_map(|output| output.keys.values());
         let owner = |key| self.view.node_of_network_key(key).filter(|owner| *owner != node);
@@ -339,6 +342,20 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             self.batch.describe(node, description);
             self.flush_soon();
         }
+    }
+
+    /// Decides on the site that a node has unless a label names one.
+    fn place(&self, node: NodeId, path: &DataPath) -> SiteOrigin {
+        let Some(known) = self.view.node(node) else { return SiteOrigin::Unknown };
+        // This is stored once the managers have been upgraded, when the node is already in use.
+        if self.view.format_level() < types::limits::SITES_LEVEL && path.far_port != 0 {
+            return SiteOrigin::Kept;
+        }
+        let seen = self.sessions.get(&node).map(|session| session.address.as_str());
+        let mut others = self.view.managers().filter(|manager| manager.id != node);
+        let is_passed_on = others.any(|manager| Some(&*manager.status.address) == seen);
+        let seen = seen.and_then(|address| address.parse().ok());
+        SiteOrigin::decide(&known.description.data_path, path, seen, is_passed_on)
     }
 
     pub(super) fn send(&mut self, node: NodeId, out: Out) {

@@ -233,6 +233,7 @@ pub(crate) fn network_map(view: &Snapshot, update: NetworkMapUpdate) -> Vec<Netw
     let first = NetworkMap {
         full: whole.full,
         own: whole.own,
+        far: whole.far,
         networks: whole.networks,
         removed_networks: whole.removed_networks,
         ..head.clone()

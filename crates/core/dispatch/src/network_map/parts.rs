@@ -30,19 +30,8 @@ pub(super) fn local_node(view: &Snapshot, node: NodeId) -> Option<LocalNodePart>
     (number != 0).then_some(LocalNodePart { node, number, data_path_port, encryption })
 }
 
-/// `true` if addresses are translated (NAT) between a node and the managers: they see another
-/// address than the node reports, and one outside the networks that the node itself is on. A node
-/// with a separate network for its data path has both addresses itself.
 fn is_behind_nat(node: &Node) -> bool {
-    let path = &node.description.data_path;
-    let (Some(output), Ok(seen)) = (path.address, node.status.address.parse::<IpAddr>()) else {
-        return false;
-    };
-    let seen = seen.to_canonical();
-    IpFamily::of(seen) == IpFamily::of(output)
-        && seen != output
-        && !seen.is_loopback()
-        && !path.routes.iter().any(|net| net.contains(&seen))
+    node.status.address.parse().is_ok_and(|seen| node.description.data_path.is_translated_to(seen))
 }
 
 /// `None` until it has what tasks need.

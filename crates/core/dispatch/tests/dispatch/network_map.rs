@@ -592,3 +592,29 @@ fn incremental_updates_equal_a_full_update() {
         }
     }
 }
+
+#[test]
+fn only_a_cluster_with_several_sites_is_sent_far_peers() {
+    let mut world = World::new();
+    let far_map = |world: &mut World, name: &str| {
+        world.network_map.refresh_routes(&world.view);
+        let update =
+            world.network_map.update(&world.view, node_id(name), &mut SentNetworkMap::default());
+        let peers = update.unwrap().far.unwrap_or_default().peers;
+        peers.into_iter().map(|peer| peer.name).collect::<Vec<_>>().join(" ")
+    };
+    let place = |site| {
+        move |path: &mut DataPath| {
+            path.address = Some([10, 0, 0, 1].into());
+            (path.far_port, path.site) = (2377, site);
+        }
+    };
+    world.describe("a", place(types::site::SiteOrigin::Kept));
+    world.describe("b", place(types::site::SiteOrigin::Local));
+    assert_eq!(far_map(&mut world, "a"), "");
+    world.describe("c", place(types::site::SiteOrigin::Remote));
+    assert_eq!(["a", "b", "c"].map(|name| far_map(&mut world, name)), ["c", "c", "a b"]);
+    // A release without the tunnel keeps using VXLAN.
+    world.describe("c", |path| path.far_port = 0);
+    assert_eq!(far_map(&mut world, "a"), "");
+}

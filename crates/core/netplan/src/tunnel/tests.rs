@@ -71,6 +71,20 @@ fn own(number: u32) -> LocalNodePart {
     }
 }
 
+fn far_map(numbers: &BTreeSet<u32>) -> types::site::FarMap {
+    let peer = |number: &u32| types::site::FarPeer {
+        node: id(100 + u128::from(*number)),
+        name: format!("n{number}"),
+        number: *number,
+        key: None,
+        endpoint: None,
+        is_far: true,
+        is_relay: false,
+        is_manager: false,
+    };
+    types::site::FarMap { port: 2377, is_relay: false, peers: numbers.iter().map(peer).collect() }
+}
+
 fn planner() -> NetworkPlanner {
     let links = MeshSubnets {
         v4: "100.64.0.0/20".parse().unwrap(),
@@ -168,6 +182,8 @@ enum Step {
     Peer(u8, u32, Option<u8>),
     Endpoint(u8, u32, bool),
     Own(u32),
+    /// These peers are in other sites.
+    Far(BTreeSet<u32>),
     Uses(BTreeMap<u32, u32>),
 }
 
@@ -178,6 +194,7 @@ fn step() -> impl Strategy<Value = Step> {
         (number(), 2u32..5, prop::option::of(1u8..4)).prop_map(|(n, p, a)| Step::Peer(n, p, a)),
         (number(), 2u32..5, any::<bool>()).prop_map(|(n, p, there)| Step::Endpoint(n, p, there)),
         (10u32..12).prop_map(Step::Own),
+        prop::collection::btree_set(2u32..5, 0..3).prop_map(Step::Far),
         prop::collection::btree_map(2u32..5, 1u32..3, 0..4).prop_map(Step::Uses),
     ]
 }
@@ -186,6 +203,7 @@ fn step() -> impl Strategy<Value = Step> {
 #[derive(Default)]
 struct Model {
     own: u32,
+    far: BTreeSet<u32>,
     networks: BTreeMap<u8, bool>,
     peers: BTreeMap<(u8, u32), u8>,
     endpoints: BTreeSet<(u8, u32)>,
@@ -197,6 +215,7 @@ impl Model {
         NetworkMapUpdate {
             full: true,
             own: Some(own(self.own)),
+            far: Some(far_map(&self.far)),
             networks: self.networks.iter().map(|(n, e)| network(*n, *e)).collect(),
             peers: self.peers.iter().map(|((n, p), a)| peer(*n, *p, *a)).collect(),
             endpoints: self.endpoints.iter().map(|(n, p)| endpoint(*n, *p)).collect(),
@@ -244,6 +263,10 @@ impl Model {
             Step::Own(number) => {
                 self.own = *number;
                 update.own = Some(own(*number));
+            }
+            Step::Far(far) => {
+                self.far.clone_from(far);
+                update.far = Some(far_map(far));
             }
             Step::Uses(uses) => self.uses.clone_from(uses),
             Step::Peer(..) | Step::Endpoint(..) => {}
@@ -319,6 +342,13 @@ let mut held = BTreeMap::new();
             prop_assert_eq!(scopes(&stepwise), scopes(&fresh));
             for scope in scopes(&fresh) {
                 prop_assert_eq!(whole(&stepwise, scope), whole(&fresh, scope), "{:?}", step);
+            }
+            for scope in scopes(&stepwise) {
+                let forwarding = &stepwise.desired(scope).unwrap().forwarding;
+                let far = forwarding.iter().filter(|it| known.far.contains(&it.0[5].into()));
+                for (mac, to) in far {
+                    prop_assert_eq!(*to, tunnel_v4(mac[5].into()), "a far peer is sent cleartext");
+                }
             }
             let sealed = elements(&fresh, NamespaceId::Host, set::SEALED);
             prop_assert_eq!(sealed.len(), known.networks.values().filter(|e| **e).count());

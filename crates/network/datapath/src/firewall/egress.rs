@@ -7,7 +7,7 @@
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
-use netplan::{MARK, MARK_MASK, link};
+use netplan::{MARK_MASK, link};
 
 use crate::kernel::netlink::{CREATE, EXCLUSIVE, Message};
 use crate::kernel::nft::table::{Chain, Hook, NftSocket, Table};
@@ -35,14 +35,14 @@ pub(crate) fn has_hook() -> bool {
 }
 
 /// Attaches the program to a device, unless it is already there.
-pub(crate) fn ensure(space: &mut NamespaceHandle, device: u32) -> io::Result<()> {
+pub(crate) fn ensure(space: &mut NamespaceHandle, device: u32, mark: u32) -> io::Result<()> {
     let filters = Message::new(libc::RTM_GETTFILTER, 0, &header(device, 0, EGRESS, 0));
     match space.route.0.dump(filters) {
         Ok(filters) if !filters.is_empty() => return Ok(()),
         // There is no device to attach it to yet.
         Ok(_) | Err(_) => {}
     }
-    let program = load()?;
+    let program = load(mark)?;
     let place =
         Message::new(libc::RTM_NEWQDISC, CREATE | EXCLUSIVE, &header(device, PLACE, HOOKS, 0))
             .text(KIND, "clsact");
@@ -72,26 +72,28 @@ type Instruction = (u8, u8, i16, i32);
 
 /// Copies the mesh's mark into the last four bytes of the destination MAC address, and clears the
 /// mark.
-const PROGRAM: [Instruction; 18] = [
-    (0xbf, 0x16, 0, 0),                // r6 = the packet
-    (0x61, 0x67, MARK_OFFSET, 0),      // r7 = its mark
-    (0xbc, 0x78, 0, 0),                // r8 = r7
-    (0x54, 0x08, 0, MARK_MASK as i32), // r8 &= the mask
-    (0x56, 0x08, 11, MARK as i32),     // it is none of ours: to the end
-    (0xb7, 0x01, 0, 0),                // r1 = 0
-    (0x63, 0x16, MARK_OFFSET, 0),      // the mark = r1
-    (0xdc, 0x07, 0, 32),               // r7 in network order
-    (0x63, 0x7a, -4, 0),               // onto the stack
-    (0xbf, 0x61, 0, 0),                // r1 = the packet
-    (0xb7, 0x02, 0, MAC_OFFSET),       // r2 = where to
-    (0xbf, 0xa3, 0, 0),                // r3 = from the stack
-    (0x07, 0x03, 0, -4),               //
-    (0xb7, 0x04, 0, 4),                // r4 = so many bytes
-    (0xb7, 0x05, 0, 0),                // r5 = no flags
-    (0x85, 0x00, 0, STORE_BYTES),      // bpf_skb_store_bytes(r1, r2, r3, r4, r5)
-    (0xb7, 0x00, 0, 0),                // r0 = it goes on
-    (0x95, 0x00, 0, 0),                // the end
-];
+const fn instructions(mark: u32) -> [Instruction; 18] {
+    [
+        (0xbf, 0x16, 0, 0),                // r6 = the packet
+        (0x61, 0x67, MARK_OFFSET, 0),      // r7 = its mark
+        (0xbc, 0x78, 0, 0),                // r8 = r7
+        (0x54, 0x08, 0, MARK_MASK as i32), // r8 &= the mask
+        (0x56, 0x08, 11, mark as i32),     // it is none of ours: to the end
+        (0xb7, 0x01, 0, 0),                // r1 = 0
+        (0x63, 0x16, MARK_OFFSET, 0),      // the mark = r1
+        (0xdc, 0x07, 0, 32),               // r7 in network order
+        (0x63, 0x7a, -4, 0),               // onto the stack
+        (0xbf, 0x61, 0, 0),                // r1 = the packet
+        (0xb7, 0x02, 0, MAC_OFFSET),       // r2 = where to
+        (0xbf, 0xa3, 0, 0),                // r3 = from the stack
+        (0x07, 0x03, 0, -4),               //
+        (0xb7, 0x04, 0, 4),                // r4 = so many bytes
+        (0xb7, 0x05, 0, 0),                // r5 = no flags
+        (0x85, 0x00, 0, STORE_BYTES),      // bpf_skb_store_bytes(r1, r2, r3, r4, r5)
+        (0xb7, 0x00, 0, 0),                // r0 = it goes on
+        (0x95, 0x00, 0, 0),                // the end
+    ]
+}
 
 /// The used part of `union bpf_attr` for `BPF_PROG_LOAD`.
 #[repr(C)]
@@ -106,9 +108,10 @@ struct ProgramLoadAttr {
     flags: u32,
 }
 
-fn load() -> io::Result<OwnedFd> {
-    let mut program = Vec::with_capacity(PROGRAM.len() * 8);
-    for (code, registers, offset, number) in PROGRAM {
+fn load(mark: u32) -> io::Result<OwnedFd> {
+    let steps = instructions(mark);
+    let mut program = Vec::with_capacity(steps.len() * 8);
+    for (code, registers, offset, number) in steps {
         let other_way = cfg!(target_endian = "big");
         program.extend([code, if other_way { registers.rotate_left(4) } else { registers }]);
         program.extend(offset.to_ne_bytes());
@@ -116,7 +119,7 @@ fn load() -> io::Result<OwnedFd> {
     }
     let load = ProgramLoadAttr {
         kind: CLASSIFIER,
-        steps: PROGRAM.len() as u32,
+        steps: steps.len() as u32,
         program: program.as_ptr() as u64,
         license: c"Apache-2.0".as_ptr() as u64,
         ..ProgramLoadAttr::default()

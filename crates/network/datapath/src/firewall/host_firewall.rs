@@ -131,11 +131,13 @@ impl DataPathState {
     }
 
     /// Returns the UDP ports that other nodes must reach: VXLAN's, and WireGuard's while there is
-    /// an encrypted network.
-    fn open_ports(&self) -> Vec<u16> {
+    /// an encrypted network or another site.
+    pub(crate) fn open_ports(&self) -> Vec<u16> {
         let Some(own) = self.planner.own() else { return Vec::new() };
-        let encrypted = if self.planner.is_tunnelled() { &own.encryption.ports[..] } else { &[] };
-        std::iter::once(own.data_path_port).chain(encrypted.iter().copied()).collect()
+        let encrypted =
+            if self.planner.has_encrypted_network() { &own.encryption.ports[..] } else { &[] };
+        let far = self.planner.far().map(|far| far.port);
+        std::iter::once(own.data_path_port).chain(encrypted.iter().copied()).chain(far).collect()
     }
 
     /// Removes Shoal's rules from other firewalls. A rule that cannot be removed is harmless,

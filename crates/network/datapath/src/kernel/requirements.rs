@@ -76,7 +76,7 @@ const WHOLE: [Feature<Trial>; 5] = [
         }
         let mut space = NamespaceHandle::open(Ownership::Own)?;
         let loopback = space.index(link::LOOPBACK)?;
-        loopback.map_or(Ok(()), |loopback| egress::ensure(&mut space, loopback))
+        loopback.map_or(Ok(()), |loopback| egress::ensure(&mut space, loopback, netplan::MARK))
     }),
     ("nftables counters", "nft_counter, nft_objref", || {
         let rules = vec![Rule::new().count("try")];

@@ -9,7 +9,7 @@ use std::io;
 
 use netplan::{
     DesiredState, ElementEdit, ElementValue, Elements, LinkName, RouteKey, StateChanges,
-    SurplusPolicy, link,
+    SurplusPolicy, link, vxlan_for,
 };
 
 use crate::kernel::netlink::{Message, NetlinkSocket};
@@ -342,7 +342,7 @@ impl NamespaceHandle {
             all.push(route::add_neighbour(index, *address, *hardware));
         }
         for (hardware, at) in &changes.forwarding {
-            let Some(index) = self.cached_index(link::VXLAN)? else { continue };
+            let Some(index) = self.cached_index(vxlan_for(*hardware))? else { continue };
             all.push(route::add_forwarding(index, *hardware, *at));
         }
         self.route_additions(&changes.routes, hops, &mut all)?;
@@ -381,7 +381,7 @@ impl NamespaceHandle {
             all.push(route::delete_neighbour(index, *address));
         }
         for hardware in &changes.forwarding_gone {
-            let Some(index) = self.cached_index(link::VXLAN)? else { continue };
+            let Some(index) = self.cached_index(vxlan_for(*hardware))? else { continue };
             all.push(route::delete_forwarding(index, *hardware));
         }
         for (name, net) in &changes.addresses_gone {
@@ -549,10 +549,9 @@ impl NamespaceHandle {
                 }
             }
         }
-        if self.kind == Ownership::Own
-            && let Some(index) = self.links.get(link::VXLAN)
-        {
-            seen.forwarding = self.route.forwarding(*index)?.into_iter().collect();
+        let devices = [link::VXLAN, link::FAR_VXLAN].map(|name| self.links.get(name).copied());
+        for index in devices.into_iter().flatten().filter(|_| self.kind == Ownership::Own) {
+            seen.forwarding.extend(self.route.forwarding(index)?);
         }
         Ok(seen)
     }

@@ -2,15 +2,17 @@
 //! and tables.
 //!
 //! A VXLAN device lives in its sandbox, but sends and receives in the host's namespace. For an
-//! encrypted network it does so only in the tunnel's namespace.
+//! encrypted network, and towards other sites, it does so only in the tunnel's namespace.
 
 use std::io;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use netplan::{
-    HOST_MAC, MARK, MARK_MASK, MESH_MAC, NamespaceId, RETURN_TABLE, link, node_mac, set, tunnel_v4,
+    FAR_MARK, FAR_RETURN_TABLE, HOST_MAC, MARK, MARK_MASK, MESH_MAC, NamespaceId, RETURN_TABLE,
+    far_mac, link, node_mac, set, tunnel_v4,
 };
+use types::site::FAR_MTU;
 use types::{NetworkId, NetworkPart};
 
 use crate::firewall::egress;
@@ -36,7 +38,7 @@ impl DataPathState {
                 let known = self.handles.contains_key(&scope);
                 self.ensure_handle(scope)?;
                 self.set_overlay_table(id, &part, known)?;
-                self.ensure_vxlan(scope, &part)
+                self.ensure_devices(scope, &part)
             }
         }
     }
@@ -87,29 +89,38 @@ impl DataPathState {
         let ingress = self.planner.ingress().cloned();
         let port = self.vxlan_port();
         if let Some(part) = &ingress {
-            self.ensure_vxlan(NamespaceId::Mesh, part)?;
+            self.ensure_devices(NamespaceId::Mesh, part)?;
         }
         let has_hook = self.kernel.egress_hook;
+        let has_far = self.planner.has_far_peers();
         let Some(handle) = self.handles.get_mut(&NamespaceId::Mesh) else { return Ok(()) };
-        // The hook belongs to the device, and is removed with it.
-        let device = handle.index(link::VXLAN)?;
-        let hooked = device.filter(|_| has_hook);
-        handle.set_tables(format!("{gateways:?} {port:?} {hooked:?}"), || {
-            let mut all = vec![tables::mesh::table(&gateways, port)];
-            all.extend(hooked.map(|_| tables::mesh::return_table()));
+        let mut returns = vec![(link::VXLAN, MARK, RETURN_TABLE)];
+        returns.extend(has_far.then_some((link::FAR_VXLAN, FAR_MARK, FAR_RETURN_TABLE)));
+        // A hook belongs to its device, and is removed with it.
+        let mut devices = Vec::new();
+        for (name, mark, _) in &returns {
+            devices.extend(handle.index(name)?.map(|index| (*name, *mark, index)));
+        }
+        let hooked = if has_hook { &devices[..] } else { &[] };
+        handle.set_tables(format!("{gateways:?} {port:?} {hooked:?} {has_far}"), || {
+            let mut all = vec![tables::mesh::table(&gateways, port, has_far)];
+            let hooks = hooked.iter().map(|(name, mark, _)| (*name, *mark));
+            all.extend((!hooked.is_empty()).then(|| tables::mesh::return_table(hooks)));
             all
         });
         // Everything else works without it, and its absence was logged at startup.
-        if let Some(device) = device.filter(|_| !has_hook)
-            && let Err(error) = egress::ensure(handle, device)
-        {
-            tracing::debug!(%error, "cannot set up the return path to clients on other nodes");
+        for (_, mark, device) in devices.into_iter().filter(|_| !has_hook) {
+            if let Err(error) = egress::ensure(handle, device, mark) {
+                tracing::debug!(%error, "cannot set up the return path to clients on other nodes");
+            }
         }
         for family in [V4, V6] {
             let rules = handle.route.rules(family)?;
-            if !rules.contains(&(MARK, MARK_MASK, RETURN_TABLE)) {
-                let rule = route::add_rule(family, MARK, MARK_MASK, RETURN_TABLE);
-                handle.route.batch(vec![rule], route::PRESENT)?;
+            for (_, mark, table) in &returns {
+                if !rules.contains(&(*mark, MARK_MASK, *table)) {
+                    let rule = route::add_rule(family, *mark, MARK_MASK, *table);
+                    handle.route.batch(vec![rule], route::PRESENT)?;
+                }
             }
         }
         Ok(())
@@ -151,17 +162,36 @@ impl DataPathState {
         Ok(())
     }
 
+    fn ensure_devices(&mut self, scope: NamespaceId, part: &NetworkPart) -> io::Result<()> {
+        self.ensure_vxlan(scope, part, link::VXLAN)?;
+        if self.planner.has_far_peers() && !part.encrypted {
+            let far = NetworkPart { encrypted: true, mtu: part.mtu.min(FAR_MTU), ..part.clone() };
+            return self.ensure_vxlan(scope, &far, link::FAR_VXLAN);
+        }
+        let has_map = self.has_network_map();
+        let Some(handle) = self.handles.get_mut(&scope).filter(|_| has_map) else { return Ok(()) };
+        let Some(index) = handle.links().get(link::FAR_VXLAN).copied() else { return Ok(()) };
+        handle.route.batch(vec![route::delete_link(index)], route::ABSENT)?;
+        handle.invalidate();
+        handle.refresh_links().map(drop)
+    }
+
     /// Ensures a network's VXLAN device, and recreates one that differs. That includes one whose
     /// underlay is in the wrong namespace: this alone guarantees that an encrypted network can only
     /// use the tunnel.
-    fn ensure_vxlan(&mut self, scope: NamespaceId, part: &NetworkPart) -> io::Result<()> {
+    fn ensure_vxlan(
+        &mut self,
+        scope: NamespaceId,
+        part: &NetworkPart,
+        name: &str,
+    ) -> io::Result<()> {
         let Some(own) = self.planner.own() else { return Ok(()) };
         let number = own.number;
         let port = own.data_path_port;
         let local =
             if part.encrypted { Some(tunnel_v4(number).into()) } else { self.host_info.address };
         let Some(local) = local else { return Ok(()) };
-        let hardware = node_mac(number);
+        let hardware = if name == link::VXLAN { node_mac(number) } else { far_mac(number) };
         let wanted = Vxlan { vni: part.vni, port, local: Some(local) };
         let underlay = if part.encrypted {
             self.ensure_handle(NamespaceId::Tunnel)?;
@@ -170,7 +200,7 @@ impl DataPathState {
             self.namespace.try_clone()?
         };
         let Some(handle) = self.handles.get_mut(&scope) else { return Ok(()) };
-        let there = handle.refresh_links()?.into_iter().find(|link| link.name == link::VXLAN);
+        let there = handle.refresh_links()?.into_iter().find(|link| link.name == name);
         if let Some(link) = there {
             let underlay = handle.route.namespace_id(&underlay)?;
             if (link.vxlan, link.mac) == (Some(wanted), hardware)
@@ -187,11 +217,11 @@ impl DataPathState {
             handle.route.batch(vec![route::delete_link(link.index)], route::ABSENT)?;
         }
         let namespace = self.sandboxes.open_one(&Self::sandbox_name(scope))?;
-        let device = TargetDevice { name: link::VXLAN, mtu: part.mtu, namespace: &namespace };
+        let device = TargetDevice { name, mtu: part.mtu, namespace: &namespace };
         self.create_vxlan(part, || route::add_vxlan(&device, &wanted, hardware, !part.encrypted))?;
         let Some(handle) = self.handles.get_mut(&scope) else { return Ok(()) };
         handle.refresh_links()?;
-        let Some(index) = handle.index(link::VXLAN)? else { return Ok(()) };
+        let Some(index) = handle.index(name)? else { return Ok(()) };
         handle.invalidate();
         handle.route.batch(
             vec![
@@ -303,7 +333,8 @@ impl DataPathState {
 
 /// Returns `true` for the devices that hold a port in another namespace.
 fn is_device(name: &str) -> bool {
-    name == link::VXLAN || link::TUNNELS.contains(&name)
+    [link::VXLAN, link::FAR_VXLAN, link::FAR_TUNNEL].contains(&name)
+        || link::TUNNELS.contains(&name)
 }
 
 /// The MTU between the host and the mesh. Outbound packets are limited by the uplink's own.

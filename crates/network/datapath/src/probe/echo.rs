@@ -21,6 +21,8 @@ pub(crate) struct ProbeSocket {
     fd: OwnedFd,
     /// The index of the VXLAN device.
     link: u32,
+    /// The index of the device for other sites, if there is one.
+    far_link: Option<u32>,
     token: u64,
     opened_at: Instant,
 }
@@ -34,8 +36,8 @@ pub(crate) struct EchoReply {
 }
 
 impl ProbeSocket {
-    /// Opens a socket in the calling thread's namespace, on the device with this index.
-    pub(crate) fn open(link: u32, token: u64) -> io::Result<Self> {
+    /// Opens a socket in the calling thread's namespace, on the devices with these indexes.
+    pub(crate) fn open(link: u32, far_link: Option<u32>, token: u64) -> io::Result<Self> {
         let kind = libc::SOCK_RAW | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
         // SAFETY: socket takes no pointers.
         let fd = unsafe { libc::socket(libc::AF_INET6, kind, libc::IPPROTO_ICMPV6) };
@@ -54,17 +56,18 @@ impl ProbeSocket {
         let bit = u32::from(ECHO_REPLY) % 32;
         filter[byte..byte + 4].copy_from_slice(&(!(1u32 << bit)).to_ne_bytes());
         set_option(&fd, libc::IPPROTO_ICMPV6, ICMP6_FILTER, &filter)?;
-        Ok(Self { fd, link, token, opened_at: Instant::now() })
+        Ok(Self { fd, link, far_link, token, opened_at: Instant::now() })
     }
 
     /// Probes the node with this number, using a packet of `size` bytes, at least [`SMALL_BYTES`].
-    pub(crate) fn send(&self, number: u32, size: u32) -> io::Result<()> {
+    pub(crate) fn send(&self, number: u32, size: u32, is_far: bool) -> io::Result<()> {
+        let link = if is_far { self.far_link.ok_or(io::ErrorKind::NotFound)? } else { self.link };
         let mut packet = vec![0; (size.max(SMALL_BYTES) - IP_HEADER_BYTES) as usize];
         packet[0] = ECHO_REQUEST;
         packet[4..6].copy_from_slice(&self.token.to_be_bytes()[..2]);
         packet[8..16].copy_from_slice(&self.token.to_be_bytes());
         packet[16..24].copy_from_slice(&self.now_us().to_be_bytes());
-        let to = self.address(link_v6(number));
+        let to = libc::sockaddr_in6 { sin6_scope_id: link, ..self.address(link_v6(number)) };
         // SAFETY: packet and address are valid for their lengths during the call.
         let sent = unsafe {
             libc::sendto(
@@ -115,7 +118,8 @@ impl ProbeSocket {
                 }
             }
             let address = Ipv6Addr::from(from.sin6_addr.s6_addr);
-            let number = number_of(address).filter(|_| from.sin6_scope_id == self.link);
+            let number = number_of(address)
+                .filter(|_| [Some(self.link), self.far_link].contains(&Some(from.sin6_scope_id)));
             if let (Some(number), Some(sent)) = (number, self.parse(&buffer, count as usize)) {
                 let size = count as u32 + IP_HEADER_BYTES;
                 let round_us = self.now_us().saturating_sub(sent);
@@ -159,8 +163,8 @@ impl AsyncProbeSocket {
         Ok(Self(fd))
     }
 
-    pub(crate) fn send(&self, number: u32, size: u32) -> io::Result<()> {
-        self.0.get_ref().send(number, size)
+    pub(crate) fn send(&self, number: u32, size: u32, is_far: bool) -> io::Result<()> {
+        self.0.get_ref().send(number, size, is_far)
     }
 
     /// Waits for at least one reply.

@@ -57,9 +57,10 @@ impl DataPathState {
     fn open_probe(&mut self, scope: NamespaceId) -> io::Result<Option<ProbeSocket>> {
         let Some(space) = self.handles.get_mut(&scope) else { return Ok(None) };
         let Some(device) = space.index_of(link::VXLAN)? else { return Ok(None) };
+        let far = space.index_of(link::FAR_VXLAN)?;
         let token = self.next_token();
         let name = Self::sandbox_name(scope);
-        self.sandboxes.enter(&name, move || ProbeSocket::open(device, token)).map(Some)
+        self.sandboxes.enter(&name, move || ProbeSocket::open(device, far, token)).map(Some)
     }
 }
 
@@ -207,7 +208,8 @@ impl DataPath {
                     let Some(all) = measure.next(now) else { return Ok(measure.results()) };
                     for (number, size) in all {
                         // A probe that can't be sent gets no reply, which is handled anyway.
-                        let _ = asker.as_ref().map(|asker| asker.send(number, size));
+                        let is_far = peers.peers.get(&number).is_some_and(|it| it.uses_far_device);
+                        let _ = asker.as_ref().map(|asker| asker.send(number, size, is_far));
                     }
                 }
             }
@@ -262,7 +264,10 @@ impl MonitorTask {
             return false;
         }
         let Some((socket, _)) = self.sockets.get(&probe.scope) else { return false };
-        match socket.send(probe.number, probe.size) {
+        let peer =
+            |all: &AllPeers| Some(all.get(&probe.scope)?.peers.get(&probe.number)?.uses_far_device);
+        let is_far = peer(&self.path.inner.paths.peers.borrow()).unwrap_or_default();
+        match socket.send(probe.number, probe.size, is_far) {
             // It exceeds the device's current MTU, so it counts as unanswered.
             Err(error) if error.raw_os_error() == Some(libc::EMSGSIZE) => true,
             // A full queue is no reason to reopen the socket.

@@ -32,7 +32,7 @@ impl DataPathState {
         routes.dedup();
         routes.truncate(REPORTED_ROUTES_MAX);
         let encryption = self.survey_encryption(link)?;
-        Ok(types::DataPath { address, mtu, routes, encryption })
+        Ok(types::DataPath { address, mtu, routes, encryption, ..Default::default() })
     }
 }
 

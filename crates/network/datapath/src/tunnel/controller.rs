@@ -11,7 +11,7 @@ pub(crate) mod wireguard;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
 use std::time::Instant;
 
@@ -26,9 +26,15 @@ use types::{
 use self::wireguard::{WireGuard, probe};
 use crate::state::{DataPathState, TUNNEL};
 use crate::tunnel::encryption::{
-    EncryptionMode, EncryptionObservation, PeerObservation, RotationProgress, TunnelKey,
+    EncryptionMode, EncryptionObservation, FarTunnel, PeerObservation, RotationProgress, TunnelKey,
     TunnelObservation, TunnelPeer, UserSpaceTunnel,
 };
+
+/// Routes limit the packets to other sites. Replies in an encrypted routing mesh have no such
+/// route, and are fragmented outside the tunnel if they are larger.
+const FAR_DEVICE_MTU: u32 = 1_500;
+/// The most IPv6 addresses that are offered to peers.
+const GLOBAL_ADDRESSES_MAX: usize = 3;
 
 /// The node's keys, peers and tunnel state.
 #[derive(Debug)]
@@ -116,10 +122,11 @@ impl DataPathState {
     }
 
     pub(crate) fn report_tunnels(&mut self, seen: Vec<TunnelObservation>) -> io::Result<()> {
-        if self.encryption.backend == Some(EncryptionBackend::Kernel) {
+        if self.encryption.backend != Some(EncryptionBackend::Kernel) {
+            self.encryption.record_observation(seen);
+        } else if self.planner.far().is_none() {
             return Ok(());
         }
-        self.encryption.record_observation(seen);
         // A newly created device has no routes yet.
         if let Some(space) = self.handles.get_mut(&netplan::NamespaceId::Tunnel)
             && space.may_have_changed()
@@ -178,6 +185,7 @@ impl DataPathState {
     pub(crate) fn update_tunnel_nodes(&mut self, update: &NetworkMapUpdate) -> io::Result<()> {
         let touched = update.full
             || update.own.is_some()
+            || update.far.is_some()
             || !(update.networks.is_empty()
                 && update.removed_networks.is_empty()
                 && update.peers.is_empty()
@@ -203,7 +211,7 @@ impl DataPathState {
 
     /// Updates the devices and their peers, and decides on the keys again.
     pub(crate) fn sync_tunnel(&mut self, has_new_keys: bool) -> io::Result<()> {
-        if self.planner.is_tunnelled() {
+        if self.planner.has_encrypted_network() {
             if has_new_keys {
                 // Existing routes to peers keep working.
                 self.decide_keys()?;
@@ -252,7 +260,7 @@ impl DataPathState {
 
     /// Call this periodically, to handle deadlines and the kernel's handshakes.
     pub(crate) fn poll_tunnel(&mut self, thoroughly: bool) -> io::Result<()> {
-        if !self.planner.is_tunnelled() {
+        if !self.planner.has_encrypted_network() {
             return self.decide_keys();
         }
         let kernel = self.encryption.backend == Some(EncryptionBackend::Kernel);
@@ -277,13 +285,9 @@ impl DataPathState {
 
     /// Returns the tunnels that user space should serve.
     pub(crate) fn tunnels(&self) -> Vec<UserSpaceTunnel> {
-        let serves = self.encryption.backend == Some(EncryptionBackend::UserSpace);
-        let (true, true, Some(own)) = (serves, self.has_tunnel(), self.planner.own()) else {
-            return Vec::new();
-        };
-        if !self.planner.is_tunnelled() {
-            return Vec::new();
-        }
+        let Some(own) = self.planner.own().filter(|_| self.has_tunnel()) else { return Vec::new() };
+        let serves = self.encryption.backend == Some(EncryptionBackend::UserSpace)
+            && self.planner.has_encrypted_network();
         let netns = self.sandboxes.path(TUNNEL);
         let Ok(inode) = std::fs::metadata(&netns).map(|data| data.ino()) else {
             return Vec::new();
@@ -298,8 +302,30 @@ impl DataPathState {
             address: tunnel_v4(own.number),
             mtu: self.encryption.mtu,
             peers: self.tunnel_peers(*generation, &own.encryption),
+            far: None,
         };
-        generations.map(tunnel).collect()
+        // The tunnel between sites always runs in user space, and only has the newest key.
+        let far = self.planner.far().zip(generations.clone().max()).map(|(map, newest)| {
+            UserSpaceTunnel {
+                device: link::FAR_TUNNEL.to_owned(),
+                port: map.port,
+                mtu: FAR_DEVICE_MTU,
+                peers: Vec::new(),
+                far: Some(self.far_tunnel(map)),
+                ..tunnel(newest)
+            }
+        });
+        generations.filter(|_| serves).map(tunnel).chain(far).collect()
+    }
+
+    fn far_tunnel(&self, map: &types::site::FarMap) -> FarTunnel {
+        let is_global =
+            |address: &IpAddr| matches!(address, IpAddr::V6(v6) if v6.segments()[0] >> 13 == 1);
+        let global = self.planner.host_addresses().filter(is_global).take(GLOBAL_ADDRESSES_MAX);
+        FarTunnel {
+            map: map.clone(),
+            addresses: self.host_info.address.into_iter().chain(global).collect(),
+        }
     }
 
     /// Returns the peers that have a key of this generation.

@@ -40,6 +40,15 @@ pub struct UserSpaceTunnel {
     pub address: Ipv4Addr,
     pub mtu: u32,
     pub peers: Vec<TunnelPeer>,
+    /// Set for the tunnel between sites, instead of `peers`.
+    pub far: Option<FarTunnel>,
+}
+
+/// The peers in other sites, and the addresses at which they may reach this host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FarTunnel {
+    pub map: types::site::FarMap,
+    pub addresses: Vec<IpAddr>,
 }
 
 /// A node at the other end of a tunnel.
@@ -149,7 +158,8 @@ pub struct RotationProgress {
 }
 
 impl DataPath {
-    /// Watches the tunnels that netd should run. There are none if the kernel encrypts.
+    /// Watches the tunnels that netd should run. If the kernel encrypts, that is only the one
+    /// between sites.
     #[must_use]
     pub fn tunnels(&self) -> watch::Receiver<Vec<UserSpaceTunnel>> {
         self.inner.tunnels.subscribe()

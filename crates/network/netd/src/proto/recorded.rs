@@ -106,6 +106,7 @@ fn tunnel_requests_v1() -> Vec<(&'static str, Request)> {
         address: [10, 0, 0, 1].into(),
         mtu: 1_440,
         key_file: "/k/1".into(),
+        far: None,
         peers: vec![
             peer(2, Some("192.0.2.2:7947".parse().unwrap())),
             peer(3, Some(SocketAddrV6::new("fe80::3".parse().unwrap(), 7_947, 0, 2).into())),
@@ -151,6 +152,8 @@ fn tunnel_replies_v1() -> Vec<(&'static str, Reply)> {
         drops: BTreeMap::new(),
     };
     let works = TunnelStatus {
+        paths: Vec::new(),
+        relayed_bytes: 0,
         generation: 1,
         key: Some(NetworkKey([1; 32])),
         offload: "udp".into(),

@@ -54,11 +54,13 @@ impl RunningTunnel {
             address: tunnel.address,
             handshakes_per_second: handshake_limit(tunnel.peers.len()),
         };
-        let engine = run_blocking(move || TunnelEngine::start(&key, tun, socket, options)).await?;
+        let start =
+            if tunnel.far.is_some() { TunnelEngine::start_far } else { TunnelEngine::start };
+        let engine = run_blocking(move || start(&key, tun, socket, options)).await?;
         let engine = Arc::new(engine.map_err(TunnelSetupError::Engine)?);
         let mut serving =
             Self { tunnel: Rc::clone(&tunnel), engine, namespace, rejected_peers: None };
-        serving.set_peers(&tunnel.peers).await?;
+        serving.set_peers(&tunnel).await?;
         Ok(serving)
     }
 
@@ -81,17 +83,22 @@ impl RunningTunnel {
                 source,
             })?;
         }
-        if self.tunnel.peers != tunnel.peers {
-            self.set_peers(&tunnel.peers).await?;
+        if self.tunnel.peers != tunnel.peers || self.tunnel.far != tunnel.far {
+            self.set_peers(&tunnel).await?;
         }
         self.tunnel = tunnel;
         Ok(ChangeResult::Applied)
     }
 
-    async fn set_peers(&mut self, peers: &[TunnelPeer]) -> Result<(), TunnelSetupError> {
-        let (fit, rejected) = select_peers(peers, self.engine.key(), self.tunnel.address);
+    async fn set_peers(&mut self, tunnel: &TunnelConfig) -> Result<(), TunnelSetupError> {
+        let (fit, rejected) = select_peers(&tunnel.peers, self.engine.key(), self.tunnel.address);
         let engine = Arc::clone(&self.engine);
-        run_blocking(move || engine.set_peers(&fit)).await?.map_err(TunnelSetupError::Engine)?;
+        let far = tunnel.far.clone();
+        let set = move || match far {
+            Some(settings) => engine.set_far_peers(settings, &fit),
+            None => engine.set_peers(&fit),
+        };
+        run_blocking(set).await?.map_err(TunnelSetupError::Engine)?;
         self.rejected_peers = rejected;
         Ok(())
     }
@@ -145,6 +152,8 @@ impl TunnelObserver {
             traffic: traffic(observed.traffic),
             drops: drops(&observed.drops),
             peers: peers.collect(),
+            paths: observed.paths,
+            relayed_bytes: observed.relayed_bytes,
             ..TunnelStatus::default()
         }
     }
@@ -162,7 +171,7 @@ fn has_same_parts(item: &TunnelConfig, other: &TunnelConfig) -> bool {
         let TunnelConfig { netns, device, port, address, key_file, .. } = tunnel;
         (netns.clone(), device.clone(), *port, *address, key_file.clone())
     };
-    parts(item) == parts(other)
+    parts(item) == parts(other) && item.far.is_some() == other.far.is_some()
 }
 
 /// Leaves out and names the peers that conflict with others, so that the rest still work and

@@ -142,6 +142,7 @@ impl Host {
             address: inner(self.number),
             mtu: 1_440,
             key_file: self.key_file(generation),
+            far: None,
             peers,
         }
     }

@@ -57,6 +57,9 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
         role: wanted.role.ok_or_else(|| missing("Role"))?,
         availability: wanted.availability.ok_or_else(|| missing("Availability"))?,
     };
+    if spec.role == types::NodeRole::Manager && node.spec.role != spec.role {
+        super::sites::check_promotion(&cluster, node).await?;
+    }
     cluster.update_node(node.id, spec_version, spec).await?;
     Ok(docker_api::empty())
 }

@@ -241,6 +241,10 @@ pub(super) fn node(node: &Node, facts: NodeFacts, root: &CertificateInfo) -> obj
         },
         manager_status: manager,
         conditions: facts.status_conditions(),
+        site: match node.site() {
+            Some(types::site::DEFAULT_SITE) => String::new(),
+            site => site.unwrap_or(types::site::NO_SITE).to_owned(),
+        },
         tls_status: facts.tls_status.to_owned(),
         certificate_expires_at: node.certificate_expires,
         tasks: facts.tasks,

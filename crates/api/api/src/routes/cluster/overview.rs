@@ -125,6 +125,7 @@ fn node(cluster: &ClusterRequest, node: &Node) -> Json {
         "Labels": node.spec.labels,
         "Tasks": facts.tasks,
         "OnlyCopies": if node.is_lost() { sole_volumes(&cluster.view, node) } else { Vec::new() },
+        "Site": node.site().unwrap_or(types::site::NO_SITE),
         "Certificate": facts.tls_status,
         "Conditions": conditions.collect::<Json>(),
     })

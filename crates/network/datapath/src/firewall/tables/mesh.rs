@@ -10,7 +10,7 @@
 
 use std::net::IpAddr;
 
-use netplan::{MARK, MARK_MASK, link, set};
+use netplan::{FAR_MARK, MARK, MARK_MASK, link, set};
 
 use super::overlay::hairpin;
 use super::{
@@ -23,17 +23,30 @@ use crate::kernel::nft::expression::{
 use crate::kernel::nft::table::{Chain, Hook, Table};
 use crate::kernel::nft::{INET, NETDEV, hook, priority};
 
+/// A VXLAN device, and the upper byte of the marks of the connections that come in on it.
+type Device = (&'static str, u32);
+const DEVICES: [Device; 2] = [(link::VXLAN, MARK), (link::FAR_VXLAN, FAR_MARK)];
+
 /// `vxlan_port` is the cluster's port, once it is known. It is blocked, so that no container can
-/// pose as a node.
-pub(crate) fn table(gateways: &[IpAddr], vxlan_port: Option<u16>) -> Table {
+/// pose as a node. `has_far` adds the rules for the device to other sites.
+pub(crate) fn table(gateways: &[IpAddr], vxlan_port: Option<u16>, has_far: bool) -> Table {
+    let devices = if has_far { &DEVICES[..] } else { &DEVICES[..1] };
     let mut chains = class_chains(slot);
     chains.push(Chain::plain("find", Family::ALL.into_iter().map(find).collect()));
     let pre = hook::PREROUTING;
     let post = hook::POSTROUTING;
-    chains.push(Chain::base("raw", "filter", pre, priority::RAW, first_rules()));
-    chains.push(Chain::base("marks", "filter", pre, priority::MANGLE, mark_rules()));
-    chains.push(Chain::base("pre", "nat", pre, priority::DESTINATION, prerouting_rules()));
-    let forward = forward_rules(vxlan_port);
+    chains.push(Chain::base("raw", "filter", pre, priority::RAW, first_rules(devices)));
+    chains.push(Chain::base(
+        "marks",
+        "filter",
+        pre,
+        priority::MANGLE,
+        devices.iter().flat_map(mark_rules).collect(),
+    ));
+    chains.push(Chain::base("pre", "nat", pre, priority::DESTINATION, prerouting_rules(devices)));
+    // Clients on the internet often lose the ICMP errors that would tell them the smaller MTU.
+    let clamp = has_far.then(|| Rule::new().clamp_segment_size());
+    let forward = clamp.into_iter().chain(forward_rules(vxlan_port, devices)).collect();
     chains.push(Chain::base("forward", "filter", hook::FORWARD, priority::FILTER, forward));
     let mut after: Vec<Rule> =
         Family::ALL.into_iter().filter_map(|family| hairpin(family, gateways)).collect();
@@ -87,12 +100,14 @@ fn find(family: Family) -> Rule {
 
 /// Conntrack zones separate two connections of one client that came through different nodes.
 /// Spoofed source addresses are dropped.
-fn first_rules() -> Vec<Rule> {
-    let zone = Rule::new()
-        .in_link(link::VXLAN)
-        .load(PayloadBase::Link, SOURCE_MAC_OFFSET + 4, 2, 0)
-        .swap_bytes(0, 2)
-        .set_original_zone(0);
+fn first_rules(devices: &[Device]) -> Vec<Rule> {
+    let zone = |(name, _): &Device| {
+        Rule::new()
+            .in_link(name)
+            .load(PayloadBase::Link, SOURCE_MAC_OFFSET + 4, 2, 0)
+            .swap_bytes(0, 2)
+            .set_original_zone(0)
+    };
     let own = Family::ALL.into_iter().map(|family| {
         Rule::for_family(family)
             .in_links(link::TASK_PREFIX)
@@ -101,31 +116,32 @@ fn first_rules() -> Vec<Rule> {
             .not_in_set(for_family(family, set::SOURCE4, set::SOURCE6), 0)
             .drop()
     });
-    std::iter::once(zone).chain(own).collect()
+    devices.iter().map(zone).chain(own).collect()
 }
 
-fn mark_rules() -> Vec<Rule> {
+fn mark_rules((name, mark): &Device) -> Vec<Rule> {
     let remember = Rule::new()
-        .in_link(link::VXLAN)
+        .in_link(name)
         .state(NEW)
         .load(PayloadBase::Link, SOURCE_MAC_OFFSET + 2, 4, 0)
         .swap_bytes(0, 4)
         .set_conntrack_mark(0);
     let back = Rule::new()
-        .not_in_link(link::VXLAN)
+        .not_in_link(name)
         .load_conntrack(ConntrackKey::Direction, 0)
         .equals(0, &[REPLY])
         .load_conntrack(ConntrackKey::Mark, 0)
         .mask(0, 1, &MARK_MASK.to_ne_bytes())
-        .equals(1, &MARK.to_ne_bytes())
+        .equals(1, &mark.to_ne_bytes())
         .set_mark(0);
     vec![remember, back]
 }
 
 /// Returns the rules that look up published ports, for all packets from the host and for those that
 /// a task sends to a node's address. Ports on single addresses come first.
-fn prerouting_rules() -> Vec<Rule> {
-    let mut rules: Vec<Rule> = Family::ALL.into_iter().map(host_port_rule).collect();
+fn prerouting_rules(devices: &[Device]) -> Vec<Rule> {
+    let mut rules: Vec<Rule> =
+        Family::ALL.into_iter().map(|it| host_port_rule(it, devices)).collect();
     rules.push(Rule::new().in_link(link::UP).match_local_destination().jump("find"));
     rules.extend(Family::ALL.into_iter().map(|family| {
         Rule::for_family(family)
@@ -148,30 +164,33 @@ fn prerouting_rules() -> Vec<Rule> {
 }
 
 /// From the host, packets arrive at the address's alias, and from tasks at the address itself.
-fn host_port_rule(family: Family) -> Rule {
-    Rule::for_family(family)
-        .not_in_link(link::VXLAN)
+fn host_port_rule(family: Family, devices: &[Device]) -> Rule {
+    devices
+        .iter()
+        .fold(Rule::for_family(family), |rule, (name, _)| rule.not_in_link(name))
         .destination(family, 0)
         .load_protocol_and_port(family.registers())
         .map(for_family(family, set::HELD4, set::HELD6), 0, 0)
         .dnat(family, 0, Some(family.registers()))
 }
 
-fn forward_rules(vxlan_port: Option<u16>) -> Vec<Rule> {
+fn forward_rules(vxlan_port: Option<u16>, devices: &[Device]) -> Vec<Rule> {
     let tasks = || Rule::new().in_links(link::TASK_PREFIX);
     let mut rules = vec![
         Rule::new().state(ESTABLISHED | RELATED).accept(),
         tasks().meta(Meta::InLink, 0).not_in_set(set::OUTWARD, 0).reject(),
         Rule::new().match_dnat().accept(),
     ];
-    rules.extend(Family::ALL.into_iter().map(|family| {
-        Rule::for_family(family)
-            .in_link(link::VXLAN)
-            .destination(family, 0)
-            .load_protocol_and_port(family.registers())
-            .in_set(for_family(family, set::LOCAL4, set::LOCAL6), 0)
-            .accept()
-    }));
+    for (name, _) in devices {
+        rules.extend(Family::ALL.into_iter().map(|family| {
+            Rule::for_family(family)
+                .in_link(name)
+                .destination(family, 0)
+                .load_protocol_and_port(family.registers())
+                .in_set(for_family(family, set::LOCAL4, set::LOCAL6), 0)
+                .accept()
+        }));
+    }
     for family in Family::ALL {
         let nodes = for_family(family, set::NODES4, set::NODES6);
         let managers = for_family(family, set::MANAGERS4, set::MANAGERS6);
@@ -198,18 +217,22 @@ fn forward_rules(vxlan_port: Option<u16>) -> Vec<Rule> {
 }
 
 /// Gives each reply the MAC address of the node that it returns through.
-pub(crate) fn return_table() -> Table {
+pub(crate) fn return_table(devices: impl Iterator<Item = Device>) -> Table {
+    Table::new(NETDEV, OWN_TABLE, Vec::new(), Vec::new(), devices.map(return_chain).collect())
+}
+
+fn return_chain((device, mark): Device) -> Chain {
     let rule = Rule::new()
         .meta(Meta::Mark, 0)
         .mask(0, 1, &MARK_MASK.to_ne_bytes())
-        .equals(1, &MARK.to_ne_bytes())
+        .equals(1, &mark.to_ne_bytes())
         .swap_bytes(0, 4)
         .store(PayloadBase::Link, 2, 4, 0, None)
         .value(0, &[0; 4])
         .set_mark(0);
-    let hook = Hook { kind: "filter", number: hook::EGRESS, priority: 0, link: Some(link::VXLAN) };
-    let chain = Chain { name: "back".to_owned(), hook: Some(hook), rules: vec![rule] };
-    Table::new(NETDEV, OWN_TABLE, Vec::new(), Vec::new(), vec![chain])
+    let hook = Hook { kind: "filter", number: hook::EGRESS, priority: 0, link: Some(device) };
+    let name = if mark == MARK { "back" } else { "back_far" };
+    Chain { name: name.to_owned(), hook: Some(hook), rules: vec![rule] }
 }
 
 const SOURCE_MAC_OFFSET: u32 = 6;

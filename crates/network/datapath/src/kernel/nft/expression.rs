@@ -239,6 +239,28 @@ impl Rule {
             .equals(0, &[TCP_SYN])
     }
 
+    /// `tcp flags syn tcp option maxseg size set rt mtu`. The kernel only ever lowers the size.
+    pub(crate) fn clamp_segment_size(self) -> Self {
+        const ROUTE_SEGMENT_SIZE: u32 = 3;
+        const OPTION_SEGMENT_SIZE: u8 = 2;
+        const IN_TCP_OPTIONS: u32 = 1;
+        self.protocol(libc::IPPROTO_TCP as u8)
+            .load(PayloadBase::Transport, TCP_FLAGS_OFFSET, 1, 0)
+            .mask(0, 0, &[TCP_SYN])
+            .equals(0, &[TCP_SYN])
+            .expression("rt", |data| {
+                data.number_be(1, register(0)).number_be(2, ROUTE_SEGMENT_SIZE)
+            })
+            .swap_bytes(0, 2)
+            .expression("exthdr", |data| {
+                data.number_be(7, register(0))
+                    .bytes(2, &[OPTION_SEGMENT_SIZE])
+                    .number_be(3, 2)
+                    .number_be(4, 2)
+                    .number_be(6, IN_TCP_OPTIONS)
+            })
+    }
+
     pub(crate) fn in_set(self, set: &str, from: u32) -> Self {
         self.expression("lookup", |data| data.text(1, set).number_be(2, register(from)))
     }

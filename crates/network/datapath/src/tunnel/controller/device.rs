@@ -65,8 +65,14 @@ impl DataPathState {
             EncryptionBackend::Kernel => wireguard::KIND,
             EncryptionBackend::UserSpace => TUN,
         };
-        let generations: Vec<u32> =
-            self.encryption.keys.iter().flat_map(BTreeMap::keys).copied().collect();
+        let generations: Vec<u32> = self
+            .encryption
+            .keys
+            .iter()
+            .flat_map(BTreeMap::keys)
+            .copied()
+            .filter(|_| self.planner.has_encrypted_network())
+            .collect();
         let Some(space) = self.handles.get_mut(&NamespaceId::Tunnel) else { return Ok(()) };
         let links = space.refresh_links()?;
         for name in link::TUNNELS {
@@ -100,7 +106,8 @@ impl DataPathState {
     /// Gives the kernel's devices their keys and peers, and records their state.
     pub(crate) fn configure_devices(&mut self) -> io::Result<()> {
         let kernel = self.encryption.backend == Some(EncryptionBackend::Kernel);
-        let (true, Some(own)) = (kernel, self.own_encryption()) else { return Ok(()) };
+        let is_needed = kernel && self.planner.has_encrypted_network();
+        let (true, Some(own)) = (is_needed, self.own_encryption()) else { return Ok(()) };
         let Some(keys) = self.encryption.keys.clone() else { return Ok(()) };
         if self.encryption.kernel.is_none() {
             let opened = self.sandboxes.enter(TUNNEL, WireGuard::open)?;

@@ -1,0 +1,51 @@
+//! The paths between sites, and the check that the managers can reach a node that is promoted.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use docker_api::{ApiRequest, ApiResult};
+use futures::StreamExt as _;
+use manager::ClusterRequest;
+use serde_json::json;
+
+use types::site::PeerPath;
+use types::{ErrorCode, Fault, Node};
+
+use crate::routes::node_queries::ask_nodes;
+
+pub(crate) async fn node_paths(node: Arc<node::Node>, _: ApiRequest) -> ApiResult {
+    Ok(docker_api::json(&node.network.far_paths().await))
+}
+
+/// Asks one node for its paths.
+pub(crate) async fn paths(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let mut responses =
+        ask_nodes::<Vec<PeerPath>>(&cluster, &request.parameter, "/shoal/node/paths".to_owned())?;
+    let response = responses.next().await.transpose();
+    let response = response.map_err(|reason| Fault::new(ErrorCode::Unavailable, reason))?;
+    Ok(docker_api::json(&response.map(|(_, paths)| paths).unwrap_or_default()))
+}
+
+pub(crate) async fn open_trial_port(node: Arc<node::Node>, request: ApiRequest) -> ApiResult {
+    let secret: base::Id =
+        request.parameter.parse().map_err(|_| Fault::invalid("secret", "is not an ID"))?;
+    let address = node.membership.open_trial_port(secret.as_u128()).await;
+    let address =
+        address.map_err(|error| Fault::new(ErrorCode::Unavailable, format!("{error:#}")))?;
+    Ok(docker_api::json(&json!(address)))
+}
+
+/// A node that can't be asked, because it is down or runs an older release, passes.
+pub(crate) async fn check_promotion(cluster: &ClusterRequest, node: &Node) -> Result<(), Fault> {
+    if node.is_lost() || node.manager.is_some() {
+        return Ok(());
+    }
+    let secret = cluster.api.new_id();
+    let path = format!("/shoal/node/trial-port/{secret}");
+    let Some(Ok((_, address))) =
+        ask_nodes::<SocketAddr>(cluster, &node.id.to_string(), path)?.next().await
+    else {
+        return Ok(());
+    };
+    manager::check_reachable(node.hostname(), address, secret.as_u128()).await
+}

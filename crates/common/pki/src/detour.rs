@@ -1,0 +1,91 @@
+//! Reaches the leader through the manager that has named it, if its own address doesn't answer.
+//!
+//! That manager only passes the bytes on, so TLS still ends at the leader.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+/// The ALPN protocol of a connection that a manager should pass on.
+pub const PROTOCOL: &[u8] = b"shoal-via";
+/// The head start of the direct connection, unless the last one needed the detour.
+const HEAD_START: Duration = Duration::from_secs(1);
+const HEAD_START_AGAIN: Duration = Duration::from_millis(50);
+const DETOURS_MAX: usize = 64;
+const CONNECTED: u8 = 1;
+
+#[derive(Clone, Debug)]
+struct Detour {
+    via: String,
+    was_needed: bool,
+}
+
+/// The manager to go through for each address. Clones share the table.
+#[derive(Clone, Debug, Default)]
+pub struct Detours(Arc<Mutex<BTreeMap<String, Detour>>>);
+
+impl Detours {
+    /// Records that the manager at `via` has redirected this node to `leader`.
+    pub fn add(&self, leader: &str, via: &str) {
+        let mut all = self.0.lock();
+        // A manager that is itself only reached through another one is no way in.
+        let via = all.get(via).filter(|it| it.was_needed).map_or(via, |it| &it.via).to_owned();
+        if leader.is_empty() || leader == via {
+            return;
+        }
+        if all.len() >= DETOURS_MAX {
+            all.pop_first();
+        }
+        let was_needed = all.get(leader).is_some_and(|known| known.was_needed);
+        all.insert(leader.to_owned(), Detour { via, was_needed });
+    }
+
+    /// Returns the manager to go through, and how long to wait before doing so.
+    pub(crate) fn find(&self, address: &str) -> Option<(String, Duration)> {
+        let detour = self.0.lock().get(address)?.clone();
+        Some((detour.via, if detour.was_needed { HEAD_START_AGAIN } else { HEAD_START }))
+    }
+
+    pub(crate) fn set_needed(&self, address: &str, was_needed: bool) {
+        if let Some(detour) = self.0.lock().get_mut(address) {
+            detour.was_needed = was_needed;
+        }
+    }
+}
+
+/// Asks the manager at the other end to connect to `target`.
+pub(crate) async fn request(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    target: &str,
+) -> io::Result<()> {
+    stream.write_u8(target.len().try_into().map_err(io::Error::other)?).await?;
+    stream.write_all(target.as_bytes()).await?;
+    stream.flush().await?;
+    match stream.read_u8().await? {
+        CONNECTED => Ok(()),
+        _ => Err(io::ErrorKind::HostUnreachable.into()),
+    }
+}
+
+/// Reads the address that a connection should be passed on to.
+///
+/// # Errors
+/// Fails if the stream ends, or the address isn't text.
+pub async fn read_target(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<String> {
+    let mut target = vec![0; stream.read_u8().await?.into()];
+    stream.read_exact(&mut target).await?;
+    String::from_utf8(target).map_err(io::Error::other)
+}
+
+/// Reports that the target is connected.
+///
+/// # Errors
+/// Fails if the stream does.
+pub async fn confirm(stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+    stream.write_u8(CONNECTED).await?;
+    stream.flush().await
+}

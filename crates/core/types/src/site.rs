@@ -1,0 +1,169 @@
+//! Sites, which decide whether two nodes talk plain VXLAN or use the encrypted tunnel.
+//!
+//! Two nodes are *near* if they have the same site and address family. All other pairs are *far*.
+
+use std::net::{IpAddr, SocketAddr};
+
+use serde::{Deserialize, Serialize};
+pub use traversal::is_private;
+
+use crate::{DataPath, Fault, IpFamily, Labels, NetworkKey, Node, NodeId};
+
+/// The node label that names a node's site.
+pub const SITE: &str = "shoal.site";
+/// The node label that makes a node a relay with `true`, or excludes a manager with `false`.
+pub const RELAY: &str = "shoal.relay";
+/// The site of nodes with a private address that reach the managers without NAT.
+pub const DEFAULT_SITE: &str = "default";
+/// The label's value for a node that is far from all others.
+pub const NO_SITE: &str = "none";
+/// The MTU between sites. It is the least that IPv6 allows, and fits PPPoE and mobile links.
+pub const FAR_MTU: u32 = 1_280;
+
+/// How the leader has placed a node that has no site label.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum SiteOrigin {
+    /// The node or the managers run a release without sites.
+    #[default]
+    Unknown,
+    /// It was a member before there were sites, so it stays in the default site.
+    Kept,
+    Local,
+    /// It has had a public or translated address. Another leader may see it without NAT, so this
+    /// never changes back.
+    Remote,
+}
+
+impl SiteOrigin {
+    pub const ALL: [Self; 4] = [Self::Unknown, Self::Kept, Self::Local, Self::Remote];
+
+    /// `seen` is the address that the node's session comes from. `is_passed_on` means that it is
+    /// another manager's, which says nothing new about a node that has been placed.
+    #[must_use]
+    pub fn decide(
+        known: &DataPath,
+        new: &DataPath,
+        seen: Option<IpAddr>,
+        is_passed_on: bool,
+    ) -> Self {
+        let is_public = new.address.is_some_and(|address| !is_private(address));
+        // A node reports `Local` if its user has chosen a separate network for the data path.
+        let is_translated = seen.filter(|_| new.site != Self::Local).is_some_and(|seen| {
+            let has_other_family =
+                new.address.is_some_and(|it| it.is_ipv4() != seen.to_canonical().is_ipv4());
+            new.is_translated_to(seen) || has_other_family && !is_private(seen)
+        });
+        match known.site {
+            Self::Unknown if new.far_port == 0 => Self::Unknown,
+            Self::Unknown if known.address.is_some() => Self::Kept,
+            Self::Kept | Self::Remote => known.site,
+            Self::Local if is_passed_on && !is_public => Self::Local,
+            Self::Unknown | Self::Local if is_public || is_translated => Self::Remote,
+            Self::Unknown | Self::Local => Self::Local,
+        }
+    }
+}
+
+impl DataPath {
+    /// Returns `true` if there is NAT between the node and a manager that sees it at this address.
+    /// A node with a separate network for its data path has a route to both addresses.
+    #[must_use]
+    pub fn is_translated_to(&self, seen: IpAddr) -> bool {
+        let seen = seen.to_canonical();
+        self.address.is_some_and(|own| IpFamily::of(seen) == IpFamily::of(own) && seen != own)
+            && !seen.is_loopback()
+            && !self.routes.iter().any(|net| net.contains(&seen))
+    }
+}
+
+impl Node {
+    /// Returns `None` if the node is far from all others.
+    #[must_use]
+    pub fn site(&self) -> Option<&str> {
+        match self.spec.labels.get(SITE).map(String::as_str) {
+            Some(NO_SITE) => None,
+            Some("") | None if self.description.data_path.site == SiteOrigin::Remote => None,
+            Some("") | None => Some(DEFAULT_SITE),
+            Some(site) => Some(site),
+        }
+    }
+}
+
+/// # Errors
+/// Fails if a node's new labels have an invalid value for [`RELAY`].
+pub fn check_labels(old: &Labels, new: &Labels) -> Result<(), Fault> {
+    match new.get(RELAY).filter(|value| old.get(RELAY) != Some(value)).map(String::as_str) {
+        None | Some("true" | "false") => Ok(()),
+        Some(_) => Err(Fault::invalid(RELAY, "must be true or false")),
+    }
+}
+
+/// The tunnel between sites, as one node needs it. Without peers, the node has no such tunnel.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FarMap {
+    /// The node's own UDP port.
+    pub port: u16,
+    pub is_relay: bool,
+    /// Sorted by number.
+    pub peers: Vec<FarPeer>,
+}
+
+/// A node at the other end of the tunnel between sites.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FarPeer {
+    pub node: NodeId,
+    pub name: String,
+    pub number: u32,
+    /// Its newest key, once it has published one.
+    pub key: Option<NetworkKey>,
+    /// Where it may be reached without a relay. For a manager, this is its TCP address too.
+    pub endpoint: Option<SocketAddr>,
+    /// If it isn't far, the pair is only connected because one of them is a relay.
+    pub is_far: bool,
+    pub is_relay: bool,
+    pub is_manager: bool,
+}
+
+/// The path to a node in another site, in words for the user.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct PeerPath {
+    #[serde(rename = "PeerID")]
+    pub peer_id: String,
+    pub peer: String,
+    /// Such as `direct` or `relay vps (TCP)`.
+    pub path: String,
+    /// Why there is no direct UDP path. It is empty if there is one.
+    pub reason: String,
+    pub round_trip_ms: Option<u64>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::SiteOrigin::{Kept, Local, Remote, Unknown};
+    use super::*;
+
+    #[test]
+    fn only_new_nodes_with_a_public_or_translated_address_become_remote() {
+        // What was known, whether it had an address, the node's address, and what the leader sees.
+        for (site, was_described, own, seen, is_passed_on, expected) in [
+            (Unknown, false, "10.0.0.2", "10.0.0.2", false, Local),
+            (Unknown, false, "100.100.0.2", "100.100.0.2", false, Local),
+            (Unknown, false, "192.168.1.2", "203.0.113.9", false, Remote),
+            (Unknown, false, "203.0.113.9", "203.0.113.9", false, Remote),
+            (Unknown, false, "192.168.1.2", "2001:db8::2", false, Remote),
+            (Unknown, false, "192.168.1.2", "10.0.0.3", true, Remote),
+            (Unknown, true, "203.0.113.9", "203.0.113.9", false, Kept),
+            (Kept, true, "192.168.1.2", "203.0.113.9", false, Kept),
+            (Local, true, "192.168.1.2", "203.0.113.9", false, Remote),
+            (Local, true, "10.0.1.2", "10.0.0.3", true, Local),
+            (Remote, true, "192.168.1.2", "192.168.1.2", false, Remote),
+        ] {
+            let new = DataPath { address: own.parse().ok(), far_port: 2377, ..DataPath::default() };
+            let address = new.address.filter(|_| was_described);
+            let known = DataPath { site, address, ..DataPath::default() };
+            let found = SiteOrigin::decide(&known, &new, seen.parse().ok(), is_passed_on);
+            assert_eq!(found, expected, "{site:?} {own} {seen}");
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Sets hosts up with `shoal node add`, through a real sshd.
+//!
+//! Each host has its own `/usr/local`, `/etc` and `/run`, and processes. It has no systemd, so a
+//! script stands in for `systemctl`.
+
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use integration::{CommandOutput, Host, Lab, SHORT, program, wait_until};
+
+const SERVER: &str = "/usr/sbin/sshd";
+const SYSTEMCTL: &str = r#"#!/bin/sh
+pid=$(cat /run/daemon.pid 2>/dev/null)
+is_running() { [ -n "$pid" ] && [ -e "/proc/$pid/exe" ]; }
+case "$*" in
+    restart*)
+        ! is_running || kill "$pid"
+        while is_running; do sleep 0.1; done
+        setsid /usr/local/bin/shoal daemon --data-dir "$(cat /run/dir)/data" \
+            >>"$(cat /run/dir)/log" 2>&1 </dev/null 9>&- &
+        echo $! >/run/daemon.pid
+        until /usr/local/bin/shoal version >/dev/null 2>&1; do sleep 0.1; done ;;
+    *MainPID*) echo "$pid" ;;
+    *ActiveState*) if is_running; then echo active; else echo inactive; fi ;;
+esac
+"#;
+
+/// Everything on the host ends when this is dropped.
+struct FreshHost(Child);
+
+impl FreshHost {
+    fn boot(lab: &Lab, host: &Host) -> Self {
+        let keys = lab.folder().display();
+        let dir = host.folder().display();
+        let name = host.name();
+        std::fs::write(host.folder().join("systemctl"), SYSTEMCTL).unwrap();
+        let script = format!(
+            "mkdir -p {dir}/etc {dir}/work {dir}/local/sbin {dir}/local/bin; hostname {name}
+             install {dir}/systemctl {dir}/local/sbin; mount --bind {dir}/local /usr/local
+             mount -t overlay -o lowerdir=/etc,upperdir={dir}/etc,workdir={dir}/work etc /etc
+             mount -t tmpfs run /run; mkdir -p /run/sshd /run/systemd/system; echo {dir} >/run/dir
+             {SERVER} -D -f /dev/null -h {keys}/key -o AuthorizedKeysFile={keys}/key.pub \
+                 -o StrictModes=no -o UsePAM=no -o PidFile=none -o PasswordAuthentication=no &
+             wait"
+        );
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net={}", host.netns().display()));
+        command.args(["unshare", "-mup", "--kill-child", "--mount-proc", "sh", "-ec", &script]);
+        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap();
+        let fresh = Self(child);
+        wait_until("sshd", SHORT, || Ok(ssh(lab, host, "true").code == 0)).unwrap();
+        fresh
+    }
+}
+
+impl Drop for FreshHost {
+    fn drop(&mut self) {
+        drop(self.0.kill());
+        drop(self.0.wait());
+    }
+}
+
+/// Runs a command on the lab's client, whose `ssh` has the lab's key.
+fn on_client(lab: &Lab, args: &[&str]) -> CommandOutput {
+    let path = format!("PATH={}/bin:{}", lab.folder().display(), std::env::var("PATH").unwrap());
+    lab.client().inside("env", &[&[&*path], args].concat()).unwrap()
+}
+
+fn ssh(lab: &Lab, host: &Host, command: &str) -> CommandOutput {
+    on_client(lab, &["ssh", host.address(), command])
+}
+
+#[test]
+fn two_commands_make_a_cluster_and_running_them_again_repairs_it() {
+    if !Path::new(SERVER).exists() {
+        return testkit::skip(format!("{SERVER} is not there (package openssh-server)"));
+    }
+    let mut lab = Lab::new(2).unwrap();
+    lab.add_client().unwrap();
+    let dir = lab.folder().display();
+    let options = format!(
+        "-F /dev/null -i {dir}/key -o BatchMode=yes -o LogLevel=ERROR \
+         -o StrictHostKeyChecking=accept-new -o UserKnownHostsFile={dir}/known"
+    );
+    let setup = format!(
+        "ssh-keygen -q -t ed25519 -N '' -f {dir}/key; mkdir {dir}/bin
+         printf '#!/bin/sh\\nexec /usr/bin/ssh {options} \"$@\"' >{dir}/bin/ssh
+         chmod +x {dir}/bin/ssh"
+    );
+    on_client(&lab, &["sh", "-ec", &setup]).ok().unwrap();
+    let _hosts: Vec<_> = lab.hosts().iter().map(|host| FreshHost::boot(&lab, host)).collect();
+    let binary = program("shoal", "SHOAL_BIN", false).unwrap();
+    let shoal = |words: &str| {
+        let args = [binary.to_str().unwrap()].into_iter().chain(words.split(' '));
+        on_client(&lab, &args.collect::<Vec<_>>())
+    };
+    let add = "-H ssh://root@10.254.0.1 node add root@10.254.0.2";
+
+    let unreachable = shoal("node add --init root@10.254.0.1:23").failure().unwrap();
+    assert!(unreachable.contains("cannot check root@10.254.0.1:23"), "{unreachable}");
+    shoal("node add --init root@10.254.0.1").ok().unwrap();
+    let added = shoal(add).ok().unwrap();
+    assert!(added.contains("joined a swarm as a worker") && added.contains("ingress"), "{added}");
+
+    let worker = lab.host(2);
+    let foreign = shoal("node add --init root@10.254.0.2").failure().unwrap();
+    assert!(foreign.contains("already in a cluster"), "{foreign}");
+    ssh(&lab, worker, "kill -9 $(cat /run/daemon.pid); rm /usr/local/bin/shoal").ok().unwrap();
+    assert!(shoal(add).ok().unwrap().contains("already a member"));
+    let nodes = shoal("-H ssh://root@10.254.0.1 node ls --format {{.Hostname}}:{{.Status}}");
+    assert_eq!(nodes.ok().unwrap(), "h1:Ready\nh2:Ready\n");
+}

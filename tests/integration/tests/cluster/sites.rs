@@ -1,0 +1,300 @@
+//! Tests clusters whose nodes are in different sites, behind nftables routers.
+//!
+//! To include the long tests: `SHOAL_LONG_TESTS=1 cargo xtask test -p integration -- sites::`.
+
+use std::collections::BTreeMap;
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use integration::Uplink::{Cone, Double, Firewall, Home, Leaky, NoUdp, Open, Random};
+use integration::{
+    Capture, IMAGE, LONG, Lab, PlacedTask, Sites, Uplink, deploy_everywhere, in_namespace, joined,
+    load_image, wait_until, whoami_with_marker,
+};
+
+const MARKER: &str = "words-between-sites";
+
+fn is_long_run() -> bool {
+    let is_wanted = std::env::var_os("SHOAL_LONG_TESTS").is_some();
+    if !is_wanted {
+        testkit::skip("SHOAL_LONG_TESTS is not set");
+    }
+    is_wanted
+}
+
+fn call(from: &PlacedTask<'_>, to: &PlacedTask<'_>) -> Result<bool> {
+    let to = SocketAddr::new(to.address, 80);
+    in_namespace(&from.netns(), move || whoami_with_marker(to, MARKER)).map(|_| true)
+}
+
+fn connect_all(places: &[PlacedTask<'_>]) {
+    for from in places {
+        for to in places {
+            let what = format!("{} to reach {}", from.host.name(), to.host.name());
+            wait_until(&what, LONG, || call(from, to)).unwrap();
+        }
+    }
+}
+
+/// Returns the path that each node has to each other one, as `network check` shows it.
+fn paths(lab: &Lab, network: &str) -> Result<BTreeMap<String, String>> {
+    let rows = lab.host(1).run(&format!(
+        "network check --format {{{{.Node}}}}-{{{{.Peer}}}}={{{{.Path}}}} {network}"
+    ))?;
+    Ok(rows
+        .lines()
+        .filter_map(|row| row.split_once('='))
+        .map(|(pair, path)| (pair.into(), path.into()))
+        .collect())
+}
+
+fn wait_for_paths(lab: &Lab, network: &str, expected: &[(&str, &str)]) {
+    wait_until("the paths", LONG, || {
+        let found = paths(lab, network)?;
+        ensure!(expected.iter().all(|(pair, path)| found[*pair] == *path), "{found:?}");
+        Ok(true)
+    })
+    .unwrap();
+}
+
+/// Sends datagrams until `fault` has happened and replies have resumed, and prints the longest gap.
+/// A TCP connection from before the fault must still carry a large message.
+fn survive(what: &str, from: &PlacedTask<'_>, to: &PlacedTask<'_>, fault: impl FnOnce()) {
+    let at = SocketAddr::new(to.address, 0);
+    let bind = move || Ok((TcpListener::bind(at)?, UdpSocket::bind(at)?));
+    let (listener, echo) = in_namespace(&to.netns(), bind).unwrap();
+    let port = listener.local_addr().unwrap();
+    let open = move || Ok((TcpStream::connect(port)?, UdpSocket::bind("0.0.0.0:0")?));
+    let (mut client, socket) = in_namespace(&from.netns(), open).unwrap();
+    let mut server = listener.accept().unwrap().0;
+    socket.connect(echo.local_addr().unwrap()).unwrap();
+    [&socket, &echo].iter().for_each(|it| it.set_nonblocking(true).unwrap());
+    let exchange = |time: Duration| {
+        let started = Instant::now();
+        let mut last_reply = started;
+        let mut gap = Duration::ZERO;
+        while started.elapsed() < time || last_reply.elapsed() > Duration::from_millis(200) {
+            assert!(started.elapsed() < LONG, "no replies after {what}");
+            let _ = socket.send(b"ping");
+            std::thread::sleep(Duration::from_millis(20));
+            while let Ok((_, sender)) = echo.recv_from(&mut [0; 4]) {
+                let _ = echo.send_to(b"pong", sender);
+            }
+            while socket.recv(&mut [0; 4]).is_ok() {
+                gap = gap.max(std::mem::replace(&mut last_reply, Instant::now()).elapsed());
+            }
+        }
+        gap
+    };
+    exchange(Duration::from_millis(1_500));
+    fault();
+    println!("{what}: no replies for {:?}", exchange(Duration::from_secs(3)));
+    let message = MARKER.repeat(10_000);
+    let mut received = vec![0; message.len()];
+    server.set_read_timeout(Some(LONG)).unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| client.write_all(message.as_bytes()).unwrap());
+        server.read_exact(&mut received).unwrap();
+    });
+    assert!(received == message.as_bytes());
+}
+
+#[test]
+fn nodes_behind_nat_take_full_part_and_send_nothing_in_the_clear() {
+    let sites = Sites::new(&[Open, Home, Home, Random, NoUdp]).unwrap();
+    let lab = &sites.lab;
+    let manager = lab.host(1);
+    let capture = Capture::start(lab, &[MARKER]).unwrap();
+    sites.form_cluster().unwrap();
+    let places = deploy_everywhere(lab, "back", "", "-p 8080:80").unwrap();
+    connect_all(&places);
+    let expected = [
+        ("h2-h1", "direct"),
+        ("h2-h3", "direct"),
+        ("h2-h4", "relay h1"),
+        ("h5-h1", "direct (TCP)"),
+        ("h5-h2", "relay h1 (TCP)"),
+    ];
+    wait_for_paths(lab, "back", &expected);
+    let listed = manager.run("node ls").unwrap();
+    assert!(listed.contains("SITE") && listed.contains("direct (TCP)"), "{listed}");
+
+    let door = format!("{}:8080", Sites::public(1)).parse().unwrap();
+    let mut served = std::collections::BTreeSet::new();
+    wait_until("every task to serve the client", LONG, || {
+        let response = lab.client().whoami(door)?;
+        assert_eq!(response.client.ip().to_string(), Sites::client_address());
+        served.insert(response.task);
+        Ok(served.len() == places.len())
+    })
+    .unwrap();
+    let refused = manager.attempt("node promote h2").unwrap().failure().unwrap();
+    assert!(refused.contains("cannot reach it at 192.168.1.2:2377"), "{refused}");
+
+    let outsider = lab.host(5);
+    outsider.run("swarm leave").unwrap();
+    let token = manager.run("swarm join-token -q manager").unwrap();
+    let join = outsider.attempt(&format!("swarm join --token {} 198.18.1.2", token.trim()));
+    assert!(join.unwrap().failure().unwrap().contains("h5 cannot be a manager"));
+
+    survive("a new address", &places[1], &places[2], || sites.change_public_address(2, 9).unwrap());
+    survive("a killed netd", &places[2], &places[3], || lab.host(3).kill_netd().unwrap());
+    survive("a killed manager", &places[2], &places[3], || manager.kill().unwrap());
+    lab.host(3).kill().unwrap();
+    call(&places[2], &places[3]).unwrap();
+    lab.host(3).kill_netd().unwrap();
+    assert!(call(&places[2], &places[3]).is_err());
+    assert_eq!(capture.counts().unwrap().clear, BTreeMap::new());
+    assert_eq!(capture.occurrences(MARKER).unwrap(), 0);
+}
+
+#[test]
+fn a_label_moves_a_node_between_sites_and_keys_rotate_across_them() {
+    let lab = joined(1, 2).unwrap();
+    let manager = lab.host(1);
+    let has_tunnel = || !manager.inside("ss", &["-Huln", "sport = :2377"]).unwrap().out.is_empty();
+    let plain = deploy_everywhere(&lab, "plain", "", "").unwrap();
+    assert!(!has_tunnel() && !manager.run("node ls").unwrap().contains("SITE"));
+    let label = || _ = manager.run("node update --label-add shoal.site=fra h3").unwrap();
+    survive("a new site", &plain[1], &plain[2], label);
+    let sealed = deploy_everywhere(&lab, "sealed", "--opt encrypted", "").unwrap();
+    connect_all(&sealed);
+    wait_for_paths(&lab, "plain", &[("h1-h2", ""), ("h2-h3", "direct, same LAN")]);
+    survive("new keys", &sealed[1], &sealed[2], || {
+        _ = manager.run("swarm rotate-network-key").unwrap()
+    });
+    manager.run("node update --label-rm shoal.site h3").unwrap();
+    wait_until("the tunnel to close", LONG, || Ok(!has_tunnel())).unwrap();
+    connect_all(&plain);
+    connect_all(&sealed);
+}
+
+#[test]
+fn one_reachable_manager_is_enough_even_if_it_does_not_lead() {
+    let lab = integration::booted(4).unwrap();
+    let leader = lab.host(1);
+    leader.run(&format!("swarm init --advertise-addr {}", leader.address())).unwrap();
+    lab.hosts()[1..3].iter().for_each(|host| host.join(leader, "manager").unwrap());
+    let worker = lab.host(4);
+    let rule = "type filter hook output priority 0; ip daddr { 10.254.0.1, 10.254.0.2 } drop;";
+    worker
+        .inside("nft", &[&format!("table ip own {{ chain out {{ {rule} }}; }}")])
+        .unwrap()
+        .ok()
+        .unwrap();
+    worker.join(lab.host(3), "worker").unwrap();
+    load_image(&lab).unwrap();
+    leader
+        .run(&format!("service create --name web --constraint node.role==worker {IMAGE}"))
+        .unwrap();
+    assert!(!leader.run("service logs web").unwrap().is_empty());
+}
+
+#[test]
+fn all_kinds_of_nat_connect_and_most_go_direct() {
+    if !is_long_run() {
+        return;
+    }
+    let kinds = [Open, Firewall, Cone, Home, Leaky, Double, Random];
+    let uplinks: Vec<Uplink> = [&[Open][..], &kinds, &kinds].concat();
+    let sites = Sites::new(&uplinks).unwrap();
+    let lab = &sites.lab;
+    sites.form_cluster().unwrap();
+    let places = deploy_everywhere(lab, "back", "", "").unwrap();
+    let started = Instant::now();
+    let pairs =
+        (0..kinds.len()).flat_map(|first| (first..kinds.len()).map(move |second| (first, second)));
+    let pairs: Vec<_> =
+        pairs.map(|(first, second)| (first + 1, second + 1 + kinds.len())).collect();
+    let slowest = pairs.iter().map(|(from, to)| {
+        let started = Instant::now();
+        wait_until("a response", LONG, || call(&places[*from], &places[*to])).unwrap();
+        started.elapsed()
+    });
+    println!("the slowest pair connected in {:?}", slowest.max().unwrap());
+    std::thread::sleep(Duration::from_secs(5).saturating_sub(started.elapsed()));
+    let mut direct = 0;
+    for (from, to) in pairs {
+        let socket = places[from].host.socket().display().to_string();
+        let args = ["-s", "--unix-socket", &socket, "http://shoal/shoal/node/paths"];
+        let all = places[from].host.inside("curl", &args).unwrap().json().unwrap();
+        let path = all.as_array().unwrap().iter().find(|it| it["Peer"] == places[to].host.name());
+        let path = &path.unwrap()["Path"];
+        println!("{:?} - {:?}: {path}", uplinks[from], uplinks[to]);
+        direct += usize::from(path == "direct");
+    }
+    assert!(direct >= 23, "{direct} of 28");
+}
+
+/// Holds each packet that the TUN device `slow` gets for 80 ms.
+const DELAY_LINE: &str = "
+import collections, fcntl, os, select, struct, time
+tun = os.open('/dev/net/tun', os.O_RDWR)
+fcntl.ioctl(tun, 0x400454CA, struct.pack('16sH', b'slow', 0x1001))
+held = collections.deque()
+while True:
+    if select.select([tun], [], [], max(0, held[0][0] - time.monotonic()) if held else None)[0]:
+        held.append((time.monotonic() + 0.08, os.read(tun, 65536)))
+    while held and held[0][0] <= time.monotonic():
+        os.write(tun, held.popleft()[1])
+";
+
+#[test]
+fn delay_and_loss_replace_no_task_and_failed_paths_fall_back() {
+    if !is_long_run() {
+        return;
+    }
+    let sites = Sites::new(&[Open, Home, Home, Random, NoUdp]).unwrap();
+    let lab = &sites.lab;
+    let script = lab.folder().join("delay.py");
+    std::fs::write(&script, DELAY_LINE).unwrap();
+    // The script ends when its device is removed with the lab.
+    sites
+        .run_on_internet(&format!(
+            "ip tuntap add slow mode tun; ip link set slow up
+             timeout 1000 python3 {} >/dev/null 2>&1 &
+             ip route add default dev slow table 9; ip rule add iif lo lookup main priority 5
+             ip rule add iif slow lookup main priority 10; ip rule add lookup 9 priority 20
+             for all in /proc/sys/net/ipv4/conf/*; do echo 0 >$all/rp_filter; done",
+            script.display()
+        ))
+        .unwrap();
+    sites.filter_internet("iifname slow numgen random mod 100 0 drop").unwrap();
+    sites.form_cluster().unwrap();
+    let places = deploy_everywhere(lab, "back", "", "").unwrap();
+    let started = Instant::now();
+    while started.elapsed() < Duration::from_secs(600) {
+        connect_all(&places);
+        assert_eq!(lab.host(1).run("node ls --format {{.Status}}").unwrap(), "Ready\n".repeat(5));
+    }
+    println!("{}", lab.host(1).attempt("network check back").unwrap().out);
+    assert_eq!(lab.host(1).tasks("back").unwrap().len(), places.len());
+}
+
+#[test]
+fn a_failed_path_or_relay_is_replaced() {
+    if !is_long_run() {
+        return;
+    }
+    let sites = Sites::new(&[Open, Home, Home, Random, Open, Open]).unwrap();
+    let lab = &sites.lab;
+    sites.form_cluster().unwrap();
+    lab.host(1).run("node promote h5 h6").unwrap();
+    let places = deploy_everywhere(lab, "back", "", "").unwrap();
+    wait_for_paths(lab, "back", &[("h2-h3", "direct")]);
+    let block = |rule: &str| sites.filter_internet(&format!("{rule} drop")).unwrap();
+    survive("a blocked path", &places[1], &places[2], || {
+        block("ip saddr 198.18.2.2 ip daddr 198.18.3.2")
+    });
+    let relay: usize =
+        paths(lab, "back").unwrap()["h2-h4"].trim_start_matches("relay h").parse().unwrap();
+    survive("a failed relay", &places[1], &places[3], || {
+        block(&format!("udp length > 0 ip daddr 198.18.{relay}.2"))
+    });
+    survive("a smaller MTU", &places[2], &places[3], || {
+        block("ip saddr 198.18.3.2 udp length > 1272")
+    });
+    survive("blocked UDP", &places[1], &places[3], || block("ip protocol udp ip saddr 198.18.2.2"));
+}
