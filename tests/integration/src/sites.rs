@@ -177,8 +177,8 @@ fn router_rules(uplink: Uplink) -> String {
     let inward = match uplink {
         Uplink::Leaky => "",
         Uplink::Cone => {
-            "type nat hook prerouting priority -100; udp dport 2377 iifname wan \
-                         dnat to 192.168.1.2;"
+            "type nat hook prerouting priority -100; meta l4proto { tcp, udp } th dport 2377 \
+             iifname wan dnat to 192.168.1.2;"
         }
         _ => "type filter hook input priority 0; ct state new drop;",
     };

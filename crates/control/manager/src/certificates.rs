@@ -163,7 +163,8 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
         node: NodeId,
         request: v1::MembershipJoinRequest,
     ) -> Result<u64, Fault> {
-        let v1::MembershipJoinRequest { address, format_level, trial_secret } = request;
+        let v1::MembershipJoinRequest { address, format_level, trial_secret, misses_leader } =
+            request;
         self.check_leads()?;
         let Ok(parsed) = address.parse() else {
             return Err(Fault::invalid("--advertise-addr", "must be an address and a port"));
@@ -184,14 +185,32 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
             let message = "this node does not have the manager role: promote it first";
             return Err(Fault::new(ErrorCode::FailedPrecondition, message));
         }
-        if let Ok(secret) = trial_secret[..].try_into() {
-            peers::trial::dial(known.hostname(), parsed, u128::from_be_bytes(secret)).await?;
+        if let Ok(secret) = trial_secret[..].try_into().map(u128::from_be_bytes) {
+            let tried = match misses_leader {
+                true => Err(self.unreachable_leader(known.hostname())),
+                false => peers::trial::dial(known.hostname(), parsed, secret).await,
+            };
+            // A rejected node deletes its certificate, so its record could only ever be down.
+            if tried.is_err() && known.status.address.is_empty() && known.manager.is_none() {
+                self.write(ChangeAuthor::Api, Change::RemoveNode(node)).await?;
+            }
+            tried?;
         }
         // 63 random bits, so that it is never reused and differs from the node ID.
         let raft_id = (self.new_id().as_u128() as u64 >> 1).max(1);
         let manager = Some(ManagerStatus { raft_id, address });
         self.write(ChangeAuthor::Cluster, Change::SetNodeManager { id: node, manager }).await?;
         Ok(raft_id)
+    }
+
+    fn unreachable_leader(&self, name: &str) -> Fault {
+        let leader = self.store.leadership().borrow().leader.clone();
+        let address = leader.map(|(_, address)| address).unwrap_or_default();
+        let message =
+            format!("{name} cannot be a manager: it cannot reach the leader at {address}");
+        let hint = "join it as a worker, or give the leader an address that all managers reach \
+                    with `shoal swarm set-address`";
+        Fault::new(ErrorCode::FailedPrecondition, message).hint(hint)
     }
 
     /// Changes a manager's address in Raft and in its record. It fails with `NotFound` if the node

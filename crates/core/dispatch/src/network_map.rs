@@ -237,7 +237,7 @@ impl NetworkMap {
         update.index = self.index;
         update.web = self.web.changes_since(&mut received.web);
         update.far = self.sites.changes_since(node, &mut received.sites);
-        let own = parts::local_node(view, node);
+        let own = parts::local_node(view, node, self.sites.placed_address(node));
         if own != received.own {
             received.own.clone_from(&own);
             update.own = own;

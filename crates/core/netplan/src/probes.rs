@@ -36,6 +36,8 @@ pub struct ProbePeer {
     pub is_in_use: bool,
     /// It is reached through the network's device for other sites.
     pub uses_far_device: bool,
+    /// It is in another site, so its replies may take much longer.
+    pub is_far: bool,
 }
 
 /// The peers of all of this node's networks that have any.

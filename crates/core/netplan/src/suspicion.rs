@@ -89,6 +89,7 @@ impl NetworkPlanner {
                     mtu => mtu.min(table.part.mtu),
                 },
                 uses_far_device: Membership::of(table, part).uses_far_device(),
+                is_far: Membership::of(table, part).is_far,
                 // Every node is on the routing mesh, but only its tasks bring it onto an overlay.
                 // A tunnel needs traffic to keep its keys fresh.
                 is_in_use: scope != NamespaceId::Mesh

@@ -60,12 +60,13 @@ impl TunnelPlan {
         far: BTreeSet<u32>,
         changes: &mut StateChanges,
     ) {
-        self.far = own.map(|_| far);
+        let mut touched = std::mem::replace(&mut self.far, own.map(|_| far)).unwrap_or_default();
+        touched.extend(self.shared.keys().chain(self.far.iter().flatten()));
         match own {
             Some(own) => self.set_own(own, changes),
             None => self.release_if_unused(changes),
         }
-        for number in self.shared.keys().copied().collect::<Vec<_>>() {
+        for number in touched {
             self.update_route(number, changes);
         }
     }
@@ -123,14 +124,15 @@ impl TunnelPlan {
         self.update_route(number, changes);
     }
 
-    /// A peer that shares no key generation with this node gets no route.
+    /// A near peer that shares no network or no key generation with this node gets no route.
     fn update_route(&mut self, number: u32, changes: &mut StateChanges) {
         let key = RouteKey { table: MAIN_TABLE, net: host_net(tunnel_v4(number).into()) };
         let device = match self.far.as_ref().is_some_and(|far| far.contains(&number)) {
             true => Some(link::FAR_TUNNEL),
+            false if !self.shared.contains_key(&number) => None,
             false => self.uses.get(&number).map(|generation| link::tunnel(*generation)),
         };
-        let to = device.filter(|_| self.shared.contains_key(&number)).map(RouteTarget::link);
+        let to = device.map(RouteTarget::link);
         self.desired.set_route(key, to, changes);
     }
 }

@@ -2,6 +2,7 @@
 
 use base::{Millis, Timestamp};
 use state::Snapshot;
+use types::site::DEFAULT_SITE;
 use types::{ConditionCode, Node, NodeCondition};
 
 use crate::{LiveFacts, Problem, ProblemKind, Subject};
@@ -14,10 +15,12 @@ const CA_WARNING: Millis = Millis::from_secs(90 * 86_400);
 
 pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Problem> {
     let mut found = Vec::from_iter(quorum(view, facts));
+    let has_sites = view.nodes().any(|node| node.site() != Some(DEFAULT_SITE));
     for node in view.nodes() {
         if !node.is_lost() {
             found.extend(node.status.conditions.iter().filter_map(|item| condition(node, item)));
             found.extend(certificate(view, node, now));
+            found.extend(has_sites.then(|| lacks_sites(node)).flatten());
         } else if !node.is_drained() {
             // A drained node is down for maintenance.
             found.push(down(node));
@@ -115,5 +118,16 @@ fn certificate(view: &Snapshot, node: &Node, now: Timestamp) -> Option<Problem> 
             format!("the certificate of node {} expires at {expires}", node.hostname()),
             "check that node's clock, and its daemon log for failed renewals".to_owned(),
         )
+    })
+}
+
+/// Such a node uses plain VXLAN with all others, wherever they are.
+fn lacks_sites(node: &Node) -> Option<Problem> {
+    let path = &node.description.data_path;
+    let name = node.hostname();
+    (path.address.is_some() && path.far_port == 0).then(|| {
+        let message = format!("traffic between node {name} and other sites is not encrypted");
+        let hint = format!("upgrade Shoal on {name} and on all managers");
+        Problem::new(ProblemKind::NodeUnhealthy, subject(node), message, hint).about("sites")
     })
 }

@@ -11,7 +11,8 @@ use crate::{Route, TICK, is_private};
 const SILENCE_MAX: u64 = 1_250;
 /// Linux forgets a UDP flow after 30 seconds.
 const IDLE_MAX: u64 = 25_000;
-/// How often a path is tested with the full size, and how long that result counts.
+/// How often a busy and an idle path are tested with the full size, and how long a result counts.
+const FULL_PERIOD_BUSY: u64 = 1_000;
 const FULL_PERIOD: u64 = 19_000;
 const FULL_VALID: u64 = 45_000;
 const PENDING_MAX: usize = 16;
@@ -34,6 +35,8 @@ pub(crate) struct Path {
     answered_at: Option<Millis>,
     full_at: Option<Millis>,
     silent_since: Option<Millis>,
+    /// The same for full probes, which a smaller MTU drops while the others still pass.
+    full_silent_since: Option<Millis>,
 }
 
 /// Returns `true` if `then` was less than `limit` milliseconds ago.
@@ -55,6 +58,7 @@ impl Path {
             answered_at: None,
             full_at: None,
             silent_since: None,
+            full_silent_since: None,
         }
     }
 
@@ -94,21 +98,25 @@ impl Path {
 
     /// Both halves of a relayed path have their own full probes.
     pub(crate) fn is_usable(&self, now: Millis) -> bool {
-        let carries_all = self.address().is_none() || is_within(self.full_at, now, FULL_VALID);
+        let has_shrunk = self.full_silent_since.is_some()
+            && !is_within(self.full_silent_since, now, SILENCE_MAX);
+        let carries_all =
+            self.address().is_none() || is_within(self.full_at, now, FULL_VALID) && !has_shrunk;
         carries_all && is_within(self.answered_at, now, IDLE_MAX) && !self.has_failed(now)
     }
 
-    pub(crate) fn needs_full_probe(&self, now: Millis) -> bool {
+    pub(crate) fn needs_full_probe(&self, now: Millis, is_busy: bool) -> bool {
+        let period = if is_busy { FULL_PERIOD_BUSY } else { FULL_PERIOD };
         self.address().is_some()
             && self.has_answered()
             && !self.has_failed(now)
-            && !is_within(self.full_at, now, FULL_PERIOD)
+            && (self.full_silent_since.is_some() || !is_within(self.full_at, now, period))
     }
 
     /// A probe without a reply is repeated at once, until the path has failed.
     pub(crate) fn is_due(&self, now: Millis, period: Option<u64>) -> bool {
         let is_tried = now < self.tried_until && !self.is_usable(now);
-        let is_retried = self.silent_since.is_some() || self.is_doubted;
+        let is_retried = self.silent_since.or(self.full_silent_since).is_some() || self.is_doubted;
         let is_hurried = is_tried || is_retried && self.is_usable(now);
         let period = if is_hurried { Some(TICK.0) } else { period };
         // Ticks are never exactly on time.
@@ -123,8 +131,9 @@ impl Path {
         self.probed_at = Some(now);
     }
 
-    pub(crate) fn expect_reply(&mut self, now: Millis) {
-        self.silent_since.get_or_insert(now);
+    pub(crate) fn expect_reply(&mut self, is_full: bool, now: Millis) {
+        let since = if is_full { &mut self.full_silent_since } else { &mut self.silent_since };
+        since.get_or_insert(now);
     }
 
     /// Returns `false` if the token isn't one of this path's, or has been used already.
@@ -139,6 +148,7 @@ impl Path {
         self.answered_at = Some(now);
         self.full_at = is_full.then_some(now).or(self.full_at);
         self.silent_since = None;
+        self.full_silent_since = self.full_silent_since.filter(|_| !is_full);
         self.is_doubted = false;
         true
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use base::Millis;
+use sha2::{Digest as _, Sha256};
 
 use crate::message::OFFERED_MAX;
 use crate::path::Path;
@@ -32,7 +33,8 @@ pub struct Paths {
 
 #[derive(Debug)]
 struct Outbox {
-    last_token: u64,
+    secret: [u8; 32],
+    tokens_used: u64,
     messages: Vec<Outgoing>,
 }
 
@@ -41,27 +43,28 @@ impl Outbox {
         self.messages.push(Outgoing { peer, route, message, is_short_lived: false });
     }
 
+    /// A peer that could guess the tokens could claim another node's address as its own.
     fn token(&mut self, path: &mut Path, now: Millis) -> u64 {
-        self.last_token = self.last_token.checked_add(1).unwrap_or(1);
-        path.record_probe(self.last_token, now);
-        self.last_token
+        self.tokens_used += 1;
+        let hash =
+            Sha256::new().chain_update(self.secret).chain_update(self.tokens_used.to_be_bytes());
+        let token = hash.finalize().first_chunk().map_or(0, |it| u64::from_be_bytes(*it)).max(1);
+        path.record_probe(token, now);
+        token
     }
 
     fn probe(&mut self, peer: u32, path: &mut Path, is_full: bool, now: Millis) {
         let token = self.token(path, now);
-        // Only the size may keep a full probe from arriving.
-        if !is_full {
-            path.expect_reply(now);
-        }
+        path.expect_reply(is_full, now);
         self.push(peer, path.route, Message::Probe { token, replies_to: 0, seen: None, is_full });
     }
 }
 
 impl Paths {
-    /// `seed` must be random, so that a reply to an earlier process's probe doesn't count.
+    /// `secret` must be random, because the probes' tokens are derived from it.
     #[must_use]
-    pub fn new(seed: u64) -> Self {
-        let outbox = Outbox { last_token: seed, messages: Vec::new() };
+    pub fn new(secret: [u8; 32]) -> Self {
+        let outbox = Outbox { secret, tokens_used: 0, messages: Vec::new() };
         Self { settings: Settings::default(), peers: BTreeMap::new(), outbox, has_changed: false }
     }
 
@@ -281,7 +284,15 @@ impl Paths {
             }));
             self.outbox.push(number, route, Message::Offer { addresses, is_open: true, has_udp });
         }
-        for address in candidates.into_iter().filter(|_| is_open) {
+        if !is_open || !peer.punch.accept_addresses(now) {
+            return;
+        }
+        // Only the latest addresses are tried, which bounds the probes that a peer can cause.
+        let is_outdated = |it: &&mut Path| it.address().is_some_and(|at| !candidates.contains(&at));
+        for path in peer.paths.iter_mut().filter(is_outdated).filter(|it| !it.has_answered()) {
+            path.tried_until = Millis::ZERO;
+        }
+        for address in candidates {
             let Some(path) = peer.path_mut(Route::Direct(address), now) else { continue };
             path.tried_until = Millis(now.0 + PUNCH_TIME);
             path.kept_until = Millis(now.0 + KEEP_TIME);
@@ -350,7 +361,7 @@ fn probe_paths(
         };
         if path.is_due(now, period) {
             outbox.probe(number, path, false, now);
-            if is_usable && path.needs_full_probe(now) {
+            if is_usable && path.needs_full_probe(now, is_urgent) {
                 outbox.probe(number, path, true, now);
             }
         }

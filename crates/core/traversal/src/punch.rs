@@ -23,6 +23,7 @@ pub(crate) struct Punch {
     attempts: usize,
     next_at: Millis,
     opened_at: Option<Millis>,
+    accepted_at: Option<Millis>,
     pub peer_lacks_udp: bool,
 }
 
@@ -50,6 +51,15 @@ impl Punch {
             self.opened_at = Some(now);
         }
         is_needed
+    }
+
+    /// Returns `false` if the peer sends addresses faster than it would make attempts.
+    pub(crate) fn accept_addresses(&mut self, now: Millis) -> bool {
+        let is_due = !is_within(self.accepted_at, now, ATTEMPT_TIME * 2 / 3);
+        if is_due {
+            self.accepted_at = Some(now);
+        }
+        is_due
     }
 
     pub(crate) fn obstacle(&self, is_active: bool) -> Obstacle {

@@ -55,7 +55,7 @@ impl World {
             let mut settings = Settings { is_relay: number == RELAY, ..Settings::default() };
             settings.relays.extend((number != RELAY).then(|| (0, vec![(public(0), PORT).into()])));
             let peers = (0..3).filter(|it| *it != number as u32).map(|it| (it, None)).collect();
-            let mut paths = Paths::new(number as u64 * 1_000_000);
+            let mut paths = Paths::new([number as u8; 32]);
             paths.configure(settings, &peers);
             Site { nat, public: public(number), flows: BTreeSet::new(), paths }
         };
@@ -241,4 +241,57 @@ fn random_bytes_only_decode_to_messages_that_round_trip() {
         }
     }
     assert!(decoded > 1_000);
+}
+
+#[test]
+fn a_path_that_begins_to_drop_large_packets_is_left_within_three_seconds() {
+    for delay in [0, 400, 800, 1_200] {
+        let mut world = World::new(Nat::Home, Nat::Home);
+        world.run(5_000 + delay);
+        assert!(world.are_direct());
+        world.drops_full_probes_between_sites = true;
+        world.run(3_000);
+        assert_eq!([world.route(1, 2), world.route(2, 1)], [Some(Route::Relay(0)); 2]);
+    }
+}
+
+#[test]
+fn a_peer_cannot_claim_an_address_by_guessing_tokens() {
+    let mut world = World::new(Nat::Home, Nat::Home);
+    world.run(5_000);
+    let own = world.route(RELAY, 1).unwrap();
+    let victim = SocketAddr::new(world.sites[2].public, PORT);
+    let relay = &mut world.sites[RELAY].paths;
+    let now = Millis(5_000);
+    let probe = |token, replies_to| Message::Probe { token, replies_to, seen: None, is_full: true };
+    relay.receive(1, Route::Direct(([192, 0, 2, 9], 9).into()), probe(1, 0), now);
+    let Some(Message::Probe { token, .. }) = relay.take_outgoing().pop().map(|it| it.message)
+    else {
+        panic!("the probe got no reply");
+    };
+    let offer = Message::Offer { addresses: vec![victim], is_open: true, has_udp: true };
+    relay.receive(1, own, offer, now);
+    for step in 1..100 {
+        relay.receive(1, own, probe(0, token.wrapping_add(step)), now);
+    }
+    assert_eq!(relay.senders(now).filter(|it| it.0 == victim).collect::<Vec<_>>(), [(victim, 2)]);
+}
+
+#[test]
+fn a_flood_of_offers_causes_a_bounded_rate_of_probes() {
+    let mut world = World::new(Nat::Home, Nat::Home);
+    world.run(5_000);
+    let own = world.route(RELAY, 1).unwrap();
+    let relay = &mut world.sites[RELAY].paths;
+    for step in 0..1_000_u16 {
+        let now = Millis(5_000 + u64::from(step) * 10);
+        let addresses = (0..8).map(|host| ([192, 0, 2, host], step + 1).into()).collect();
+        relay.receive(1, own, Message::Offer { addresses, is_open: true, has_udp: true }, now);
+        if now.0.is_multiple_of(TICK.0) {
+            relay.tick(now);
+        }
+    }
+    let is_offered = |route| matches!(route, Route::Direct(to) if to.port() != PORT);
+    let sent = relay.take_outgoing().iter().filter(|it| is_offered(it.route)).count();
+    assert!((1..=500).contains(&sent), "{sent} in ten seconds");
 }

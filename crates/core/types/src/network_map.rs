@@ -43,6 +43,9 @@ pub struct LocalNodePart {
     /// UDP port of VXLAN, of the whole cluster.
     pub data_path_port: u16,
     pub encryption: LocalEncryption,
+    /// The data path address that its site was decided for. Plain VXLAN is only sent from this one,
+    /// so a host that has moved sends none until the leader has placed it again.
+    pub address: Option<IpAddr>,
 }
 
 /// Another node on the network. The receiving node is never listed.

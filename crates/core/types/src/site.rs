@@ -38,7 +38,7 @@ impl SiteOrigin {
     pub const ALL: [Self; 4] = [Self::Unknown, Self::Kept, Self::Local, Self::Remote];
 
     /// `seen` is the address that the node's session comes from. `is_passed_on` means that it is
-    /// another manager's, which says nothing new about a node that has been placed.
+    /// another manager's, so the node can't reach the leader and may be anywhere.
     #[must_use]
     pub fn decide(
         known: &DataPath,
@@ -47,18 +47,18 @@ impl SiteOrigin {
         is_passed_on: bool,
     ) -> Self {
         let is_public = new.address.is_some_and(|address| !is_private(address));
+        let is_elsewhere = |seen: IpAddr| match is_passed_on && new.address != Some(seen) {
+            true => known.site != Self::Local || known.address != new.address,
+            // A route to a public address proves nothing, since a VPN client adds such routes.
+            false => !is_private(seen) || new.is_translated_to(seen),
+        };
         // A node reports `Local` if its user has chosen a separate network for the data path.
-        let is_translated = seen.filter(|_| new.site != Self::Local).is_some_and(|seen| {
-            let has_other_family =
-                new.address.is_some_and(|it| it.is_ipv4() != seen.to_canonical().is_ipv4());
-            new.is_translated_to(seen) || has_other_family && !is_private(seen)
-        });
+        let is_remote = is_public || new.site != Self::Local && seen.is_some_and(is_elsewhere);
         match known.site {
             Self::Unknown if new.far_port == 0 => Self::Unknown,
-            Self::Unknown if known.address.is_some() => Self::Kept,
+            Self::Unknown if known.address.is_some() && known.far_port == 0 => Self::Kept,
             Self::Kept | Self::Remote => known.site,
-            Self::Local if is_passed_on && !is_public => Self::Local,
-            Self::Unknown | Self::Local if is_public || is_translated => Self::Remote,
+            Self::Unknown | Self::Local if is_remote => Self::Remote,
             Self::Unknown | Self::Local => Self::Local,
         }
     }
@@ -90,12 +90,19 @@ impl Node {
 }
 
 /// # Errors
-/// Fails if a node's new labels have an invalid value for [`RELAY`].
+/// Fails if a node's new labels have an invalid value for [`RELAY`] or [`SITE`].
 pub fn check_labels(old: &Labels, new: &Labels) -> Result<(), Fault> {
-    match new.get(RELAY).filter(|value| old.get(RELAY) != Some(value)).map(String::as_str) {
-        None | Some("true" | "false") => Ok(()),
-        Some(_) => Err(Fault::invalid(RELAY, "must be true or false")),
+    let changed = |key| new.get(key).filter(|value| old.get(key) != Some(value));
+    if changed(RELAY).is_some_and(|value| value != "true" && value != "false") {
+        return Err(Fault::invalid(RELAY, "must be true or false"));
     }
+    // `None` would otherwise be a site's name, and turn encryption off between its nodes.
+    let is_allowed = |it: char| matches!(it, 'a'..='z' | '0'..='9' | '-' | '_' | '.');
+    if changed(SITE).is_some_and(|value| value.is_empty() || !value.chars().all(is_allowed)) {
+        let message = "must be `none`, or a name with lowercase letters, digits, `-`, `_` and `.`";
+        return Err(Fault::invalid(SITE, message));
+    }
+    Ok(())
 }
 
 /// The tunnel between sites, as one node needs it. Without peers, the node has no such tunnel.
@@ -164,6 +171,49 @@ mod tests {
             let known = DataPath { site, address, ..DataPath::default() };
             let found = SiteOrigin::decide(&known, &new, seen.parse().ok(), is_passed_on);
             assert_eq!(found, expected, "{site:?} {own} {seen}");
+        }
+    }
+
+    fn path(address: &str, site: SiteOrigin) -> DataPath {
+        let routes = ["0.0.0.0/1", "128.0.0.0/1"].map(|net| net.parse().unwrap()).into();
+        DataPath {
+            address: address.parse().ok(),
+            far_port: 2377,
+            site,
+            routes,
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_route_does_not_make_a_node_local_through_a_vpn_or_another_manager() {
+        let new = path("10.0.0.7", Unknown);
+        let decide = |known: &DataPath, seen: &str, is_passed_on| {
+            SiteOrigin::decide(known, &new, seen.parse().ok(), is_passed_on)
+        };
+        assert_eq!(decide(&DataPath::default(), "10.1.0.7", false), Local);
+        assert_eq!(decide(&DataPath::default(), "203.0.113.9", false), Remote);
+        assert_eq!(decide(&DataPath::default(), "10.0.0.3", true), Remote);
+        assert_eq!(decide(&path("10.0.0.7", Local), "10.0.0.3", true), Local);
+        assert_eq!(decide(&path("10.0.0.8", Local), "10.0.0.3", true), Remote);
+    }
+
+    #[test]
+    fn the_first_manager_is_placed_like_any_other_node() {
+        for (address, expected) in [("203.0.113.9", Remote), ("10.0.0.1", Local)] {
+            let own = path(address, Unknown);
+            assert_eq!(SiteOrigin::decide(&own, &own, own.address, false), expected);
+        }
+    }
+
+    #[test]
+    fn a_misspelled_site_is_rejected_unless_the_node_has_it_already() {
+        for (value, is_valid) in
+            [("none", true), ("eu-west.1", true), ("None", false), ("", false), ("a b", false)]
+        {
+            let labels = Labels::from([(SITE.to_owned(), value.to_owned())]);
+            assert_eq!(check_labels(&Labels::new(), &labels).is_ok(), is_valid, "{value}");
+            assert_eq!(check_labels(&labels, &labels), Ok(()));
         }
     }
 }

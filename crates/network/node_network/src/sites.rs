@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use base::Millis;
 use datapath::UserSpaceTunnel;
+use futures::future::BoxFuture;
 use interfaces::network::NodeNetworking as _;
+use interfaces::peers::{SiteTunnel, TunnelSocket};
 use interfaces::runtime::RuntimeError;
 use ipnet::IpNet;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use traversal::{Obstacle, PathStatus, Route, Settings, is_private};
-use types::site::{FarMap, FarPeer, PeerPath};
+use types::site::{FarMap, FarPeer, PeerPath, RELAY};
 use types::{EncryptionBackend, NetworkCheck, NetworkId, NodeId, TunnelCheck};
 
 use super::NodeNetwork;
@@ -93,13 +95,7 @@ fn describe(map: &FarMap, status: &netd::TunnelStatus, peer: &FarPeer) -> PeerPa
         (None, None) if peer.key.is_none() => format!("{name} has not published a key yet"),
         (None, None) => "the tunnel on this node is starting".to_owned(),
         (_, Some(None)) => String::new(),
-        _ if path == NO_PATH => {
-            let port = peer.endpoint.map_or(map.port, |it| it.port());
-            format!(
-                "{name} does not respond, directly or through a relay; is port {port} open for \
-                 UDP and TCP on the managers?"
-            )
-        }
+        _ if path == NO_PATH => explain_silence(map, peer),
         (_, Some(Some(Obstacle::Idle))) => IDLE.to_owned(),
         (_, Some(Some(Obstacle::Searching))) => SEARCHING.to_owned(),
         (_, Some(Some(Obstacle::NoUdpHere))) => "UDP from this node reaches no relay".to_owned(),
@@ -108,6 +104,24 @@ fn describe(map: &FarMap, status: &netd::TunnelStatus, peer: &FarPeer) -> PeerPa
     };
     let round_trip_ms = found.and_then(|it| it.round_trip).map(|time| time.0);
     PeerPath { peer_id: peer.node.to_string(), peer: name.clone(), path, reason, round_trip_ms }
+}
+
+fn explain_silence(map: &FarMap, peer: &FarPeer) -> String {
+    let name = &peer.name;
+    let port = peer.endpoint.map_or(map.port, |it| it.port());
+    let others = map.peers.iter().filter(|it| it.is_relay).map(|it| it.name.as_str());
+    let relays: Vec<&str> = map.is_relay.then_some("this node").into_iter().chain(others).collect();
+    if relays.is_empty() {
+        return format!(
+            "{name} does not respond directly, and there is no relay; remove the label \
+             {RELAY}=false from a manager"
+        );
+    }
+    format!(
+        "{name} does not respond, directly or through a relay; both nodes must reach port {port} \
+         on one of the relays ({}), which the label {RELAY} chooses",
+        relays.join(", ")
+    )
 }
 
 const NO_PATH: &str = "none";
@@ -224,5 +238,18 @@ impl NodeNetwork {
                 return Ok(check);
             }
         }
+    }
+}
+
+impl SiteTunnel for NodeNetwork {
+    fn socket_for(&self, node: NodeId) -> BoxFuture<'_, Option<TunnelSocket>> {
+        Box::pin(async move {
+            let (own, number) = self.path.tunnels().borrow().iter().find_map(|tunnel| {
+                let mut peers = tunnel.far.as_ref()?.map.peers.iter();
+                Some((tunnel.address, peers.find(|it| it.is_far && it.node == node)?.number))
+            })?;
+            let socket = self.path.tunnel_socket().await.ok()?;
+            Some(TunnelSocket { socket, own, peer: datapath::tunnel_address(number) })
+        })
     }
 }

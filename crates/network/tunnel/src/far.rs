@@ -60,9 +60,9 @@ struct Progress {
 
 impl FarPaths {
     pub(crate) fn new(number: u32) -> Result<Self, TunnelError> {
-        let seed = generate(&SystemRandom::new()).map_err(|_| TunnelError::Entropy)?;
+        let secret = generate(&SystemRandom::new()).map_err(|_| TunnelError::Entropy)?;
         let state = State {
-            paths: Paths::new(u64::from_ne_bytes(seed.expose())),
+            paths: Paths::new(secret.expose()),
             is_relay: false,
             ciphers: HashMap::new(),
             progress: HashMap::new(),
@@ -175,7 +175,7 @@ impl FarPaths {
         }
     }
 
-    /// Any local process can send this, which is harmless: the path still has to answer probes.
+    /// Any local process can send this, so the path still has to answer probes.
     pub(crate) fn add_stream(&self, shared: &Shared, number: u32, from: SocketAddr) {
         if !from.ip().is_loopback() {
             return shared.counters.count_drop(DropCause::Garbage);

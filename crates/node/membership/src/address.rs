@@ -2,12 +2,13 @@
 //!
 //! If the host has several candidates, it is an error to give none.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use nix::ifaddrs::getifaddrs;
 use serde::{Deserialize, Serialize};
 use types::Fault;
 
+use crate::advertised_name;
 use crate::swarm_dir::MemberSettings;
 
 /// The default manager port, the same as Swarm's.
@@ -142,12 +143,20 @@ pub(crate) struct Addresses {
     pub(crate) path: DataPathAddress,
     /// See [`MemberSettings::advertise_from`].
     pub(crate) advertise_from: Option<String>,
+    pub(crate) advertise_name: Option<String>,
 }
 
 /// Resolves all three addresses on this host.
-pub(crate) fn read(listen: &str, advertise: &str, data_path: &str) -> Result<Addresses, Fault> {
+pub(crate) async fn read(
+    listen: &str,
+    advertise: &str,
+    data_path: &str,
+) -> Result<Addresses, Fault> {
+    let (advertise, advertise_name) =
+        advertised_name::resolve("--advertise-addr", advertise).await?;
     let interfaces = interfaces();
-    resolve(self::listen(listen, &interfaces)?, advertise, data_path, &interfaces)
+    let found = resolve(self::listen(listen, &interfaces)?, &advertise, data_path, &interfaces)?;
+    Ok(Addresses { advertise_name, ..found })
 }
 
 fn resolve(
@@ -164,7 +173,7 @@ fn resolve(
     let path = self::data_path(data_path, (&text, advertise), interfaces)?;
     let source = self::data_path("", (&text, advertise), interfaces)?;
     let advertise_from = (source != path && !source.is_fixed()).then_some(source.named);
-    Ok(Addresses { listen, advertise, path, advertise_from })
+    Ok(Addresses { listen, advertise, path, advertise_from, advertise_name: None })
 }
 
 /// Returns the settings with the host's new address, if it has lost one that Shoal chose or took
@@ -186,11 +195,26 @@ pub(crate) fn follow(known: &MemberSettings, interfaces: &[Interface]) -> Option
     Some(moved)
 }
 
+/// Returns the settings after the advertised name has got a new address.
+pub(crate) fn follow_name(known: &MemberSettings, new: IpAddr) -> MemberSettings {
+    let old = known.advertise.ip();
+    let mut moved = known.clone();
+    moved.advertise.set_ip(new);
+    if moved.listen.ip() == old {
+        moved.listen.set_ip(new);
+    }
+    if moved.data_path.address == old && moved.data_path.is_fixed() {
+        moved.data_path = DataPathAddress { named: new.to_string(), address: new };
+    }
+    moved
+}
+
 /// Returns the settings for `swarm set-address`. The listen address and the data path move along,
-/// unless they were set to something else that the host still has.
+/// unless they were set to something else that the host still has. `name` is the DNS name that
+/// `advertise` came from, which may lead to the host through NAT.
 pub(crate) fn change(
     known: &MemberSettings,
-    advertise: &str,
+    (advertise, name): (&str, Option<String>),
     data_path: &str,
     interfaces: &[Interface],
 ) -> Result<MemberSettings, Fault> {
@@ -206,7 +230,7 @@ pub(crate) fn change(
     for (field, address) in
         [("ADDRESS", new.advertise.ip()), ("--data-path-addr", new.path.address)]
     {
-        if !has(interfaces, address) {
+        if !has(interfaces, address) && (name.is_none() || address != new.advertise.ip()) {
             return Err(Fault::invalid(
                 field,
                 format!("this host does not have the address {address}"),
@@ -217,7 +241,12 @@ pub(crate) fn change(
     if new.advertise.port() != old.port() {
         new.listen.set_port(new.advertise.port());
     }
-    if !new.listen.ip().is_unspecified() || new.listen.is_ipv4() && new.advertise.is_ipv6() {
+    if !has(interfaces, new.advertise.ip()) {
+        new.listen.set_ip(match new.advertise {
+            SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+            SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+        });
+    } else if !new.listen.ip().is_unspecified() || new.listen.is_ipv4() && new.advertise.is_ipv6() {
         new.listen.set_ip(new.advertise.ip());
     }
     let is_separate = known.data_path.address != old.ip()
@@ -228,6 +257,7 @@ pub(crate) fn change(
     }
     Ok(MemberSettings {
         joined_by: known.joined_by.clone(),
+        advertise_name: name,
         ..MemberSettings::new(new, known.remotes.clone())
     })
 }
@@ -396,10 +426,13 @@ mod tests {
         let after = host(&[("eth0", "10.0.0.6"), ("eth1", "10.1.0.5")]);
         for (data_path, expected) in [("", "10.0.0.6"), ("10.1.0.5", "10.1.0.5")] {
             let known = settings("10.0.0.5:99", data_path, &before);
-            let moved = change(&known, "10.0.0.6", "", &after).unwrap();
+            let moved = change(&known, ("10.0.0.6", None), "", &after).unwrap();
             assert_eq!(moved.advertise.to_string(), "10.0.0.6:99");
             assert_eq!(moved.data_path.address.to_string(), expected);
-            assert_eq!(change(&known, "10.0.0.7", "", &after).err().unwrap().field, "ADDRESS");
+            assert_eq!(
+                change(&known, ("10.0.0.7", None), "", &after).err().unwrap().field,
+                "ADDRESS"
+            );
         }
     }
 

@@ -15,6 +15,9 @@ use super::Membership;
 use crate::address::interfaces;
 use crate::swarm_dir::MemberSettings;
 
+/// The leader only waits three seconds for this node's response.
+const LEADER_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(2_500);
+
 impl Membership {
     /// Publishes a new description of this node, adding the current data path and trusted CAs.
     pub async fn update_description(&self, mut new: NodeDescription) {
@@ -66,10 +69,16 @@ impl Membership {
     /// `secret` or a few seconds have passed. Returns the address that it would advertise.
     ///
     /// # Errors
-    /// Fails if this node is not in a cluster, or the port is in use.
+    /// Fails if this node is not in a cluster, can't reach the leader directly, or the port is in use.
     pub async fn open_trial_port(&self, secret: u128) -> anyhow::Result<SocketAddr> {
         let settings = self.member_settings().await.context("this node is not in a cluster")?;
-        peers::trial::listen(settings.listen, secret, peers::trial::DIAL_TIME).await?;
+        let member = self.status.member_now().context("this node is not in a cluster")?;
+        let leader = member.orders.borrow().leader.clone();
+        if !crate::leader_calls::reaches_directly(&member.tls, &leader, LEADER_TIMEOUT).await {
+            anyhow::bail!("it cannot reach the leader at {leader} directly");
+        }
+        let opened = peers::trial::listen(settings.listen, secret, peers::trial::DIAL_TIME).await;
+        opened.with_context(|| format!("it cannot listen on {}", settings.listen))?;
         Ok(settings.advertise)
     }
 

@@ -57,7 +57,8 @@ impl Membership {
         managers: &[String],
     ) -> Result<()> {
         let address = member.settings.advertise.to_string();
-        let joined = leader_calls::join_managers(&member.tls, managers, &address, None).await;
+        let joined =
+            leader_calls::join_managers(&member.tls, managers, &address, Default::default()).await;
         let raft_id = joined.context("the managers did not accept this node")?;
         if let Some(part) = member.manager.take() {
             part.stop().await;

@@ -42,7 +42,7 @@ impl Membership {
         if let Some(manager) = active.member.as_ref().and_then(|member| member.manager.as_ref()) {
             check_quorum_lost(&manager.cluster, manager.store().members().len()).await?;
         }
-        let settings = addresses(request, &known)?;
+        let settings = addresses(request, &known).await?;
         active.mark_starting();
         if let Some(member) = active.member.take() {
             stop_member(member).await;
@@ -92,14 +92,14 @@ async fn check_quorum_lost(cluster: &ClusterApi, members: usize) -> Result<(), F
 }
 
 /// Returns the previous addresses, unless the request specifies new ones.
-fn addresses(request: &InitOptions, known: &MemberSettings) -> Result<MemberSettings, Fault> {
+async fn addresses(request: &InitOptions, known: &MemberSettings) -> Result<MemberSettings, Fault> {
     let listen = &request.listen_addr;
     let advertise = &request.advertise_addr;
     let path = &request.data_path_addr;
     let is_named = !advertise.is_empty() || !path.is_empty() || listen != LISTEN_DEFAULT;
     let mut settings = known.clone();
     if is_named {
-        let addresses = address::read(listen, advertise, path)?;
+        let addresses = address::read(listen, advertise, path).await?;
         settings = MemberSettings::new(addresses, Vec::new());
     }
     settings.remotes = vec![settings.advertise.to_string()];

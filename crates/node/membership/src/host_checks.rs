@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use types::{ConditionCode, NodeCondition};
 
-use crate::{Membership, address, copies};
+use crate::{Membership, address, advertised_name, copies};
 
 const CHECK_PERIOD: Duration = Duration::from_secs(2);
 /// The addresses are checked this often even if no interface has changed, to repeat a failed step.
@@ -32,10 +32,8 @@ impl Membership {
                 if may_have_moved {
                     checked = Instant::now();
                 }
-                let mut is_stopped = may_have_moved && self.check_address().await;
-                while is_stopped {
-                    sleep(RETRY_PERIOD).await;
-                    is_stopped = self.retry_restart().await;
+                if may_have_moved && self.check_address().await {
+                    self.restart_until_running().await;
                 }
                 self.check_host(may_have_moved).await;
             }
@@ -47,7 +45,22 @@ impl Membership {
                 sleep(copies::NOTICE_PERIOD).await;
             }
         };
-        tokio::join!(checks, notices);
+        let names = async {
+            loop {
+                clock::next_tick(advertised_name::RESOLVE_PERIOD).await;
+                if self.check_name().await {
+                    self.restart_until_running().await;
+                }
+            }
+        };
+        tokio::join!(checks, notices, names);
+    }
+
+    async fn restart_until_running(self: &Arc<Self>) {
+        sleep(RETRY_PERIOD).await;
+        while self.retry_restart().await {
+            sleep(RETRY_PERIOD).await;
+        }
     }
 
     /// Returns this member's addresses and the host's interfaces, if those have all of them.
@@ -79,7 +92,9 @@ impl Membership {
             return;
         }
         self.follow_address().await;
-        let lost = self.network().address().filter(|used| !address::is_local(*used)).map(|used| {
+        let forwarded = self.is_forwarded(&member.settings).then(|| member.settings.advertise.ip());
+        let is_lost = |used: &IpAddr| !address::is_local(*used) && Some(*used) != forwarded;
+        let lost = self.network().address().filter(is_lost).map(|used| {
             let message = format!("the host does not have its address {used}");
             NodeCondition::new(ConditionCode::AddressLost, message)
         });

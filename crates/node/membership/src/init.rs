@@ -132,7 +132,7 @@ impl Membership {
         check_not_member(&active)?;
         let listen = &request.listen_addr;
         let advertise = &request.advertise_addr;
-        let addresses = address::read(listen, advertise, &request.data_path_addr)?;
+        let addresses = address::read(listen, advertise, &request.data_path_addr).await?;
         let advertise = addresses.advertise;
         let plan = InitPlan::new(&request, self.parts.ids.fork(), self.clock.now())?;
         let settings = MemberSettings::new(addresses, vec![advertise.to_string()]);

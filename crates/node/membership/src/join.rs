@@ -10,8 +10,11 @@ use types::{ErrorCode, Fault, NodeRole};
 use wire::v1;
 
 use crate::checks::{add_default_ports, check_joined_ports, check_not_member};
+use crate::leader_calls::JoinTrial;
 use crate::swarm_dir::MemberSettings;
-use crate::{JoinOptions, JoinedNode, Member, Membership, address, internal, leader_calls};
+use crate::{
+    JoinOptions, JoinedNode, Member, Membership, address, internal, leader_calls, udp_ports,
+};
 
 /// Longer than a call to the leader is retried.
 const TRIAL_TIME: std::time::Duration = std::time::Duration::from_secs(60);
@@ -34,7 +37,7 @@ impl Membership {
         let remotes = add_default_ports(&request.remotes)?;
         let listen = &request.listen_addr;
         let advertise = &request.advertise_addr;
-        let addresses = address::read(listen, advertise, &request.data_path_addr)?;
+        let addresses = address::read(listen, advertise, &request.data_path_addr).await?;
         check_joined_ports(&leader_calls::udp_ports(&token, &remotes).await?).await?;
         self.dir.begin(self.clock.now()).map_err(|error| internal(&error))?;
         let key = NodeKey::generate().map_err(|error| internal(&error.into()))?;
@@ -55,7 +58,12 @@ impl Membership {
         let joined = JoinedNode {
             node: wire::id(&issued.node_id, "node_id")?,
             is_manager: issued.role == NodeRole::Manager as i32,
-            warnings: issued.warnings.clone(),
+            warnings: issued
+                .warnings
+                .iter()
+                .cloned()
+                .chain(udp_ports::sites_warning(settings.listen.port()))
+                .collect(),
         };
         active.mark_starting();
         match self.start_joined(settings, key, issued).await {
@@ -73,18 +81,19 @@ impl Membership {
         Ok(joined)
     }
 
-    /// The leader first checks that it reaches this node's port.
+    /// This node and the leader first check that they reach each other's advertised address.
     async fn join_as_manager(
         self: &Arc<Self>,
         settings: &MemberSettings,
         tls: &Arc<NodeTls>,
     ) -> Result<wiring::RunningManager> {
+        let misses_leader = misses_leader(tls, &settings.remotes).await;
         let secret = self.parts.ids.fork().generate().as_u128();
         // If the port can't be opened, starting the manager reports why.
         let trial = peers::trial::listen(settings.listen, secret, TRIAL_TIME).await.ok();
         let address = settings.advertise.to_string();
-        let secret = trial.as_ref().map(|_| secret);
-        let raft_id = leader_calls::join_managers(tls, &settings.remotes, &address, secret).await;
+        let offer = JoinTrial { secret: trial.as_ref().map(|_| secret), misses_leader };
+        let raft_id = leader_calls::join_managers(tls, &settings.remotes, &address, offer).await;
         if let Some(trial) = trial {
             trial.abort();
             let _ = trial.await;
@@ -110,4 +119,16 @@ impl Membership {
         self.start_data_path(&settings).await;
         self.start_agent(settings, tls, manager).await
     }
+}
+
+/// A leader that has just failed is still named for a moment, so only one that stays counts.
+async fn misses_leader(tls: &Arc<NodeTls>, managers: &[String]) -> bool {
+    let Some(leader) = leader_calls::find_leader(tls, managers).await else { return false };
+    let pause = tokio::time::sleep(peers::trial::DIAL_TIME);
+    if leader_calls::reaches_directly(tls, &leader, peers::trial::DIAL_TIME).await {
+        return false;
+    }
+    pause.await;
+    leader_calls::find_leader(tls, managers).await.as_ref() == Some(&leader)
+        && !leader_calls::reaches_directly(tls, &leader, peers::trial::DIAL_TIME / 2).await
 }

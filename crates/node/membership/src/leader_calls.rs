@@ -201,17 +201,42 @@ pub(crate) async fn renew(
     .await
 }
 
+/// What a new node offers and has found, so that the leader can check that they reach each other.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct JoinTrial {
+    pub secret: Option<u128>,
+    pub misses_leader: bool,
+}
+
+/// Returns `true` if a manager answers at this address within `limit`, without a detour.
+pub(crate) async fn reaches_directly(tls: &Arc<NodeTls>, address: &str, limit: Duration) -> bool {
+    let Ok(dialer) = pki::connector(tls, pki::ExpectedPeer::default()) else { return false };
+    matches!(tokio::time::timeout(limit, dialer.open_for_datagrams(address)).await, Ok(Ok(_)))
+}
+
+/// Returns the address that the leader advertises, as the first manager to respond knows it.
+pub(crate) async fn find_leader(tls: &Arc<NodeTls>, managers: &[String]) -> Option<String> {
+    let asked = managers.iter().map(|it| Box::pin(leader_at(tls, it, peers::trial::DIAL_TIME)));
+    let asked: Vec<_> = asked.collect();
+    if asked.is_empty() {
+        return None;
+    }
+    futures::future::select_ok(asked).await.ok().map(|(leader, _)| leader)
+}
+
 /// Requests a Raft ID so that this node can join the managers.
 pub(crate) async fn join_managers(
     tls: &Arc<NodeTls>,
     managers: &[String],
     own_address: &str,
-    trial_secret: Option<u128>,
+    trial: JoinTrial,
 ) -> Result<u64, Fault> {
     call_as_member(tls, managers, |channel| async move {
         let format_level = types::limits::FORMAT_LEVEL;
         let request = v1::MembershipJoinRequest {
-            trial_secret: trial_secret
+            misses_leader: trial.misses_leader,
+            trial_secret: trial
+                .secret
                 .map(|it| it.to_be_bytes().to_vec().into())
                 .unwrap_or_default(),
             address: own_address.to_owned(),

@@ -5,6 +5,7 @@
 //! restarts after a crash continues where the last one stopped.
 
 mod address;
+mod advertised_name;
 mod checks;
 mod cluster_backup;
 mod cluster_link;
@@ -224,7 +225,7 @@ impl Membership {
             Some(raft_id) => raft_id,
             None => {
                 let address = settings.advertise.to_string();
-                leader_calls::join_managers(tls, &settings.remotes, &address, None)
+                leader_calls::join_managers(tls, &settings.remotes, &address, Default::default())
                     .await
                     .context("the managers did not accept this node")?
             }

@@ -13,7 +13,8 @@ use types::{ErrorCode, Fault};
 use crate::status::MembershipChange;
 use crate::swarm_dir::MemberSettings;
 use crate::{
-    JOIN_TIMEOUT, Membership, address, copies, internal, leader_calls, stop_member, unlock,
+    JOIN_TIMEOUT, Membership, address, advertised_name, copies, internal, leader_calls,
+    stop_member, unlock,
 };
 
 /// Where a manager listens and reaches itself, given the addresses that its host has now.
@@ -99,6 +100,34 @@ impl Membership {
         active.member.is_none()
     }
 
+    /// Restarts a running membership if its advertised name has a new address. Returns `true` if
+    /// that has left it stopped.
+    pub(super) async fn check_name(self: &Arc<Self>) -> bool {
+        let Some(known) = self.status.member_now().map(|it| it.settings) else { return false };
+        let Some(new) = advertised_name::new_address(&known).await else { return false };
+        let mut active = self.change().await;
+        if active.member.as_ref().is_none_or(|member| member.settings != known) {
+            return false;
+        }
+        let moved = address::follow_name(&known, new);
+        tracing::warn!(from = %known.advertise, to = %moved.advertise, "this node has a new address");
+        let restarted = async {
+            self.dir.save(&moved)?;
+            self.restart(&mut active, moved).await
+        };
+        if let Err(error) = restarted.await {
+            tracing::error!(error = format!("{error:#}"), "cannot change this node's address");
+        }
+        active.member.is_none()
+    }
+
+    /// Returns `true` if the advertised address is a router's, which forwards the port to this host.
+    pub(super) fn is_forwarded(&self, settings: &MemberSettings) -> bool {
+        let advertised = settings.advertise.ip();
+        let has_never_had_it = settings.advertise_name.is_some() || self.dir.interface().is_none();
+        has_never_had_it && !types::site::is_private(advertised) && !address::is_local(advertised)
+    }
+
     /// Tries again after a failed restart, unless a command has dealt with it. Returns `true` if
     /// the membership is still stopped.
     pub(super) async fn retry_restart(self: &Arc<Self>) -> bool {
@@ -130,13 +159,15 @@ impl Membership {
         advertise: &str,
         data_path: &str,
     ) -> Result<SocketAddr, Fault> {
+        let (advertise, name) = advertised_name::resolve("ADDRESS", advertise).await?;
         let mut active = self.change().await;
         if active.locked {
             return Err(unlock::fault());
         }
         let known = self.dir.load().map_err(|error| internal(&error))?;
         let known = known.ok_or_else(interfaces::membership::not_a_member)?;
-        let settings = address::change(&known, advertise, data_path, &address::interfaces())?;
+        let settings =
+            address::change(&known, (&advertise, name), data_path, &address::interfaces())?;
         if active.member.is_none()
             && let Some(original) = self.find_original(&known).await
         {
@@ -155,7 +186,7 @@ impl Membership {
             Err(fault) => Err(fault),
         };
         let is_rejected = result.as_ref().is_err_and(|fault| fault.code != ErrorCode::TimedOut);
-        if is_rejected && address::is_local(known.advertise.ip()) {
+        if is_rejected && (address::is_local(known.advertise.ip()) || self.is_forwarded(&known)) {
             // The other managers still use the old address, which works.
             let mut active = self.change().await;
             self.dir.save(&known).map_err(|error| internal(&error))?;

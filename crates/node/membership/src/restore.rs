@@ -62,7 +62,8 @@ impl Membership {
             .map_err(|error| internal(&error.into()))?
             .map_err(|error| Fault::invalid("FILE", error.to_string()))?;
         let addresses =
-            address::read(&request.listen_addr, &request.advertise_addr, &request.data_path_addr)?;
+            address::read(&request.listen_addr, &request.advertise_addr, &request.data_path_addr)
+                .await?;
         let own = addresses.advertise.to_string();
         let managers: Vec<String> =
             view.nodes().filter_map(|node| Some(node.manager.clone()?.address)).collect();
@@ -170,7 +171,9 @@ impl Membership {
             }
             _ => {}
         }
-        let settings = MemberSettings { remotes: remotes.clone(), ..member.settings.clone() };
+        let joined_by = remotes.iter().filter(|it| **it != leader).cloned().collect();
+        let settings =
+            MemberSettings { remotes: remotes.clone(), joined_by, ..member.settings.clone() };
         active.mark_starting();
         if let Some(member) = active.member.take() {
             stop_member(member).await;

@@ -18,6 +18,7 @@ use crate::address::{Addresses, DataPathAddress};
 const FORMAT: u32 = 1;
 const COPY_MARK: &str = "copy-of";
 const INTERFACE_FILE: &str = "interface";
+const NAMES_FILE: &str = "names.json";
 
 /// Addresses of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,13 +39,25 @@ pub(crate) struct MemberSettings {
     pub advertise_from: Option<String>,
     /// The addresses that this node joined by, if no manager advertises them. They usually lead to
     /// a manager through NAT.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing)]
     pub joined_by: Vec<String>,
+    /// The DNS name that `advertise` follows.
+    #[serde(skip)]
+    pub advertise_name: Option<String>,
+}
+
+/// The settings that have their own file, because earlier releases reject them in `node.json`.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Names {
+    joined_by: Vec<String>,
+    advertise_name: Option<String>,
 }
 
 impl MemberSettings {
     pub(crate) fn new(addresses: Addresses, remotes: Vec<String>) -> Self {
-        let Addresses { listen, advertise, path: data_path, advertise_from } = addresses;
+        let Addresses { listen, advertise, path: data_path, advertise_from, advertise_name } =
+            addresses;
         Self {
             format: FORMAT,
             listen,
@@ -53,6 +66,7 @@ impl MemberSettings {
             remotes,
             advertise_from,
             joined_by: Vec::new(),
+            advertise_name,
         }
     }
 
@@ -126,7 +140,7 @@ impl SwarmDir {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error).with_context(|| path.display().to_string()),
         };
-        let settings: MemberSettings = serde_json::from_str(&text)
+        let mut settings: MemberSettings = serde_json::from_str(&text)
             .with_context(|| format!("{} is damaged", path.display()))?;
         if settings.format != FORMAT {
             bail!(
@@ -135,11 +149,33 @@ impl SwarmDir {
                 settings.format
             );
         }
+        if let Some(names) = self.load_names()? {
+            settings.joined_by = names.joined_by;
+            settings.advertise_name = names.advertise_name;
+        }
         Ok(Some(settings))
+    }
+
+    fn load_names(&self) -> Result<Option<Names>> {
+        let path = self.path.join(NAMES_FILE);
+        match fs::read(&path) {
+            Ok(bytes) => serde_json::from_slice(&bytes)
+                .with_context(|| format!("{} is damaged", path.display())),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error).with_context(|| path.display().to_string()),
+        }
     }
 
     /// Makes this node a member.
     pub(crate) fn save(&self, settings: &MemberSettings) -> Result<()> {
+        let names = Names {
+            joined_by: settings.joined_by.clone(),
+            advertise_name: settings.advertise_name.clone(),
+        };
+        if self.load_names()?.unwrap_or_default() != names {
+            let bytes = serde_json::to_vec_pretty(&names).context("names as JSON")?;
+            pki::write_atomic(&self.path.join(NAMES_FILE), &bytes, 0o600).context(NAMES_FILE)?;
+        }
         let text = serde_json::to_string_pretty(settings).context("settings as JSON")?;
         pki::write_atomic(&self.settings(), text.as_bytes(), 0o600).context("node.json")?;
         Ok(())
@@ -217,6 +253,32 @@ impl SwarmDir {
                 Err(error).with_context(|| format!("cannot remove {}", self.raft().display()))
             }
             _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn names_are_kept_out_of_the_file_that_older_releases_read() {
+        let data = tempfile::tempdir().unwrap();
+        let dir = SwarmDir::new(data.path());
+        dir.abandon().unwrap();
+        let addresses = crate::address::read("", "127.0.0.1", "").await.unwrap();
+        let plain = MemberSettings::new(addresses, Vec::new());
+        dir.save(&plain).unwrap();
+        let written = fs::read(dir.settings()).unwrap();
+        let named = MemberSettings {
+            joined_by: vec!["203.0.113.9:2377".to_owned()],
+            advertise_name: Some("home.example.com".to_owned()),
+            ..plain.clone()
+        };
+        for settings in [named, plain] {
+            dir.save(&settings).unwrap();
+            assert_eq!(fs::read(dir.settings()).unwrap(), written);
+            assert_eq!(dir.load().unwrap(), Some(settings));
         }
     }
 }

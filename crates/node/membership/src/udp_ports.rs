@@ -51,12 +51,18 @@ pub(crate) async fn check_free(ports: &[UdpPort], patience: Duration) -> Result<
 pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_PERIOD: Duration = Duration::from_millis(100);
 
-fn port_in_use(port: UdpPort, holder: &PortOwner) -> Fault {
+/// Returns a warning if the port of the tunnel between sites is in use. A cluster with one site
+/// doesn't need it.
+pub(crate) fn sites_warning(number: u16) -> Option<String> {
+    let owner = port_owner(UdpPort { number, option: "--listen-addr", shared: false })?;
+    Some(format!(
+        "UDP port {number} is in use by {owner}. Until it is free, this node's containers cannot \
+         reach nodes in other sites"
+    ))
+}
+
+fn port_in_use(port: UdpPort, by: &PortOwner) -> Fault {
     let UdpPort { number, option, .. } = port;
-    let by = match holder {
-        PortOwner::Process { name, pid } => format!("the process {name} (PID {pid})"),
-        PortOwner::Kernel => "a kernel device on this host".to_owned(),
-    };
     let message =
         format!("UDP port {number}, which the cluster needs on every node, is in use by {by}");
     Fault { field: option.into(), ..Fault::new(ErrorCode::FailedPrecondition, message) }.hint(
@@ -75,6 +81,15 @@ enum PortOwner {
     },
     /// No process has it open.
     Kernel,
+}
+
+impl std::fmt::Display for PortOwner {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Process { name, pid } => write!(f, "the process {name} (PID {pid})"),
+            Self::Kernel => f.write_str("a kernel device on this host"),
+        }
+    }
 }
 
 /// Returns `None` if the port is free or its owner shares it.
@@ -150,6 +165,7 @@ mod tests {
                 assert!(fault.message.contains(&number.to_string()), "{}", fault.message);
                 assert!(fault.message.ends_with(&own), "{}", fault.message);
             }
+            assert!(sites_warning(number).unwrap().contains("is in use by the process"));
             drop(taken);
             check_free(&of_cluster(number, &[]), RELEASE_TIMEOUT).await.unwrap();
         }

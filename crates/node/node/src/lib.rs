@@ -98,7 +98,7 @@ impl Node {
     ) -> Result<(Arc<Self>, NodeTasks)> {
         let machine = HostInfo::read();
         let status = Arc::new(StatusWatch::default());
-        let peers = Arc::new(Peers::new(status.clone()));
+        let peers = Arc::new(Peers::new(status.clone()).with_tunnel(Arc::new(network.clone())));
         let attacher = Arc::new(NetworkAttacher::new(network.clone(), status.clone(), ids.clone()));
         let volumes = Arc::new(VolumeService::new(runtime.clone(), Arc::clone(&peers)));
         let image_sharing = Arc::new(ImageSharing::open(

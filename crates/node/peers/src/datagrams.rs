@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::UdpSocket;
 use tokio::time::{interval, timeout};
+use traversal::datagram::Header;
 
 /// The ALPN protocol of such connections.
 pub const PROTOCOL: &[u8] = b"shoal-relay";
@@ -59,8 +60,13 @@ async fn receive(reader: impl AsyncRead + Unpin, socket: &UdpSocket) -> io::Resu
         };
         let length = timeout(SILENCE_MAX, read).await??;
 
+        let datagram = &buffer[..length];
+        // netd believes such a header because it comes from this host.
+        if matches!(Header::parse(datagram), Some(Header::Stream(_))) {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
         // netd may be restarting.
-        let _ = socket.send(&buffer[..length]).await;
+        let _ = socket.send(datagram).await;
     }
 }
 
@@ -81,5 +87,26 @@ async fn send(socket: &UdpSocket, mut writer: impl AsyncWrite + Unpin) -> io::Re
         writer.write_all(&batch).await?;
         writer.flush().await?;
         batch.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_other_end_cannot_announce_a_stream() {
+        let netd = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let (near, mut far) = tokio::io::duplex(64);
+        for header in [Header::Control(7), Header::Stream(7)] {
+            far.write_u16(4).await.unwrap();
+            far.write_all(&header.to_bytes()).await.unwrap();
+        }
+        let ended = bridge(near, netd.local_addr().unwrap(), None).await;
+        assert_eq!(ended.unwrap_err().kind(), io::ErrorKind::InvalidData);
+        let mut buffer = [0; 4];
+        netd.recv(&mut buffer).await.unwrap();
+        assert_eq!(Header::parse(&buffer), Some(Header::Control(7)));
+        assert!(netd.try_recv(&mut buffer).is_err());
     }
 }

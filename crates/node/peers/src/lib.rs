@@ -1,7 +1,8 @@
 //! Byte streams between two nodes, used for image sharing and volume replication.
 //!
 //! Workers have no permanent port, so both ends meet at a manager. The called node then opens a
-//! port for this one caller. If the caller cannot reach that port, the manager relays the stream.
+//! port for this one caller, on the host and in the tunnel between sites. If the caller can reach
+//! neither, the manager relays the stream.
 
 pub mod datagrams;
 pub mod protocol;
@@ -13,9 +14,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
 use interfaces::membership::{NOT_A_MEMBER, NoCluster};
-use interfaces::peers::PeerStream;
+use interfaces::peers::{PeerStream, SiteTunnel, TunnelSocket};
 use pki::{ExpectedPeer, NodeTls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -30,7 +32,11 @@ use crate::protocol::{PROTOCOL, send_request};
 const SETUP_TIMEOUT: Duration = Duration::from_secs(20);
 /// A firewall that drops the direct connection costs this long, once in `RELAYED_FOR`.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// An idle pair of nodes in different sites first needs a handshake.
+const TUNNEL_TIMEOUT: Duration = Duration::from_secs(4);
 const RELAYED_FOR: Duration = Duration::from_secs(600);
+
+const TUNNEL_BACKLOG: u32 = 8;
 
 /// The parts of this node's membership that peer streams need.
 pub struct LocalPeer {
@@ -55,8 +61,16 @@ impl LocalPeerSource for NoCluster {
 /// Opens and accepts streams to other nodes.
 pub struct Peers {
     membership: Arc<dyn LocalPeerSource>,
-    /// The nodes that could not be reached directly, and when that was tried.
-    relayed: Mutex<BTreeMap<NodeId, Instant>>,
+    tunnel: Option<Arc<dyn SiteTunnel>>,
+    /// The ways in which nodes could not be reached, and when they were tried.
+    failed: Mutex<BTreeMap<(NodeId, Way), Instant>>,
+}
+
+/// How to reach a node's port without the manager.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Way {
+    Host,
+    Tunnel,
 }
 
 /// A stream to another node.
@@ -79,7 +93,13 @@ impl PeerLink {
 impl Peers {
     #[must_use]
     pub fn new(membership: Arc<dyn LocalPeerSource>) -> Self {
-        Self { membership, relayed: Mutex::default() }
+        Self { membership, tunnel: None, failed: Mutex::default() }
+    }
+
+    /// Also tries the tunnel between sites before it falls back to the manager.
+    #[must_use]
+    pub fn with_tunnel(self, tunnel: Arc<dyn SiteTunnel>) -> Self {
+        Self { tunnel: Some(tunnel), ..self }
     }
 
     /// Asks a manager, by default the leader, for a stream to another node.
@@ -144,35 +164,61 @@ impl Peers {
         }
         let node: NodeId = wire::id(&reply.node, "node").map_err(io::Error::other)?;
         let port = timeout(SETUP_TIMEOUT, stream.read_u16()).await??;
-        self.relayed.lock().await.retain(|_, since| since.elapsed() < RELAYED_FOR);
+        self.failed.lock().await.retain(|_, since| since.elapsed() < RELAYED_FOR);
         let mut direct = None;
-        if !self.relayed.lock().await.contains_key(&node) {
-            match self.connect_directly(node, &reply.host, port).await {
-                Ok(connection) => direct = Some(connection),
+        let mut problem = None;
+        for way in [Way::Host, Way::Tunnel] {
+            if direct.is_some() || self.failed.lock().await.contains_key(&(node, way)) {
+                continue;
+            }
+            match self.connect_directly(way, node, &reply.host, port).await {
+                Ok(connection) => direct = connection,
                 Err(error) => {
-                    tracing::info!(
-                        node.id = %node,
-                        %error,
-                        "no direct connection; relaying through the leader"
-                    );
-                    self.relayed.lock().await.insert(node, Instant::now());
+                    problem = Some(error);
+                    self.failed.lock().await.insert((node, way), Instant::now());
                 }
             }
+        }
+        if let (None, Some(error)) = (&direct, problem) {
+            tracing::info!(node.id = %node, %error, "no direct connection; relaying through the leader");
         }
         stream.write_u8(direct.is_some().into()).await?;
         stream.flush().await?;
         Ok(PeerLink::new(stream, direct))
     }
 
+    /// Returns `None` if this way doesn't exist for that node.
     async fn connect_directly(
         &self,
+        way: Way,
         node: NodeId,
         host: &str,
         port: u16,
-    ) -> io::Result<PeerStream> {
-        let host: IpAddr = host.parse().map_err(io::Error::other)?;
-        let tcp = timeout(CONNECT_TIMEOUT, TcpStream::connect((host, port))).await??;
-        Ok(Box::new(pki::direct::connect(tcp, &self.local_peer().await?.tls, node.0).await?))
+    ) -> io::Result<Option<PeerStream>> {
+        let tcp = match way {
+            Way::Host => {
+                let host: IpAddr = host.parse().map_err(io::Error::other)?;
+                timeout(CONNECT_TIMEOUT, TcpStream::connect((host, port))).await??
+            }
+            Way::Tunnel => {
+                let Some(end) = self.tunnel_socket(node).await else { return Ok(None) };
+                end.socket.bind((end.own, 0).into())?;
+                timeout(TUNNEL_TIMEOUT, end.socket.connect((end.peer, port).into())).await??
+            }
+        };
+        let tls = self.local_peer().await?.tls;
+        Ok(Some(Box::new(pki::direct::connect(tcp, &tls, node.0).await?)))
+    }
+
+    async fn tunnel_socket(&self, node: NodeId) -> Option<TunnelSocket> {
+        self.tunnel.as_ref()?.socket_for(node).await
+    }
+
+    async fn listen_in_tunnel(&self, node: NodeId, port: u16) -> Option<TcpListener> {
+        let end = self.tunnel_socket(node).await?;
+        end.socket.set_reuseaddr(true).ok()?;
+        end.socket.bind((end.own, port).into()).ok()?;
+        end.socket.listen(TUNNEL_BACKLOG).ok()
     }
 
     async fn offer_port(
@@ -182,9 +228,13 @@ impl Peers {
     ) -> io::Result<Option<PeerStream>> {
         let member = self.local_peer().await?;
         let listener = TcpListener::bind((member.listen_ip, 0)).await?;
-        stream.write_u16(listener.local_addr()?.port()).await?;
+        let port = listener.local_addr()?.port();
+        let in_tunnel = self.listen_in_tunnel(to, port).await;
+        stream.write_u16(port).await?;
         stream.flush().await?;
-        let mut accepted = std::pin::pin!(pki::direct::accept(listener, &member.tls, to.0));
+        let accept = |listener| Box::pin(pki::direct::accept(listener, &member.tls, to.0));
+        let ports = std::iter::once(listener).chain(in_tunnel).map(accept);
+        let mut accepted = futures::future::select_ok(ports).map_ok(|(first, _)| first);
         // The caller decides: it may have given up on a handshake that succeeds here.
         let direct = tokio::select! {
             biased;

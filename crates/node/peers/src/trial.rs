@@ -58,6 +58,6 @@ pub async fn dial(name: &str, address: SocketAddr, secret: u128) -> Result<(), F
     sleep_until(deadline).await;
     let message = format!("{name} cannot be a manager: the leader cannot reach it at {address}");
     let hint = "open that TCP port. If the node is behind NAT, forward the port, and join it with \
-                its public address in --advertise-addr";
+                its public address or name in --advertise-addr";
     Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint))
 }

@@ -103,8 +103,13 @@ fn two_commands_make_a_cluster_and_running_them_again_repairs_it() {
     assert!(added.contains("joined a swarm as a worker") && added.contains("ingress"), "{added}");
 
     let worker = lab.host(2);
+    let promoted = shoal(&format!("{add} --manager")).failure().unwrap();
+    assert!(promoted.contains("already a worker"), "{promoted}");
+    let stat = "stat -c %i /usr/local/bin/shoal";
+    let installed = ssh(&lab, worker, &format!("kill -9 $(cat /run/daemon.pid); {stat}")).ok();
     let foreign = shoal("node add --init root@10.254.0.2").failure().unwrap();
     assert!(foreign.contains("already in a cluster"), "{foreign}");
+    assert_eq!(ssh(&lab, worker, stat).ok().unwrap(), installed.unwrap());
     ssh(&lab, worker, "kill -9 $(cat /run/daemon.pid); rm /usr/local/bin/shoal").ok().unwrap();
     assert!(shoal(add).ok().unwrap().contains("already a member"));
     let nodes = shoal("-H ssh://root@10.254.0.1 node ls --format {{.Hostname}}:{{.Status}}");

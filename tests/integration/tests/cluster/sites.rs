@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use integration::Uplink::{Cone, Double, Firewall, Home, Leaky, NoUdp, Open, Random};
 use integration::{
-    Capture, IMAGE, LONG, Lab, PlacedTask, Sites, Uplink, deploy_everywhere, in_namespace, joined,
-    load_image, wait_until, whoami_with_marker,
+    Capture, Host, IMAGE, LONG, Lab, PlacedTask, Sites, Uplink, deploy_everywhere, in_namespace,
+    joined, load_image, wait_until, whoami_with_marker,
 };
 
 const MARKER: &str = "words-between-sites";
@@ -133,11 +133,17 @@ fn nodes_behind_nat_take_full_part_and_send_nothing_in_the_clear() {
     let refused = manager.attempt("node promote h2").unwrap().failure().unwrap();
     assert!(refused.contains("cannot reach it at 192.168.1.2:2377"), "{refused}");
 
+    let image = crate::shared_images::create_image(lab.host(2), IMAGE, "home/app", 2_000_000);
+    manager.run("service create --name app --constraint node.hostname==h3 home/app").unwrap();
+    assert!(crate::shared_images::has(lab.host(3), &image));
+    assert!(!lab.host(3).log().contains("relaying through the leader"));
+
     let outsider = lab.host(5);
     outsider.run("swarm leave").unwrap();
     let token = manager.run("swarm join-token -q manager").unwrap();
     let join = outsider.attempt(&format!("swarm join --token {} 198.18.1.2", token.trim()));
     assert!(join.unwrap().failure().unwrap().contains("h5 cannot be a manager"));
+    assert_eq!(manager.run("node ls -q -f name=h5").unwrap().lines().count(), 1);
 
     survive("a new address", &places[1], &places[2], || sites.change_public_address(2, 9).unwrap());
     survive("a killed netd", &places[2], &places[3], || lab.host(3).kill_netd().unwrap());
@@ -165,7 +171,10 @@ fn a_label_moves_a_node_between_sites_and_keys_rotate_across_them() {
     survive("new keys", &sealed[1], &sealed[2], || {
         _ = manager.run("swarm rotate-network-key").unwrap()
     });
-    manager.run("node update --label-rm shoal.site h3").unwrap();
+    lab.host(3).stop().unwrap();
+    let moved = manager.attempt("node update --label-rm shoal.site h3").unwrap();
+    assert!(moved.code == 0 && moved.err.contains("not in effect yet"), "{}", moved.err);
+    lab.host(3).start().unwrap();
     wait_until("the tunnel to close", LONG, || Ok(!has_tunnel())).unwrap();
     connect_all(&plain);
     connect_all(&sealed);
@@ -184,12 +193,97 @@ fn one_reachable_manager_is_enough_even_if_it_does_not_lead() {
         .unwrap()
         .ok()
         .unwrap();
+    let rejected = format!("{:#}", worker.join(lab.host(3), "manager").unwrap_err());
+    assert!(rejected.contains("cannot reach the leader at 10.254.0.1:2377"), "{rejected}");
     worker.join(lab.host(3), "worker").unwrap();
+    let refused = leader.attempt("node promote h4").unwrap().failure().unwrap();
+    assert!(refused.contains("cannot reach the leader at 10.254.0.1:2377"), "{refused}");
+    assert_eq!(leader.run("node ls -q").unwrap().lines().count(), 4);
     load_image(&lab).unwrap();
     leader
         .run(&format!("service create --name web --constraint node.role==worker {IMAGE}"))
         .unwrap();
     assert!(!leader.run("service logs web").unwrap().is_empty());
+}
+
+#[test]
+fn a_node_that_moves_out_of_its_site_sends_no_plain_vxlan_from_there() {
+    let lab = joined(1, 1).unwrap();
+    let [manager, mover] = [1, 2].map(|number| lab.host(number));
+    let script = |host: &Host, text: &str| host.inside("sh", &["-ec", text]).unwrap().ok().unwrap();
+    mover.run("swarm set-address eth0").unwrap();
+    let places = deploy_everywhere(&lab, "back", "", "").unwrap();
+    connect_all(&places);
+    let count = "type filter hook prerouting priority -900; \
+                 ip saddr 198.18.0.2 udp dport 4789 counter;";
+    script(manager, &format!("nft 'table ip own {{ chain early {{ {count} }}; }}'"));
+    script(manager, "ip route add 198.18.0.2 dev eth0");
+    let socket = in_namespace(&places[1].netns(), || Ok(UdpSocket::bind("0.0.0.0:0")?)).unwrap();
+    let send = || _ = socket.send_to(MARKER.as_bytes(), (places[0].address, 9));
+
+    // The leader can't place the node again yet.
+    manager.freeze().unwrap();
+    script(mover, "ip -4 addr flush eth0; ip addr add 198.18.0.2/24 dev eth0");
+    script(mover, "ip route add 10.254.0.1 dev eth0");
+    let has_moved = || Ok(mover.log().contains("this node has a new address"));
+    wait_until("the new address", LONG, has_moved).unwrap();
+    for _ in 0..50 {
+        send();
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    manager.thaw().unwrap();
+    wait_until("the node's new site", LONG, || {
+        send();
+        Ok(manager.run("node ls --format {{.Site}}")? == "default\nnone\n")
+    })
+    .unwrap();
+    connect_all(&places);
+    let counted = script(manager, "nft list table ip own");
+    assert!(counted.contains("counter packets 0 "), "{counted}");
+}
+
+#[test]
+fn a_manager_behind_nat_follows_its_dns_name() {
+    if !is_long_run() {
+        return;
+    }
+    let sites = Sites::new(&[Open, Open, Cone, Home]).unwrap();
+    let lab = &sites.lab;
+    let [leader, home] = [1, 3].map(|number| lab.host(number));
+    let hosts = lab.folder().join("hosts");
+    let publish = |address| std::fs::write(&hosts, format!("{address} home.test\n")).unwrap();
+    publish("198.18.3.2");
+    let mount = format!("mount --bind {} /etc/hosts && exec \"$@\"", hosts.display());
+    home.set_wrapper_command(&["unshare", "-m", "--propagation", "slave", "sh", "-c", &mount, "-"]);
+    lab.hosts().iter().for_each(|host| host.start().unwrap());
+    leader.run("swarm init").unwrap();
+    for (number, role, options) in
+        [(2, "manager", ""), (3, "manager", "--advertise-addr home.test"), (4, "worker", "")]
+    {
+        let token = leader.run(&format!("swarm join-token -q {role}")).unwrap();
+        let join = format!("swarm join --token {} {options} 198.18.1.2", token.trim());
+        lab.host(number).run(&join).unwrap();
+    }
+    let wait_for_address = |address: &str| {
+        wait_until(address, LONG, || {
+            let format = "{{.ManagerStatus.Addr}}/{{.ManagerStatus.Reachability}}";
+            let found = leader.run(&format!("node inspect --format {format} h3"))?;
+            ensure!(found.trim() == format!("{address}:2377/reachable"), "{found}");
+            leader.run("network check")?;
+            leader.run("status").map(|_| true)
+        })
+        .unwrap();
+    };
+    wait_for_address("198.18.3.2");
+    assert_eq!(leader.run("node ls --format {{.Site}}").unwrap(), "none\n".repeat(4));
+    sites.change_public_address(3, 9).unwrap();
+    publish("198.18.3.9");
+    wait_for_address("198.18.3.9");
+    home.stop().unwrap();
+    home.start().unwrap();
+    sites.change_public_address(3, 10).unwrap();
+    publish("198.18.3.10");
+    wait_for_address("198.18.3.10");
 }
 
 #[test]

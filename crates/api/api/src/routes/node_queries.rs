@@ -112,7 +112,7 @@ async fn ask<T: DeserializeOwned>(api: &ClusterApi, node: NodeId, path: &str) ->
         HttpConnection::open(api.call_node(node).await.map_err(anyhow::Error::msg)?).await?;
     let request = Request::get(path).body(Body::default())?;
     let (head, body) = line.send(request).await.map_err(|unsent| unsent.error)?.into_parts();
-    anyhow::ensure!(head.status != StatusCode::NOT_FOUND, "it runs an older release");
+    anyhow::ensure!(head.status != StatusCode::NOT_FOUND, OLDER_RELEASE);
     let bytes = docker_api::read_body_limited(body, ANSWER_BYTES_MAX).await?;
     anyhow::ensure!(
         head.status.is_success(),
@@ -121,6 +121,7 @@ async fn ask<T: DeserializeOwned>(api: &ClusterApi, node: NodeId, path: &str) ->
     Ok(serde_json::from_slice(&bytes)?)
 }
 
+pub(crate) const OLDER_RELEASE: &str = "it runs an older release";
 const NODES_AT_ONCE: usize = 32;
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(15);

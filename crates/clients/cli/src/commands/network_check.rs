@@ -21,15 +21,16 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Check) -> Result<(), CliErro
     print(&collect(daemon, args).await?, args)
 }
 
-/// Checks the paths from a node that has just joined.
-pub(super) async fn run_for_node(daemon: &mut Daemon, name: &str) -> Result<(), CliError> {
+/// Checks the paths from a node that has just joined, or without a name from all nodes.
+pub(super) async fn run_for_node(daemon: &mut Daemon, name: Option<&str>) -> Result<(), CliError> {
     let args = Check::default();
     let mut paths = Vec::new();
     for _ in 0..NEW_NODE_ATTEMPTS {
         paths = collect(daemon, &args).await?;
         // A peer that is down is not this node's problem.
         paths.retain(|path| {
-            path.node == name && (path.peer.is_empty() || !path.problem.ends_with(" is down"))
+            name.is_none_or(|name| path.node == name)
+                && (path.peer.is_empty() || !path.problem.ends_with(" is down"))
         });
         if paths.iter().all(|path| path.problem.is_empty()) {
             break;

@@ -44,7 +44,7 @@ pub(crate) struct Add {
     /// Join as a manager instead of a worker
     #[arg(long)]
     manager: bool,
-    /// Address or interface at which other nodes reach the host
+    /// Address, DNS name or interface at which other nodes reach the host
     #[arg(long, value_name = "ADDRESS")]
     advertise_addr: Option<String>,
     /// Address at which the host reaches a manager, if it isn't an advertised one
@@ -181,6 +181,7 @@ fn archive(
     for (name, text) in [
         ("add-node", from_deploy!("add-node")),
         ("token", &invitation.token),
+        ("role", if args.manager { "manager" } else { "worker" }),
         ("managers", &invitation.managers.join("\n")),
         ("members", &invitation.members.join("\n")),
         ("advertise", args.advertise_addr.as_deref().unwrap_or_default()),
@@ -261,7 +262,9 @@ pub(super) async fn run(mut daemon: Option<&mut Daemon>, args: &Add) -> Result<(
     let nodes: Vec<Node> = daemon.get("/nodes").await?;
     let new: Vec<_> = nodes.iter().filter(|node| !invitation.members.contains(&node.id)).collect();
     let name = if let [only] = new[..] { &only.description.hostname } else { name };
-    network_check::run_for_node(daemon, name).await
+    // A node that has another name in the cluster can't be picked out, so all nodes are checked.
+    let is_known = nodes.iter().any(|node| node.description.hostname == name);
+    network_check::run_for_node(daemon, is_known.then_some(name)).await
 }
 
 #[cfg(test)]

@@ -87,6 +87,7 @@ impl From<&LocalNodePart> for v1::OwnPart {
             number: own.number,
             data_path_port: own.data_path_port.into(),
             encryption: Some((&own.encryption).into()),
+            address: own.address.map(address_bytes).unwrap_or_default(),
         }
     }
 }
@@ -100,6 +101,9 @@ impl TryFrom<v1::OwnPart> for LocalNodePart {
             number: own.number,
             data_path_port: port(own.data_path_port, "own.data_path_port")?,
             encryption: required(own.encryption, "own.encryption")?.try_into()?,
+            address: (!own.address.is_empty())
+                .then(|| address(&own.address, "own.address"))
+                .transpose()?,
         })
     }
 }

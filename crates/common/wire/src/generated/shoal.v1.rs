@@ -4658,6 +4658,9 @@ pub struct OwnPart {
     pub data_path_port: u32,
     #[prost(message, optional, tag = "4")]
     pub encryption: ::core::option::Option<OwnEncryption>,
+    /// the only source of plain VXLAN; empty: the node decides
+    #[prost(bytes = "bytes", tag = "5")]
+    pub address: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OwnEncryption {
@@ -6270,6 +6273,9 @@ pub struct MembershipJoinRequest {
     /// If it has 16 bytes, the node listens at its address and expects the leader to send them.
     #[prost(bytes = "bytes", tag = "3")]
     pub trial_secret: ::prost::bytes::Bytes,
+    /// Set if the node cannot connect to the address that the leader advertises.
+    #[prost(bool, tag = "4")]
+    pub misses_leader: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MembershipJoinResponse {

@@ -41,7 +41,13 @@ fn update() -> NetworkMapUpdate {
         full: true,
         index: 77,
         web: web_changes(),
-        own: Some(LocalNodePart { node, number: 5, data_path_port: 4789, encryption }),
+        own: Some(LocalNodePart {
+            node,
+            number: 5,
+            data_path_port: 4789,
+            encryption,
+            address: "10.0.0.5".parse().ok(),
+        }),
         networks: vec![NetworkPart {
             id: network,
             name: "back".into(),

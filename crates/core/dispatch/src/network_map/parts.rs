@@ -16,7 +16,11 @@ use super::journal::EndpointEntry;
 const SHORT_ID_CHARS: usize = 12;
 
 /// `None` until it has a number.
-pub(super) fn local_node(view: &Snapshot, node: NodeId) -> Option<LocalNodePart> {
+pub(super) fn local_node(
+    view: &Snapshot,
+    node: NodeId,
+    address: Option<IpAddr>,
+) -> Option<LocalNodePart> {
     let cluster = view.cluster()?;
     let found = view.node(node)?;
     let data_path_port = u16::try_from(cluster.data_path_port).ok().filter(|port| *port != 0);
@@ -27,7 +31,7 @@ pub(super) fn local_node(view: &Snapshot, node: NodeId) -> Option<LocalNodePart>
         keepalive: is_behind_nat(found),
     };
     let number = found.number;
-    (number != 0).then_some(LocalNodePart { node, number, data_path_port, encryption })
+    (number != 0).then_some(LocalNodePart { node, number, data_path_port, encryption, address })
 }
 
 fn is_behind_nat(node: &Node) -> bool {

@@ -22,6 +22,7 @@ struct Member {
     peer: FarPeer,
     group: Group,
     port: u16,
+    address: Option<IpAddr>,
     /// Set if it may be a relay. The lowest is chosen first.
     relay_rank: Option<(bool, bool, bool)>,
 }
@@ -46,7 +47,9 @@ pub(super) struct SentSites {
 impl Member {
     fn of(node: &Node) -> Option<Self> {
         let path = &node.description.data_path;
-        let own = path.address.filter(|_| node.number != 0 && path.far_port != 0)?;
+        // Other nodes would treat a node that is left out as near.
+        let own = path.address.or_else(|| node.status.address.parse().ok());
+        let own = own.filter(|_| node.number != 0 && path.far_port != 0)?;
         let advertised = node.manager.as_ref().and_then(|it| it.address.parse::<SocketAddr>().ok());
         let label = node.spec.labels.get(RELAY).map(String::as_str);
         let is_named_relay = label == Some("true");
@@ -74,6 +77,7 @@ impl Member {
             },
             group: node.site().map(|site| (site.to_owned(), own.is_ipv6())),
             port: path.far_port,
+            address: path.address,
             relay_rank: may_relay.then_some((!is_named_relay, is_hidden, node.is_lost())),
         })
     }
@@ -86,6 +90,11 @@ impl SiteTable {
 
     pub(super) fn is_stale(&self) -> bool {
         self.is_stale
+    }
+
+    /// The address that the node's map is valid for.
+    pub(super) fn placed_address(&self, node: NodeId) -> Option<IpAddr> {
+        self.members.get(&node)?.address
     }
 
     pub(super) fn refresh_node(&mut self, view: &Snapshot, id: NodeId) {
@@ -134,7 +143,7 @@ impl SiteTable {
 
     /// Returns the node's map if the session doesn't have it yet, and counts it as sent.
     pub(super) fn changes_since(&self, node: NodeId, sent: &mut SentSites) -> Option<FarMap> {
-        if sent.version.replace(self.version) == Some(self.version) {
+        if sent.version.replace(self.version) == Some(self.version) && !self.is_stale {
             return None;
         }
         let map = self.map_for(node).unwrap_or_default();

@@ -50,6 +50,7 @@ pub struct PathMeasurement {
     until: Option<Millis>,
     stage: u32,
     outstanding: usize,
+    has_far_peers: bool,
 }
 
 impl PathMeasurement {
@@ -67,7 +68,8 @@ impl PathMeasurement {
         let paths: BTreeMap<u32, PathResult> =
             peers.peers.iter().map(|(number, peer)| (*number, path(peer))).collect();
         let queue = paths.keys().map(|number| (*number, SMALL_BYTES)).collect();
-        Self { paths, queue, until: None, stage: 0, outstanding: 0 }
+        let has_far_peers = peers.peers.values().any(|peer| peer.is_far);
+        Self { paths, queue, until: None, stage: 0, outstanding: 0, has_far_peers }
     }
 
     /// Returns the peers and sizes to probe now, a bounded number per [`MEASURE_TICK`], or `None`
@@ -92,7 +94,11 @@ impl PathMeasurement {
         }
         self.outstanding += requested.len();
         if self.queue.is_empty() {
-            let period = if self.stage == 0 { WARM_UP_PERIOD } else { REPLY_TIMEOUT };
+            let period = match self.stage {
+                _ if self.has_far_peers => FAR_REPLY_TIMEOUT,
+                0 => WARM_UP_PERIOD,
+                _ => REPLY_TIMEOUT,
+            };
             self.until = Some(Millis(now.0 + period.0));
         }
         Some(requested)
@@ -179,6 +185,8 @@ const FULL_ROUNDS: usize = 4;
 const WARM_UP_PERIOD: Millis = Millis(500);
 /// How long to wait after the last probe of a stage.
 const REPLY_TIMEOUT: Millis = Millis(700);
+/// A relayed reply crosses the internet four times, and over TCP it waits for retransmissions.
+const FAR_REPLY_TIMEOUT: Millis = Millis(2_000);
 /// Each stage splits the remaining range into this many sizes, so four stages cover 64 KiB.
 const SIZES: u32 = 16;
 const STAGES_MAX: u32 = 5;

@@ -22,7 +22,10 @@ fn peers(numbers: impl IntoIterator<Item = u32>) -> Arc<NetworkPeers> {
 fn peers_on(network: u128, numbers: impl IntoIterator<Item = u32>) -> Arc<NetworkPeers> {
     let peer = |number: u32| {
         let node = NodeId(Id::from_u128(u128::from(number)).unwrap());
-        (number, ProbePeer { node, mtu: 1450, is_in_use: true, uses_far_device: false })
+        (
+            number,
+            ProbePeer { node, mtu: 1450, is_in_use: true, uses_far_device: false, is_far: false },
+        )
     };
     let network = network_id(network);
     Arc::new(NetworkPeers { network, mtu: 1450, peers: numbers.into_iter().map(peer).collect() })

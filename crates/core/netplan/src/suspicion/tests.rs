@@ -85,6 +85,7 @@ fn planner() -> NetworkPlanner {
     let update = NetworkMapUpdate {
         full: true,
         own: Some(LocalNodePart {
+            address: None,
             node: id(1),
             number: 1,
             data_path_port: 4789,

@@ -64,6 +64,7 @@ fn endpoint(network: u8, number: u32) -> EndpointPart {
 
 fn own(number: u32) -> LocalNodePart {
     LocalNodePart {
+        address: None,
         node: id(100),
         number,
         data_path_port: 4789,

@@ -79,6 +79,7 @@ fn endpoint(network: u32, number: u32, node: u32) -> EndpointPart {
 fn update(networks: &[u32], endpoints: u32) -> NetworkMapUpdate {
     let pairs = |number: u32| networks.iter().map(move |network| (*network, number));
     let own = LocalNodePart {
+        address: None,
         node: id(1),
         number: 1,
         data_path_port: 4789,

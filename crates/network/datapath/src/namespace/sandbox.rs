@@ -188,8 +188,8 @@ impl DataPathState {
         let Some(own) = self.planner.own() else { return Ok(()) };
         let number = own.number;
         let port = own.data_path_port;
-        let local =
-            if part.encrypted { Some(tunnel_v4(number).into()) } else { self.host_info.address };
+        let placed = self.host_info.address.map(|current| own.address.unwrap_or(current));
+        let local = if part.encrypted { Some(tunnel_v4(number).into()) } else { placed };
         let Some(local) = local else { return Ok(()) };
         let hardware = if name == link::VXLAN { node_mac(number) } else { far_mac(number) };
         let wanted = Vxlan { vni: part.vni, port, local: Some(local) };

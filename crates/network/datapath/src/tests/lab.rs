@@ -247,6 +247,7 @@ impl Lab {
     pub(super) fn update_for(&self, host: usize) -> NetworkMapUpdate {
         let mut update = self.network_map.clone();
         update.own = Some(LocalNodePart {
+            address: None,
             node: self.node(host),
             number: self.hosts[host].number,
             data_path_port: 4789,

@@ -9,10 +9,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use interfaces::runtime::RuntimeError;
+use netplan::NamespaceId;
+use tokio::net::TcpSocket;
 use tokio::sync::watch;
 use types::{EncryptionBackend, NetworkId, NetworkKey, NodeId, TunnelCheck};
 
 use crate::DataPath;
+use crate::state::DataPathState;
 
 /// Selects the WireGuard implementation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -163,6 +166,15 @@ impl DataPath {
     #[must_use]
     pub fn tunnels(&self) -> watch::Receiver<Vec<UserSpaceTunnel>> {
         self.inner.tunnels.subscribe()
+    }
+
+    /// Creates a TCP socket in the tunnel's namespace, where it only reaches nodes in other sites.
+    pub async fn tunnel_socket(&self) -> Result<TcpSocket, RuntimeError> {
+        self.with_node("cannot open a socket in the tunnel", |node| {
+            node.sandboxes
+                .enter(&DataPathState::sandbox_name(NamespaceId::Tunnel), TcpSocket::new_v4)
+        })
+        .await
     }
 
     /// Watches which generation is used for all peers, and which keys may be dropped.

@@ -89,6 +89,7 @@ impl Host {
         NetworkMapUpdate {
             full: true,
             own: Some(LocalNodePart {
+                address: None,
                 node: id(u128::from(self.number)),
                 number: self.number,
                 data_path_port: 4789,

@@ -7,6 +7,7 @@ use docker_api::{ApiRequest, ApiResult};
 use manager::ClusterRequest;
 use manager::api::{cluster_record, find, sole_volumes};
 use serde::Deserialize;
+use types::site::SITE;
 use types::{Availability, ErrorCode, Fault, Labels, Node, NodeRole, NodeSpec};
 
 use super::objects;
@@ -60,8 +61,13 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     if spec.role == types::NodeRole::Manager && node.spec.role != spec.role {
         super::sites::check_promotion(&cluster, node).await?;
     }
+    let has_new_site = spec.labels.get(SITE) != node.spec.labels.get(SITE);
     cluster.update_node(node.id, spec_version, spec).await?;
-    Ok(docker_api::empty())
+    let warning = match has_new_site {
+        true => super::sites::pending_site_warning(&cluster, node).await,
+        false => None,
+    };
+    Ok(docker_api::with_warning(docker_api::empty(), warning))
 }
 
 pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {

@@ -11,7 +11,7 @@ use serde_json::json;
 use types::site::PeerPath;
 use types::{ErrorCode, Fault, Node};
 
-use crate::routes::node_queries::ask_nodes;
+use crate::routes::node_queries::{OLDER_RELEASE, ask_nodes};
 
 pub(crate) async fn node_paths(node: Arc<node::Node>, _: ApiRequest) -> ApiResult {
     Ok(docker_api::json(&node.network.far_paths().await))
@@ -37,15 +37,30 @@ pub(crate) async fn open_trial_port(node: Arc<node::Node>, request: ApiRequest) 
 
 /// A node that can't be asked, because it is down or runs an older release, passes.
 pub(crate) async fn check_promotion(cluster: &ClusterRequest, node: &Node) -> Result<(), Fault> {
-    if node.is_lost() || node.manager.is_some() {
+    if node.is_lost() || node.manager.is_some() || cluster.api.call_node(node.id).await.is_err() {
         return Ok(());
     }
     let secret = cluster.api.new_id();
     let path = format!("/shoal/node/trial-port/{secret}");
-    let Some(Ok((_, address))) =
-        ask_nodes::<SocketAddr>(cluster, &node.id.to_string(), path)?.next().await
-    else {
-        return Ok(());
+    let address = match ask_nodes::<SocketAddr>(cluster, &node.id.to_string(), path)?.next().await {
+        Some(Ok((_, address))) => address,
+        Some(Err(reason)) if !reason.ends_with(OLDER_RELEASE) => {
+            let fault =
+                Fault::new(ErrorCode::FailedPrecondition, format!("cannot promote {reason}"));
+            return Err(fault.hint("managers must reach each other at their advertised addresses"));
+        }
+        _ => return Ok(()),
     };
     manager::check_reachable(node.hostname(), address, secret.as_u128()).await
+}
+
+/// Returns a warning if a node whose site has just changed can't know about that yet.
+pub(crate) async fn pending_site_warning(cluster: &ClusterRequest, node: &Node) -> Option<String> {
+    let path = "/shoal/node/paths".to_owned();
+    let mut responses = ask_nodes::<Vec<PeerPath>>(cluster, &node.id.to_string(), path).ok()?;
+    let reason = responses.next().await?.err()?;
+    Some(format!(
+        "WARNING: the new site is not in effect yet, and the node may still send unencrypted \
+         traffic to other sites ({reason})."
+    ))
 }

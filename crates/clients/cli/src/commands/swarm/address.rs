@@ -9,8 +9,8 @@ pub(crate) struct SetAddress {
     /// Address or interface for overlay traffic [default: ADDRESS, unless it was set separately]
     #[arg(long, value_name = "ADDRESS")]
     data_path_addr: Option<String>,
-    /// An address or interface of this host, with an optional port. If you name an interface or
-    /// leave it out, the node follows later changes automatically
+    /// An address, DNS name or interface of this host, with an optional port. Unless it is an
+    /// address, the node follows later changes automatically
     #[arg(value_name = "ADDRESS")]
     address: Option<String>,
 }

@@ -1,11 +1,12 @@
 //! The nftables table of the tunnel namespace.
 //!
-//! Only VXLAN may come out of the tunnel, and only from a node that is on the network with that
-//! VNI.
+//! VXLAN may only come out of the tunnel from a node that is on the network with that VNI. Nodes in
+//! other sites may also send TCP, for images and volume copies. A port for those is only open
+//! during one transfer's setup, and only accepts the expected node's certificate.
 
 use netplan::{link, set};
 
-use super::{NUMBER_PART, OWN_TABLE, UDP, address_part, members};
+use super::{NUMBER_PART, OWN_TABLE, TCP, UDP, address_part, members};
 use crate::kernel::nft::expression::{Family, PayloadBase, Rule};
 use crate::kernel::nft::table::{Chain, Table};
 use crate::kernel::nft::{INET, hook, priority};
@@ -23,7 +24,10 @@ pub(crate) fn table(vxlan_port: u16) -> Table {
         .in_set(set::MEMBERS4, 0);
     // Packets that this namespace sends to itself, such as ICMP errors.
     let own = Rule::new().in_link(link::LOOPBACK);
-    let rules = vec![own.accept(), member.accept(), Rule::new().count(STRANGE).drop()];
+    let stream = Rule::for_family(family).in_link(link::FAR_TUNNEL).protocol(TCP);
+    let stream = stream.match_local_destination();
+    let rules =
+        vec![own.accept(), member.accept(), stream.accept(), Rule::new().count(STRANGE).drop()];
     let chains = vec![Chain::base("raw", "filter", hook::PREROUTING, priority::RAW, rules)];
     Table::new(INET, OWN_TABLE, sets, Vec::new(), chains).with_counters(&[STRANGE])
 }
