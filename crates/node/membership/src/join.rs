@@ -87,13 +87,18 @@ impl Membership {
         settings: &MemberSettings,
         tls: &Arc<NodeTls>,
     ) -> Result<wiring::RunningManager> {
-        let misses_leader = misses_leader(tls, &settings.remotes).await;
+        let leader = leader_calls::find_leader(tls, &settings.remotes).await;
+        let misses_leader = match &leader {
+            Some(leader) => misses_leader(tls, &settings.remotes, leader).await,
+            None => false,
+        };
+        let managers: Vec<String> = leader.into_iter().chain(settings.remotes.clone()).collect();
         let secret = self.parts.ids.fork().generate().as_u128();
         // If the port can't be opened, starting the manager reports why.
         let trial = peers::trial::listen(settings.listen, secret, TRIAL_TIME).await.ok();
         let address = settings.advertise.to_string();
         let offer = JoinTrial { secret: trial.as_ref().map(|_| secret), misses_leader };
-        let raft_id = leader_calls::join_managers(tls, &settings.remotes, &address, offer).await;
+        let raft_id = leader_calls::join_managers(tls, &managers, &address, offer).await;
         if let Some(trial) = trial {
             trial.abort();
             let _ = trial.await;
@@ -122,13 +127,12 @@ impl Membership {
 }
 
 /// A leader that has just failed is still named for a moment, so only one that stays counts.
-async fn misses_leader(tls: &Arc<NodeTls>, managers: &[String]) -> bool {
-    let Some(leader) = leader_calls::find_leader(tls, managers).await else { return false };
+async fn misses_leader(tls: &Arc<NodeTls>, managers: &[String], leader: &str) -> bool {
     let pause = tokio::time::sleep(peers::trial::DIAL_TIME);
-    if leader_calls::reaches_directly(tls, &leader, peers::trial::DIAL_TIME).await {
+    if leader_calls::reaches_directly(tls, leader, peers::trial::DIAL_TIME).await {
         return false;
     }
     pause.await;
-    leader_calls::find_leader(tls, managers).await.as_ref() == Some(&leader)
-        && !leader_calls::reaches_directly(tls, &leader, peers::trial::DIAL_TIME / 2).await
+    leader_calls::find_leader(tls, managers).await.as_deref() == Some(leader)
+        && !leader_calls::reaches_directly(tls, leader, peers::trial::DIAL_TIME / 2).await
 }

@@ -214,14 +214,20 @@ pub(crate) async fn reaches_directly(tls: &Arc<NodeTls>, address: &str, limit: D
     matches!(tokio::time::timeout(limit, dialer.open_for_datagrams(address)).await, Ok(Ok(_)))
 }
 
-/// Returns the address that the leader advertises, as the first manager to respond knows it.
+/// Returns the address that the leader advertises, as the first manager to respond knows it. Later
+/// calls can reach the leader through that manager.
 pub(crate) async fn find_leader(tls: &Arc<NodeTls>, managers: &[String]) -> Option<String> {
-    let asked = managers.iter().map(|it| Box::pin(leader_at(tls, it, peers::trial::DIAL_TIME)));
-    let asked: Vec<_> = asked.collect();
-    if asked.is_empty() {
+    if managers.is_empty() {
         return None;
     }
-    futures::future::select_ok(asked).await.ok().map(|(leader, _)| leader)
+    let asked = managers.iter().map(|via| {
+        Box::pin(
+            async move { leader_at(tls, via, peers::trial::DIAL_TIME).await.map(|it| (it, via)) },
+        )
+    });
+    let ((leader, via), _) = futures::future::select_ok(asked).await.ok()?;
+    tls.detours().add(&leader, via);
+    Some(leader)
 }
 
 /// Requests a Raft ID so that this node can join the managers.

@@ -16,8 +16,7 @@ case "$*" in
     restart*)
         ! is_running || kill "$pid"
         while is_running; do sleep 0.1; done
-        setsid /usr/local/bin/shoal daemon --data-dir "$(cat /run/dir)/data" \
-            >>"$(cat /run/dir)/log" 2>&1 </dev/null 9>&- &
+        setsid /usr/local/bin/shoal daemon >>"$(cat /run/dir)/log" 2>&1 </dev/null 9>&- &
         echo $! >/run/daemon.pid
         until /usr/local/bin/shoal version >/dev/null 2>&1; do sleep 0.1; done ;;
     *MainPID*) echo "$pid" ;;
@@ -39,6 +38,7 @@ impl FreshHost {
              install {dir}/systemctl {dir}/local/sbin; mount --bind {dir}/local /usr/local
              mount -t overlay -o lowerdir=/etc,upperdir={dir}/etc,workdir={dir}/work etc /etc
              mount -t tmpfs run /run; mkdir -p /run/sshd /run/systemd/system; echo {dir} >/run/dir
+             mkdir -p /etc/shoal; echo 'data_dir = \"{dir}/data\"' >/etc/shoal/shoal.toml
              {SERVER} -D -f /dev/null -h {keys}/key -o AuthorizedKeysFile={keys}/key.pub \
                  -o StrictModes=no -o UsePAM=no -o PidFile=none -o PasswordAuthentication=no &
              wait"
