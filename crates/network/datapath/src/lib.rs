@@ -170,6 +170,12 @@ impl DataPath {
         self.inner.reservations.subscribe()
     }
 
+    /// Watches whether the node has containers, or may forward traffic to other nodes' tasks.
+    #[must_use]
+    pub fn in_use(&self) -> watch::Receiver<bool> {
+        self.inner.in_use.subscribe()
+    }
+
     /// Watches this node's network problems. There is at most one condition per code.
     #[must_use]
     pub fn conditions(&self) -> watch::Receiver<Vec<NodeCondition>> {

@@ -124,6 +124,7 @@ impl NodeNetwork {
         let mut rotation = self.path.rotation();
         let mut informed = self.encryption.has_update.subscribe();
         let mut hints = self.site_hints.subscribe();
+        let mut in_use = self.path.in_use();
         tunnels.mark_changed();
         rotation.mark_changed();
         let mut last = LastObservation::default();
@@ -136,18 +137,20 @@ impl NodeNetwork {
             let is_busy = Instant::now() < busy_until;
             let pause = match count > 1 + usize::from(has_far) || is_busy || untold || unsettled {
                 true => BUSY_PERIOD,
-                false => POLL_PERIOD,
+                false if *in_use.borrow_and_update() => POLL_PERIOD,
+                false => IDLE_PERIOD,
             };
             let cause = tokio::select! {
-                biased;
-                () = &mut shutdown => Wakeup::Shutdown,
-                Ok(()) = tunnels.changed() => Wakeup::Tunnels,
-                Ok(()) = informed.changed() => Wakeup::Tunnels,
-                Ok(()) = hints.changed(), if has_far => Wakeup::Tunnels,
-                Ok(()) = rotation.changed() => Wakeup::Rotation,
-                () = self.encryption.unsettled.notified() => Wakeup::Rotation,
-                () = tokio::time::sleep(pause), if count > 0 || untold || unsettled => Wakeup::Time,
-            };
+                            biased;
+                            () = &mut shutdown => Wakeup::Shutdown,
+                            Ok(()) = tunnels.changed() => Wakeup::Tunnels,
+                            Ok(()) = informed.changed() => Wakeup::Tunnels,
+                            Ok(()) = hints.changed(), if has_far => Wakeup::Tunnels,
+                            Ok(()) = rotation.changed() => Wakeup::Rotation,
+                            () = self.encryption.unsettled.notified() => Wakeup::Rotation,
+                            Ok(()) = in_use.changed(), if pause == IDLE_PERIOD && has_far => Wakeup::Time,
+            () = clock::next_tick(pause), if count > 0 || untold || unsettled => Wakeup::Time,
+                        };
             match cause {
                 Wakeup::Shutdown => return,
                 Wakeup::Tunnels => untold = true,
@@ -294,6 +297,8 @@ fn from_netd(tunnel: netd::TunnelStatus) -> TunnelObservation {
 
 /// How often the tunnels are checked.
 const POLL_PERIOD: Duration = Duration::from_secs(1);
+/// The same on a node that has no traffic to carry.
+const IDLE_PERIOD: Duration = Duration::from_secs(4);
 /// How often they are checked during a change, and for `BUSY_TIME` after it.
 const BUSY_PERIOD: Duration = Duration::from_millis(100);
 const BUSY_TIME: Duration = Duration::from_secs(5);

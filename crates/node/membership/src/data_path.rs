@@ -69,7 +69,8 @@ impl Membership {
     /// `secret` or a few seconds have passed. Returns the address that it would advertise.
     ///
     /// # Errors
-    /// Fails if this node is not in a cluster, can't reach the leader directly, or the port is in use.
+    /// Fails if this node is not in a cluster, can't reach the leader directly, or the port is in
+    /// use.
     pub async fn open_trial_port(&self, secret: u128) -> anyhow::Result<SocketAddr> {
         let settings = self.member_settings().await.context("this node is not in a cluster")?;
         let member = self.status.member_now().context("this node is not in a cluster")?;

@@ -110,7 +110,8 @@ impl Membership {
             return false;
         }
         let moved = address::follow_name(&known, new);
-        tracing::warn!(from = %known.advertise, to = %moved.advertise, "this node has a new address");
+        let from = known.advertise;
+        tracing::warn!(%from, to = %moved.advertise, "this node has a new address");
         let restarted = async {
             self.dir.save(&moved)?;
             self.restart(&mut active, moved).await
@@ -121,7 +122,7 @@ impl Membership {
         active.member.is_none()
     }
 
-    /// Returns `true` if the advertised address is a router's, which forwards the port to this host.
+    /// Returns `true` if the advertised address is a router's, which forwards the port here.
     pub(super) fn is_forwarded(&self, settings: &MemberSettings) -> bool {
         let advertised = settings.advertise.ip();
         let has_never_had_it = settings.advertise_name.is_some() || self.dir.interface().is_none();

@@ -180,7 +180,11 @@ impl Peers {
             }
         }
         if let (None, Some(error)) = (&direct, problem) {
-            tracing::info!(node.id = %node, %error, "no direct connection; relaying through the leader");
+            tracing::info!(
+                node.id = %node,
+                %error,
+                "no direct connection; relaying through the leader"
+            );
         }
         stream.write_u8(direct.is_some().into()).await?;
         stream.flush().await?;

@@ -105,7 +105,7 @@ pub(crate) struct Addresses {
     /// Address to listen on for other nodes: an IP address or interface, with an optional port
     #[arg(long, value_name = "ADDR", default_value = "0.0.0.0:2377")]
     pub(crate) listen_addr: String,
-    /// Address that other nodes connect to: an IP address, DNS name or interface, with an optional port
+    /// IP address, DNS name or interface that other nodes connect to, with an optional port
     #[arg(long, value_name = "ADDR", default_value = "", hide_default_value = true)]
     pub(crate) advertise_addr: String,
     /// Address or interface for traffic between containers [default: the advertised address]
