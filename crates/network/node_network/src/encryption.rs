@@ -140,6 +140,7 @@ impl NodeNetwork {
                 false if *in_use.borrow_and_update() => POLL_PERIOD,
                 false => IDLE_PERIOD,
             };
+            let needs_polling = count > 0 || untold || unsettled;
             let cause = tokio::select! {
                             biased;
                             () = &mut shutdown => Wakeup::Shutdown,
@@ -149,7 +150,7 @@ impl NodeNetwork {
                             Ok(()) = rotation.changed() => Wakeup::Rotation,
                             () = self.encryption.unsettled.notified() => Wakeup::Rotation,
                             Ok(()) = in_use.changed(), if pause == IDLE_PERIOD && has_far => Wakeup::Time,
-            () = clock::next_tick(pause), if count > 0 || untold || unsettled => Wakeup::Time,
+            () = clock::next_tick(pause), if needs_polling => Wakeup::Time,
                         };
             match cause {
                 Wakeup::Shutdown => return,
