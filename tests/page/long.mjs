@@ -97,6 +97,21 @@ async function changes(page) {
   await confirm(page, 'node rm h2', /was removed/);
 }
 
+async function namesAndSites(page) {
+  shoal('service create -d --name front --http front.internal:80 shoal/whoami');
+  await go(page, 'web');
+  await see(page, 'front.internal');
+  await inspect(page, 'web');
+  shoal('service rm front');
+  shoal('node update --label-add shoal.site=fra h3');
+  await go(page, 'nodes');
+  await link(page, 'h3').click();
+  await see(page, 'Paths to other sites');
+  await see(page, 'direct, same LAN');
+  await inspect(page, 'paths');
+  shoal('node update --label-rm shoal.site h3');
+}
+
 /** A page on another port of the same machine, in the browser that has the session. */
 async function guard(page, address) {
   const other = createServer((_, answer) => answer.end('another page')).listen(0, '127.0.0.1').unref();
@@ -116,7 +131,7 @@ shoal('service update -d shop_checkout --label-add', 'note=<img src=x>');
 breakCheckout();
 await drive(async ({ page, browser, address, server }) => {
   await see(page, /paused|keeps failing/);
-  for (const steps of [looks, terminal, deploy, changes, guard]) await steps(page, address);
+  for (const steps of [looks, namesAndSites, terminal, deploy, changes, guard]) await steps(page, address);
   const stranger = await browser.newPage();
   await stranger.goto(new URL('/#key=wrong', address).href);
   await see(stranger, 'open the link that');

@@ -140,6 +140,7 @@ impl NodeNetwork {
                 false if *in_use.borrow_and_update() => POLL_PERIOD,
                 false => IDLE_PERIOD,
             };
+            let is_idle = pause == IDLE_PERIOD && has_far;
             let needs_polling = count > 0 || untold || unsettled;
             let cause = tokio::select! {
                             biased;
@@ -149,7 +150,7 @@ impl NodeNetwork {
                             Ok(()) = hints.changed(), if has_far => Wakeup::Tunnels,
                             Ok(()) = rotation.changed() => Wakeup::Rotation,
                             () = self.encryption.unsettled.notified() => Wakeup::Rotation,
-                            Ok(()) = in_use.changed(), if pause == IDLE_PERIOD && has_far => Wakeup::Time,
+                            Ok(()) = in_use.changed(), if is_idle => Wakeup::Time,
             () = clock::next_tick(pause), if needs_polling => Wakeup::Time,
                         };
             match cause {

@@ -9,6 +9,7 @@ mod scenes;
 mod webhook;
 
 use problems::ProblemKind;
+use types::site::SiteOrigin;
 
 use self::cluster::Cluster;
 use self::scenes::{Scene, healthy, scene};
@@ -42,6 +43,18 @@ fn each_kind_has_a_prometheus_rule_and_a_row_in_the_manual() {
         assert!(rules.contains(&format!("shoal_problem{{kind=\"{name}\"}}")), "{name}");
         assert!(manual.contains(&format!("| `{name}` |")), "{name}");
     }
+}
+
+#[test]
+fn an_older_node_is_only_a_problem_once_there_is_another_site() {
+    let messages = |Scene { view, facts }: &Scene| -> Vec<String> {
+        let found = problems::find_problems(view, facts, view.time());
+        found.into_iter().map(|problem| problem.message).collect()
+    };
+    let older = healthy().with_data_path("b", 0, SiteOrigin::Unknown);
+    assert_eq!(messages(&older), [""; 0]);
+    let mixed = older.with_data_path("c", 2377, SiteOrigin::Remote);
+    assert_eq!(messages(&mixed), ["traffic between node b and other sites is not encrypted"]);
 }
 
 #[tokio::test]

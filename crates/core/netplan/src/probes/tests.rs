@@ -291,3 +291,21 @@ fn a_measurement_of_very_many_peers_ends_within_seconds() {
     let found = measured(&all, |_| false);
     assert!(found.values().all(|path| path.sent >= 4 && path.answered == path.sent));
 }
+
+#[test]
+fn slow_replies_from_another_site_are_not_counted_as_lost() {
+    let mut far = Arc::unwrap_or_clone(peers([1]));
+    far.peers.values_mut().for_each(|peer| peer.is_far = true);
+    let mut measure = PathMeasurement::new(&far);
+    let mut flying = Vec::new();
+    let mut now = 0;
+    while let Some(requested) = measure.next(Millis(now)) {
+        flying.extend(requested.into_iter().map(|(_, size)| (now + 1_500, size)));
+        now += 20;
+        for (_, size) in flying.extract_if(.., |(due, _)| *due <= now) {
+            measure.record_reply(1, size, 1_500_000);
+        }
+    }
+    let found = &measure.results()[0];
+    assert_eq!((found.loss_percent(), found.measured_mtu), (0, 1_450));
+}
