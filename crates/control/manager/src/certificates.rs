@@ -4,6 +4,7 @@
 //! A certificate's role is always the one in the store, whatever the node asks for. The CA key is
 //! read from the store for each signature.
 
+use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -75,7 +76,11 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
         sign(&self.store.snapshot(), csr, (node, role), self.clock.now())
     }
 
-    async fn issue_new(&self, request: v1::IssueRequest) -> Result<v1::IssueResponse, Fault> {
+    async fn issue_new(
+        &self,
+        request: v1::IssueRequest,
+        from: Option<IpAddr>,
+    ) -> Result<v1::IssueResponse, Fault> {
         let token = JoinToken::from_str(&request.token)
             .map_err(|error| Fault::invalid("--token", trim_field(&error.to_string())))?;
         self.check_leads()?;
@@ -93,6 +98,9 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
         let id = NodeId(self.new_id());
         let mut issued = self.sign(&request.csr, id, role)?;
         issued.warnings.extend(namesake_warning(&self.store.snapshot(), &request.hostname));
+        issued
+            .warnings
+            .extend(from.and_then(|from| cleartext_warning(&self.store.snapshot(), from)));
         let node = Node {
             id,
             meta: types::ObjectMeta::default(),
@@ -286,6 +294,19 @@ fn namesake_warning(view: &Snapshot, hostname: &str) -> Option<String> {
     ))
 }
 
+/// Warns a node from another site that some nodes can't encrypt their traffic with it.
+fn cleartext_warning(view: &Snapshot, from: IpAddr) -> Option<String> {
+    if types::site::is_private(from) {
+        return None;
+    }
+    let older = view.nodes().find(|node| node.description.data_path.lacks_sites())?;
+    Some(format!(
+        "traffic between this node and others is not all encrypted, because {} or a manager runs \
+         an older release. Upgrade all nodes, then give this one the label shoal.site=none",
+        older.hostname()
+    ))
+}
+
 fn sign(
     view: &Snapshot,
     csr: &str,
@@ -358,7 +379,8 @@ impl<S: Store, C: Clock> Bootstrap for CertificateApi<S, C> {
         &self,
         request: Request<v1::IssueRequest>,
     ) -> Result<Response<v1::IssueResponse>, Status> {
-        to_response(self.issue_new(request.into_inner()).await)
+        let from = request.extensions().get::<pki::PeerInfo>().map(|peer| peer.addr.ip());
+        to_response(self.issue_new(request.into_inner(), from).await)
     }
 }
 

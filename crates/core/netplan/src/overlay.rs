@@ -343,10 +343,10 @@ impl NetworkPlan {
     }
 
     pub(crate) fn remove_peer(&mut self, number: u32, changes: &mut StateChanges) {
-        self.mtus.remove(&number);
+        let had_mtu = self.mtus.remove(&number).is_some();
         let was_far = self.far_peers.remove(&number);
         self.set_peer_entries(number, was_far, None, changes);
-        if was_far {
+        if was_far || had_mtu {
             self.update_routes_to(number, changes);
         }
     }

@@ -123,9 +123,8 @@ fn certificate(view: &Snapshot, node: &Node, now: Timestamp) -> Option<Problem> 
 
 /// Such a node uses plain VXLAN with all others, wherever they are.
 fn lacks_sites(node: &Node) -> Option<Problem> {
-    let path = &node.description.data_path;
     let name = node.hostname();
-    (path.address.is_some() && path.far_port == 0).then(|| {
+    node.description.data_path.lacks_sites().then(|| {
         let message = format!("traffic between node {name} and other sites is not encrypted");
         let hint = format!("upgrade Shoal on {name} and on all managers");
         Problem::new(ProblemKind::NodeUnhealthy, subject(node), message, hint).about("sites")

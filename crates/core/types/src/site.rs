@@ -32,10 +32,14 @@ pub enum SiteOrigin {
     /// It has had a public or translated address. Another leader may see it without NAT, so this
     /// never changes back.
     Remote,
+    /// It has only reached the leader through another manager, so it may be anywhere. It is far
+    /// from all others until a direct session shows where it is.
+    Unconfirmed,
 }
 
 impl SiteOrigin {
-    pub const ALL: [Self; 4] = [Self::Unknown, Self::Kept, Self::Local, Self::Remote];
+    pub const ALL: [Self; 5] =
+        [Self::Unknown, Self::Kept, Self::Local, Self::Remote, Self::Unconfirmed];
 
     /// `seen` is the address that the node's session comes from. `is_passed_on` means that it is
     /// another manager's, so the node can't reach the leader and may be anywhere.
@@ -47,24 +51,33 @@ impl SiteOrigin {
         is_passed_on: bool,
     ) -> Self {
         let is_public = new.address.is_some_and(|address| !is_private(address));
-        let is_elsewhere = |seen: IpAddr| match is_passed_on && new.address != Some(seen) {
-            true => known.site != Self::Local || known.address != new.address,
-            // A route to a public address proves nothing, since a VPN client adds such routes.
-            false => !is_private(seen) || new.is_translated_to(seen),
-        };
-        // A node reports `Local` if its user has chosen a separate network for the data path.
-        let is_remote = is_public || new.site != Self::Local && seen.is_some_and(is_elsewhere);
+        // A node reports `Local` if its user has chosen a separate network for the data path, and
+        // `Remote` if it advertises a router's address.
+        let seen = seen.filter(|_| new.site != Self::Local);
+        let is_passed_on = is_passed_on && seen.is_some() && seen != new.address;
+        // A route to a public address proves nothing, since a VPN client adds such routes.
+        let is_translated =
+            seen.is_some_and(|seen| !is_private(seen) || new.is_translated_to(seen));
         match known.site {
             Self::Unknown if new.far_port == 0 => Self::Unknown,
             Self::Unknown if known.address.is_some() && known.far_port == 0 => Self::Kept,
             Self::Kept | Self::Remote => known.site,
-            Self::Unknown | Self::Local if is_remote => Self::Remote,
-            Self::Unknown | Self::Local => Self::Local,
+            _ if is_public || new.site == Self::Remote => Self::Remote,
+            Self::Local if is_passed_on && known.address == new.address => Self::Local,
+            _ if is_passed_on => Self::Unconfirmed,
+            _ if is_translated => Self::Remote,
+            _ => Self::Local,
         }
     }
 }
 
 impl DataPath {
+    /// Returns `true` if the node, or the cluster's format, is from a release without sites.
+    #[must_use]
+    pub fn lacks_sites(&self) -> bool {
+        self.address.is_some() && self.far_port == 0
+    }
+
     /// Returns `true` if there is NAT between the node and a manager that sees it at this address.
     /// A node with a separate network for its data path has a route to both addresses.
     #[must_use]
@@ -80,9 +93,12 @@ impl Node {
     /// Returns `None` if the node is far from all others.
     #[must_use]
     pub fn site(&self) -> Option<&str> {
+        let origin = self.description.data_path.site;
         match self.spec.labels.get(SITE).map(String::as_str) {
             Some(NO_SITE) => None,
-            Some("") | None if self.description.data_path.site == SiteOrigin::Remote => None,
+            Some("") | None if matches!(origin, SiteOrigin::Remote | SiteOrigin::Unconfirmed) => {
+                None
+            }
             Some("") | None => Some(DEFAULT_SITE),
             Some(site) => Some(site),
         }
@@ -147,7 +163,7 @@ pub struct PeerPath {
 
 #[cfg(test)]
 mod tests {
-    use super::SiteOrigin::{Kept, Local, Remote, Unknown};
+    use super::SiteOrigin::{Kept, Local, Remote, Unconfirmed, Unknown};
     use super::*;
 
     #[test]
@@ -159,7 +175,10 @@ mod tests {
             (Unknown, false, "192.168.1.2", "203.0.113.9", false, Remote),
             (Unknown, false, "203.0.113.9", "203.0.113.9", false, Remote),
             (Unknown, false, "192.168.1.2", "2001:db8::2", false, Remote),
-            (Unknown, false, "192.168.1.2", "10.0.0.3", true, Remote),
+            (Unknown, false, "192.168.1.2", "10.0.0.3", true, Unconfirmed),
+            (Unconfirmed, true, "10.0.0.2", "10.0.0.3", true, Unconfirmed),
+            (Unconfirmed, true, "10.0.0.2", "10.0.0.2", false, Local),
+            (Unconfirmed, true, "10.0.0.2", "203.0.113.9", false, Remote),
             (Unknown, true, "203.0.113.9", "203.0.113.9", false, Kept),
             (Kept, true, "192.168.1.2", "203.0.113.9", false, Kept),
             (Local, true, "192.168.1.2", "203.0.113.9", false, Remote),
@@ -193,9 +212,9 @@ mod tests {
         };
         assert_eq!(decide(&DataPath::default(), "10.1.0.7", false), Local);
         assert_eq!(decide(&DataPath::default(), "203.0.113.9", false), Remote);
-        assert_eq!(decide(&DataPath::default(), "10.0.0.3", true), Remote);
+        assert_eq!(decide(&DataPath::default(), "10.0.0.3", true), Unconfirmed);
         assert_eq!(decide(&path("10.0.0.7", Local), "10.0.0.3", true), Local);
-        assert_eq!(decide(&path("10.0.0.8", Local), "10.0.0.3", true), Remote);
+        assert_eq!(decide(&path("10.0.0.8", Local), "10.0.0.3", true), Unconfirmed);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! If the host has several candidates, it is an error to give none.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use nix::ifaddrs::getifaddrs;
 use serde::{Deserialize, Serialize};
@@ -85,6 +85,10 @@ impl DataPathAddress {
         self.address == address
     }
 
+    pub(crate) fn is_automatic(&self) -> bool {
+        self.named.is_empty()
+    }
+
     fn is_fixed(&self) -> bool {
         self.named.parse::<IpAddr>().is_ok()
     }
@@ -155,8 +159,47 @@ pub(crate) async fn read(
     let (advertise, advertise_name) =
         advertised_name::resolve("--advertise-addr", advertise).await?;
     let interfaces = interfaces();
-    let found = resolve(self::listen(listen, &interfaces)?, &advertise, data_path, &interfaces)?;
-    Ok(Addresses { advertise_name, ..found })
+    let mut found =
+        resolve(self::listen(listen, &interfaces)?, &advertise, data_path, &interfaces)?;
+    found.advertise_name = advertise_name;
+    if data_path.is_empty() && found.is_forwarded(&interfaces) {
+        found.path = behind_router(found.advertise, &interfaces)?;
+    }
+    Ok(found)
+}
+
+impl Addresses {
+    fn is_forwarded(&self, interfaces: &[Interface]) -> bool {
+        is_routers(self.advertise, self.advertise_name.is_some(), interfaces)
+    }
+}
+
+/// A private address that the host lacks is more likely a mistake than a router's.
+fn is_routers(advertised: SocketAddr, is_named: bool, interfaces: &[Interface]) -> bool {
+    (is_named || !types::site::is_private(advertised.ip())) && !has(interfaces, advertised.ip())
+}
+
+/// Returns `true` if the advertised address is a router's, which forwards the port to this host.
+pub(crate) fn is_forwarded(settings: &MemberSettings) -> bool {
+    !settings.data_path.is_at(settings.advertise.ip())
+        && is_routers(settings.advertise, settings.advertise_name.is_some(), &interfaces())
+}
+
+/// Returns the host's own address on the way to its router. Connecting a UDP socket sends nothing.
+fn behind_router(router: SocketAddr, interfaces: &[Interface]) -> Result<DataPathAddress, Fault> {
+    let routed = UdpSocket::bind((unspecified(router), 0)).and_then(|socket| {
+        socket.connect(router)?;
+        socket.local_addr()
+    });
+    let address = routed.map(|own| own.ip()).or_else(|_| only_address(interfaces))?;
+    Ok(DataPathAddress { named: String::new(), address })
+}
+
+fn unspecified(family: SocketAddr) -> IpAddr {
+    match family {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    }
 }
 
 fn resolve(
@@ -195,18 +238,18 @@ pub(crate) fn follow(known: &MemberSettings, interfaces: &[Interface]) -> Option
     Some(moved)
 }
 
-/// Returns the settings after the advertised name has got a new address.
-pub(crate) fn follow_name(known: &MemberSettings, new: IpAddr) -> MemberSettings {
-    let old = known.advertise.ip();
-    let mut moved = known.clone();
-    moved.advertise.set_ip(new);
-    if moved.listen.ip() == old {
-        moved.listen.set_ip(new);
+/// Returns the settings after the advertised name has got a new address. A node doesn't give up an
+/// address that it has for one that it lacks, because that is usually a fault of the resolver.
+pub(crate) fn follow_name(
+    known: &MemberSettings,
+    new: IpAddr,
+    interfaces: &[Interface],
+) -> Option<MemberSettings> {
+    if has(interfaces, known.advertise.ip()) && !has(interfaces, new) {
+        return None;
     }
-    if moved.data_path.address == old && moved.data_path.is_fixed() {
-        moved.data_path = DataPathAddress { named: new.to_string(), address: new };
-    }
-    moved
+    let advertise = SocketAddr::new(new, known.advertise.port()).to_string();
+    change(known, (&advertise, known.advertise_name.clone()), "", interfaces).ok()
 }
 
 /// Returns the settings for `swarm set-address`. The listen address and the data path move along,
@@ -227,10 +270,18 @@ pub(crate) fn change(
     let old = known.advertise;
     let any = SocketAddr::from(([0, 0, 0, 0], old.port()));
     let mut new = resolve(any, advertise, data_path, interfaces).map_err(rename)?;
-    for (field, address) in
-        [("ADDRESS", new.advertise.ip()), ("--data-path-addr", new.path.address)]
-    {
-        if !has(interfaces, address) && (name.is_none() || address != new.advertise.ip()) {
+    new.advertise_name = name;
+    let was_forwarded = !has(interfaces, old.ip())
+        && known.data_path.is_automatic()
+        && !known.data_path.is_at(old.ip());
+    let is_forwarded =
+        new.is_forwarded(interfaces) && (was_forwarded || new.advertise_name.is_some());
+    if data_path.is_empty() && is_forwarded {
+        new.path = behind_router(new.advertise, interfaces)?;
+    }
+    let advertised = (!is_forwarded).then_some(("ADDRESS", new.advertise.ip()));
+    for (field, address) in advertised.into_iter().chain([("--data-path-addr", new.path.address)]) {
+        if !has(interfaces, address) {
             return Err(Fault::invalid(
                 field,
                 format!("this host does not have the address {address}"),
@@ -241,15 +292,15 @@ pub(crate) fn change(
     if new.advertise.port() != old.port() {
         new.listen.set_port(new.advertise.port());
     }
-    if !has(interfaces, new.advertise.ip()) {
-        new.listen.set_ip(match new.advertise {
-            SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-            SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-        });
+    if is_forwarded {
+        if !has(interfaces, new.listen.ip()) {
+            new.listen.set_ip(unspecified(new.advertise));
+        }
     } else if !new.listen.ip().is_unspecified() || new.listen.is_ipv4() && new.advertise.is_ipv6() {
         new.listen.set_ip(new.advertise.ip());
     }
-    let is_separate = known.data_path.address != old.ip()
+    let is_separate = !was_forwarded
+        && known.data_path.address != old.ip()
         && has(interfaces, known.data_path.now(interfaces, None));
     if data_path.is_empty() && is_separate {
         let source = std::mem::replace(&mut new.path, known.data_path.clone());
@@ -257,7 +308,6 @@ pub(crate) fn change(
     }
     Ok(MemberSettings {
         joined_by: known.joined_by.clone(),
-        advertise_name: name,
         ..MemberSettings::new(new, known.remotes.clone())
     })
 }
@@ -441,5 +491,18 @@ mod tests {
         let host = host(&[("eth0", "10.0.0.5"), ("eth1", "10.1.0.5")]);
         let fault = advertise("", listen("", &host).unwrap(), &host).unwrap_err();
         assert!(fault.message.contains("10.0.0.5 on eth0 and 10.1.0.5 on eth1"), "{fault}");
+    }
+
+    #[test]
+    fn a_name_only_moves_a_node_away_from_an_address_that_it_lacks_or_to_one_that_it_has() {
+        let before = host(&[("eth0", "10.0.0.5")]);
+        let after = host(&[("eth0", "10.0.0.6")]);
+        let mut known = settings("10.0.0.5:99", "", &before);
+        known.advertise_name = Some("m1.example.com".to_owned());
+        assert_eq!(follow_name(&known, [203, 0, 113, 9].into(), &before), None);
+        let moved = follow_name(&known, [10, 0, 0, 6].into(), &after).unwrap();
+        assert_eq!(moved.advertise.to_string(), "10.0.0.6:99");
+        assert!(moved.data_path.is_at([10, 0, 0, 6].into()));
+        assert_eq!(moved.advertise_name, known.advertise_name);
     }
 }

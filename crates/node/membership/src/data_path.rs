@@ -13,10 +13,11 @@ use types::{DataPath, NodeDescription};
 
 use super::Membership;
 use crate::address::interfaces;
+use crate::leader_calls;
 use crate::swarm_dir::MemberSettings;
 
 /// The leader only waits three seconds for this node's response.
-const LEADER_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(2_500);
+const LEADER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 impl Membership {
     /// Publishes a new description of this node, adding the current data path and trusted CAs.
@@ -43,8 +44,13 @@ impl Membership {
             tracing::warn!(error = %chain(&error), "the data path has no address yet");
         }
         let path = self.data_path().await;
-        let is_separate = !settings.data_path.is_at(settings.advertise.ip());
-        let site = if is_separate { SiteOrigin::Local } else { SiteOrigin::Unknown };
+        let site = if settings.data_path.is_at(settings.advertise.ip()) {
+            SiteOrigin::Unknown
+        } else if settings.data_path.is_automatic() && crate::address::is_forwarded(settings) {
+            SiteOrigin::Remote
+        } else {
+            SiteOrigin::Local
+        };
         let path = DataPath { far_port: settings.listen.port(), site, ..path };
         self.description.send_if_modified(|known| {
             let changed = known.data_path != path;
@@ -66,21 +72,29 @@ impl Membership {
     }
 
     /// Opens the port that this node would listen on as a manager, until a connection has sent
-    /// `secret` or a few seconds have passed. Returns the address that it would advertise.
+    /// `secret` or a few seconds have passed. Returns the address that it would advertise, or
+    /// `None` if it has just been demoted and its manager still has the port.
     ///
     /// # Errors
     /// Fails if this node is not in a cluster, can't reach the leader directly, or the port is in
     /// use.
-    pub async fn open_trial_port(&self, secret: u128) -> anyhow::Result<SocketAddr> {
-        let settings = self.member_settings().await.context("this node is not in a cluster")?;
-        let member = self.status.member_now().context("this node is not in a cluster")?;
-        let leader = member.orders.borrow().leader.clone();
-        if !crate::leader_calls::reaches_directly(&member.tls, &leader, LEADER_TIMEOUT).await {
+    pub async fn open_trial_port(&self, secret: u128) -> anyhow::Result<Option<SocketAddr>> {
+        let member = self.status.member_now().context("it is not running as a member")?;
+        if member.manager.is_some() {
+            return Ok(None);
+        }
+        // The session may use another address of the leader than the one that managers use.
+        let dialled = member.orders.borrow().leader.clone();
+        let leader = leader_calls::leader_at(&member.tls, &dialled, LEADER_TIMEOUT).await;
+        let leader =
+            leader.map_err(|reason| anyhow::anyhow!("it cannot ask the leader: {reason}"))?;
+        if !leader_calls::reaches_directly(&member.tls, &leader, LEADER_TIMEOUT).await {
             anyhow::bail!("it cannot reach the leader at {leader} directly");
         }
+        let settings = member.settings;
         let opened = peers::trial::listen(settings.listen, secret, peers::trial::DIAL_TIME).await;
         opened.with_context(|| format!("it cannot listen on {}", settings.listen))?;
-        Ok(settings.advertise)
+        Ok(Some(settings.advertise))
     }
 
     /// Follows a change of the host's address, unless the user specified a fixed one.

@@ -92,9 +92,7 @@ impl Membership {
             return;
         }
         self.follow_address().await;
-        let forwarded = self.is_forwarded(&member.settings).then(|| member.settings.advertise.ip());
-        let is_lost = |used: &IpAddr| !address::is_local(*used) && Some(*used) != forwarded;
-        let lost = self.network().address().filter(is_lost).map(|used| {
+        let lost = self.network().address().filter(|used| !address::is_local(*used)).map(|used| {
             let message = format!("the host does not have its address {used}");
             NodeCondition::new(ConditionCode::AddressLost, message)
         });

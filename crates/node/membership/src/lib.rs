@@ -241,7 +241,7 @@ impl Membership {
     ) -> Result<RunningManager> {
         let mut parts = self.manager_parts(settings, tls, raft_id);
         // A new manager with a wrong address must fail, but one that has lost it keeps working.
-        if self.dir.has_log() {
+        if self.dir.has_log() || address::is_forwarded(settings) {
             let binding = ManagerBinding::of(settings);
             parts.listen = binding.listen;
             binding.detour.inspect(|local| tls.reach_self_at(settings.advertise, *local));

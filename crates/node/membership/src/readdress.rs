@@ -105,11 +105,14 @@ impl Membership {
     pub(super) async fn check_name(self: &Arc<Self>) -> bool {
         let Some(known) = self.status.member_now().map(|it| it.settings) else { return false };
         let Some(new) = advertised_name::new_address(&known).await else { return false };
+        let Some(moved) = address::follow_name(&known, new, &address::interfaces()) else {
+            return false;
+        };
         let mut active = self.change().await;
         if active.member.as_ref().is_none_or(|member| member.settings != known) {
             return false;
         }
-        let moved = address::follow_name(&known, new);
+
         let from = known.advertise;
         tracing::warn!(%from, to = %moved.advertise, "this node has a new address");
         let restarted = async {
@@ -120,13 +123,6 @@ impl Membership {
             tracing::error!(error = format!("{error:#}"), "cannot change this node's address");
         }
         active.member.is_none()
-    }
-
-    /// Returns `true` if the advertised address is a router's, which forwards the port here.
-    pub(super) fn is_forwarded(&self, settings: &MemberSettings) -> bool {
-        let advertised = settings.advertise.ip();
-        let has_never_had_it = settings.advertise_name.is_some() || self.dir.interface().is_none();
-        has_never_had_it && !types::site::is_private(advertised) && !address::is_local(advertised)
     }
 
     /// Tries again after a failed restart, unless a command has dealt with it. Returns `true` if
@@ -187,7 +183,8 @@ impl Membership {
             Err(fault) => Err(fault),
         };
         let is_rejected = result.as_ref().is_err_and(|fault| fault.code != ErrorCode::TimedOut);
-        if is_rejected && (address::is_local(known.advertise.ip()) || self.is_forwarded(&known)) {
+        if is_rejected && (address::is_local(known.advertise.ip()) || address::is_forwarded(&known))
+        {
             // The other managers still use the old address, which works.
             let mut active = self.change().await;
             self.dir.save(&known).map_err(|error| internal(&error))?;

@@ -32,8 +32,10 @@ use crate::protocol::{PROTOCOL, send_request};
 const SETUP_TIMEOUT: Duration = Duration::from_secs(20);
 /// A firewall that drops the direct connection costs this long, once in `RELAYED_FOR`.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// An idle pair of nodes in different sites first needs a handshake.
-const TUNNEL_TIMEOUT: Duration = Duration::from_secs(4);
+/// An idle pair of nodes in different sites first needs a handshake. All attempts together must
+/// leave a volume's primary the time to renew its lease through the manager.
+const TUNNEL_TIMEOUT: Duration = Duration::from_secs(2);
+const TUNNEL_AVOIDED_FOR: Duration = Duration::from_secs(60);
 const RELAYED_FOR: Duration = Duration::from_secs(600);
 
 const TUNNEL_BACKLOG: u32 = 8;
@@ -164,7 +166,9 @@ impl Peers {
         }
         let node: NodeId = wire::id(&reply.node, "node").map_err(io::Error::other)?;
         let port = timeout(SETUP_TIMEOUT, stream.read_u16()).await??;
-        self.failed.lock().await.retain(|_, since| since.elapsed() < RELAYED_FOR);
+        self.failed.lock().await.retain(|(_, way), since| {
+            since.elapsed() < if *way == Way::Host { RELAYED_FOR } else { TUNNEL_AVOIDED_FOR }
+        });
         let mut direct = None;
         let mut problem = None;
         for way in [Way::Host, Way::Tunnel] {

@@ -11,7 +11,7 @@ use anyhow::{Result, ensure};
 use integration::Uplink::{Cone, Double, Firewall, Home, Leaky, NoUdp, Open, Random};
 use integration::{
     Capture, Host, IMAGE, LONG, Lab, PlacedTask, Sites, Uplink, deploy_everywhere, in_namespace,
-    joined, load_image, wait_until, whoami_with_marker,
+    joined, load_image, v6_address, wait_until, whoami_with_marker,
 };
 
 const MARKER: &str = "words-between-sites";
@@ -206,27 +206,39 @@ fn one_reachable_manager_is_enough_even_if_it_does_not_lead() {
     assert!(!leader.run("service logs web").unwrap().is_empty());
 }
 
-#[test]
-fn a_node_that_moves_out_of_its_site_sends_no_plain_vxlan_from_there() {
-    let lab = joined(1, 1).unwrap();
+/// Gives the worker a public address while the leader can't place it again. `family` is `ip` or
+/// `ip6`, as nftables names them.
+fn move_out_of_site(family: &str, [leader, old, new]: [&str; 3]) {
+    let lab = integration::booted(2).unwrap();
     let [manager, mover] = [1, 2].map(|number| lab.host(number));
     let script = |host: &Host, text: &str| host.inside("sh", &["-ec", text]).unwrap().ok().unwrap();
-    mover.run("swarm set-address eth0").unwrap();
+    manager.run(&format!("swarm init --advertise-addr {leader}")).unwrap();
+    let token = manager.run("swarm join-token -q worker").unwrap();
+    let nodad = if family == "ip6" { "nodad" } else { "" };
+    if family == "ip6" {
+        script(mover, "ip -4 addr flush eth0");
+    }
+    let entry = SocketAddr::new(leader.parse().unwrap(), 2377);
+    mover
+        .run(&format!("swarm join --token {} --advertise-addr eth0 {entry}", token.trim()))
+        .unwrap();
+    load_image(&lab).unwrap();
     let places = deploy_everywhere(&lab, "back", "", "").unwrap();
     connect_all(&places);
-    let count = "type filter hook prerouting priority -900; \
-                 ip saddr 198.18.0.2 udp dport 4789 counter;";
-    script(manager, &format!("nft 'table ip own {{ chain early {{ {count} }}; }}'"));
-    script(manager, "ip route add 198.18.0.2 dev eth0");
     let socket = in_namespace(&places[1].netns(), || Ok(UdpSocket::bind("0.0.0.0:0")?)).unwrap();
     let send = || _ = socket.send_to(MARKER.as_bytes(), (places[0].address, 9));
+    script(manager, &format!("ip route add {new} dev eth0"));
 
-    // The leader can't place the node again yet.
     manager.freeze().unwrap();
-    script(mover, "ip -4 addr flush eth0; ip addr add 198.18.0.2/24 dev eth0");
-    script(mover, "ip route add 10.254.0.1 dev eth0");
-    let has_moved = || Ok(mover.log().contains("this node has a new address"));
-    wait_until("the new address", LONG, has_moved).unwrap();
+    script(mover, &format!("ip addr flush eth0 to {old}; ip addr add {new} dev eth0 {nodad}"));
+    script(mover, &format!("ip route add {leader} dev eth0"));
+    let count = "type filter hook postrouting priority 900; udp dport 4789 counter;";
+    script(mover, &format!("nft 'table {family} own {{ chain late {{ {count} }}; }}'"));
+    wait_until("the new address", LONG, || {
+        send();
+        Ok(mover.log().contains("this node has a new address"))
+    })
+    .unwrap();
     for _ in 0..50 {
         send();
         std::thread::sleep(Duration::from_millis(20));
@@ -238,8 +250,43 @@ fn a_node_that_moves_out_of_its_site_sends_no_plain_vxlan_from_there() {
     })
     .unwrap();
     connect_all(&places);
-    let counted = script(manager, "nft list table ip own");
+    let counted = script(mover, &format!("nft list table {family} own"));
     assert!(counted.contains("counter packets 0 "), "{counted}");
+}
+
+#[test]
+fn a_node_that_moves_out_of_its_site_sends_no_plain_vxlan_from_there() {
+    move_out_of_site("ip", ["10.254.0.1", "10.254.0.2", "198.18.0.2"]);
+}
+
+#[test]
+fn a_node_that_moves_out_of_its_site_sends_no_plain_vxlan_over_ipv6() {
+    if is_long_run() {
+        move_out_of_site("ip6", [&v6_address(1), &v6_address(2), "2001:db8::2"]);
+    }
+}
+
+#[test]
+fn a_manager_behind_nat_needs_its_public_address_to_promote_a_worker() {
+    if !is_long_run() {
+        return;
+    }
+    let sites = Sites::new(&[Cone, Open]).unwrap();
+    let [manager, worker] = [1, 2].map(|number| sites.lab.host(number));
+    sites.lab.hosts().iter().for_each(|host| host.start().unwrap());
+    manager.run("swarm init --advertise-addr 198.18.1.2").unwrap();
+    let token = manager.run("swarm join-token -q worker").unwrap();
+    worker.run(&format!("swarm join --token {} 198.18.1.2", token.trim())).unwrap();
+    assert_eq!(
+        manager.run("node ls --format {{.Site}}/{{.Status}}").unwrap(),
+        "none/Ready\n".repeat(2)
+    );
+    wait_until("a path", LONG, || manager.run("network check").map(|_| true)).unwrap();
+
+    manager.run("swarm set-address 192.168.1.2").unwrap();
+    worker.run("swarm rejoin 198.18.1.2").unwrap();
+    let refused = manager.attempt("node promote h2").unwrap().failure().unwrap();
+    assert!(refused.contains("cannot reach the leader at 192.168.1.2:2377"), "{refused}");
 }
 
 #[test]

@@ -1081,7 +1081,7 @@ pub struct DataPath {
     /// UDP port of the tunnel to other sites; zero if it has none
     #[prost(uint32, tag = "5")]
     pub far_port: u32,
-    /// set by the leader: 1 kept from before sites, 2 local, 3 remote
+    /// set by the leader: 1 kept, 2 local, 3 remote, 4 unconfirmed
     #[prost(uint32, tag = "6")]
     pub site: u32,
 }

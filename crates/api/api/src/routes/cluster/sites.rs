@@ -42,8 +42,11 @@ pub(crate) async fn check_promotion(cluster: &ClusterRequest, node: &Node) -> Re
     }
     let secret = cluster.api.new_id();
     let path = format!("/shoal/node/trial-port/{secret}");
-    let address = match ask_nodes::<SocketAddr>(cluster, &node.id.to_string(), path)?.next().await {
-        Some(Ok((_, address))) => address,
+    let address = match ask_nodes::<Option<SocketAddr>>(cluster, &node.id.to_string(), path)?
+        .next()
+        .await
+    {
+        Some(Ok((_, Some(address)))) => address,
         Some(Err(reason)) if !reason.ends_with(OLDER_RELEASE) => {
             let fault =
                 Fault::new(ErrorCode::FailedPrecondition, format!("cannot promote {reason}"));

@@ -86,7 +86,14 @@ impl HostTable<'_> {
     /// Returns the rules that drop outgoing packets which should have been encrypted.
     fn sent_rules(&self) -> Vec<Rule> {
         let sealed = self.vxlan_port.map(|port| unencrypted(port).count(CLEAR_OUT).drop());
-        sealed.into_iter().chain(self.untracked_rules()).collect()
+        // A host that has moved may be in another site. Unlike IPv4, IPv6 would still send from the
+        // address that it has lost.
+        let moved = self.vxlan_port.map(|port| {
+            let rule = vxlan(Rule::for_family(Family::V6), port);
+            let own = rule.load(PayloadBase::Transport, 8 + 4, 3, 0).in_set(set::VNIS, 0);
+            own.match_foreign_source().drop()
+        });
+        sealed.into_iter().chain(moved).chain(self.untracked_rules()).collect()
     }
 
     fn untracked_rules(&self) -> Vec<Rule> {

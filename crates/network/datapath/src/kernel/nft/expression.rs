@@ -352,6 +352,14 @@ impl Rule {
         self.routed_as(libc::RTN_LOCAL)
     }
 
+    /// Matches packets whose source is not one of the namespace's own addresses.
+    pub(crate) fn match_foreign_source(self) -> Self {
+        let fib = self.expression("fib", |data| {
+            data.number_be(1, register(0)).number_be(2, FIB_ADDRESS_TYPE).number_be(3, FIB_SOURCE)
+        });
+        fib.differs(0, &u32::from(libc::RTN_LOCAL).to_ne_bytes())
+    }
+
     /// Matches packets for an address that nobody has. For IPv4, the kernel only reveals whether an
     /// address is local and where a packet would leave.
     pub(crate) fn match_unreachable(self, family: Family) -> Self {
