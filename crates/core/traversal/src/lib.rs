@@ -64,11 +64,13 @@ pub enum Obstacle {
     NoUdpHere,
     NoUdpThere,
     Nat,
+    /// One node only has IPv4, and the other only IPv6.
+    Family,
 }
 
 impl Obstacle {
-    pub const ALL: [Self; 5] =
-        [Self::Idle, Self::Searching, Self::NoUdpHere, Self::NoUdpThere, Self::Nat];
+    pub const ALL: [Self; 6] =
+        [Self::Idle, Self::Searching, Self::NoUdpHere, Self::NoUdpThere, Self::Nat, Self::Family];
 }
 
 /// The state of the path to one peer.

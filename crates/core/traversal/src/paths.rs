@@ -274,6 +274,7 @@ impl Paths {
         let candidates = punch::candidates(offered, &addresses, &self.settings);
         let has_udp = self.has_udp(now);
         let Some(peer) = self.peers.get_mut(&number) else { return };
+        peer.punch.has_other_family = punch::has_other_family(offered, &addresses);
         if peer.punch.open(now) {
             let message = Message::Probe { token: 0, replies_to: 0, seen: None, is_full: false };
             self.outbox.messages.extend(candidates.iter().map(|address| Outgoing {

@@ -25,6 +25,7 @@ pub(crate) struct Punch {
     opened_at: Option<Millis>,
     accepted_at: Option<Millis>,
     pub peer_lacks_udp: bool,
+    pub has_other_family: bool,
 }
 
 impl Punch {
@@ -65,6 +66,7 @@ impl Punch {
     pub(crate) fn obstacle(&self, is_active: bool) -> Obstacle {
         match self.attempts {
             _ if self.peer_lacks_udp => Obstacle::NoUdpThere,
+            _ if self.has_other_family => Obstacle::Family,
             2.. => Obstacle::Nat,
             _ if is_active => Obstacle::Searching,
             _ => Obstacle::Idle,
@@ -84,4 +86,9 @@ pub(crate) fn candidates(
     let has_route = |it: &SocketAddr| settings.routes.iter().any(|net| net.contains(&it.ip()));
     let is_plausible = |it: &&SocketAddr| !is_private(it.ip()) || shares_router || has_route(it);
     offered.iter().filter(|it| !own.contains(it)).filter(is_plausible).copied().collect()
+}
+
+pub(crate) fn has_other_family(offered: &[SocketAddr], own: &[SocketAddr]) -> bool {
+    let is_shared = |it: &SocketAddr| own.iter().any(|own| own.is_ipv4() == it.is_ipv4());
+    !offered.is_empty() && !own.is_empty() && !offered.iter().any(is_shared)
 }

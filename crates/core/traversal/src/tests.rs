@@ -295,3 +295,14 @@ fn a_flood_of_offers_causes_a_bounded_rate_of_probes() {
     let sent = relay.take_outgoing().iter().filter(|it| is_offered(it.route)).count();
     assert!((1..=500).contains(&sent), "{sent} in ten seconds");
 }
+
+#[test]
+fn a_peer_with_only_the_other_address_family_is_not_blamed_on_nat() {
+    let mut world = World::new(Nat::Home, Nat::Random);
+    world.run(5_000);
+    let addresses = vec!["[2001:db8::2]:2377".parse().unwrap()];
+    let offer = Message::Offer { addresses, is_open: false, has_udp: true };
+    let paths = &mut world.sites[1].paths;
+    paths.receive(2, Route::Relay(0), offer, Millis(5_000));
+    assert_eq!(paths.statuses(Millis(5_000))[1].obstacle, Some(Obstacle::Family));
+}

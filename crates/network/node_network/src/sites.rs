@@ -100,6 +100,7 @@ fn describe(map: &FarMap, status: &netd::TunnelStatus, peer: &FarPeer) -> PeerPa
         (_, Some(Some(Obstacle::Searching))) => SEARCHING.to_owned(),
         (_, Some(Some(Obstacle::NoUdpHere))) => "UDP from this node reaches no relay".to_owned(),
         (_, Some(Some(Obstacle::NoUdpThere))) => format!("UDP from {name} reaches no relay"),
+        (_, Some(Some(Obstacle::Family))) => "one node only has IPv4, the other IPv6".to_owned(),
         (_, Some(Some(Obstacle::Nat))) => "NAT or a firewall prevents a direct path".to_owned(),
     };
     let round_trip_ms = found.and_then(|it| it.round_trip).map(|time| time.0);

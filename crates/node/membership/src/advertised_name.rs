@@ -48,9 +48,13 @@ pub(crate) async fn resolve(field: &str, text: &str) -> Result<(String, Option<S
     Err(Fault::invalid(field, problem).hint("check DNS and /etc/hosts, or use an address"))
 }
 
-/// Returns the name's new address. A name that can't be resolved changes nothing.
-pub(crate) async fn new_address(settings: &MemberSettings) -> Option<IpAddr> {
-    choose(settings.advertise, &look_up(settings.advertise_name.as_ref()?).await.ok()?)
+/// Returns the name's new address, if it has one.
+pub(crate) async fn new_address(settings: &MemberSettings) -> std::io::Result<Option<IpAddr>> {
+    let Some(name) = &settings.advertise_name else { return Ok(None) };
+    match look_up(name).await? {
+        found if found.is_empty() => Err(std::io::Error::other("it has no usable address")),
+        found => Ok(choose(settings.advertise, &found)),
+    }
 }
 
 fn choose(current: SocketAddr, found: &[IpAddr]) -> Option<IpAddr> {

@@ -46,9 +46,10 @@ impl Membership {
             }
         };
         let names = async {
+            let mut has_failed = false;
             loop {
                 clock::next_tick(advertised_name::RESOLVE_PERIOD).await;
-                if self.check_name().await {
+                if self.check_name(&mut has_failed).await {
                     self.restart_until_running().await;
                 }
             }

@@ -101,10 +101,15 @@ impl Membership {
     }
 
     /// Restarts a running membership if its advertised name has a new address. Returns `true` if
-    /// that has left it stopped.
-    pub(super) async fn check_name(self: &Arc<Self>) -> bool {
+    /// that has left it stopped. `has_failed` keeps a name that stays broken from filling the log.
+    pub(super) async fn check_name(self: &Arc<Self>, has_failed: &mut bool) -> bool {
         let Some(known) = self.status.member_now().map(|it| it.settings) else { return false };
-        let Some(new) = advertised_name::new_address(&known).await else { return false };
+        let found = advertised_name::new_address(&known).await;
+        if let (false, Err(error)) = (std::mem::replace(has_failed, found.is_err()), &found) {
+            let name = known.advertise_name.as_deref();
+            tracing::warn!(name, %error, "cannot resolve the advertised name; keeping the address");
+        }
+        let Ok(Some(new)) = found else { return false };
         let Some(moved) = address::follow_name(&known, new, &address::interfaces()) else {
             return false;
         };
@@ -191,6 +196,19 @@ impl Membership {
             self.restart(&mut active, known).await.map_err(|error| internal(&error))?;
         }
         result.map(|()| address)
+    }
+
+    /// Returns a warning if this node advertises an address that only a router has.
+    pub fn forwarding_warning(&self) -> Option<String> {
+        let settings = self.status.member_now()?.settings;
+        address::is_forwarded(&settings).then(|| {
+            format!(
+                "WARNING: this host does not have the address {}. Make sure that a router forwards \
+                 TCP and UDP from there to port {} of this host.",
+                settings.advertise,
+                settings.listen.port()
+            )
+        })
     }
 
     async fn wait_until_moved(&self) -> Result<(), Fault> {

@@ -46,6 +46,12 @@ fn create_service(manager: &Host, number: usize) {
 fn managers_are_demoted_and_removed_and_the_last_one_stays() {
     let lab = joined(3, 0).unwrap();
     let first = lab.host(1);
+    first.run("node demote h3").unwrap();
+    first.run("node promote h3").unwrap();
+    wait_until("h3 to vote again", LONG, || {
+        Ok(first.run("node ls -f name=h3 --format {{.ManagerStatus}}")? == "Reachable\n")
+    })
+    .unwrap();
     for name in ["h2", "h3"] {
         let text = first.shoal(&["node", "demote", name]).unwrap().ok().unwrap();
         assert_eq!(text, format!("Manager {name} demoted in the swarm.\n"));

@@ -16,7 +16,7 @@ use integration::{
 
 const MARKER: &str = "words-between-sites";
 
-fn is_long_run() -> bool {
+pub(crate) fn is_long_run() -> bool {
     let is_wanted = std::env::var_os("SHOAL_LONG_TESTS").is_some();
     if !is_wanted {
         testkit::skip("SHOAL_LONG_TESTS is not set");
@@ -48,6 +48,15 @@ fn paths(lab: &Lab, network: &str) -> Result<BTreeMap<String, String>> {
         .filter_map(|row| row.split_once('='))
         .map(|(pair, path)| (pair.into(), path.into()))
         .collect())
+}
+
+/// Unlike `network check`, this sends nothing that would make a pair look for a better path.
+pub(crate) fn current_path(from: &Host, to: &Host) -> String {
+    let socket = from.socket().display().to_string();
+    let args = ["-s", "--unix-socket", &socket, "http://shoal/shoal/node/paths"];
+    let all = from.inside("curl", &args).unwrap().json().unwrap();
+    let path = all.as_array().unwrap().iter().find(|it| it["Peer"] == to.name());
+    path.unwrap()["Path"].as_str().unwrap().to_owned()
 }
 
 fn wait_for_paths(lab: &Lab, network: &str, expected: &[(&str, &str)]) {
@@ -283,6 +292,8 @@ fn a_manager_behind_nat_needs_its_public_address_to_promote_a_worker() {
     );
     wait_until("a path", LONG, || manager.run("network check").map(|_| true)).unwrap();
 
+    let moved = manager.attempt("swarm set-address 198.18.1.2").unwrap();
+    assert!(moved.code == 0 && moved.err.contains("router forwards"), "{}", moved.err);
     manager.run("swarm set-address 192.168.1.2").unwrap();
     worker.run("swarm rejoin 198.18.1.2").unwrap();
     let refused = manager.attempt("node promote h2").unwrap().failure().unwrap();
@@ -358,11 +369,7 @@ fn all_kinds_of_nat_connect_and_most_go_direct() {
     std::thread::sleep(Duration::from_secs(5).saturating_sub(started.elapsed()));
     let mut direct = 0;
     for (from, to) in pairs {
-        let socket = places[from].host.socket().display().to_string();
-        let args = ["-s", "--unix-socket", &socket, "http://shoal/shoal/node/paths"];
-        let all = places[from].host.inside("curl", &args).unwrap().json().unwrap();
-        let path = all.as_array().unwrap().iter().find(|it| it["Peer"] == places[to].host.name());
-        let path = &path.unwrap()["Path"];
+        let path = current_path(places[from].host, places[to].host);
         println!("{:?} - {:?}: {path}", uplinks[from], uplinks[to]);
         direct += usize::from(path == "direct");
     }

@@ -7,7 +7,8 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use integration::{
-    Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, import_machine, joined, wait_until,
+    Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, Sites, Uplink, import_machine, joined,
+    wait_until,
 };
 
 use crate::shared_images::run;
@@ -171,4 +172,27 @@ fn damage_that_only_the_promotion_finds_is_shown() {
         }
     }
     wait_for_column(manager, "Status", |status| status.contains("a copy with 1 damaged blocks"));
+}
+
+#[test]
+fn two_homes_keep_replicating_while_the_only_manager_is_unreachable() {
+    if !crate::sites::is_long_run() {
+        return;
+    }
+    let sites = Sites::new(&[Uplink::Open, Uplink::Home, Uplink::Home]).unwrap();
+    sites.form_cluster().unwrap();
+    let [manager, primary, standby] = [1, 2, 3].map(|number| sites.lab.host(number));
+    run(manager, "node update --availability drain h1");
+    run(primary, "volume create data");
+    create(&sites.lab, primary, &["shoal.copies=1", "shoal.max-loss=8s"], &[]);
+    wait_for_column(manager, "Copy", |copy| copy.starts_with("h3, ") && copy.ends_with(" old"));
+    wait_until("a direct path", LONG, || {
+        Ok(crate::sites::current_path(primary, standby) == "direct")
+    })
+    .unwrap();
+
+    sites.filter_internet("ip daddr 198.18.1.2 drop").unwrap();
+    sleep(Duration::from_secs(25));
+    assert!(is_writing(primary));
+    assert!(!primary.log().contains("relaying through the leader"));
 }

@@ -246,9 +246,10 @@ pub(super) async fn run(mut daemon: Option<&mut Daemon>, args: &Add) -> Result<(
             "cannot use the temporary directory `{dir}` on {target}"
         )));
     }
-    // The script removes the token too, but sudo may fail before it runs.
+    // The script removes the token too, but sudo may fail or be interrupted before it runs.
     let sudo = if facts.get("uid") == "0" { "" } else { "sudo " };
-    let command = format!("sh -c '{sudo}sh {dir}/add-node; s=$?; rm -rf {dir}; exit $s'");
+    let traps = format!(r#"trap "rm -rf {dir}" EXIT; trap "exit 1" HUP INT TERM"#);
+    let command = format!("sh -c '{traps}; {sudo}sh {dir}/add-node; exit $?'");
     let status = target.command(facts.needs_password()).arg(command).status().await;
     if !status.map_err(SshTarget::start_error)?.success() {
         return Err(CliError::failed(format!("cannot set up {target}"))

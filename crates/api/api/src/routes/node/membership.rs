@@ -122,8 +122,11 @@ pub(crate) async fn set_address(node: Arc<Node>, request: ApiRequest) -> ApiResu
     let advertise = request.query.get("advertise-addr").to_owned();
     let data_path = request.query.get("data-path-addr").to_owned();
     check_addresses(&advertise, &data_path)?;
-    let moved = async move { node.membership.set_address(&advertise, &data_path).await };
-    Ok(docker_api::json(&json!({ "Address": run_to_completion(moved).await?.to_string() })))
+    let membership = Arc::clone(&node.membership);
+    let moved = async move { membership.set_address(&advertise, &data_path).await };
+    let response =
+        docker_api::json(&json!({ "Address": run_to_completion(moved).await?.to_string() }));
+    Ok(docker_api::with_warning(response, node.membership.forwarding_warning()))
 }
 
 /// Stops the standalone containers and then the tasks, even if some of the former fail to stop.
