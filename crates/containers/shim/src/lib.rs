@@ -25,6 +25,7 @@ pub mod launch;
 pub mod logfile;
 pub mod oci;
 pub mod open_files;
+pub mod output;
 pub mod process;
 pub mod proto;
 pub mod secrets;

@@ -5,12 +5,13 @@
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use super::now_ns;
 use crate::executor::resize;
 use crate::logfile::{LogWriter, OutputStream};
+use crate::output::read_output;
 use crate::start::StdioFds;
 
 pub(super) struct Stdio {
@@ -68,7 +69,7 @@ impl Stdio {
         let mut read = false;
         for source in &mut self.sources {
             let Some((file, stream)) = source else { continue };
-            match file.read(&mut self.buffer) {
+            match read_output(file, &mut self.buffer) {
                 Ok(0) => *source = None,
                 Ok(count) => {
                     let stream = *stream;
@@ -83,7 +84,6 @@ impl Stdio {
                 }
                 Err(error)
                     if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
-                // A terminal returns an error once its last user has closed it.
                 Err(_) => *source = None,
             }
         }

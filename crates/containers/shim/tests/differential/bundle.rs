@@ -4,7 +4,7 @@
 
 use std::ffi::CStr;
 use std::fs;
-use std::io::Read;
+use std::io::{Read, Write};
 use std::os::fd::{FromRawFd, OwnedFd};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -17,6 +17,7 @@ use nix::sched::{CloneFlags, unshare};
 use shim::cgroup::Cgroups;
 use shim::executor::{self, SpawnRequest};
 use shim::oci::OciConfig;
+use shim::output::read_output;
 
 use crate::probe;
 
@@ -162,8 +163,7 @@ impl Bundle {
             drop(command);
             let reader = std::thread::spawn(move || {
                 let mut all = Vec::new();
-                // The read fails once the last descriptor of the other end is closed.
-                let _ = fs::File::from(master).read_to_end(&mut all);
+                copy_output(master, &mut all);
                 String::from_utf8_lossy(&all).replace('\r', "")
             });
             let status = child.wait().unwrap();
@@ -236,6 +236,17 @@ fn terminal() -> (OwnedFd, OwnedFd) {
     (pair.master, pair.slave)
 }
 
+/// Copies a terminal's output until its last user has closed it.
+fn copy_output(master: OwnedFd, target: &mut impl Write) {
+    let deadline = Instant::now() + Duration::from_secs(30);
+    let mut master = fs::File::from(master);
+    let mut buffer = [0; 4096];
+    while let count @ 1.. = read_output(&mut master, &mut buffer).unwrap() {
+        assert!(Instant::now() < deadline);
+        target.write_all(&buffer[..count]).unwrap();
+    }
+}
+
 /// Runs in a separate process, because the executor needs a single thread.
 pub(crate) fn run_ours(dir: &Path) -> ExitCode {
     let config: OciConfig =
@@ -286,13 +297,7 @@ fn finish_ours(config: OciConfig, join: Option<OwnedFd>, cgroups: &Cgroups) -> E
     };
     drop(job);
     if let Some(master) = started.terminal {
-        let deadline = Instant::now() + Duration::from_secs(30);
-        let mut master = fs::File::from(master);
-        let mut buffer = [0; 4096];
-        while let Ok(count @ 1..) = master.read(&mut buffer) {
-            assert!(Instant::now() < deadline);
-            std::io::Write::write_all(&mut std::io::stdout(), &buffer[..count]).unwrap();
-        }
+        copy_output(master, &mut std::io::stdout());
     }
     let pid = nix::unistd::Pid::from_raw(started.pid);
     match nix::sys::wait::waitpid(pid, None).unwrap() {
