@@ -34,6 +34,7 @@ mod resolver;
 mod search;
 mod server;
 mod supervisor;
+mod ticks;
 mod tunnels;
 mod zones;
 

@@ -17,7 +17,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Mutex, Notify};
 use tokio::task::{JoinSet, LocalSet};
-use tokio::time::interval;
 use types::PortBinding;
 
 use crate::journal::Journal;
@@ -79,7 +78,7 @@ async fn serve(dir: &Path, build: String) -> io::Result<()> {
     let (listener, own) = listen(dir)?;
     announce()?;
     let mut connections = JoinSet::new();
-    let mut tick = interval(TICK);
+    let mut tick = crate::ticks::shared();
     let mut alone_since = None;
     loop {
         tokio::select! {
@@ -555,8 +554,6 @@ pub(crate) fn map_requests(
     })
 }
 
-/// How often netd checks that it is still reachable, and retries ports.
-const TICK: Duration = Duration::from_secs(1);
 /// netd exits if it has neither a socket nor a connection for this long.
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECTIONS_MAX: usize = 16;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_local};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, Interval, timeout};
 use tunnel::DeviceLifetime;
 
 use super::running::{ChangeResult, RunningTunnel, TunnelObserver};
@@ -228,13 +228,14 @@ impl TunnelSupervisor {
     /// Runs the tunnel until it fails or has to be replaced, and then releases everything.
     async fn serve(&mut self, mut running: RunningTunnel) -> StopReason {
         self.observation.borrow_mut().starts += 1;
+        let mut checks = crate::ticks::shared();
         let (ended, device) = loop {
             {
                 let mut seen = self.observation.borrow_mut();
                 seen.failure = None;
                 seen.observer = Some(running.observer());
             }
-            if let Some(end) = self.wait(&mut running).await {
+            if let Some(end) = self.wait(&mut running, &mut checks).await {
                 break end;
             }
         };
@@ -244,11 +245,15 @@ impl TunnelSupervisor {
     }
 
     /// Waits for the next event, and handles it.
-    async fn wait(&mut self, running: &mut RunningTunnel) -> Option<(StopReason, DeviceLifetime)> {
+    async fn wait(
+        &mut self,
+        running: &mut RunningTunnel,
+        checks: &mut Interval,
+    ) -> Option<(StopReason, DeviceLifetime)> {
         let ordered = tokio::select! {
             biased;
             changed = self.orders.changed() => changed,
-            () = sleep(CHECK_PERIOD) => {
+            _ = checks.tick() => {
                 return Some((StopReason::Failed(running.failure()?), DeviceLifetime::Persistent));
             }
         };
@@ -278,8 +283,6 @@ const BACKOFF_MIN: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// A tunnel that has worked this long did not fail because of how it was started.
 const STABLE_AFTER: Duration = Duration::from_secs(5);
-/// How often a running tunnel is checked.
-const CHECK_PERIOD: Duration = Duration::from_millis(500);
 /// A thread may be blocked on a saturated link for a second.
 const STOP_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// A successor that has not started by then is assumed to have failed.
