@@ -23,6 +23,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// moment can't always be repeated.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(4);
 const IDLE_CONNECTIONS_MAX: usize = 512;
+/// The requests on one HTTP/2 connection to a task. RFC 9113 recommends that servers allow at least
+/// this many. Any more would wait for streams that may never end.
+const STREAMS_MAX: u32 = 100;
+/// How much of an HTTP/2 response a task may send ahead of the client.
+const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 /// How long a task that can't be reached is only used if there is no other.
 const AVOID_TIME: Duration = Duration::from_secs(2);
 
@@ -78,7 +83,9 @@ impl Service {
 
     pub(crate) fn close_idle_connections(&self) {
         for backend in self.backends.load().iter() {
-            backend.pool.lock().idle.retain(|idle| idle.since.elapsed() < IDLE_TIME_MAX);
+            let mut pool = backend.pool.lock();
+            pool.idle.retain(|idle| idle.since.elapsed() < IDLE_TIME_MAX);
+            pool.shared.retain(SharedConnection::is_needed);
         }
     }
 }
@@ -99,8 +106,7 @@ pub(crate) struct Backend {
 #[derive(Default)]
 struct Pool {
     idle: Vec<IdleConnection>,
-    /// One HTTP/2 connection for each port.
-    shared: Vec<(u16, http2::SendRequest<RequestBody>)>,
+    shared: Vec<SharedConnection>,
     avoided_until: Option<Instant>,
     is_retired: bool,
 }
@@ -111,9 +117,31 @@ struct IdleConnection {
     since: Instant,
 }
 
+/// An HTTP/2 connection, which requests from all clients use at the same time.
+struct SharedConnection {
+    port: u16,
+    /// Each request holds a reference until its response has been sent.
+    sender: Arc<http2::SendRequest<RequestBody>>,
+    used_at: Instant,
+}
+
+impl SharedConnection {
+    fn streams(&self) -> usize {
+        Arc::strong_count(&self.sender) - 1
+    }
+
+    fn has_room(&self) -> bool {
+        self.streams() < STREAMS_MAX as usize && !self.sender.is_closed()
+    }
+
+    fn is_needed(&self) -> bool {
+        !self.sender.is_closed() && (self.streams() > 0 || self.used_at.elapsed() < IDLE_TIME_MAX)
+    }
+}
+
 pub(crate) enum Sender {
     Http1(http1::SendRequest<RequestBody>),
-    Http2(http2::SendRequest<RequestBody>),
+    Http2(Arc<http2::SendRequest<RequestBody>>),
 }
 
 /// How to connect to a task.
@@ -166,8 +194,8 @@ impl Backend {
         let mut pool = self.pool.lock();
         pool.avoided_until = connected.is_err().then(|| Instant::now() + AVOID_TIME);
         if let (Ok(Sender::Http2(sender)), false) = (&connected, pool.is_retired) {
-            pool.shared.retain(|(port, _)| *port != dial.port);
-            pool.shared.push((dial.port, sender.clone()));
+            let sender = Arc::clone(sender);
+            pool.shared.push(SharedConnection { port: dial.port, sender, used_at: Instant::now() });
         }
         drop(pool);
         lease.sender = Some(connected?);
@@ -177,8 +205,9 @@ impl Backend {
     fn take_kept(&self, dial: Dial) -> Option<Sender> {
         let mut pool = self.pool.lock();
         if dial.is_h2c {
-            let open = pool.shared.iter().find(|it| it.0 == dial.port && !it.1.is_closed());
-            return open.map(|(_, sender)| Sender::Http2(sender.clone()));
+            let open = pool.shared.iter_mut().find(|it| it.port == dial.port && it.has_room())?;
+            open.used_at = Instant::now();
+            return Some(Sender::Http2(Arc::clone(&open.sender)));
         }
         let at = pool.idle.iter().rposition(|it| it.port == dial.port && it.sender.is_ready())?;
         let idle = pool.idle.remove(at);
@@ -212,10 +241,16 @@ where
 {
     let stream = TokioIo::new(stream);
     if is_h2c {
-        let opened = http2::handshake(TokioExecutor::new(), stream).await;
+        // The connection's window covers all of its streams, so that a client that stops reading
+        // can't stall the others.
+        let opened = http2::Builder::new(TokioExecutor::new())
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(STREAM_WINDOW_BYTES * (STREAMS_MAX + 1))
+            .handshake(stream)
+            .await;
         let (sender, connection) = opened.map_err(io::Error::other)?;
         tokio::spawn(connection);
-        return Ok(Sender::Http2(sender));
+        return Ok(Sender::Http2(Arc::new(sender)));
     }
     let opened = http1::Builder::new().max_buf_size(HEAD_BYTES_MAX * 2).handshake(stream).await;
     let (sender, connection) = opened.map_err(io::Error::other)?;

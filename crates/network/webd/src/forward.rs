@@ -6,6 +6,7 @@ use http::request::Parts;
 use http::uri::{PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
 use hyper::body::{Body as _, Incoming};
+use hyper::client::conn::http2::SendRequest;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 
@@ -105,7 +106,7 @@ impl Forwarding<'_> {
             };
             let result = match lease.sender.as_mut().ok_or(BAD_GATEWAY)? {
                 Sender::Http1(sender) => sender.try_send_request(request).await,
-                Sender::Http2(sender) => sender.try_send_request(request).await,
+                Sender::Http2(sender) => SendRequest::clone(sender).try_send_request(request).await,
             };
             let mut error = match result {
                 Ok(response) => return Ok((response, lease, backend)),

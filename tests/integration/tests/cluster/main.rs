@@ -78,5 +78,6 @@ mod volume_placement;
 mod volume_sync;
 mod waits;
 mod web;
+mod web_grpc;
 mod worker_cut_off;
 mod worker_images;
