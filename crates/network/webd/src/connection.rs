@@ -1,11 +1,13 @@
 //! Accepts client connections, and limits what each of them can cost.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
 use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::task::Poll;
 use std::time::Duration;
 
 use http::HeaderValue;
@@ -217,7 +219,7 @@ where
     let mut draining = client.proxy.draining.subscribe();
     tokio::select! {
         biased;
-        _ = &mut connection => return,
+        _ = in_batches(&mut connection, &client) => return,
         () = client.misbehaves.notified() => return,
         () = client.idle(FIRST_REQUEST_TIMEOUT) => {}
         () = async { drop(draining.wait_for(|is_draining| *is_draining).await) } => {}
@@ -229,6 +231,19 @@ where
         () = client.misbehaves.notified() => {}
         () = client.idle(HANDSHAKE_TIMEOUT) => {}
     }
+}
+
+/// Lets other tasks run before each turn of a busy HTTP/2 connection. Responses that are ready at
+/// about the same time then share a TLS record and a system call.
+async fn in_batches<F: Future + Unpin>(connection: &mut F, client: &Client) -> F::Output {
+    let mut has_yielded = false;
+    poll_fn(|cx| {
+        has_yielded = !has_yielded
+            && client.active.load(Relaxed) > 1
+            && pin!(tokio::task::yield_now()).poll(cx).is_pending();
+        if has_yielded { Poll::Pending } else { Pin::new(&mut *connection).poll(cx) }
+    })
+    .await
 }
 
 impl Client {
