@@ -8,14 +8,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use hyper::client::conn::{http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpSocket, UnixStream};
 
 use crate::body::RequestBody;
 use crate::connection::{HEAD_BYTES_MAX, configure_socket};
+use crate::h2c;
 
 /// Long enough for a lost SYN to be repeated once.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -23,11 +24,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// moment can't always be repeated.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(4);
 const IDLE_CONNECTIONS_MAX: usize = 512;
-/// The requests on one HTTP/2 connection to a task. RFC 9113 recommends that servers allow at least
-/// this many. Any more would wait for streams that may never end.
-const STREAMS_MAX: u32 = 100;
-/// How much of an HTTP/2 response a task may send ahead of the client.
-const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 /// How long a task that can't be reached is only used if there is no other.
 const AVOID_TIME: Duration = Duration::from_secs(2);
 
@@ -83,9 +79,7 @@ impl Service {
 
     pub(crate) fn close_idle_connections(&self) {
         for backend in self.backends.load().iter() {
-            let mut pool = backend.pool.lock();
-            pool.idle.retain(|idle| idle.since.elapsed() < IDLE_TIME_MAX);
-            pool.shared.retain(SharedConnection::is_needed);
+            backend.pool.lock().idle.retain(|idle| idle.since.elapsed() < IDLE_TIME_MAX);
         }
     }
 }
@@ -106,42 +100,28 @@ pub(crate) struct Backend {
 #[derive(Default)]
 struct Pool {
     idle: Vec<IdleConnection>,
-    shared: Vec<SharedConnection>,
     avoided_until: Option<Instant>,
     is_retired: bool,
 }
 
 struct IdleConnection {
     port: u16,
-    sender: http1::SendRequest<RequestBody>,
+    sender: Sender,
     since: Instant,
-}
-
-/// An HTTP/2 connection, which requests from all clients use at the same time.
-struct SharedConnection {
-    port: u16,
-    /// Each request holds a reference until its response has been sent.
-    sender: Arc<http2::SendRequest<RequestBody>>,
-    used_at: Instant,
-}
-
-impl SharedConnection {
-    fn streams(&self) -> usize {
-        Arc::strong_count(&self.sender) - 1
-    }
-
-    fn has_room(&self) -> bool {
-        self.streams() < STREAMS_MAX as usize && !self.sender.is_closed()
-    }
-
-    fn is_needed(&self) -> bool {
-        !self.sender.is_closed() && (self.streams() > 0 || self.used_at.elapsed() < IDLE_TIME_MAX)
-    }
 }
 
 pub(crate) enum Sender {
     Http1(http1::SendRequest<RequestBody>),
-    Http2(Arc<http2::SendRequest<RequestBody>>),
+    Http2(h2c::Connection),
+}
+
+impl Sender {
+    fn is_ready_for(&self, dial: Dial) -> bool {
+        match self {
+            Self::Http1(sender) => !dial.is_h2c && sender.is_ready(),
+            Self::Http2(connection) => dial.is_h2c && connection.sender.is_ready(),
+        }
+    }
 }
 
 /// How to connect to a task.
@@ -158,14 +138,21 @@ pub(crate) struct Lease {
     port: u16,
     pub sender: Option<Sender>,
     pub is_reused: bool,
+    /// Whether both the request and the response have been passed on in full.
+    pub is_complete: bool,
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
         self.backend.active.fetch_sub(1, Ordering::Relaxed);
-        let Some(Sender::Http1(sender)) = self.sender.take() else { return };
+        let Some(sender) = self.sender.take() else { return };
+        let is_reusable = match &sender {
+            // hyper closes the connection if an exchange is abandoned.
+            Sender::Http1(sender) => !sender.is_closed(),
+            Sender::Http2(connection) => self.is_complete && !connection.sender.is_closed(),
+        };
         let mut pool = self.backend.pool.lock();
-        if !pool.is_retired && !sender.is_closed() && pool.idle.len() < IDLE_CONNECTIONS_MAX {
+        if is_reusable && !pool.is_retired && pool.idle.len() < IDLE_CONNECTIONS_MAX {
             pool.idle.push(IdleConnection { port: self.port, sender, since: Instant::now() });
         }
     }
@@ -185,33 +172,24 @@ impl Backend {
         self.active.fetch_add(1, Ordering::Relaxed);
         let sender = if may_reuse { self.take_kept(dial) } else { None };
         let is_reused = sender.is_some();
-        let mut lease = Lease { backend: Arc::clone(self), port: dial.port, sender, is_reused };
+        let backend = Arc::clone(self);
+        let mut lease = Lease { backend, port: dial.port, sender, is_reused, is_complete: false };
         if is_reused {
             return Ok(lease);
         }
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(self.connect(dial))).await;
         let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        let mut pool = self.pool.lock();
-        pool.avoided_until = connected.is_err().then(|| Instant::now() + AVOID_TIME);
-        if let (Ok(Sender::Http2(sender)), false) = (&connected, pool.is_retired) {
-            let sender = Arc::clone(sender);
-            pool.shared.push(SharedConnection { port: dial.port, sender, used_at: Instant::now() });
-        }
-        drop(pool);
+        self.pool.lock().avoided_until = connected.is_err().then(|| Instant::now() + AVOID_TIME);
         lease.sender = Some(connected?);
         Ok(lease)
     }
 
     fn take_kept(&self, dial: Dial) -> Option<Sender> {
         let mut pool = self.pool.lock();
-        if dial.is_h2c {
-            let open = pool.shared.iter_mut().find(|it| it.port == dial.port && it.has_room())?;
-            open.used_at = Instant::now();
-            return Some(Sender::Http2(Arc::clone(&open.sender)));
-        }
-        let at = pool.idle.iter().rposition(|it| it.port == dial.port && it.sender.is_ready())?;
+        let fits = |it: &IdleConnection| it.port == dial.port && it.sender.is_ready_for(dial);
+        let at = pool.idle.iter().rposition(fits)?;
         let idle = pool.idle.remove(at);
-        (idle.since.elapsed() < IDLE_TIME_MAX).then_some(Sender::Http1(idle.sender))
+        (idle.since.elapsed() < IDLE_TIME_MAX).then_some(idle.sender)
     }
 
     async fn connect(&self, dial: Dial) -> io::Result<Sender> {
@@ -239,19 +217,10 @@ async fn handshake<S>(stream: S, is_h2c: bool) -> io::Result<Sender>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let stream = TokioIo::new(stream);
     if is_h2c {
-        // The connection's window covers all of its streams, so that a client that stops reading
-        // can't stall the others.
-        let opened = http2::Builder::new(TokioExecutor::new())
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(STREAM_WINDOW_BYTES * (STREAMS_MAX + 1))
-            .handshake(stream)
-            .await;
-        let (sender, connection) = opened.map_err(io::Error::other)?;
-        tokio::spawn(connection);
-        return Ok(Sender::Http2(Arc::new(sender)));
+        return h2c::Connection::open(stream).await.map(Sender::Http2);
     }
+    let stream = TokioIo::new(stream);
     let opened = http1::Builder::new().max_buf_size(HEAD_BYTES_MAX * 2).handshake(stream).await;
     let (sender, connection) = opened.map_err(io::Error::other)?;
     tokio::spawn(connection.with_upgrades());

@@ -9,7 +9,9 @@ use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
 use http_body_util::{Either, Full};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use tokio::time::Sleep;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::{Sleep, timeout};
 
 use crate::backend::Lease;
 use crate::connection::RequestSlot;
@@ -25,12 +27,37 @@ pub(crate) struct RequestBody {
     inner: Option<Incoming>,
     may_pause: bool,
     deadline: Option<Pin<Box<Sleep>>>,
+    progress: Option<watch::Sender<()>>,
 }
 
 impl RequestBody {
     /// `may_pause` is for gRPC, whose streams can be silent for any time.
     pub(crate) fn new(inner: Incoming, may_pause: bool) -> Self {
-        Self { inner: Some(inner).filter(|it| !it.is_end_stream()), may_pause, deadline: None }
+        let inner = Some(inner).filter(|it| !it.is_end_stream());
+        Self { inner, may_pause, ..Self::default() }
+    }
+
+    pub(crate) fn watch(&mut self) -> Upload {
+        Upload(self.progress.insert(watch::Sender::new(())).subscribe())
+    }
+}
+
+/// Follows a [`RequestBody`] that a connection is sending, until the connection drops it.
+pub(crate) struct Upload(watch::Receiver<()>);
+
+impl Upload {
+    fn has_ended(&self) -> bool {
+        self.0.has_changed().is_err()
+    }
+
+    /// Waits for the end, or returns `false` if the upload pauses for too long.
+    async fn wait(mut self) -> bool {
+        while let Ok(changed) = timeout(BODY_PAUSE_MAX, self.0.changed()).await {
+            if changed.is_err() {
+                return true;
+            }
+        }
+        false
     }
 }
 
@@ -45,6 +72,9 @@ impl Body for RequestBody {
         let Some(inner) = &mut self.inner else { return Poll::Ready(None) };
         if let Poll::Ready(frame) = Pin::new(inner).poll_frame(cx) {
             self.deadline = None;
+            if let Some(progress) = &self.progress {
+                progress.send_replace(());
+            }
             return Poll::Ready(frame.map(|frame| frame.map_err(Into::into)));
         }
         if self.may_pause {
@@ -67,18 +97,50 @@ impl Body for RequestBody {
 /// A task's body or the proxy's own, with everything that is in use until it has been sent.
 pub(crate) struct ResponseBody {
     inner: Either<Incoming, Full<Bytes>>,
-    _lease: Option<Lease>,
+    lease: Option<Lease>,
+    /// Only for HTTP/2, where the request may outlast its response.
+    upload: Option<Upload>,
+    has_ended: bool,
     pub slot: Option<RequestSlot>,
 }
 
 impl ResponseBody {
-    pub(crate) fn from_task(body: Incoming, lease: Lease) -> Self {
-        Self { inner: Either::Left(body), _lease: Some(lease), slot: None }
+    pub(crate) fn from_task(body: Incoming, lease: Lease, upload: Option<Upload>) -> Self {
+        Self { inner: Either::Left(body), lease: Some(lease), upload, has_ended: false, slot: None }
     }
 
     pub(crate) fn own(bytes: impl Into<Bytes>) -> Self {
-        Self { inner: Either::Right(Full::new(bytes.into())), _lease: None, slot: None }
+        let inner = Either::Right(Full::new(bytes.into()));
+        Self { inner, lease: None, upload: None, has_ended: false, slot: None }
     }
+
+    /// hyper stops polling a body as soon as it knows that no data is left.
+    fn is_complete(&self) -> bool {
+        self.has_ended || self.is_end_stream() || self.size_hint().exact() == Some(0)
+    }
+}
+
+impl Drop for ResponseBody {
+    fn drop(&mut self) {
+        let Some(upload) = self.upload.take().filter(|_| self.is_complete()) else { return };
+        let Some(mut lease) = self.lease.take() else { return };
+        lease.is_complete = upload.has_ended();
+        if !lease.is_complete
+            && let Ok(runtime) = Handle::try_current()
+        {
+            runtime.spawn(finish_upload(upload, lease, self.slot.take()));
+        }
+    }
+}
+
+/// Keeps a request counted, and its connection in use, while a task that has already responded
+/// reads the rest of it.
+async fn finish_upload(upload: Upload, mut lease: Lease, mut slot: Option<RequestSlot>) {
+    if let Some(slot) = &mut slot {
+        slot.record_poll(false);
+    }
+    lease.is_complete = upload.wait().await;
+    drop(lease);
 }
 
 /// Returns a response of the proxy itself.
@@ -99,6 +161,11 @@ impl Body for ResponseBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let polled = Pin::new(&mut self.inner).poll_frame(cx);
+        self.has_ended |= match &polled {
+            Poll::Ready(None) => true,
+            Poll::Ready(Some(Ok(frame))) => frame.is_trailers(),
+            _ => false,
+        };
         if let Some(slot) = &mut self.slot {
             slot.record_poll(polled.is_ready());
         }

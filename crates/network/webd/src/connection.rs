@@ -23,10 +23,10 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::LazyConfigAcceptor;
 
-use crate::Proxy;
 use crate::head_scanner::{ClientStream, HeadFacts};
 use crate::limits::{ClientShare, ConnectionSlot};
 use crate::request::Origin;
+use crate::{Proxy, h2c};
 
 pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;
 const STREAMS_MAX: u32 = 250;
@@ -210,7 +210,15 @@ where
         let client = Arc::clone(&caller);
         async move { Ok::<_, Infallible>(client.proxy.respond(&client, slot, request).await) }
     });
-    let mut connection = http2::Builder::new(TokioExecutor::new())
+    let mut builder = http2::Builder::new(TokioExecutor::new());
+    // gRPC clients keep many uploads open on one connection, and tasks read them at their own pace.
+    // Other clients keep hyper's windows, which let a single upload go faster.
+    if client.may_use_grpc() {
+        builder
+            .initial_stream_window_size(h2c::STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(h2c::CONNECTION_WINDOW_BYTES);
+    }
+    let mut connection = builder
         .timer(TokioTimer::new())
         .max_concurrent_streams(STREAMS_MAX)
         .max_header_list_size(HEAD_BYTES_MAX as u32)
@@ -263,6 +271,11 @@ impl Client {
             period: AtomicUsize::new(0),
             misbehaves: Notify::new(),
         }
+    }
+
+    fn may_use_grpc(&self) -> bool {
+        let name = self.tls_name.as_deref().unwrap_or_default();
+        self.proxy.table.load().has_h2c_route(name.trim_end_matches('.'))
     }
 
     /// Returns after a whole period without any request, or in which the client has accepted no

@@ -6,7 +6,6 @@ use http::request::Parts;
 use http::uri::{PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
 use hyper::body::{Body as _, Incoming};
-use hyper::client::conn::http2::SendRequest;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 
@@ -31,8 +30,9 @@ impl Forwarding<'_> {
     pub(crate) async fn send(
         mut self,
         mut head: Parts,
-        body: RequestBody,
+        mut body: RequestBody,
     ) -> Result<Response<ResponseBody>, Rejection> {
+        let upload = self.dial.is_h2c.then(|| body.watch());
         self.address(&mut head)?;
         let cookies = self.sticky.as_ref().and_then(|_| head.headers.get(header::COOKIE).cloned());
         let preferred = self.preferred_tasks(cookies.as_ref());
@@ -48,7 +48,7 @@ impl Forwarding<'_> {
             head.headers.append(header::SET_COOKIE, cookie);
         }
         if head.status != StatusCode::SWITCHING_PROTOCOLS {
-            return Ok(Response::from_parts(head, ResponseBody::from_task(body, lease)));
+            return Ok(Response::from_parts(head, ResponseBody::from_task(body, lease, upload)));
         }
         let (wanted, client) = self.upgrade.take().ok_or(BAD_GATEWAY)?;
         let task = head.extensions.remove::<OnUpgrade>().ok_or(BAD_GATEWAY)?;
@@ -106,7 +106,7 @@ impl Forwarding<'_> {
             };
             let result = match lease.sender.as_mut().ok_or(BAD_GATEWAY)? {
                 Sender::Http1(sender) => sender.try_send_request(request).await,
-                Sender::Http2(sender) => SendRequest::clone(sender).try_send_request(request).await,
+                Sender::Http2(connection) => connection.sender.try_send_request(request).await,
             };
             let mut error = match result {
                 Ok(response) => return Ok((response, lease, backend)),

@@ -10,6 +10,7 @@ mod body;
 mod connection;
 mod desired;
 mod forward;
+mod h2c;
 mod head_scanner;
 mod launch;
 mod limits;

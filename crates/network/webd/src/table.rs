@@ -97,6 +97,10 @@ impl Table {
         self.hosts_for(name).flat_map(|host| &host.routes).nth(1).is_some()
     }
 
+    pub(crate) fn has_h2c_route(&self, name: &str) -> bool {
+        self.hosts_for(name).flat_map(|host| &host.routes).any(|route| route.spec.options.is_h2c)
+    }
+
     pub(crate) fn trusts(&self, client: std::net::IpAddr) -> bool {
         self.trusted_proxies.iter().any(|network| network.contains(&client))
     }

@@ -11,7 +11,7 @@ use http::uri::PathAndQuery;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::{ClientConfig, RootCertStore};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_stream::wrappers::ReceiverStream;
@@ -23,23 +23,68 @@ use types::web::{ProxyRoute, RouteOptions, RouteTarget, WebPart};
 use webd::{Proxy, ProxyUpdate};
 
 const PATIENCE: Duration = Duration::from_secs(20);
+/// A stream that makes no progress for this long has filled every buffer on its way.
+const QUIET_TIME: Duration = Duration::from_millis(500);
 /// The lowest limit that RFC 9113 recommends for a server.
 const TASK_STREAMS_MAX: u32 = 100;
+const TASK_WINDOW_BYTES: u32 = 1 << 20;
 
 type Replies = BoxStream<'static, Result<String, Status>>;
 
-/// Echoes each message, except that `fail` ends the call and `flood` gets endless replies.
-async fn chat(request: Request<Streaming<String>>) -> Result<Response<Replies>, Status> {
-    if !request.metadata().contains_key("authorization") {
-        return Err(Status::unauthenticated("no token"));
+/// What a task has seen so far.
+#[derive(Default)]
+struct Activity {
+    connections: usize,
+    open_calls: usize,
+    stored_messages: usize,
+}
+
+/// Counts a call for as long as the task works on it.
+struct OpenCall(watch::Sender<Activity>);
+
+impl Drop for OpenCall {
+    fn drop(&mut self) {
+        self.0.send_modify(|activity| activity.open_calls -= 1);
     }
+}
+
+/// Echoes each message, except that `fail` ends the call, `flood` gets endless large replies and
+/// `count` gets endless tiny ones. With the token `store`, the call ends before any message is read.
+async fn chat(
+    request: Request<Streaming<String>>,
+    activity: watch::Sender<Activity>,
+) -> Result<Response<Replies>, Status> {
+    let Some(token) = request.metadata().get("authorization") else {
+        return Err(Status::unauthenticated("no token"));
+    };
     assert_eq!(request.metadata().get("te").unwrap(), "trailers");
-    let replies = request.into_inner().flat_map(|message| match message.as_deref() {
-        Ok("fail") => stream::iter([Err(Status::not_found("no such thing"))]).boxed(),
-        Ok("flood") => stream::repeat(Ok("x".repeat(60_000))).boxed(),
-        _ => stream::iter([message]).boxed(),
+    if token == "store" {
+        tokio::spawn(request.into_inner().for_each(move |message| {
+            activity.send_modify(|it| it.stored_messages += usize::from(message.is_ok()));
+            async {}
+        }));
+        return Ok(Response::new(stream::empty().boxed()));
+    }
+    activity.send_modify(|activity| activity.open_calls += 1);
+    let open = OpenCall(activity);
+    let replies = request.into_inner().flat_map(move |message| {
+        let _open = &open;
+        match message.as_deref() {
+            Ok("fail") => stream::iter([Err(Status::not_found("no such thing"))]).boxed(),
+            Ok("flood") => stream::repeat(Ok("x".repeat(60_000))).boxed(),
+            Ok("count") => digits().map(Ok).boxed(),
+            _ => stream::iter([message]).boxed(),
+        }
     });
     Ok(Response::new(replies.boxed()))
+}
+
+/// Counts from 0 to 9 endlessly. The pauses make tonic send each message in its own frame.
+fn digits() -> impl Stream<Item = String> {
+    stream::iter((0..10).cycle()).then(|digit: u8| async move {
+        tokio::task::yield_now().await;
+        digit.to_string()
+    })
 }
 
 async fn listen() -> (TcpListener, u16) {
@@ -48,17 +93,26 @@ async fn listen() -> (TcpListener, u16) {
     (listener, port)
 }
 
-async fn start_task() -> u16 {
+async fn start_task(activity: watch::Sender<Activity>) -> u16 {
     let (listener, port) = listen().await;
-    let service = hyper::service::service_fn(|request| async {
-        let mut grpc = tonic::server::Grpc::new(ProstCodec::<String, String>::default());
-        Ok::<_, Infallible>(grpc.streaming(tower::service_fn(chat), request).await)
+    let calls = activity.clone();
+    let chat = tower::service_fn(move |request| chat(request, calls.clone()));
+    let service = hyper::service::service_fn(move |request| {
+        let chat = chat.clone();
+        async {
+            let mut grpc = tonic::server::Grpc::new(ProstCodec::<String, String>::default());
+            Ok::<_, Infallible>(grpc.streaming(chat, request).await)
+        }
     });
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
+            activity.send_modify(|activity| activity.connections += 1);
+            stream.set_nodelay(true).unwrap();
             let mut server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
             server.max_concurrent_streams(TASK_STREAMS_MAX);
-            tokio::spawn(server.serve_connection(TokioIo::new(stream), service));
+            server.initial_stream_window_size(TASK_WINDOW_BYTES);
+            server.initial_connection_window_size(TASK_WINDOW_BYTES);
+            tokio::spawn(server.serve_connection(TokioIo::new(stream), service.clone()));
         }
     });
     port
@@ -68,14 +122,16 @@ async fn start_task() -> u16 {
 struct Door {
     port: u16,
     tls: TlsConnector,
+    activity: watch::Receiver<Activity>,
 }
 
 impl Door {
     async fn open() -> Self {
         let pair = rcgen::generate_simple_self_signed(["a.test".to_owned()]).unwrap();
+        let (recorder, activity) = watch::channel(Activity::default());
         let route = ProxyRoute {
             host: "a.test".into(),
-            target: RouteTarget::Service { id: "a".into(), port: start_task().await },
+            target: RouteTarget::Service { id: "a".into(), port: start_task(recorder).await },
             options: RouteOptions { is_h2c: true, ..Default::default() },
             ..ProxyRoute::default()
         };
@@ -98,7 +154,11 @@ impl Door {
         let mut config =
             ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
         config.alpn_protocols = vec![b"h2".to_vec()];
-        Self { port, tls: Arc::new(config).into() }
+        Self { port, tls: Arc::new(config).into(), activity }
+    }
+
+    async fn wait_for_task(&mut self, condition: impl FnMut(&Activity) -> bool) {
+        timeout(PATIENCE, self.activity.wait_for(condition)).await.unwrap().unwrap();
     }
 
     async fn connect(&self) -> Channel {
@@ -112,7 +172,9 @@ impl Door {
                 tls.connect("a.test".try_into().unwrap(), stream).await.map(TokioIo::new)
             }
         });
-        let endpoint = Endpoint::from_static("http://a.test").initial_stream_window_size(65_535);
+        let endpoint = Endpoint::from_static("http://a.test")
+            .initial_stream_window_size(65_535)
+            .initial_connection_window_size(64 << 20);
         endpoint.connect_with_connector(connector).await.unwrap()
     }
 }
@@ -141,6 +203,23 @@ async fn open_call(channel: &Channel, message: &str) -> Streaming<String> {
 
 async fn reply(replies: &mut Streaming<String>) -> Result<Option<String>, Status> {
     timeout(PATIENCE, replies.message()).await.expect("a reply should arrive")
+}
+
+/// Sends messages without reading the replies, until the call accepts no more.
+async fn block_upload(channel: &Channel) -> (mpsc::Sender<String>, Streaming<String>) {
+    let (sender, receiver) = mpsc::channel(1);
+    let replies = call(channel, Some("secret"), ReceiverStream::new(receiver)).await.unwrap();
+    while let Ok(sent) = timeout(QUIET_TIME, sender.send("x".repeat(60_000))).await {
+        sent.unwrap();
+    }
+    (sender, replies)
+}
+
+async fn assert_echoes(channel: &Channel) {
+    let message = "x".repeat(200_000);
+    let mut replies = call(channel, Some("secret"), stream::iter([message.clone()])).await.unwrap();
+    assert!(reply(&mut replies).await.unwrap() == Some(message));
+    assert_eq!(reply(&mut replies).await.unwrap(), None);
 }
 
 #[tokio::test]
@@ -181,7 +260,7 @@ async fn a_client_that_stops_reading_does_not_stall_the_others() {
     let door = Door::open().await;
     let slow = door.connect().await;
     let mut unread = Vec::new();
-    for _ in 0..4 {
+    for _ in 0..TASK_STREAMS_MAX - 1 {
         unread.push(open_call(&slow, "flood").await);
     }
     // By the time that this much has been read, the unread calls have filled their windows.
@@ -189,4 +268,78 @@ async fn a_client_that_stops_reading_does_not_stall_the_others() {
     for _ in 0..200 {
         assert!(reply(&mut replies).await.unwrap().is_some());
     }
+}
+
+#[tokio::test]
+async fn a_blocked_upload_does_not_stall_other_calls() {
+    let door = Door::open().await;
+    let channel = door.connect().await;
+    let _blocked = block_upload(&channel).await;
+    assert_echoes(&door.connect().await).await;
+    assert_echoes(&channel).await;
+}
+
+#[tokio::test]
+async fn a_blocked_upload_ends_at_the_task_when_its_client_leaves() {
+    let mut door = Door::open().await;
+    let (relay, port) = listen().await;
+    let proxy = (Ipv4Addr::LOCALHOST, std::mem::replace(&mut door.port, port));
+    let link = tokio::spawn(async move {
+        let mut client = relay.accept().await?.0;
+        tokio::io::copy_bidirectional(&mut client, &mut TcpStream::connect(proxy).await?).await
+    });
+    let _blocked = block_upload(&door.connect().await).await;
+    assert_eq!(door.activity.borrow().open_calls, 1);
+    link.abort();
+    door.wait_for_task(|activity| activity.open_calls == 0).await;
+}
+
+#[tokio::test]
+async fn a_slow_reader_receives_every_tiny_message() {
+    let channel = Door::open().await.connect().await;
+    let mut replies = open_call(&channel, "count").await;
+    tokio::time::sleep(4 * QUIET_TIME).await;
+    for digit in (0..10).cycle().take(40_000) {
+        assert_eq!(reply(&mut replies).await.unwrap(), Some(digit.to_string()));
+    }
+}
+
+#[tokio::test]
+async fn tiny_messages_wait_for_a_task_that_is_busy() {
+    let channel = Door::open().await.connect().await;
+    // The task reads nothing after `flood`, so the next message fills its window.
+    let first = ["flood".to_owned(), "x".repeat(TASK_WINDOW_BYTES as usize)];
+    let messages = stream::iter(first).chain(digits());
+    let mut replies = call(&channel, Some("secret"), messages).await.unwrap();
+    tokio::time::sleep(4 * QUIET_TIME).await;
+    for _ in 0..20 {
+        assert!(reply(&mut replies).await.unwrap().is_some());
+    }
+}
+
+#[tokio::test]
+async fn an_upload_continues_after_an_early_response() {
+    let mut door = Door::open().await;
+    let (sender, receiver) = mpsc::channel(1);
+    let channel = door.connect().await;
+    let mut replies = call(&channel, Some("store"), ReceiverStream::new(receiver)).await.unwrap();
+    assert_eq!(reply(&mut replies).await.unwrap(), None);
+    // This is longer than a connection to a task stays open once the proxy has given it up.
+    tokio::time::sleep(3 * QUIET_TIME).await;
+    for _ in 0..50 {
+        sender.send("x".repeat(60_000)).await.unwrap();
+    }
+    drop(sender);
+    door.wait_for_task(|activity| activity.stored_messages == 50).await;
+}
+
+#[tokio::test]
+async fn calls_that_follow_each_other_use_one_connection_to_the_task() {
+    let door = Door::open().await;
+    let channel = door.connect().await;
+    for _ in 0..5 {
+        assert_echoes(&channel).await;
+        call(&channel, None, stream::empty()).await.unwrap_err();
+    }
+    assert_eq!(door.activity.borrow().connections, 1);
 }
