@@ -82,9 +82,12 @@ fn two_commands_make_a_cluster_and_running_them_again_repairs_it() {
         "-F /dev/null -i {dir}/key -o BatchMode=yes -o LogLevel=ERROR \
          -o StrictHostKeyChecking=accept-new -o UserKnownHostsFile={dir}/known"
     );
+    // While the file `outage` exists, the login that runs the installer goes to a closed port.
+    let outage =
+        format!(r#"case "$*" in *add-node*) [ -e {dir}/outage ] && set -- -p 23 "$@"; esac"#);
     let setup = format!(
         "ssh-keygen -q -t ed25519 -N '' -f {dir}/key; mkdir {dir}/bin
-         printf '#!/bin/sh\\nexec /usr/bin/ssh {options} \"$@\"' >{dir}/bin/ssh
+         printf '#!/bin/sh\\n{outage}\\nexec /usr/bin/ssh {options} \"$@\"' >{dir}/bin/ssh
          chmod +x {dir}/bin/ssh"
     );
     on_client(&lab, &["sh", "-ec", &setup]).ok().unwrap();
@@ -99,6 +102,11 @@ fn two_commands_make_a_cluster_and_running_them_again_repairs_it() {
     let unreachable = shoal("node add --init root@10.254.0.1:23").failure().unwrap();
     assert!(unreachable.contains("cannot check root@10.254.0.1:23"), "{unreachable}");
     shoal("node add --init root@10.254.0.1").ok().unwrap();
+    on_client(&lab, &["touch", &format!("{dir}/outage")]).ok().unwrap();
+    let cut_off = shoal(add).failure().unwrap();
+    let left = cut_off.split_once("remove ").unwrap().1.split_once(" on the host").unwrap().0;
+    ssh(&lab, lab.host(2), &format!("test -s {left}/token && rm -r {left}")).ok().unwrap();
+    on_client(&lab, &["rm", &format!("{dir}/outage")]).ok().unwrap();
     let added = shoal(add).ok().unwrap();
     assert!(added.contains("joined a swarm as a worker") && added.contains("ingress"), "{added}");
 

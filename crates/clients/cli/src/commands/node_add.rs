@@ -16,6 +16,8 @@ use crate::client::{Daemon, SshTarget};
 use crate::error::CliError;
 
 const KERNEL_MIN: (u32, u32) = (5, 10);
+/// The exit code of `ssh` when it fails itself, as opposed to the remote command.
+const SSH_FAILURE: i32 = 255;
 const MANAGER_PORT: &str = "2377";
 /// Prints `KEY=VALUE` lines about the host.
 const SURVEY: &str = r#"
@@ -251,7 +253,15 @@ pub(super) async fn run(mut daemon: Option<&mut Daemon>, args: &Add) -> Result<(
     let traps = format!(r#"trap "rm -rf {dir}" EXIT; trap "exit 1" HUP INT TERM"#);
     let command = format!("sh -c '{traps}; {sudo}sh {dir}/add-node; exit $?'");
     let status = target.command(facts.needs_password()).arg(command).status().await;
-    if !status.map_err(SshTarget::start_error)?.success() {
+    let status = status.map_err(SshTarget::start_error)?;
+    if status.code().is_none_or(|code| code == SSH_FAILURE) && !args.init {
+        return Err(CliError::failed(format!("cannot set up {target}: the connection failed"))
+            .hint(format!(
+                "remove {dir} on the host, which may still hold the join token, and run this \
+                 command again"
+            )));
+    }
+    if !status.success() {
         return Err(CliError::failed(format!("cannot set up {target}"))
             .hint("fix the cause above, and run this command again"));
     }
