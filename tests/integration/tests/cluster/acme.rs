@@ -4,11 +4,16 @@ use std::io::{BufRead as _, BufReader};
 
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, sync_channel};
+use std::time::Duration;
 
 use integration::{Host, IMAGE, LONG, Lab, wait_until};
 use serde_json::json;
 
-use crate::web::{lab_with_client, wait_for_status};
+use crate::web::{curl, lab_with_client, wait_for_status};
+
+/// The requests that an order consists of.
+const ORDER_STEPS: [&str; 5] = ["/order-plz", "/authZ/", "/chalZ/", "/finalize-order/", "/certZ/"];
+const NINETY_DAYS: Duration = Duration::from_secs(90 * 24 * 60 * 60);
 
 struct Pebble {
     processes: [Child; 2],
@@ -18,7 +23,7 @@ struct Pebble {
 
 impl Pebble {
     /// Makes the cluster use it. All names resolve to `door`.
-    fn serve(lab: &Lab, door: &Host) -> Self {
+    fn serve(lab: &Lab, door: &Host, lifetime: Duration) -> Self {
         let address = lab.client().address();
         let file = |name: &str| lab.folder().join(name).display().to_string();
         let now = base::Timestamp(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64);
@@ -30,6 +35,7 @@ impl Pebble {
             "certificate": file("pebble.pem"),
             "privateKey": file("pebble.pem"),
             "httpPort": 80,
+            "certificateValidityPeriod": lifetime.as_secs(),
         }});
         let record = r#"{\"host\":\"$2.\",\"value\":\"$3\"}"#;
         let hook = format!(
@@ -118,17 +124,20 @@ impl Drop for Pebble {
     }
 }
 
+fn leader(lab: &Lab) -> &Host {
+    lab.host(3).wait_for_nodes(3, LONG).unwrap();
+    let name = lab.host(3).leader().unwrap();
+    lab.hosts().iter().find(|host| host.name() == name).unwrap()
+}
+
 #[test]
 fn a_certificate_is_issued_although_the_leader_is_killed_at_each_step() {
     let lab = lab_with_client(3, 0);
     let door = lab.host(3);
-    let pebble = Pebble::serve(&lab, door);
+    let pebble = Pebble::serve(&lab, door, NINETY_DAYS);
     door.run(&format!("service create --name shop --http shop.test {IMAGE}")).unwrap();
-    let steps = ["/sign-me-up", "/order-plz", "/authZ/", "/chalZ/", "/finalize-order/", "/certZ/"];
-    for (number, step) in steps.into_iter().enumerate() {
-        door.wait_for_nodes(3, LONG).unwrap();
-        let name = door.leader().unwrap();
-        let leader = lab.hosts().iter().find(|host| host.name() == name).unwrap();
+    for (number, step) in ["/sign-me-up"].into_iter().chain(ORDER_STEPS).enumerate() {
+        let leader = leader(&lab);
         pebble.log.try_iter().for_each(drop);
         std::thread::scope(|scope| {
             // The command may lose its connection, but the certificate below shows its effect.
@@ -146,11 +155,35 @@ fn a_certificate_is_issued_although_the_leader_is_killed_at_each_step() {
     assert!(lab.hosts().iter().all(|host| !host.log().contains("could not validate")));
 }
 
+/// Kills the leader at one step, or at each of them if `SHOAL_LONG_TESTS` is set.
+#[test]
+fn a_certificate_is_renewed_when_due_although_the_leader_is_killed() {
+    let lab = lab_with_client(3, 0);
+    let door = lab.host(3);
+    let pebble = Pebble::serve(&lab, door, Duration::from_secs(30));
+    door.run(&format!("service create -d --name shop --http shop.example.com {IMAGE}")).unwrap();
+    let served = |host| curl(&lab, host, "-o /dev/null -w %{certs} https://shop.example.com/");
+    wait_for_status(&lab, door, "https://shop.example.com/", "200");
+    let is_long_run = std::env::var_os("SHOAL_LONG_TESTS").is_some();
+    for step in ORDER_STEPS.into_iter().filter(|it| is_long_run || *it == "/finalize-order/") {
+        let leader = leader(&lab);
+        let before = served(door).unwrap();
+        assert!(before.contains("Pebble"), "{before}");
+        pebble.log.try_iter().for_each(drop);
+        pebble.wait_for_request(step);
+        leader.kill().unwrap();
+        leader.start().unwrap();
+        for host in lab.hosts() {
+            wait_until("the new certificate", LONG, || Ok(served(host)? != before)).unwrap();
+        }
+    }
+}
+
 #[test]
 fn certificates_are_renewed_wildcards_use_the_hook_and_failures_are_reported() {
     let lab = lab_with_client(1, 0);
     let manager = lab.host(1);
-    let pebble = Pebble::serve(&lab, manager);
+    let pebble = Pebble::serve(&lab, manager, NINETY_DAYS);
     let started = std::time::Instant::now();
     manager
         .run(&format!(
