@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
+use http::{Request, Response};
+use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -119,9 +121,43 @@ impl Sender {
     fn is_ready_for(&self, dial: Dial) -> bool {
         match self {
             Self::Http1(sender) => !dial.is_h2c && sender.is_ready(),
-            Self::Http2(connection) => dial.is_h2c && connection.sender.is_ready(),
+            Self::Http2(connection) => dial.is_h2c && connection.is_open(),
         }
     }
+
+    pub(crate) async fn send(
+        &mut self,
+        request: Request<RequestBody>,
+    ) -> Result<Response<TaskBody>, SendError> {
+        match self {
+            Self::Http1(sender) => match sender.try_send_request(request).await {
+                Ok(response) => Ok(response.map(TaskBody::Http1)),
+                Err(mut error) => Err(match error.take_message() {
+                    Some(request) => SendError::Unsent(Box::new(request)),
+                    None if error.error().is_user() => SendError::Client,
+                    None => SendError::Task,
+                }),
+            },
+            Self::Http2(connection) => {
+                let response = Box::pin(connection.send(request)).await?;
+                Ok(response.map(|call| TaskBody::H2c(Box::new(call))))
+            }
+        }
+    }
+}
+
+pub(crate) enum TaskBody {
+    Http1(Incoming),
+    H2c(Box<h2c::Call>),
+}
+
+/// Why a request has got no response.
+pub(crate) enum SendError {
+    /// The task hasn't processed any of it, so it can be sent again.
+    Unsent(Box<Request<RequestBody>>),
+    /// The client hasn't sent its whole body.
+    Client,
+    Task,
 }
 
 /// How to connect to a task.
@@ -138,8 +174,8 @@ pub(crate) struct Lease {
     port: u16,
     pub sender: Option<Sender>,
     pub is_reused: bool,
-    /// Whether both the request and the response have been passed on in full.
-    pub is_complete: bool,
+    /// Whether an h2c call has left its connection fit for the next one.
+    pub is_reusable: bool,
 }
 
 impl Drop for Lease {
@@ -149,7 +185,7 @@ impl Drop for Lease {
         let is_reusable = match &sender {
             // hyper closes the connection if an exchange is abandoned.
             Sender::Http1(sender) => !sender.is_closed(),
-            Sender::Http2(connection) => self.is_complete && !connection.sender.is_closed(),
+            Sender::Http2(connection) => self.is_reusable && connection.is_open(),
         };
         let mut pool = self.backend.pool.lock();
         if is_reusable && !pool.is_retired && pool.idle.len() < IDLE_CONNECTIONS_MAX {
@@ -173,7 +209,7 @@ impl Backend {
         let sender = if may_reuse { self.take_kept(dial) } else { None };
         let is_reused = sender.is_some();
         let backend = Arc::clone(self);
-        let mut lease = Lease { backend, port: dial.port, sender, is_reused, is_complete: false };
+        let mut lease = Lease { backend, port: dial.port, sender, is_reused, is_reusable: false };
         if is_reused {
             return Ok(lease);
         }

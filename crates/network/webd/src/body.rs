@@ -1,4 +1,4 @@
-//! The bodies that the proxy passes on. Neither is ever buffered.
+//! The bodies that the proxy passes on. Both are streamed.
 
 use std::io;
 use std::pin::Pin;
@@ -6,58 +6,41 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderValue, Response, StatusCode, header};
-use http_body_util::{Either, Full};
+use http::{HeaderValue, Response, StatusCode, Version, header};
+use http_body_util::Full;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use tokio::runtime::Handle;
-use tokio::sync::watch;
-use tokio::time::{Sleep, timeout};
+use tokio::time::Sleep;
 
 use crate::backend::Lease;
 use crate::connection::RequestSlot;
+use crate::h2c::Download;
 
-type BodyError = Box<dyn std::error::Error + Send + Sync>;
+pub(crate) type BodyError = Box<dyn std::error::Error + Send + Sync>;
 
 /// How long a client may pause in the middle of a body.
-const BODY_PAUSE_MAX: Duration = Duration::from_secs(60);
+pub(crate) const BODY_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// A client's body. The default is an empty one.
 #[derive(Default)]
 pub(crate) struct RequestBody {
+    /// Data that has been read once already, and comes before the rest.
+    returned: Bytes,
     inner: Option<Incoming>,
+    is_http2: bool,
     may_pause: bool,
     deadline: Option<Pin<Box<Sleep>>>,
-    progress: Option<watch::Sender<()>>,
 }
 
 impl RequestBody {
     /// `may_pause` is for gRPC, whose streams can be silent for any time.
-    pub(crate) fn new(inner: Incoming, may_pause: bool) -> Self {
+    pub(crate) fn new(inner: Incoming, version: Version, may_pause: bool) -> Self {
         let inner = Some(inner).filter(|it| !it.is_end_stream());
-        Self { inner, may_pause, ..Self::default() }
+        Self { inner, is_http2: version == Version::HTTP_2, may_pause, ..Self::default() }
     }
 
-    pub(crate) fn watch(&mut self) -> Upload {
-        Upload(self.progress.insert(watch::Sender::new(())).subscribe())
-    }
-}
-
-/// Follows a [`RequestBody`] that a connection is sending, until the connection drops it.
-pub(crate) struct Upload(watch::Receiver<()>);
-
-impl Upload {
-    fn has_ended(&self) -> bool {
-        self.0.has_changed().is_err()
-    }
-
-    /// Waits for the end, or returns `false` if the upload pauses for too long.
-    async fn wait(mut self) -> bool {
-        while let Ok(changed) = timeout(BODY_PAUSE_MAX, self.0.changed()).await {
-            if changed.is_err() {
-                return true;
-            }
-        }
-        false
+    /// Undoes the reading of `data`.
+    pub(crate) fn put_back(&mut self, data: Bytes) {
+        self.returned = [data, std::mem::take(&mut self.returned)].concat().into();
     }
 }
 
@@ -69,13 +52,26 @@ impl Body for RequestBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        if !self.returned.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.returned)))));
+        }
         let Some(inner) = &mut self.inner else { return Poll::Ready(None) };
-        if let Poll::Ready(frame) = Pin::new(inner).poll_frame(cx) {
-            self.deadline = None;
-            if let Some(progress) = &self.progress {
-                progress.send_replace(());
+        match Pin::new(&mut *inner).poll_frame(cx) {
+            Poll::Ready(Some(frame)) => {
+                self.deadline = None;
+                return Poll::Ready(Some(frame.map_err(Into::into)));
             }
-            return Poll::Ready(frame.map(|frame| frame.map_err(Into::into)));
+            // hyper reports a stream that was reset without an error code like one that has ended.
+            Poll::Ready(None) if !inner.is_end_stream() && self.is_http2 => {
+                return Poll::Ready(Some(
+                    Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+                ));
+            }
+            Poll::Ready(None) => {
+                self.inner = None;
+                return Poll::Ready(None);
+            }
+            Poll::Pending => {}
         }
         if self.may_pause {
             return Poll::Pending;
@@ -86,61 +82,51 @@ impl Body for RequestBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.inner.as_ref().is_none_or(Incoming::is_end_stream)
+        self.returned.is_empty() && self.inner.as_ref().is_none_or(Incoming::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.inner.as_ref().map_or(SizeHint::with_exact(0), Incoming::size_hint)
+        let rest = self.inner.as_ref().map_or(Some(0), |inner| inner.size_hint().exact());
+        let whole = rest.map(|rest| rest + self.returned.len() as u64);
+        whole.map(SizeHint::with_exact).unwrap_or_default()
     }
 }
 
 /// A task's body or the proxy's own, with everything that is in use until it has been sent.
 pub(crate) struct ResponseBody {
-    inner: Either<Incoming, Full<Bytes>>,
-    lease: Option<Lease>,
-    /// Only for HTTP/2, where the request may outlast its response.
-    upload: Option<Upload>,
-    has_ended: bool,
+    source: Source,
     pub slot: Option<RequestSlot>,
 }
 
+enum Source {
+    Http1 { body: Incoming, _lease: Lease },
+    H2c(Download),
+    Own(Full<Bytes>),
+}
+
 impl ResponseBody {
-    pub(crate) fn from_task(body: Incoming, lease: Lease, upload: Option<Upload>) -> Self {
-        Self { inner: Either::Left(body), lease: Some(lease), upload, has_ended: false, slot: None }
+    pub(crate) fn http1(body: Incoming, lease: Lease) -> Self {
+        Self { source: Source::Http1 { body, _lease: lease }, slot: None }
+    }
+
+    pub(crate) fn h2c(download: Download) -> Self {
+        Self { source: Source::H2c(download), slot: None }
     }
 
     pub(crate) fn own(bytes: impl Into<Bytes>) -> Self {
-        let inner = Either::Right(Full::new(bytes.into()));
-        Self { inner, lease: None, upload: None, has_ended: false, slot: None }
-    }
-
-    /// hyper stops polling a body as soon as it knows that no data is left.
-    fn is_complete(&self) -> bool {
-        self.has_ended || self.is_end_stream() || self.size_hint().exact() == Some(0)
+        Self { source: Source::Own(Full::new(bytes.into())), slot: None }
     }
 }
 
 impl Drop for ResponseBody {
     fn drop(&mut self) {
-        let Some(upload) = self.upload.take().filter(|_| self.is_complete()) else { return };
-        let Some(mut lease) = self.lease.take() else { return };
-        lease.is_complete = upload.has_ended();
-        if !lease.is_complete
-            && let Ok(runtime) = Handle::try_current()
+        if let Source::H2c(download) = &mut self.source
+            && let Some(mut slot) = self.slot.take()
         {
-            runtime.spawn(finish_upload(upload, lease, self.slot.take()));
+            slot.record_poll(false);
+            download.keep_until_finished(slot);
         }
     }
-}
-
-/// Keeps a request counted, and its connection in use, while a task that has already responded
-/// reads the rest of it.
-async fn finish_upload(upload: Upload, mut lease: Lease, mut slot: Option<RequestSlot>) {
-    if let Some(slot) = &mut slot {
-        slot.record_poll(false);
-    }
-    lease.is_complete = upload.wait().await;
-    drop(lease);
 }
 
 /// Returns a response of the proxy itself.
@@ -160,11 +146,10 @@ impl Body for ResponseBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let polled = Pin::new(&mut self.inner).poll_frame(cx);
-        self.has_ended |= match &polled {
-            Poll::Ready(None) => true,
-            Poll::Ready(Some(Ok(frame))) => frame.is_trailers(),
-            _ => false,
+        let polled = match &mut self.source {
+            Source::Http1 { body, .. } => Pin::new(body).poll_frame(cx).map_err(Into::into),
+            Source::H2c(download) => Pin::new(download).poll_frame(cx),
+            Source::Own(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
         };
         if let Some(slot) = &mut self.slot {
             slot.record_poll(polled.is_ready());
@@ -173,10 +158,18 @@ impl Body for ResponseBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.inner.is_end_stream()
+        match &self.source {
+            Source::Http1 { body, .. } => body.is_end_stream(),
+            Source::H2c(download) => download.is_end_stream(),
+            Source::Own(body) => body.is_end_stream(),
+        }
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.inner.size_hint()
+        match &self.source {
+            Source::Http1 { body, .. } => body.size_hint(),
+            Source::H2c(download) => download.size_hint(),
+            Source::Own(body) => body.size_hint(),
+        }
     }
 }

@@ -23,13 +23,19 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::LazyConfigAcceptor;
 
+use crate::Proxy;
 use crate::head_scanner::{ClientStream, HeadFacts};
 use crate::limits::{ClientShare, ConnectionSlot};
 use crate::request::Origin;
-use crate::{Proxy, h2c};
 
 pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;
 const STREAMS_MAX: u32 = 250;
+/// How much of a gRPC call a client may send ahead of the task.
+const GRPC_STREAM_WINDOW_BYTES: u32 = 64 << 10;
+/// Enough for 127 blocked uploads. h2 also charges up to 256 bytes for each small frame that is
+/// unread, and closes the connection once they add up to half of this. A larger window would
+/// tolerate more of both, but let each connection hold more memory.
+const GRPC_CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection may take for its first request's head.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -215,8 +221,8 @@ where
     // Other clients keep hyper's windows, which let a single upload go faster.
     if client.may_use_grpc() {
         builder
-            .initial_stream_window_size(h2c::STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(h2c::CONNECTION_WINDOW_BYTES);
+            .initial_stream_window_size(GRPC_STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(GRPC_CONNECTION_WINDOW_BYTES);
     }
     let mut connection = builder
         .timer(TokioTimer::new())
@@ -298,6 +304,9 @@ impl Client {
         }
     }
 }
+
+#[cfg(test)]
+mod h2c_tests;
 
 #[cfg(test)]
 mod tests {

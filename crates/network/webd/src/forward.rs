@@ -5,11 +5,11 @@ use std::sync::Arc;
 use http::request::Parts;
 use http::uri::{PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
-use hyper::body::{Body as _, Incoming};
+use hyper::body::Body as _;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 
-use crate::backend::{Backend, Dial, Lease, Sender, Service};
+use crate::backend::{Backend, Dial, Lease, SendError, Service, TaskBody};
 use crate::body::{RequestBody, ResponseBody};
 use crate::request::{Rejection, remove_hop_by_hop};
 
@@ -30,9 +30,8 @@ impl Forwarding<'_> {
     pub(crate) async fn send(
         mut self,
         mut head: Parts,
-        mut body: RequestBody,
+        body: RequestBody,
     ) -> Result<Response<ResponseBody>, Rejection> {
-        let upload = self.dial.is_h2c.then(|| body.watch());
         self.address(&mut head)?;
         let cookies = self.sticky.as_ref().and_then(|_| head.headers.get(header::COOKIE).cloned());
         let preferred = self.preferred_tasks(cookies.as_ref());
@@ -48,7 +47,15 @@ impl Forwarding<'_> {
             head.headers.append(header::SET_COOKIE, cookie);
         }
         if head.status != StatusCode::SWITCHING_PROTOCOLS {
-            return Ok(Response::from_parts(head, ResponseBody::from_task(body, lease, upload)));
+            let body = match body {
+                TaskBody::Http1(body) => ResponseBody::http1(body, lease),
+                TaskBody::H2c(call) => {
+                    let length = head.headers.get(header::CONTENT_LENGTH);
+                    let length = length.and_then(|it| it.to_str().ok()?.parse().ok());
+                    ResponseBody::h2c(call.start(length, lease))
+                }
+            };
+            return Ok(Response::from_parts(head, body));
         }
         let (wanted, client) = self.upgrade.take().ok_or(BAD_GATEWAY)?;
         let task = head.extensions.remove::<OnUpgrade>().ok_or(BAD_GATEWAY)?;
@@ -67,6 +74,10 @@ impl Forwarding<'_> {
             let uri = Uri::builder().scheme(Scheme::HTTP).authority(host.as_bytes());
             head.uri = uri.path_and_query(path).build().map_err(|_| invalid)?;
             head.version = Version::HTTP_2;
+            // A route's own rules may have added headers that HTTP/2 forbids.
+            let te = head.headers.remove(header::TE).filter(|value| value == "trailers");
+            remove_hop_by_hop(&mut head.headers);
+            head.headers.extend(te.map(|value| (header::TE, value)));
             return Ok(());
         }
         head.uri = path.into();
@@ -86,13 +97,13 @@ impl Forwarding<'_> {
         pairs.filter(|pair| pair.0 == *name).map(|pair| pair.1).take(8).collect()
     }
 
-    /// A request is repeated if none of it was sent, or if it only reads and has no body.
+    /// A request is repeated if the task hasn't processed it, or if it only reads and has no body.
     async fn exchange(
         &self,
         head: Parts,
         body: RequestBody,
         preferred: &[&str],
-    ) -> Result<(Response<Incoming>, Lease, Arc<Backend>), Rejection> {
+    ) -> Result<(Response<TaskBody>, Lease, Arc<Backend>), Rejection> {
         let only_reads = [Method::GET, Method::HEAD, Method::OPTIONS].contains(&head.method);
         let copy = (only_reads && body.is_end_stream()).then(|| head.clone());
         let mut request = Request::from_parts(head, body);
@@ -104,21 +115,15 @@ impl Forwarding<'_> {
                 failed.push(backend);
                 continue;
             };
-            let result = match lease.sender.as_mut().ok_or(BAD_GATEWAY)? {
-                Sender::Http1(sender) => sender.try_send_request(request).await,
-                Sender::Http2(connection) => connection.sender.try_send_request(request).await,
-            };
-            let mut error = match result {
+            request = match lease.sender.as_mut().ok_or(BAD_GATEWAY)?.send(request).await {
                 Ok(response) => return Ok((response, lease, backend)),
-                Err(error) => error,
-            };
-            let again = || Some(Request::from_parts(copy.clone()?, RequestBody::default()));
-            request = match error.take_message().or_else(again) {
-                Some(request) => request,
-                None if error.error().is_user() => {
+                Err(SendError::Unsent(request)) => *request,
+                Err(SendError::Client) => {
                     return Err((StatusCode::BAD_REQUEST, "the request's body is incomplete"));
                 }
-                None => return Err(BAD_GATEWAY),
+                Err(SendError::Task) => {
+                    Request::from_parts(copy.clone().ok_or(BAD_GATEWAY)?, RequestBody::default())
+                }
             };
             // A kept connection may have been closed just now, which says nothing about the task.
             failed.extend((!lease.is_reused).then_some(backend));

@@ -1,32 +1,48 @@
 //! HTTP/2 connections to tasks.
 //!
 //! A connection carries one request at a time. A task's flow-control window covers a whole
-//! connection, so a request whose body the task isn't reading would stall all others that shared it.
+//! connection, so a request whose body the task isn't reading would stall all others on it.
+//!
+//! This uses h2 directly. hyper's client doesn't tell when a body has been sent, can't cancel one
+//! that is blocked, and doesn't return a request that the task has refused.
 
+mod download;
+mod upload;
+
+use std::future::poll_fn;
 use std::io;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use hyper::client::conn::http2::{Builder, SendRequest};
-use hyper::rt::Executor;
-use hyper_util::rt::TokioIo;
+use bytes::Bytes;
+use h2::client::{Builder, SendRequest};
+use h2::{Reason, RecvStream};
+use http::{Request, Response};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::watch;
+use tokio::sync::oneshot;
 
+pub(crate) use self::download::Download;
+use self::download::Relay;
+use self::upload::{Progress, Upload};
+use crate::backend::{Lease, SendError};
 use crate::body::RequestBody;
+use crate::connection::HEAD_BYTES_MAX;
 
-/// How much of a gRPC stream its sender may send ahead of the reader.
-pub(crate) const STREAM_WINDOW_BYTES: u32 = 64 << 10;
-/// The h2 crate charges about 256 bytes for each small frame that is unread, and closes the
-/// connection once they add up to half of this window. It is large enough for a stream's window
-/// to be filled with empty gRPC messages, which take five bytes each.
-pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
-/// How long a dropped connection has to cancel its request and close in an orderly way.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How much of a response a task may send ahead of the client.
+const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+const CONNECTION_WINDOW_BYTES: u32 = 2 * STREAM_WINDOW_BYTES;
+/// h2 charges up to 256 bytes for each small frame until it is read. This allows for a burst that
+/// fills the window with empty gRPC messages, which take five bytes each.
+const FRAME_BUDGET_BYTES: usize = STREAM_WINDOW_BYTES as usize / 5 * 256;
+/// How long a dropped connection has to send what it has queued.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// A request of at most this size leaves most of a task's window free, even if it stays unread.
+const SMALL_UPLOAD_BYTES: usize = 16 << 10;
 
-/// Dropping a connection closes it, even if its request is blocked.
 pub(crate) struct Connection {
-    pub sender: SendRequest<RequestBody>,
-    _in_use: watch::Sender<()>,
+    sender: SendRequest<Bytes>,
+    _in_use: oneshot::Sender<()>,
 }
 
 impl Connection {
@@ -34,40 +50,107 @@ impl Connection {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let (in_use, owner) = watch::channel(());
-        let executor = OwnedExecutor { owner };
-        let (sender, dispatcher) = Builder::new(executor.clone())
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        let (sender, connection) = Builder::new()
+            .initial_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .handshake(TokioIo::new(stream))
+            .data_frame_budget(FRAME_BUDGET_BYTES)
+            .max_header_list_size(HEAD_BYTES_MAX as u32)
+            .max_send_buffer_size(HEAD_BYTES_MAX)
+            .enable_push(false)
+            .handshake(stream)
             .await
             .map_err(io::Error::other)?;
-        executor.execute(dispatcher);
-        Ok(Self { sender, _in_use: in_use })
-    }
-}
-
-/// Runs a connection's background work, and stops it soon after the connection is dropped. hyper
-/// has no other way to cancel an upload that is waiting for the task to read.
-#[derive(Clone)]
-struct OwnedExecutor {
-    owner: watch::Receiver<()>,
-}
-
-impl<F: Future + Send + 'static> Executor<F> for OwnedExecutor {
-    fn execute(&self, work: F) {
-        let mut owner = self.owner.clone();
-        let abandoned = async move {
+        let (in_use, dropped) = oneshot::channel();
+        let overdue = async move {
             // Nothing is ever sent, so this returns when the sender is dropped.
-            let _ = owner.changed().await;
+            let _ = dropped.await;
             tokio::time::sleep(CLOSE_TIMEOUT).await;
         };
         tokio::spawn(async move {
             tokio::select! {
                 biased;
-                _ = work => {}
-                () = abandoned => {}
+                _ = connection => {}
+                () = overdue => {}
             }
         });
+        Ok(Self { sender, _in_use: in_use })
+    }
+
+    /// Returns `false` once the task has closed the connection, or has announced that it will.
+    pub(crate) fn is_open(&self) -> bool {
+        let state = self.sender.clone().poll_ready(&mut Context::from_waker(Waker::noop()));
+        matches!(state, Poll::Ready(Ok(())))
+    }
+
+    /// Sends a request until the head of its response arrives.
+    pub(crate) async fn send(
+        &mut self,
+        request: Request<RequestBody>,
+    ) -> Result<Response<Call>, SendError> {
+        let (head, body) = request.into_parts();
+        let is_empty = hyper::body::Body::is_end_stream(&body);
+        let opened = async {
+            poll_fn(|cx| self.sender.poll_ready(cx)).await?;
+            self.sender.send_request(Request::from_parts(head.clone(), ()), is_empty)
+        };
+        let unsent = |head, body| SendError::Unsent(Box::new(Request::from_parts(head, body)));
+        let Ok((mut response, stream)) = opened.await else { return Err(unsent(head, body)) };
+        let mut upload = Upload::new(body, stream, is_empty);
+        let responded = poll_fn(|cx| {
+            upload.advance(cx);
+            Pin::new(&mut response).poll(cx)
+        });
+        match responded.await {
+            Ok(response) => {
+                upload.discard_copy();
+                Ok(response.map(|response| Call { upload, response }))
+            }
+            Err(_) if upload.progress() == Progress::ClientFailed => Err(SendError::Client),
+            Err(error) if is_refusal(&error) => {
+                Err(upload.rewind().map_or(SendError::Task, |body| unsent(head, body)))
+            }
+            Err(_) => Err(SendError::Task),
+        }
+    }
+}
+
+/// The two ways in which a server guarantees that it hasn't processed a request (RFC 9113, 8.7).
+fn is_refusal(error: &h2::Error) -> bool {
+    let expected = if error.is_go_away() { Reason::NO_ERROR } else { Reason::REFUSED_STREAM };
+    error.is_remote() && error.reason() == Some(expected)
+}
+
+/// A request whose response has started. Both may continue, and either may end first.
+pub(crate) struct Call {
+    upload: Upload,
+    response: RecvStream,
+}
+
+impl Call {
+    /// Continues the call in the background. Dropping the result before its end cancels the call.
+    pub(crate) fn start(self, length: Option<u64>, lease: Lease) -> Download {
+        let (relay, download) = download::channel(length, self.response.is_end_stream());
+        tokio::spawn(self.run(relay, lease));
+        download
+    }
+
+    async fn run(self, mut relay: Relay, mut lease: Lease) {
+        let Self { mut upload, mut response } = self;
+        let is_complete = {
+            let mut received = pin!(relay.receive(&mut response));
+            let both = poll_fn(|cx| {
+                upload.advance(cx);
+                received.as_mut().poll(cx)
+            });
+            both.await
+        };
+        let is_read = upload.progress() == Progress::Sent;
+        let finish_upload = async move {
+            let has_ended = is_complete && upload.finish().await && response.is_end_stream();
+            // What a task leaves unread takes up the window that the next request would need.
+            lease.is_reusable = has_ended && (is_read || upload.sent() <= SMALL_UPLOAD_BYTES);
+            drop((upload, response, lease));
+        };
+        tokio::join!(biased; finish_upload, relay.flush());
     }
 }

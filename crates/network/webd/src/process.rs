@@ -7,6 +7,7 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::unistd::{Gid, Uid, setgid, setgroups, setsid, setuid};
 use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 use types::web::HTTPS_PORT;
 
 use crate::Proxy;
@@ -24,6 +26,8 @@ use crate::protocol::{self, API_SOCKET, CONTROL_SOCKET, Hello, Request};
 pub(crate) const SUBCOMMAND: &str = "webd";
 /// The user and group `nobody`.
 const NOBODY: u32 = 65_534;
+/// It only applies to the network namespace of the process that sets it.
+const PORT_REUSE_SETTING: &str = "/proc/sys/net/ipv4/tcp_tw_reuse";
 const THREADS_MAX: usize = 8;
 const CHECK_PERIOD: Duration = Duration::from_secs(2);
 /// How long a replaced webd waits for WebSockets and streams.
@@ -54,6 +58,10 @@ fn run(dir: &Path, namespace: &Path) -> io::Result<()> {
     // Only root can pass through the parent, so no other unprivileged process reaches the sockets.
     std::env::set_current_dir(dir)?;
     setns(File::open(namespace)?, CloneFlags::CLONE_NEWNET)?;
+    // Each abandoned request closes a connection, whose port would otherwise be taken for a minute.
+    if let Err(error) = std::fs::write(PORT_REUSE_SETTING, "1") {
+        eprintln!("shoal webd: cannot set {PORT_REUSE_SETTING}: {error}");
+    }
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
     setgroups(&[])?;
     setgid(Gid::from_raw(NOBODY))?;
@@ -98,7 +106,10 @@ async fn serve(mut daemon: UnixStream) -> io::Result<()> {
     }
     tasks.shutdown().await;
     drop(own);
-    let _ = tokio::time::timeout(DRAIN_MAX, proxy.drain()).await;
+    let mut drained = pin!(timeout(DRAIN_MAX, proxy.drain()));
+    while timeout(CHECK_PERIOD, &mut drained).await.is_err() {
+        proxy.close_idle_connections();
+    }
     Ok(())
 }
 

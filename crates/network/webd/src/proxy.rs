@@ -173,7 +173,7 @@ impl Proxy {
             (options.sticky_cookie.as_str(), format!("Path={path}; HttpOnly; SameSite=Lax{secure}"))
         });
         let dial = Dial { source: routed.table.source, port, is_h2c: options.is_h2c };
-        let body = RequestBody::new(body, options.is_h2c);
+        let body = RequestBody::new(body, routed.head.version, options.is_h2c);
         Forwarding { service, dial, sticky, upgrade }.send(routed.head, body).await
     }
 }

@@ -7,6 +7,8 @@ use integration::{Host, IMAGE, LONG, Lab, joined, wait_until};
 
 use crate::registry::{PASSWORD, PASSWORD_HASH, USER};
 
+const PORT_REUSE_SETTING: &str = "/proc/sys/net/ipv4/tcp_tw_reuse";
+
 /// Sends requests from the lab's client to `host`. The CA is in the lab's `ca.pem`.
 pub(crate) fn curl(lab: &Lab, host: &Host, args: &str) -> Result<String> {
     let ca = lab.folder().join("ca.pem");
@@ -176,6 +178,10 @@ fn a_proxy_that_was_killed_or_hangs_is_replaced() {
         host.inside("sh", &["-c", &format!("kill -{name} {pid}")]).unwrap().ok().unwrap();
     };
     wait_for_status(&lab, host, "https://shop.test/", "200");
+    // Without this, a few hundred abandoned requests a second use up the ports for a task.
+    let pid_file = host.run_dir().join("webd/webd.pid");
+    let read = format!("nsenter -n -t $(cat {}) cat {PORT_REUSE_SETTING}", pid_file.display());
+    assert_eq!(host.inside("sh", &["-c", &read]).unwrap().ok().unwrap().trim(), "1");
     signal("KILL");
     wait_for_status(&lab, host, "https://shop.test/", "200");
     host.kill().unwrap();

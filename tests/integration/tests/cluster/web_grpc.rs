@@ -49,7 +49,7 @@ impl Drop for OpenCall {
 }
 
 /// Echoes each message, except that `fail` ends the call, `flood` gets endless large replies and
-/// `count` gets endless tiny ones. With the token `store`, the call ends before any message is read.
+/// `count` gets endless tiny ones. With the token `store`, it ends before reading any message.
 async fn chat(
     request: Request<Streaming<String>>,
     activity: watch::Sender<Activity>,
