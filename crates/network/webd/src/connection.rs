@@ -20,7 +20,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::LazyConfigAcceptor;
 
 use crate::Proxy;
@@ -43,8 +43,12 @@ const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(65);
 /// How long a peer may leave data unread or unacknowledged.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// A client that cancels more requests than this, and most of its requests, is disconnected.
+/// A client that quickly cancels more requests than this, and most of them, is disconnected.
 const CANCELLED_MAX: usize = 500;
+/// A request that is cancelled later than this has probably just reached its deadline.
+const CANCELLED_WITHIN: Duration = Duration::from_millis(100);
+/// The start of a connection whose client speaks HTTP/2 without negotiating it.
+const HTTP2_PREFACE: [u8; 14] = *b"PRI * HTTP/2.0";
 /// The pause after `accept` has failed, usually for lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -74,6 +78,7 @@ pub(crate) struct RequestSlot {
     pub is_answered: bool,
     pub is_over_limit: bool,
     blocked_in: Option<usize>,
+    started: Instant,
 }
 
 impl RequestSlot {
@@ -81,7 +86,13 @@ impl RequestSlot {
         client.started.fetch_add(1, Relaxed);
         client.active.fetch_add(1, Relaxed);
         let is_over_limit = !client.proxy.limits.start_request(&client.share);
-        Self { client: Arc::clone(client), is_answered: false, is_over_limit, blocked_in: None }
+        Self {
+            client: Arc::clone(client),
+            is_answered: false,
+            is_over_limit,
+            blocked_in: None,
+            started: Instant::now(),
+        }
     }
 
     /// Records that the connection has asked for more of the response, and whether it got a chunk.
@@ -104,7 +115,7 @@ impl Drop for RequestSlot {
         if !self.is_over_limit {
             client.proxy.limits.end_request(&client.share);
         }
-        if !self.is_answered {
+        if !self.is_answered && self.started.elapsed() < CANCELLED_WITHIN {
             let cancelled = client.cancelled.fetch_add(1, Relaxed);
             if cancelled > CANCELLED_MAX.max(client.started.load(Relaxed) / 2) {
                 client.misbehaves.notify_one();
@@ -149,7 +160,14 @@ async fn serve_client(
     let mut client = Client::new(address, &slot);
     let head = Arc::clone(&client.head);
     if !is_tls {
-        Box::pin(serve_http1(ClientStream::new(stream, head, slot), Arc::new(client))).await;
+        let deadline = Instant::now() + FIRST_REQUEST_TIMEOUT;
+        let mut start = [0; HTTP2_PREFACE.len()];
+        timeout_at(deadline, stream.peek(&mut start)).await??;
+        let stream = ClientStream::new(stream, head, slot);
+        match start == HTTP2_PREFACE {
+            true => Box::pin(serve_http2(stream, Arc::new(client))).await,
+            false => Box::pin(serve_http1(stream, Arc::new(client), deadline)).await,
+        }
         return Ok(());
     }
     // A client that connects to an IP address sends no name.
@@ -173,16 +191,17 @@ async fn serve_client(
     client.certificates = session.peer_certificates().unwrap_or_default().to_vec();
     client.tls_name = Some(name);
     let stream = ClientStream::new(stream, head, slot);
+    let deadline = Instant::now() + FIRST_REQUEST_TIMEOUT;
     match is_http2 {
         true => Box::pin(serve_http2(stream, Arc::new(client))).await,
-        false => Box::pin(serve_http1(stream, Arc::new(client))).await,
+        false => Box::pin(serve_http1(stream, Arc::new(client), deadline)).await,
     }
     Ok(())
 }
 
 /// A draining proxy doesn't close an idle HTTP/1 connection, since a request may be on its way.
 /// The next response closes it instead.
-async fn serve_http1<S>(stream: S, client: Arc<Client>)
+async fn serve_http1<S>(stream: S, client: Arc<Client>, first_request_by: Instant)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -200,7 +219,7 @@ where
         .serve_connection(TokioIo::new(stream), service)
         .with_upgrades();
     let mut connection = pin!(connection);
-    let is_open = timeout(FIRST_REQUEST_TIMEOUT, &mut connection).await.is_err();
+    let is_open = timeout_at(first_request_by, &mut connection).await.is_err();
     if is_open && client.started.load(Relaxed) > 0 {
         drop(connection.await);
     }
@@ -280,7 +299,8 @@ impl Client {
     }
 
     fn may_use_grpc(&self) -> bool {
-        let name = self.tls_name.as_deref().unwrap_or_default();
+        // Without TLS, the name isn't known yet, and HTTP/2 is rarely used for anything else.
+        let Some(name) = &self.tls_name else { return true };
         self.proxy.table.load().has_h2c_route(name.trim_end_matches('.'))
     }
 
@@ -327,6 +347,20 @@ mod tests {
         let (sender, connection) = handshake.await.unwrap();
         tokio::spawn(connection);
         (sender, server)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_requests_that_are_cancelled_quickly_get_a_client_disconnected() {
+        for (age, is_disconnected) in [(Duration::ZERO, true), (CANCELLED_WITHIN, false)] {
+            let slot = test_slot(&Proxy::new("unused".into()), "127.0.0.1").unwrap();
+            let client = Arc::new(Client::new([127, 0, 0, 1].into(), &slot));
+            for _ in 0..2 * CANCELLED_MAX {
+                let _unanswered = RequestSlot::new(&client);
+                tokio::time::advance(age).await;
+            }
+            let signal = timeout(IDLE_TIMEOUT, client.misbehaves.notified()).await;
+            assert_eq!(signal.is_ok(), is_disconnected, "{age:?}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -32,6 +32,7 @@ impl Forwarding<'_> {
         mut head: Parts,
         body: RequestBody,
     ) -> Result<Response<ResponseBody>, Rejection> {
+        let client_version = head.version;
         self.address(&mut head)?;
         let cookies = self.sticky.as_ref().and_then(|_| head.headers.get(header::COOKIE).cloned());
         let preferred = self.preferred_tasks(cookies.as_ref());
@@ -50,9 +51,7 @@ impl Forwarding<'_> {
             let body = match body {
                 TaskBody::Http1(body) => ResponseBody::http1(body, lease),
                 TaskBody::H2c(call) => {
-                    let length = head.headers.get(header::CONTENT_LENGTH);
-                    let length = length.and_then(|it| it.to_str().ok()?.parse().ok());
-                    ResponseBody::h2c(call.start(length, lease))
+                    ResponseBody::h2c(call.start(&head.headers, client_version, lease))
                 }
             };
             return Ok(Response::from_parts(head, body));

@@ -18,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use h2::client::{Builder, SendRequest};
 use h2::{Reason, RecvStream};
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response, Version};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 
@@ -128,8 +128,9 @@ pub(crate) struct Call {
 
 impl Call {
     /// Continues the call in the background. Dropping the result before its end cancels the call.
-    pub(crate) fn start(self, length: Option<u64>, lease: Lease) -> Download {
-        let (relay, download) = download::channel(length, self.response.is_end_stream());
+    pub(crate) fn start(self, headers: &HeaderMap, client: Version, lease: Lease) -> Download {
+        let is_empty = self.response.is_end_stream();
+        let (relay, download) = download::channel(headers, is_empty, client == Version::HTTP_2);
         tokio::spawn(self.run(relay, lease));
         download
     }

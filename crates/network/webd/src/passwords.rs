@@ -50,6 +50,10 @@ impl Users {
         let turns = async { (queue.acquire().await, HASHING.acquire().await) };
         let turns = tokio::time::timeout(HASHING_WAIT_MAX, turns).await;
         let (_own_turn, turn) = turns.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
+        // A client's first requests often arrive together, and one check serves them all.
+        if self.accepted.lock().contains(&key) {
+            return Ok(());
+        }
         let verified = tokio::task::spawn_blocking(move || {
             let _turn = turn;
             verify(&credentials[colon + 1..], &hash)
@@ -115,6 +119,20 @@ fn apr1(password: &[u8], salt: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_request_that_has_waited_uses_the_result_of_an_earlier_one() {
+        let users = Users::parse("c:{SHA}VBPuJHI7uixaa6LQGWx4s+5GKNE=").unwrap();
+        let queue = Semaphore::new(1);
+        let earlier = queue.acquire().await.unwrap();
+        // The hash rejects this password, so only the remembered result can accept it.
+        let header = format!("Basic {}", STANDARD.encode("c:other")).parse().ok();
+        let remember = async {
+            users.accepted.lock().insert(digest(&SHA256, b"c:other").as_ref().to_vec());
+            drop(earlier);
+        };
+        assert_eq!(tokio::join!(biased; users.check(header, &queue), remember).0, Ok(()));
+    }
 
     #[tokio::test]
     async fn every_hash_accepts_only_its_password() {

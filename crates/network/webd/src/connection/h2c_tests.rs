@@ -31,6 +31,9 @@ const GOAWAY_BEFORE_ANY_STREAM: &[u8] = b"\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\0
 const HALF_A_RESPONSE: &[u8] = b"\0\0\x01\x01\x04\0\0\0\x01\x88\
                                  \0\0\x04\0\0\0\0\0\x01half\
                                  \0\0\x04\x03\0\0\0\0\x01\0\0\0\0";
+/// Status 200 with gRPC's content type, and then an invalid frame, which ends the connection.
+const GRPC_HEAD_THEN_FAILURE: &[u8] = b"\0\0\x14\x01\x04\0\0\0\x01\x88\x0f\x10\x10application/grpc\
+                                        \0\0\0\0\0\0\0\0\0";
 
 struct Chunks(mpsc::Receiver<Bytes>);
 
@@ -55,7 +58,7 @@ fn set_tasks(proxy: &Proxy, port: u16, tasks: &[&str]) {
     let route = ProxyRoute {
         host: "a.test".into(),
         target: RouteTarget::Service { id: "a".into(), port },
-        options: RouteOptions { is_h2c: true, ..Default::default() },
+        options: RouteOptions { is_h2c: true, allows_http: true, ..Default::default() },
         ..ProxyRoute::default()
     };
     let tasks = tasks.iter().map(|task| (task.to_string(), [127, 0, 0, 1].into())).collect();
@@ -157,6 +160,26 @@ async fn upload_after_response(sender: &mut SendRequest<Chunks>, sizes: &[usize]
 async fn bodies_that_are_larger_than_every_window_arrive_whole() {
     let (port, _) = start_task(None).await;
     assert_echoes(&mut connect(port).await.1, 10 << 20).await;
+}
+
+#[tokio::test]
+async fn http2_is_served_without_tls() {
+    let (port, _) = start_task(None).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    tokio::spawn(start_proxy(port).0.serve(listener, false));
+    let handshake = Builder::new(TokioExecutor::new()).handshake(TokioIo::new(stream));
+    let (mut sender, connection) = handshake.await.unwrap();
+    tokio::spawn(connection);
+    assert_echoes(&mut sender, 5).await;
+}
+
+#[tokio::test]
+async fn a_grpc_call_that_loses_its_task_ends_as_unavailable() {
+    let (port, _) = start_task(Some(GRPC_HEAD_THEN_FAILURE)).await;
+    let (_proxy, mut sender) = connect(port).await;
+    let body = echo(&mut sender, b"hello").await.collect().await.unwrap();
+    assert_eq!(body.trailers().unwrap()["grpc-status"], "14");
 }
 
 #[tokio::test]

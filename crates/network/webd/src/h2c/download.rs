@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
 use h2::{Reason, RecvStream};
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName, HeaderValue, header};
 use hyper::body::{Body, Frame};
 use tokio::sync::{mpsc, oneshot};
 
@@ -27,12 +27,20 @@ enum Part {
     End(Box<Ending>),
 }
 
-/// `length` is the response's `Content-Length`.
-pub(super) fn channel(length: Option<u64>, is_empty: bool) -> (Relay, Download) {
+/// `headers` are the response's.
+pub(super) fn channel(
+    headers: &HeaderMap,
+    is_empty: bool,
+    client_has_trailers: bool,
+) -> (Relay, Download) {
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    let length = text(header::CONTENT_LENGTH).and_then(|length| length.parse().ok());
+    let media_type = text(header::CONTENT_TYPE).and_then(|it| it.split(['+', ';']).next());
+    let is_grpc = client_has_trailers && media_type == Some("application/grpc");
     let (sender, parts) = mpsc::channel(1);
     let (slot, kept_slot) = oneshot::channel();
     let relay = Relay { sender, buffer: BytesMut::new(), length, ending: None, _slot: kept_slot };
-    (relay, Download { parts, has_ended: is_empty, slot: Some(slot) })
+    (relay, Download { parts, has_ended: is_empty, is_grpc, slot: Some(slot) })
 }
 
 /// The task's end of a response.
@@ -100,10 +108,20 @@ fn take_chunk(buffer: &mut BytesMut) -> Bytes {
     }
 }
 
+/// The status that a gRPC client gets when it loses its own connection. Clients reconnect after it,
+/// but not after the `INTERNAL` that they make of a reset.
+fn unavailable() -> HeaderMap {
+    let fields =
+        [("grpc-status", "14"), ("grpc-message", "the connection to the service was lost")];
+    let field = |(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value));
+    fields.into_iter().map(field).collect()
+}
+
 /// The client's end of a response.
 pub(crate) struct Download {
     parts: mpsc::Receiver<Part>,
     has_ended: bool,
+    is_grpc: bool,
     slot: Option<oneshot::Sender<RequestSlot>>,
 }
 
@@ -134,6 +152,10 @@ impl Body for Download {
                 Ok(trailers) => {
                     self.has_ended = true;
                     trailers.map(Frame::trailers).map(Ok)
+                }
+                Err(error) if self.is_grpc && !error.is_reset() => {
+                    self.has_ended = true;
+                    Some(Ok(Frame::trailers(unavailable())))
                 }
                 // hyper passes on the reason, and some clients would take this one for success.
                 Err(error) if error.reason() == Some(Reason::NO_ERROR) => cut_off(),
