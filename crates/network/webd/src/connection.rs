@@ -48,7 +48,7 @@ const CANCELLED_MAX: usize = 500;
 /// A request that is cancelled later than this has probably just reached its deadline.
 const CANCELLED_WITHIN: Duration = Duration::from_millis(100);
 /// The start of a connection whose client speaks HTTP/2 without negotiating it.
-const HTTP2_PREFACE: [u8; 14] = *b"PRI * HTTP/2.0";
+const HTTP2_PREFACE: [u8; 4] = *b"PRI ";
 /// The pause after `accept` has failed, usually for lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -115,7 +115,10 @@ impl Drop for RequestSlot {
         if !self.is_over_limit {
             client.proxy.limits.end_request(&client.share);
         }
-        if !self.is_answered && self.started.elapsed() < CANCELLED_WITHIN {
+        if !self.is_answered
+            && !client.share.is_trusted
+            && self.started.elapsed() < CANCELLED_WITHIN
+        {
             let cancelled = client.cancelled.fetch_add(1, Relaxed);
             if cancelled > CANCELLED_MAX.max(client.started.load(Relaxed) / 2) {
                 client.misbehaves.notify_one();
@@ -165,7 +168,7 @@ async fn serve_client(
         timeout_at(deadline, stream.peek(&mut start)).await??;
         let stream = ClientStream::new(stream, head, slot);
         match start == HTTP2_PREFACE {
-            true => Box::pin(serve_http2(stream, Arc::new(client))).await,
+            true => Box::pin(serve_http2(stream, Arc::new(client), deadline)).await,
             false => Box::pin(serve_http1(stream, Arc::new(client), deadline)).await,
         }
         return Ok(());
@@ -193,7 +196,7 @@ async fn serve_client(
     let stream = ClientStream::new(stream, head, slot);
     let deadline = Instant::now() + FIRST_REQUEST_TIMEOUT;
     match is_http2 {
-        true => Box::pin(serve_http2(stream, Arc::new(client))).await,
+        true => Box::pin(serve_http2(stream, Arc::new(client), deadline)).await,
         false => Box::pin(serve_http1(stream, Arc::new(client), deadline)).await,
     }
     Ok(())
@@ -225,7 +228,7 @@ where
     }
 }
 
-async fn serve_http2<S>(stream: S, client: Arc<Client>)
+async fn serve_http2<S>(stream: S, client: Arc<Client>, first_request_by: Instant)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -254,7 +257,7 @@ where
         biased;
         _ = in_batches(&mut connection, &client) => return,
         () = client.misbehaves.notified() => return,
-        () = client.idle(FIRST_REQUEST_TIMEOUT) => {}
+        () = client.idle(first_request_by - Instant::now()) => {}
         () = async { drop(draining.wait_for(|is_draining| *is_draining).await) } => {}
     }
     Pin::new(&mut connection).graceful_shutdown();
@@ -341,7 +344,7 @@ mod tests {
         let slot = test_slot(&Proxy::new("unused".into()), "127.0.0.1").unwrap();
         let client = Arc::new(Client::new([127, 0, 0, 1].into(), &slot));
         let (near, far) = tokio::io::duplex(1 << 16);
-        let server = tokio::spawn(serve_http2(far, client));
+        let server = tokio::spawn(serve_http2(far, client, Instant::now() + FIRST_REQUEST_TIMEOUT));
         let mut builder = Builder::new(TokioExecutor::new());
         let handshake = builder.initial_stream_window_size(window).handshake(TokioIo::new(near));
         let (sender, connection) = handshake.await.unwrap();

@@ -11,6 +11,7 @@ use hyper_util::rt::TokioIo;
 
 use crate::backend::{Backend, Dial, Lease, SendError, Service, TaskBody};
 use crate::body::{RequestBody, ResponseBody};
+use crate::h2c::RequestFacts;
 use crate::request::{Rejection, remove_hop_by_hop};
 
 /// The number of tasks that one request may fail on.
@@ -32,7 +33,8 @@ impl Forwarding<'_> {
         mut head: Parts,
         body: RequestBody,
     ) -> Result<Response<ResponseBody>, Rejection> {
-        let client_version = head.version;
+        let is_head = head.method == Method::HEAD;
+        let facts = RequestFacts { is_head, is_http2: head.version == Version::HTTP_2 };
         self.address(&mut head)?;
         let cookies = self.sticky.as_ref().and_then(|_| head.headers.get(header::COOKIE).cloned());
         let preferred = self.preferred_tasks(cookies.as_ref());
@@ -50,9 +52,7 @@ impl Forwarding<'_> {
         if head.status != StatusCode::SWITCHING_PROTOCOLS {
             let body = match body {
                 TaskBody::Http1(body) => ResponseBody::http1(body, lease),
-                TaskBody::H2c(call) => {
-                    ResponseBody::h2c(call.start(&head.headers, client_version, lease))
-                }
+                TaskBody::H2c(call) => ResponseBody::h2c(call.start(facts, &head, lease)),
             };
             return Ok(Response::from_parts(head, body));
         }
@@ -117,10 +117,10 @@ impl Forwarding<'_> {
             request = match lease.sender.as_mut().ok_or(BAD_GATEWAY)?.send(request).await {
                 Ok(response) => return Ok((response, lease, backend)),
                 Err(SendError::Unsent(request)) => *request,
-                Err(SendError::Client) => {
+                Err(SendError::Client) if copy.is_none() => {
                     return Err((StatusCode::BAD_REQUEST, "the request's body is incomplete"));
                 }
-                Err(SendError::Task) => {
+                Err(SendError::Client | SendError::Task) => {
                     Request::from_parts(copy.clone().ok_or(BAD_GATEWAY)?, RequestBody::default())
                 }
             };

@@ -18,15 +18,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use h2::client::{Builder, SendRequest};
 use h2::{Reason, RecvStream};
-use http::{HeaderMap, Request, Response, Version};
+use http::response::Parts;
+use http::{Request, Response};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
-pub(crate) use self::download::Download;
 use self::download::Relay;
+pub(crate) use self::download::{Download, RequestFacts};
 use self::upload::{Progress, Upload};
-use crate::backend::{Lease, SendError};
-use crate::body::RequestBody;
+use crate::backend::{Lease, SendError, Sender};
+use crate::body::{BODY_PAUSE_MAX, RequestBody};
 use crate::connection::HEAD_BYTES_MAX;
 
 /// How much of a response a task may send ahead of the client.
@@ -37,11 +39,13 @@ const CONNECTION_WINDOW_BYTES: u32 = 2 * STREAM_WINDOW_BYTES;
 const FRAME_BUDGET_BYTES: usize = STREAM_WINDOW_BYTES as usize / 5 * 256;
 /// How long a dropped connection has to send what it has queued.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// A request of at most this size leaves most of a task's window free, even if it stays unread.
-const SMALL_UPLOAD_BYTES: usize = 16 << 10;
+/// Uploads of this size in all leave most of a task's window free, even if they stay unread.
+const LATE_BYTES_MAX: usize = 16 << 10;
 
 pub(crate) struct Connection {
     sender: SendRequest<Bytes>,
+    /// The size of the uploads that have outlasted their responses.
+    late_bytes: usize,
     _in_use: oneshot::Sender<()>,
 }
 
@@ -50,16 +54,7 @@ impl Connection {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let (sender, connection) = Builder::new()
-            .initial_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .data_frame_budget(FRAME_BUDGET_BYTES)
-            .max_header_list_size(HEAD_BYTES_MAX as u32)
-            .max_send_buffer_size(HEAD_BYTES_MAX)
-            .enable_push(false)
-            .handshake(stream)
-            .await
-            .map_err(io::Error::other)?;
+        let (opened, sender) = oneshot::channel();
         let (in_use, dropped) = oneshot::channel();
         let overdue = async move {
             // Nothing is ever sent, so this returns when the sender is dropped.
@@ -69,11 +64,12 @@ impl Connection {
         tokio::spawn(async move {
             tokio::select! {
                 biased;
-                _ = connection => {}
+                _ = drive(stream, opened) => {}
                 () = overdue => {}
             }
         });
-        Ok(Self { sender, _in_use: in_use })
+        let sender = sender.await.map_err(|_| io::ErrorKind::ConnectionAborted)?;
+        Ok(Self { sender, late_bytes: 0, _in_use: in_use })
     }
 
     /// Returns `false` once the task has closed the connection, or has announced that it will.
@@ -114,6 +110,27 @@ impl Connection {
     }
 }
 
+/// Runs a connection until both sides have closed it.
+async fn drive<S>(mut stream: S, opened: oneshot::Sender<SendRequest<Bytes>>) -> Option<()>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let handshake = Builder::new()
+        .initial_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .data_frame_budget(FRAME_BUDGET_BYTES)
+        .max_header_list_size(HEAD_BYTES_MAX as u32)
+        .max_send_buffer_size(HEAD_BYTES_MAX)
+        .enable_push(false)
+        .handshake(&mut stream);
+    let (sender, connection) = handshake.await.ok()?;
+    opened.send(sender).ok()?;
+    connection.await.ok()?;
+    // A closed socket would answer the task's next window update with a reset, and discard the end
+    // of an upload that the kernel has yet to transmit.
+    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.ok().map(drop)
+}
+
 /// The two ways in which a server guarantees that it hasn't processed a request (RFC 9113, 8.7).
 fn is_refusal(error: &h2::Error) -> bool {
     let expected = if error.is_go_away() { Reason::NO_ERROR } else { Reason::REFUSED_STREAM };
@@ -128,9 +145,8 @@ pub(crate) struct Call {
 
 impl Call {
     /// Continues the call in the background. Dropping the result before its end cancels the call.
-    pub(crate) fn start(self, headers: &HeaderMap, client: Version, lease: Lease) -> Download {
-        let is_empty = self.response.is_end_stream();
-        let (relay, download) = download::channel(headers, is_empty, client == Version::HTTP_2);
+    pub(crate) fn start(self, request: RequestFacts, head: &Parts, lease: Lease) -> Download {
+        let (relay, download) = download::channel(request, head, self.response.is_end_stream());
         tokio::spawn(self.run(relay, lease));
         download
     }
@@ -145,11 +161,17 @@ impl Call {
             });
             both.await
         };
-        let is_read = upload.progress() == Progress::Sent;
+        let is_late = upload.progress() != Progress::Sent;
         let finish_upload = async move {
-            let has_ended = is_complete && upload.finish().await && response.is_end_stream();
-            // What a task leaves unread takes up the window that the next request would need.
-            lease.is_reusable = has_ended && (is_read || upload.sent() <= SMALL_UPLOAD_BYTES);
+            // Dropping a response before its end would discard what the upload still has queued.
+            let has_ended = is_complete
+                && upload.finish().await
+                && timeout(BODY_PAUSE_MAX, download::ends(&mut response)).await == Ok(true);
+            if let Some(Sender::Http2(connection)) = &mut lease.sender {
+                // What a task leaves unread takes up the window that the next request would need.
+                connection.late_bytes += if is_late { upload.sent() } else { 0 };
+                lease.is_reusable = has_ended && connection.late_bytes <= LATE_BYTES_MAX;
+            }
             drop((upload, response, lease));
         };
         tokio::join!(biased; finish_upload, relay.flush());

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -15,6 +16,7 @@ const CONNECTIONS_MAX: u32 = 10_000;
 const CONNECTIONS_PER_CLIENT_MAX: usize = 2_000;
 const REQUESTS_MAX: usize = 20_000;
 const REQUESTS_PER_CLIENT_MAX: usize = 5_000;
+const DRAIN_CHECK_PERIOD: Duration = Duration::from_millis(100);
 
 pub(crate) struct Limits {
     pub connections: Arc<Semaphore>,
@@ -29,7 +31,7 @@ pub(crate) struct ClientShare {
     /// Allows one password check at a time.
     pub hashing: Semaphore,
     /// Another proxy has no limits of its own, since it speaks for many clients.
-    is_trusted: bool,
+    pub is_trusted: bool,
 }
 
 impl Limits {
@@ -43,6 +45,10 @@ impl Limits {
 
     pub(crate) async fn all_closed(&self) {
         drop(self.connections.acquire_many(CONNECTIONS_MAX).await);
+        // An upload to a task can outlast its client's connection.
+        while self.requests.load(Relaxed) > 0 {
+            tokio::time::sleep(DRAIN_CHECK_PERIOD).await;
+        }
     }
 
     /// Counts a request, or returns `false` if there are too many.

@@ -74,7 +74,7 @@ fn start_proxy(port: u16) -> (Arc<Proxy>, DuplexStream) {
     let mut client = Client::new([127, 0, 0, 1].into(), &test_slot(&proxy, "127.0.0.1").unwrap());
     client.tls_name = Some("a.test".into());
     let (near, far) = tokio::io::duplex(1 << 16);
-    tokio::spawn(serve_http2(far, Arc::new(client)));
+    tokio::spawn(serve_http2(far, Arc::new(client), Instant::now() + FIRST_REQUEST_TIMEOUT));
     (proxy, near)
 }
 
@@ -274,4 +274,102 @@ async fn an_upload_that_is_reset_without_an_error_code_fails_at_the_task() {
     upload.send_reset(h2::Reason::NO_ERROR);
     let body = unread.recv().await.unwrap().collect();
     assert!(timeout(PATIENCE, body).await.unwrap().is_err());
+}
+
+/// Serves every request with status 200 at once, then reads the body and reports its length.
+/// With `is_left_open`, the response has `Content-Length: 2` and only ends after the upload.
+async fn start_late_reader(is_left_open: bool) -> (u16, mpsc::Receiver<Result<usize, String>>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let (report, reports) = mpsc::channel(1);
+    tokio::spawn(async move {
+        let (stream, _) = listener.accept().await.unwrap();
+        stream.set_nodelay(true).unwrap();
+        let mut builder = h2::server::Builder::new();
+        builder.initial_window_size(1 << 20).initial_connection_window_size(1 << 20);
+        let mut connection = builder.handshake::<_, Bytes>(stream).await.unwrap();
+        let (request, mut respond) = connection.accept().await.unwrap().unwrap();
+        tokio::spawn(async move { while let Some(Ok(_)) = connection.accept().await {} });
+        let head = Response::builder().header("content-length", 2).body(()).unwrap();
+        let mut response = respond.send_response(head, false).unwrap();
+        response.send_data("ok".into(), !is_left_open).unwrap();
+        let mut body = request.into_body();
+        let mut length = 0;
+        let outcome = loop {
+            match body.data().await {
+                Some(Ok(data)) => {
+                    length += data.len();
+                    let _ = body.flow_control().release_capacity(data.len());
+                }
+                Some(Err(error)) => break Err(format!("after {length} bytes: {error}")),
+                None => break Ok(length),
+            }
+        };
+        report.send(outcome).await.unwrap();
+    });
+    (port, reports)
+}
+
+#[tokio::test]
+async fn an_http1_upload_arrives_whole_if_the_task_ends_its_response_afterwards() {
+    for is_left_open in [false, true] {
+        let (port, mut reports) = start_late_reader(is_left_open).await;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        tokio::spawn(start_proxy(port).0.serve(listener, false));
+        let start = b"POST / HTTP/1.1\r\nhost: a.test\r\ncontent-length: 10\r\n\r\n12345";
+        stream.write_all(start).await.unwrap();
+        sleep(PAUSE).await;
+        stream.write_all(b"67890").await.unwrap();
+        let report = timeout(PATIENCE, reports.recv()).await.unwrap().unwrap();
+        assert_eq!(report, Ok(10), "{is_left_open}");
+    }
+}
+
+/// Forwards one connection to `port`, at about 16 KiB in 2 ms.
+async fn start_slow_link(port: u16) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let own = listener.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        let (mut from_proxy, mut to_proxy) = listener.accept().await.unwrap().0.into_split();
+        let task = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+        let (mut from_task, mut to_task) = task.into_split();
+        tokio::spawn(async move {
+            let _ = tokio::io::copy(&mut from_task, &mut to_proxy).await;
+            tokio::io::copy(&mut from_task, &mut tokio::io::sink()).await
+        });
+        let mut buffer = vec![0; 16 << 10];
+        while let Ok(length @ 1..) = from_proxy.read(&mut buffer).await {
+            to_task.write_all(&buffer[..length]).await.unwrap();
+            sleep(Duration::from_millis(2)).await;
+        }
+    });
+    own
+}
+
+#[tokio::test]
+async fn an_upload_that_outlasts_its_response_arrives_whole_over_a_slow_link() {
+    let (port, mut reports) = start_late_reader(false).await;
+    let (_proxy, mut sender) = connect(start_slow_link(port).await).await;
+    upload_after_response(&mut sender, &[3 << 20]).await;
+    assert_eq!(timeout(PATIENCE, reports.recv()).await.unwrap().unwrap(), Ok(3 << 20));
+}
+
+#[tokio::test]
+async fn an_upload_that_outlasts_its_response_arrives_whole_with_a_large_window() {
+    let (port, mut reports) = start_late_reader(false).await;
+    let (_proxy, mut sender) = connect(port).await;
+    upload_after_response(&mut sender, &[3 << 20]).await;
+    assert_eq!(timeout(PATIENCE, reports.recv()).await.unwrap().unwrap(), Ok(3 << 20));
+}
+
+#[tokio::test]
+async fn small_unread_uploads_do_not_stall_later_calls() {
+    let (port, _unread) = start_task(None).await;
+    let (proxy, mut sender) = connect(port).await;
+    set_tasks(&proxy, port, &["one"]);
+    for _ in 0..5 {
+        upload_after_response(&mut sender, &[TASK_WINDOW_BYTES / 5]).await;
+    }
+    assert_echoes(&mut sender, 5).await;
 }

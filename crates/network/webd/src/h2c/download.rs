@@ -10,7 +10,8 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
 use h2::{Reason, RecvStream};
-use http::{HeaderMap, HeaderName, HeaderValue, header};
+use http::response::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use hyper::body::{Body, Frame};
 use tokio::sync::{mpsc, oneshot};
 
@@ -27,16 +28,23 @@ enum Part {
     End(Box<Ending>),
 }
 
-/// `headers` are the response's.
-pub(super) fn channel(
-    headers: &HeaderMap,
-    is_empty: bool,
-    client_has_trailers: bool,
-) -> (Relay, Download) {
-    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
-    let length = text(header::CONTENT_LENGTH).and_then(|length| length.parse().ok());
+/// What a response's handling depends on in the client's request.
+#[derive(Clone, Copy)]
+pub(crate) struct RequestFacts {
+    pub is_head: bool,
+    pub is_http2: bool,
+}
+
+pub(super) fn channel(request: RequestFacts, head: &Parts, is_empty: bool) -> (Relay, Download) {
+    let text = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
+    let length = match head.status {
+        StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED => Some(0),
+        _ if request.is_head => Some(0),
+        _ => text(header::CONTENT_LENGTH).and_then(|length| length.parse().ok()),
+    };
     let media_type = text(header::CONTENT_TYPE).and_then(|it| it.split(['+', ';']).next());
-    let is_grpc = client_has_trailers && media_type == Some("application/grpc");
+    // An HTTP/1 client might not get the trailers that report a failure.
+    let is_grpc = request.is_http2 && media_type == Some("application/grpc");
     let (sender, parts) = mpsc::channel(1);
     let (slot, kept_slot) = oneshot::channel();
     let relay = Relay { sender, buffer: BytesMut::new(), length, ending: None, _slot: kept_slot };
@@ -89,6 +97,18 @@ impl Relay {
             let _ = self.sender.send(Part::End(Box::new(ending))).await;
         }
     }
+}
+
+/// Waits for the end of a response whose data has all arrived, or returns `false` if it fails.
+pub(super) async fn ends(response: &mut RecvStream) -> bool {
+    while !response.is_end_stream() {
+        match poll_fn(|cx| poll_part(response, cx)).await {
+            Part::Data(data) if data.is_empty() => {}
+            Part::Data(_) => return false,
+            Part::End(ending) => return ending.is_ok(),
+        }
+    }
+    true
 }
 
 fn poll_part(response: &mut RecvStream, cx: &mut Context<'_>) -> Poll<Part> {
