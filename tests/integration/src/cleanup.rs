@@ -38,7 +38,10 @@ pub(crate) fn remove_all_below(dir: &Path) {
         eprintln!("cleanup: {error:#}");
     }
     for mount in mounts_below(dir) {
-        if let Err(error) = umount2(&mount, MntFlags::MNT_DETACH) {
+        // A shared mount can be listed twice, and the first call removes both.
+        if let Err(error) = umount2(&mount, MntFlags::MNT_DETACH)
+            && error != nix::Error::EINVAL
+        {
             eprintln!("cleanup: cannot unmount {}: {error}", mount.display());
         }
     }

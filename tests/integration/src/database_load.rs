@@ -69,6 +69,17 @@ impl Host {
         Ok(())
     }
 
+    /// Like [`Self::pull_plug`], whether or not the daemon is running.
+    ///
+    /// # Errors
+    /// Fails if the link cannot be cut.
+    pub fn power_off(&self) -> Result<()> {
+        self.cut()?;
+        self.kill_quietly();
+        cleanup::remove_all_below(self.folder());
+        Ok(())
+    }
+
     /// Brings it back after [`Self::pull_plug`], as with a new disk for its volumes.
     ///
     /// # Errors

@@ -96,7 +96,9 @@ impl Lab {
         Ok(())
     }
 
-    pub(crate) fn switch(&self) -> &str {
+    /// The name of the namespace with the bridge.
+    #[must_use]
+    pub fn switch(&self) -> &str {
         &self.switch
     }
 
