@@ -12,6 +12,7 @@ mod static_build;
 mod test_runner;
 mod tidy;
 
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
@@ -61,6 +62,13 @@ enum Chore {
         #[arg(allow_hyphen_values = true)]
         args: Vec<String>,
     },
+    /// Run a real application through random failures and maintenance; needs root
+    #[command(trailing_var_arg = true, disable_help_flag = true)]
+    Soak {
+        /// Options for the soak program, such as --seed 7 --minutes 15
+        #[arg(allow_hyphen_values = true)]
+        args: Vec<String>,
+    },
 }
 
 fn main() -> ExitCode {
@@ -85,6 +93,7 @@ fn run(chore: &Chore) -> Result<()> {
         }
         Chore::Package(options) => package::run(&root, options),
         Chore::Bench { args } => bench(&root, args),
+        Chore::Soak { args } => soak(&root, args),
     }
 }
 
@@ -132,6 +141,23 @@ fn bench(root: &Path, args: &[String]) -> Result<()> {
         bail!("the benchmarks failed: {status}");
     }
     Ok(())
+}
+
+/// Tests the binary in `SHOAL_BIN`, or else a debug build.
+fn soak(root: &Path, args: &[String]) -> Result<()> {
+    let is_query = args.iter().any(|arg| ["--help", "-h", "--list"].contains(&arg.as_str()));
+    let mut build = cargo();
+    build.args(["build", "--bin", "soak"]).current_dir(root);
+    if !is_query && std::env::var_os("SHOAL_BIN").is_none() {
+        build.args(["--bin", "shoal"]);
+    }
+    if !build.status().context("cannot start cargo")?.success() {
+        bail!("the build failed");
+    }
+
+    // The program replaces this process, so that it gets the signals and can clean up.
+    let mut soak = Command::new(target(root).join("debug/soak"));
+    Err(soak.args(args).current_dir(root).exec()).context("cannot start soak")
 }
 
 /// Runs a command and returns its output.
