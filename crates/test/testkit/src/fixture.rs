@@ -15,6 +15,7 @@
 //! task    web.2 @a failed error=rebooted    or `error=full`, for a full disk
 //! tally   web.1 attempts=2 resume=12:00:05
 //! reason  web scheduler no-suitable-node since=11:59:58 count=2 no suitable node (…)
+//! volume  data @a for=web standby=b to=b shoal.copies=1   for a service with mount=data[:ro]
 //! gone    web                               the service was removed after its tasks were made
 //! ```
 //!
@@ -96,6 +97,7 @@ struct Builder {
     revisions: Vec<Revision>,
     tasks: Vec<Task>,
     tallies: Vec<(ServiceId, SlotKey, RestartHistory)>,
+    volumes: Vec<types::Volume>,
     gone: Vec<ServiceId>,
     index: u64,
 }
@@ -146,6 +148,7 @@ impl Builder {
             }
             "reason" => self.reason(words)?,
             "update" | "run" | "balance" => self.status(kind, words)?,
+            "volume" => self.volumes.push(self.volume(words)?),
             "gone" => self.gone.push(service_id(words.first()?)),
             _ => return None,
         }
@@ -261,6 +264,20 @@ impl Builder {
         })
     }
 
+    fn volume(&self, words: &[&str]) -> Option<types::Volume> {
+        let name = *words.first()?;
+        let pairs = pairs(&words[1..]);
+        let labels = pairs.iter().filter(|(key, _)| key.starts_with("shoal."));
+        Some(types::Volume {
+            primary: words.iter().find_map(|word| word.strip_prefix('@')).map(node_id),
+            standby: pairs.get("standby").copied().map(node_id),
+            target: pairs.get("to").copied().map(node_id),
+            services: Vec::from_iter(pairs.get("for").copied().map(service_id)),
+            labels: labels.map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
+            ..types::Volume::new(types::VolumeId(number_of(4, name)), name.to_owned(), self.now)
+        })
+    }
+
     fn finish(self) -> Fixture {
         let mut restore = SnapshotBuilder::new(self.index, self.now);
         let spec = ClusterSpec {
@@ -275,6 +292,7 @@ impl Builder {
         self.revisions.into_iter().for_each(|r| restore.revision(r));
         self.tasks.into_iter().for_each(|t| restore.task(t));
         self.tallies.into_iter().for_each(|(s, k, t)| restore.restart_history(s, k, t));
+        self.volumes.into_iter().for_each(|volume| restore.volume(volume));
         let view = restore.finish().expect("a fixture's references fit together");
         Fixture { view, now: self.now }
     }
@@ -451,6 +469,13 @@ fn set_task(task: &mut TaskSpec, key: &str, value: &str) -> Option<()> {
             .host
             .device_requests
             .push(DeviceRequest { device_ids: vec![value.to_owned()], ..DeviceRequest::default() }),
+        "mount" => task.container.mounts.push(types::Mount {
+            kind: types::MountKind::Volume,
+            source: value.trim_end_matches(":ro").to_owned(),
+            target: "/data".to_owned(),
+            read_only: value.ends_with(":ro"),
+            ..types::Mount::default()
+        }),
         "image" => value.clone_into(&mut task.container.image),
         // Fixture tokens can't contain spaces.
         "constraint" => task.placement.constraints.push(value.replace("soft:", "prefer ")),
