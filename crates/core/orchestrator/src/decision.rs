@@ -12,7 +12,7 @@ use types::{
 };
 
 use crate::slots::{SlotView, slots_of};
-use crate::{drain_and_rebalance, job, reap, reason, restart, scaling, update};
+use crate::{drain_and_rebalance, job, reap, reason, restart, scaling, single_writer, update};
 
 /// Tasks that one plan touches at most: one log entry stays small and is applied in milliseconds.
 pub(crate) const TASKS_PER_PLAN_MAX: usize = 5_000;
@@ -131,7 +131,8 @@ impl ServiceDecision<'_> {
 
     pub(crate) fn create(&mut self, slot: SlotKey, desired: TaskState) -> bool {
         // There may be an older task in the slot, so `restart` decides when this one starts.
-        let desired = if self.is_fenced() { TaskState::Ready } else { desired };
+        let must_wait = self.is_fenced() || single_writer::is_blocked(self, slot, None);
+        let desired = if must_wait { TaskState::Ready } else { desired };
         let spent = self.spend();
         if spent {
             self.create.insert((desired, slot), ());

@@ -19,6 +19,7 @@ mod reap;
 mod reason;
 mod restart;
 mod scaling;
+mod single_writer;
 mod slots;
 mod stack_rollback;
 mod update;
@@ -33,6 +34,7 @@ use state::{Decider, DecisionContext, Plan, Snapshot, StateEvent};
 use types::ServiceId;
 
 pub use drain_and_rebalance::rebalance_moves;
+pub use single_writer::start_first_warnings;
 pub use stack_rollback::{StackRollbackError, StackRollbackStep, plan_stack_rollback};
 
 /// The decider for the tasks of each service.

@@ -47,7 +47,9 @@ impl ReplacementBudget {
             return false;
         }
         self.remaining -= 1;
-        let first = self.order == UpdateOrder::StartFirst && slot.may_run();
+        let first = self.order == UpdateOrder::StartFirst
+            && slot.may_run()
+            && !crate::single_writer::must_stop_first(decision, current);
         match first {
             // The old task is stopped once its replacement runs. See `restart::decide_surplus`.
             true => decision.create(slot.key, TaskState::Running),

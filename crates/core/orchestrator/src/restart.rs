@@ -10,7 +10,7 @@ use crate::decision::ServiceDecision;
 use crate::scaling::is_displaced;
 use crate::slots::{SlotView, steady_from};
 use crate::update;
-use crate::{fence, lost_nodes, volumes};
+use crate::{fence, lost_nodes, single_writer, volumes};
 
 /// A run this long ends a series of failures.
 const STABLE_RUN: Millis = Millis::from_secs(60);
@@ -69,6 +69,7 @@ fn decide_surplus(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, curre
             Some(_) => {
                 !is_blocked_by_predecessor(decision, slot, current)
                     && lost_nodes::may_overlap(decision)
+                    && !single_writer::must_stop_first(decision, task)
             }
         }
     });
@@ -227,6 +228,9 @@ fn decide_release(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, curre
         .map_or(Timestamp::ZERO, |history| history.resume_at);
     if resume_at > decision.now {
         decision.plan.wake(resume_at);
+        return;
+    }
+    if single_writer::is_blocked(decision, slot.key, Some(current.id)) {
         return;
     }
     let grace = decision.revision.spec.container.stop_grace();

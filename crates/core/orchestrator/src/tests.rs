@@ -5,6 +5,7 @@ mod drain_and_rebalance;
 mod jobs;
 mod lost_nodes;
 mod secrets;
+mod single_writer;
 mod stack_rollback;
 mod updates;
 
