@@ -54,6 +54,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Job {{ $labels.object }} failed"
+      - alert: ShoalJobOverdue
+        expr: max by (job, object) (shoal_problem{kind="job-overdue"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "A scheduled run of job {{ $labels.object }} is overdue"
       - alert: ShoalPortNotListening
         expr: max by (job, object) (shoal_problem{kind="port-not-listening"}) > 0
         for: 30s

@@ -6,6 +6,7 @@
 mod certificates;
 mod nodes;
 mod notify;
+mod schedules;
 mod services;
 mod tokens;
 mod volumes;
@@ -32,6 +33,7 @@ pub enum ProblemKind {
     BelowReplicas,
     UpdateRolledBack,
     JobFailed,
+    JobOverdue,
     PortNotListening,
     ServiceUnreachable,
     DiskNearlyFull,
@@ -47,7 +49,7 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::NoLeader,
         Self::NodeDown,
         Self::QuorumAtRisk,
@@ -56,6 +58,7 @@ impl ProblemKind {
         Self::BelowReplicas,
         Self::UpdateRolledBack,
         Self::JobFailed,
+        Self::JobOverdue,
         Self::PortNotListening,
         Self::ServiceUnreachable,
         Self::DiskNearlyFull,
@@ -82,6 +85,7 @@ impl ProblemKind {
             Self::BelowReplicas => "below-replicas",
             Self::UpdateRolledBack => "update-rolled-back",
             Self::JobFailed => "job-failed",
+            Self::JobOverdue => "job-overdue",
             Self::PortNotListening => "port-not-listening",
             Self::ServiceUnreachable => "service-unreachable",
             Self::DiskNearlyFull => "disk-nearly-full",

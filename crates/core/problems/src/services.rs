@@ -46,7 +46,8 @@ pub(crate) fn find(
     slots.values_mut().for_each(|tasks| tasks.sort_by_key(|task| task.meta.spec_version));
     let check = ServiceCheck { view, service, name: &service.spec.name, slots, now };
     if service.spec.mode.is_job() {
-        return Vec::from_iter(check.failed_job());
+        let overdue = || crate::schedules::overdue_job(view, service, now);
+        return Vec::from_iter(check.failed_job().or_else(overdue));
     }
     let availability = check.crash_loop().or_else(|| check.below_replicas());
     let found = [check.update(), availability, check.silent_port(), check.unreachable(facts)];

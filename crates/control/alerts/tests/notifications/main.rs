@@ -46,6 +46,24 @@ fn each_kind_has_a_prometheus_rule_and_a_row_in_the_manual() {
 }
 
 #[test]
+fn a_job_is_overdue_if_its_run_does_not_end_or_does_not_start() {
+    let dependency = "reason report orchestrator waits-for-service since=09:00:00 count=1 no db";
+    for (run, lines, expected) in [
+        ("since=11:00:00 ended=11:01:00", "", None),
+        ("since=11:00:00", "task report.1 @a running", None),
+        ("since=10:00:00", "task report.1 @a running", Some("has not ended")),
+        ("since=11:45:00", "task report.1 pending", None),
+        ("since=11:00:00", "task report.1 pending", Some("has not started")),
+        ("since=12:00:00", dependency, Some("has not started: no db")),
+    ] {
+        let Scene { view, facts } = scenes::hourly_job(run, lines);
+        let found = problems::find_problems(&view, &facts, view.time());
+        assert_eq!(found.len(), usize::from(expected.is_some()), "{run} {lines}: {found:?}");
+        assert!(found.iter().all(|it| it.message.ends_with(expected.unwrap())), "{found:?}");
+    }
+}
+
+#[test]
 fn a_token_is_a_problem_for_two_weeks_before_and_after_its_expiry() {
     let time = |day: u64| base::Timestamp(day * 86_400_000);
     let Scene { view, facts } = scenes::with_token(time(0), time(90));

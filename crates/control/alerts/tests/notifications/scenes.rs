@@ -76,6 +76,11 @@ impl Scene {
     }
 }
 
+pub(crate) fn hourly_job(run: &str, lines: &str) -> Scene {
+    let job = "service report job=1 label.shoal.schedule=@hourly";
+    Scene::of(&format!("{NODES}{job}\nrun report {run}\n{lines}"))
+}
+
 /// Includes things that look like problems and aren't.
 pub(crate) fn healthy() -> Scene {
     let text = "node maintenance down drain
@@ -107,6 +112,7 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
         ),
         ProblemKind::BelowReplicas => nodes_and("service web\ntask web.1 pending"),
         ProblemKind::UpdateRolledBack => rolled_back(now),
+        ProblemKind::JobOverdue => hourly_job("since=10:00:00", "task report.1 @a running"),
         ProblemKind::JobFailed => {
             nodes_and("service nightly job=1\nrun nightly since=11:00:00\ntask nightly.1 @a failed")
         }
