@@ -37,25 +37,44 @@ pub fn decide_images(view: &Snapshot) -> Vec<Change> {
             changes.push(Change::RemoveImage(image.key()));
             continue;
         }
-        let mut replicas = image.replicas.clone();
-        replicas.retain(|id| view.node(*id).is_some_and(|node| !node.is_lost()));
-        while replicas.len() < IMAGE_REPLICAS {
-            let free = view.nodes().filter(|node| node.is_peer() && !replicas.contains(&node.id));
-            // A node that has pruned the image is only chosen again if no other replica is left.
-            let free =
-                free.filter(|node| replicas.is_empty() || !image.pruned_by.contains(&node.id));
-            let Some(node) = free.min_by_key(|node| replica_rank(image, node, kept.get(&node.id)))
-            else {
-                break;
-            };
-            replicas.push(node.id);
-            kept.entry(node.id).or_default().insert(&image.id);
-        }
+        let replicas = wanted_replicas(view, image, &kept);
+        replicas.iter().for_each(|node| _ = kept.entry(*node).or_default().insert(&image.id));
         if replicas != image.replicas {
             changes.push(Change::SetImageReplicas { key: image.key(), keepers: replicas });
         }
     }
     changes
+}
+
+/// Chooses the replicas of one image. A drained node may be switched off for good, so it only
+/// counts if there are too few others, and it stays a replica until they have the image.
+fn wanted_replicas(
+    view: &Snapshot,
+    image: &SharedImage,
+    kept: &BTreeMap<NodeId, BTreeSet<&str>>,
+) -> Vec<NodeId> {
+    let known = image.replicas.iter().filter_map(|id| view.node(*id));
+    let mut replicas: Vec<&Arc<Node>> = known.filter(|node| !node.is_lost()).collect();
+
+    for accepts_drained in [false, true] {
+        let counts = |node: &Node| accepts_drained || !node.is_drained();
+        for present in replicas.iter().filter(|node| counts(node)).count()..IMAGE_REPLICAS {
+            let free = view.nodes().filter(|node| {
+                node.is_peer() && counts(node) && replicas.iter().all(|it| it.id != node.id)
+            });
+            // A node that has pruned the image is only chosen again if no other replica is left.
+            let free = free.filter(|node| present == 0 || !image.pruned_by.contains(&node.id));
+            let best = free.min_by_key(|node| replica_rank(image, node, kept.get(&node.id)));
+            replicas.extend(best);
+        }
+    }
+
+    let is_complete = |node: &Node| image.image_ids().all(|id| reports_image(node, id));
+    let successors = replicas.iter().filter(|node| !node.is_drained() && is_complete(node));
+    if successors.count() >= IMAGE_REPLICAS {
+        replicas.retain(|node| !node.is_drained());
+    }
+    replicas.iter().map(|node| node.id).collect()
 }
 
 /// `true` if the image lost its name to the rules for workers, not to a user, and may still be
@@ -238,6 +257,24 @@ mod tests {
             let replicas = &view.images().next().unwrap().replicas;
             assert_eq!((replicas.len(), replicas.contains(&node_id("a"))), (2, stays));
         }
+    }
+
+    #[test]
+    fn a_drained_node_stays_a_replica_until_its_successors_have_the_image() {
+        let mut view = built("node a ready drain", true);
+        let image = Arc::clone(view.images().next().unwrap());
+        let successors = image.replicas[1..].to_vec();
+        assert_eq!((image.replicas[0], successors.len()), (node_id("a"), 2));
+
+        for node in &successors {
+            assert_eq!(decide_images(&view), []);
+            let mut description = Box::new(view.node(*node).unwrap().description.clone());
+            description.images = vec![id()];
+            let change = Change::DescribeNode { id: *node, description };
+            apply(&mut view, ChangeAuthor::Dispatch, change);
+        }
+        let handover = Change::SetImageReplicas { key: image.key(), keepers: successors };
+        assert_eq!(decide_images(&view), [handover]);
     }
 
     #[test]
