@@ -1,14 +1,17 @@
 //! Removes workers that stay down, if the cluster's policy asks for that.
 //!
-//! A node stays if it may hold the only copy of a volume, or if that is not known.
+//! A node stays if it may hold the only copy of a volume or an image, or if that is not known.
 
 use std::collections::BTreeSet;
 
 use base::Timestamp;
 use state::{Change, ChangeAuthor, ChangeSet, Snapshot};
-use types::{MountKind, Node, NodeRole, Volume, VolumePhase};
+use types::{MountKind, Node, NodeRole, SharedImage, Volume, VolumePhase};
 
 use crate::MembershipStep;
+
+/// A node that builds can have thousands of images.
+const IMAGES_NAMED_MAX: usize = 10;
 
 /// Removes one node that has been down for longer than the policy allows.
 #[must_use]
@@ -33,11 +36,43 @@ pub fn why_node_is_kept(view: &Snapshot, node: &Node) -> Option<String> {
     if node.spec.role == NodeRole::Manager || node.manager.is_some() {
         return Some("it is a manager".to_owned());
     }
-    let volumes = sole_volumes(view, node);
-    if !volumes.is_empty() {
-        return Some(format!("it has the only copy of {}", volumes.join(", ")));
+    sole_copies(view, node).or_else(|| {
+        node.description.volumes.is_none().then(|| "it has not reported its volumes".to_owned())
+    })
+}
+
+/// Says which volumes and images would be lost with the node, if any.
+#[must_use]
+pub fn sole_copies(view: &Snapshot, node: &Node) -> Option<String> {
+    let mut names = sole_volumes(view, node);
+    names.extend(sole_images(view, node));
+    (!names.is_empty()).then(|| format!("it has the only copy of {}", names.join(", ")))
+}
+
+/// Lists the built and loaded images that this node has, and that no other node can supply.
+#[must_use]
+pub fn sole_images(view: &Snapshot, node: &Node) -> Option<String> {
+    let others = || view.nodes().filter(|other| other.id != node.id && !other.is_lost());
+    let sole = view.images().filter(|image| {
+        // The node may have built the image after its last report.
+        let has_it = image.node == node.id || reports_image(node, image);
+        has_it && !others().any(|other| reports_image(other, image))
+    });
+
+    let names: BTreeSet<&str> = sole.map(|image| image.name.as_str()).collect();
+    let shown = Vec::from_iter(names.iter().copied().take(IMAGES_NAMED_MAX)).join(", ");
+    match names.len() {
+        0 => None,
+        1 => Some(format!("image {shown}")),
+        2..=IMAGES_NAMED_MAX => Some(format!("images {shown}")),
+        count => Some(format!("{count} images, including {shown}")),
     }
-    node.description.volumes.is_none().then(|| "it has not reported its volumes".to_owned())
+}
+
+/// `true` if the node has reported every variant of the image.
+pub(crate) fn reports_image(node: &Node, image: &SharedImage) -> bool {
+    let reported = &node.description.images;
+    image.image_ids().all(|id| reported.binary_search_by(|known| known.as_str().cmp(id)).is_ok())
 }
 
 /// The named volumes whose newest data may exist only on this node.

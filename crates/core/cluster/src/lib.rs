@@ -4,6 +4,7 @@
 //! No step is taken that would leave fewer than a majority of voters reachable.
 
 mod down_nodes;
+mod drain;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,10 @@ use base::Timestamp;
 use state::{Change, ChangeAuthor, ChangeSet, RaftMember, Snapshot};
 use types::{ConditionCode, ErrorCode, Fault, Node, NodeId, NodeRole, limits};
 
-pub use down_nodes::{decide_node_removal, removal_time, sole_volumes, why_node_is_kept};
+pub use down_nodes::{
+    decide_node_removal, removal_time, sole_copies, sole_images, sole_volumes, why_node_is_kept,
+};
+pub use drain::DrainProgress;
 
 /// One membership change. Decide again after it.
 #[derive(Clone, Debug, PartialEq)]

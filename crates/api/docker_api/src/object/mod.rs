@@ -35,7 +35,7 @@ pub use image::{
 };
 pub use info::{Component, Info, LocalSwarm, Peer, Platform, Plugins, Version};
 pub use log::{log_attributes, log_details};
-pub use monitoring::{AlertRequest, AlertSummary, Problem};
+pub use monitoring::{AlertRequest, AlertSummary, DrainStatus, Problem};
 pub use network::{
     ConfigFrom, Connect, Disconnect, EndpointConfig, FixedAddresses, Ipam, IpamConfig, Network,
     NetworkContainerInfo, NetworkPeer, NetworkRequest, NetworkService, NetworkTask, PeerKeys,

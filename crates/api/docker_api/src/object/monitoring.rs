@@ -47,3 +47,18 @@ pub struct AlertSummary {
     pub last_sent_age_ms: Option<u64>,
     pub error: String,
 }
+
+/// What a drained node still holds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct DrainStatus {
+    /// The host can be switched off.
+    pub complete: bool,
+    pub tasks_left: usize,
+    /// The steps that are under way.
+    pub waiting: Vec<String>,
+    /// The steps that are making no progress.
+    pub blocked: Vec<String>,
+    /// What the cluster lacks while the host is off.
+    pub warnings: Vec<String>,
+}

@@ -54,7 +54,8 @@ impl ClusterRequest {
 
     #[must_use]
     pub fn explain_node(&self, node: &Node) -> Vec<String> {
-        let mut lines = node_lines(&self.view, node, self.api.now());
+        let mut lines = node_lines(&self.view, node);
+        lines.extend(self.explain_drain(node));
         lines.extend(self.explain_volumes(|volume| volume.primary == Some(node.id)));
         if self.view.awaited_workers().contains(&node.id) {
             lines.push(
@@ -272,7 +273,7 @@ fn why_stopped(view: &Snapshot, task: &Task, node: Option<&Node>) -> String {
     }
 }
 
-fn node_lines(view: &Snapshot, node: &Node, now: Timestamp) -> Vec<String> {
+fn node_lines(view: &Snapshot, node: &Node) -> Vec<String> {
     let name = node.hostname();
     let status = &node.status;
     let mut lines = vec![format!("node {name} is {} since {}", status.state.name(), status.since)];
@@ -288,9 +289,7 @@ fn node_lines(view: &Snapshot, node: &Node, now: Timestamp) -> Vec<String> {
         lines.extend(removal_lines(view, node));
     }
     lines.extend(status.conditions.iter().map(|condition| condition.message.clone()));
-    let left: Vec<&Task> =
-        view.tasks_on_node(node.id).filter(|task| task.is_active()).map(|task| &**task).collect();
-    let tasks = match left.len() {
+    let tasks = match view.tasks_on_node(node.id).filter(|task| task.is_active()).count() {
         1 => "1 task".to_owned(),
         count => format!("{count} tasks"),
     };
@@ -305,18 +304,7 @@ fn node_lines(view: &Snapshot, node: &Node, now: Timestamp) -> Vec<String> {
         Availability::Pause => {
             lines.push(format!("it is paused: it has {tasks} and accepts no new ones"));
         }
-        Availability::Drain if left.is_empty() => {
-            lines.push("it is drained: no tasks are left".into())
-        }
-        Availability::Drain => {
-            let due = node.available_since + node.spec.drain_deadline();
-            let until =
-                if due > now { format!("; they will be stopped at {due}") } else { String::new() };
-            lines.push(format!("it is drained: {} tasks are left{until}", left.len()));
-            for task in left.iter().take(TASKS_SHOWN) {
-                lines.push(drain_status(view, task));
-            }
-        }
+        Availability::Drain => {}
     }
     lines
 }
@@ -326,35 +314,7 @@ fn removal_lines(view: &Snapshot, node: &Node) -> Option<String> {
     match (cluster::removal_time(view, node), cluster::why_node_is_kept(view, node)) {
         (Some(at), None) => Some(format!("it will be removed at {at} unless it returns")),
         (Some(_), Some(reason)) => Some(format!("it will not be removed automatically: {reason}")),
-        (None, _) => {
-            let volumes = Some(cluster::sole_volumes(view, node)).filter(|it| !it.is_empty())?;
-            Some(format!("it has the only copy of {}", volumes.join(", ")))
-        }
-    }
-}
-
-/// Describes what a task on a drained node waits for before it leaves.
-fn drain_status(view: &Snapshot, task: &Task) -> String {
-    let name = find::task_name(view, task);
-    let successor = view.tasks_of_service(task.service).find(|other| {
-        other.slot == task.slot
-            && other.id != task.id
-            && other.is_active()
-            && other.node != task.node
-    });
-    match successor {
-        Some(successor) => {
-            let reason = pending_reason(view, successor);
-            let cause = if reason.is_empty() { String::new() } else { format!(": {reason}") };
-            format!(
-                "{name} stays until its replacement is running; the replacement is {}{cause}",
-                successor.status.state.name()
-            )
-        }
-        None if view.volumes_of(task).next().is_some() => {
-            format!("{name} will move with its volume")
-        }
-        None => format!("{name} will move after other tasks of its service"),
+        (None, _) => cluster::sole_copies(view, node),
     }
 }
 

@@ -46,5 +46,10 @@ pub(crate) async fn task(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
 }
 
 pub(crate) async fn node(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
-    lines(&cluster.explain_node(find::node(&cluster.view, &request.parameter)?))
+    let node = find::node(&cluster.view, &request.parameter)?;
+    let mut explanation = json!({ "Lines": cluster.explain_node(node) });
+    if let Some(drain) = cluster.drain_status(node) {
+        explanation["Drain"] = json!(drain);
+    }
+    Ok(docker_api::json(&explanation))
 }

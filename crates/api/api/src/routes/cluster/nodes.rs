@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use docker_api::{ApiRequest, ApiResult};
 use manager::ClusterRequest;
-use manager::api::{cluster_record, find, sole_volumes};
+use manager::api::{cluster_record, find, sole_images, sole_volumes};
 use serde::Deserialize;
 use types::site::SITE;
 use types::{Availability, ErrorCode, Fault, Labels, Node, NodeRole, NodeSpec};
@@ -74,13 +74,22 @@ pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiR
     let force = request.query.flag("force");
     let node = find::node(&cluster.view, &request.parameter)?;
     cluster.remove_node(node, force).await?;
+
+    let host = node.hostname();
+    let mut warnings = Vec::new();
     let volumes = sole_volumes(&cluster.view, node).join(", ");
-    let warning = (!volumes.is_empty()).then(|| {
-        format!(
-            "WARNING: {} had the only copy of {volumes}. To use that data again, run `shoal swarm \
-             leave` and `shoal swarm join` on that host.",
-            node.hostname()
-        )
-    });
+    if !volumes.is_empty() {
+        warnings.push(format!(
+            "WARNING: {host} had the only copy of {volumes}. To use that data again, run `shoal \
+             swarm leave` and `shoal swarm join` on that host."
+        ));
+    }
+    if let Some(images) = sole_images(&cluster.view, node) {
+        warnings.push(format!(
+            "WARNING: {host} had the only available copy of {images}. Run `shoal image save` on \
+             that host and `shoal image load` on a manager, or build again."
+        ));
+    }
+    let warning = (!warnings.is_empty()).then(|| warnings.join(" "));
     Ok(docker_api::with_warning(docker_api::empty(), warning))
 }

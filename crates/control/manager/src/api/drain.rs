@@ -1,0 +1,91 @@
+//! Describes the progress of a drain, for `shoal node drain` and `shoal explain`.
+
+use cluster::DrainProgress;
+use docker_api::object::DrainStatus;
+use interfaces::store::Store;
+use state::Snapshot;
+use types::{Node, Task};
+
+use super::tasks::pending_reason;
+use super::{ClusterRequest, find};
+
+/// The length of each list. A node can hold thousands of tasks and images.
+const ITEMS_SHOWN: usize = 5;
+
+impl ClusterRequest {
+    /// Returns what a node still holds, or `None` if it isn't drained.
+    #[must_use]
+    pub fn drain_status(&self, node: &Node) -> Option<DrainStatus> {
+        if !node.is_drained() {
+            return None;
+        }
+
+        let members = self.api.store.members();
+        let progress = self.api.with_volumes(|input| {
+            let has_data = |volume: &_| input.replica(volume, Some(node.id)).is_some();
+            DrainProgress::of(&self.view, node, &members, has_data)
+        });
+
+        let tasks = progress.tasks.iter().take(ITEMS_SHOWN).map(|it| task_status(&self.view, it));
+        Some(DrainStatus {
+            complete: progress.is_complete(),
+            tasks_left: progress.tasks.len(),
+            waiting: shortened(progress.waiting).into_iter().chain(tasks).collect(),
+            blocked: shortened(progress.blocked),
+            warnings: shortened(progress.warnings),
+        })
+    }
+
+    pub(super) fn explain_drain(&self, node: &Node) -> Vec<String> {
+        let Some(status) = self.drain_status(node) else { return Vec::new() };
+
+        // Scripts wait for the first of these lines before they switch the host off.
+        let due = node.available_since + node.spec.drain_deadline();
+        let summary = match status.tasks_left {
+            0 if status.complete => "it is drained: no tasks are left".to_owned(),
+            0 => "it is still draining: don't switch it off yet".to_owned(),
+            count if due > self.api.now() => {
+                format!("it is drained: {count} tasks are left; they will be stopped at {due}")
+            }
+            count => format!("it is drained: {count} tasks are left"),
+        };
+        [vec![summary], status.waiting, status.blocked, status.warnings].concat()
+    }
+}
+
+fn shortened(mut items: Vec<String>) -> Vec<String> {
+    if items.len() > ITEMS_SHOWN {
+        let omitted = items.drain(ITEMS_SHOWN..).count();
+        items.push(format!("and {omitted} more"));
+    }
+    items
+}
+
+/// Describes what a task on a drained node waits for before it leaves.
+fn task_status(view: &Snapshot, task: &Task) -> String {
+    let name = find::task_name(view, task);
+    if !task.is_active() {
+        return format!("{name} is stopping");
+    }
+
+    let successor = view.tasks_of_service(task.service).find(|other| {
+        other.slot == task.slot
+            && other.id != task.id
+            && other.is_active()
+            && other.node != task.node
+    });
+    match successor {
+        Some(successor) => {
+            let reason = pending_reason(view, successor);
+            let cause = if reason.is_empty() { String::new() } else { format!(": {reason}") };
+            format!(
+                "{name} stays until its replacement is running; the replacement is {}{cause}",
+                successor.status.state.name()
+            )
+        }
+        None if view.volumes_of(task).next().is_some() => {
+            format!("{name} will move with its volume")
+        }
+        None => format!("{name} will move after other tasks of its service"),
+    }
+}

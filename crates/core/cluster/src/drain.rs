@@ -1,0 +1,206 @@
+//! Decides whether the host of a drained node can be switched off.
+//!
+//! It can once its containers have exited, and other nodes have everything that they are going to
+//! take over. Anything that no node will take over is a warning, unless a service depends on it.
+
+use state::{RaftMember, Snapshot};
+use types::{Node, SharedImage, Task, Volume, VolumePhase};
+
+use crate::down_nodes::{reports_image, sole_volumes};
+use crate::keeps_quorum_without;
+
+/// What a drained node still holds.
+#[derive(Debug, Default)]
+pub struct DrainProgress<'a> {
+    /// The tasks whose containers haven't exited.
+    pub tasks: Vec<&'a Task>,
+    /// The other steps that are under way.
+    pub waiting: Vec<String>,
+    /// The steps that can't finish until a user acts.
+    pub blocked: Vec<String>,
+    /// What the cluster lacks while the host is off.
+    pub warnings: Vec<String>,
+}
+
+impl<'a> DrainProgress<'a> {
+    /// `has_data` says whether the node has reported a copy of a volume.
+    #[must_use]
+    pub fn of(
+        view: &'a Snapshot,
+        node: &Node,
+        members: &[RaftMember],
+        has_data: impl Fn(&Volume) -> bool,
+    ) -> Self {
+        // A node that is down never reports that a task has stopped.
+        let is_left = |task: &&Task| task.is_active() || task.holds_resources() && !node.is_lost();
+        let tasks = view.tasks_on_node(node.id).map(|task| &**task).filter(is_left).collect();
+        let mut progress = Self { tasks, ..Self::default() };
+
+        for volume in view.volumes() {
+            if volume.primary == Some(node.id) {
+                progress.check_primary(view, node, volume);
+            } else {
+                progress.check_copy(view, node, volume, has_data(volume));
+            }
+        }
+        for image in view.images() {
+            progress.check_image(view, node, image);
+        }
+        progress.check_quorum(node, members);
+
+        let mut staying = sole_volumes(view, node);
+        staying.retain(|name| {
+            view.volume(name).is_none_or(|it| it.primary == Some(node.id) && it.services.is_empty())
+        });
+        if !staying.is_empty() {
+            let names = staying.join(", ");
+            progress.warnings.push(format!("volumes that no service follows stay on it: {names}"));
+        }
+        progress
+    }
+
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.tasks.is_empty() && self.waiting.is_empty() && self.blocked.is_empty()
+    }
+
+    fn check_primary(&mut self, view: &Snapshot, node: &Node, volume: &Volume) {
+        if volume.services.is_empty() {
+            return;
+        }
+
+        let name = &volume.name;
+        let failure = volume.outcome.as_ref().filter(|outcome| outcome.number == 0);
+        let failure = failure.and_then(|outcome| outcome.result.as_ref().err());
+        match (volume.target, failure) {
+            (Some(target), _) => {
+                self.waiting.push(format!("volume {name} is moving to {}", view.node_name(target)));
+            }
+            _ if node.is_lost() => {
+                self.blocked.push(format!("volume {name} cannot move while its node is down"));
+            }
+            (None, Some(failure)) => self.blocked.push(format!("volume {name} was {failure}")),
+            // The volume decider picks a target within a second if there is one.
+            (None, None) => self.blocked.push(format!("no other node has taken volume {name}")),
+        }
+    }
+
+    fn check_copy(&mut self, view: &Snapshot, node: &Node, volume: &Volume, has_data: bool) {
+        let name = &volume.name;
+        let was_primary = volume.handover.is_some_and(|handover| handover.from == node.id);
+        let is_standby = volume.standby == Some(node.id);
+        let is_last_copy = is_standby || (was_primary || has_data) && !volume.standby_is_complete;
+        let primary = volume.primary.and_then(|id| view.node(id));
+
+        if volume.target == Some(node.id) {
+            self.waiting.push(format!("volume {name} is still moving to this node"));
+        } else if was_primary && volume.phase == VolumePhase::Opening {
+            // The volume comes back if its new primary can't open it.
+            self.waiting.push(format!("volume {name} is starting on its new node"));
+        } else if is_last_copy && volume.policy().is_replicated {
+            if primary.is_none_or(|it| it.is_lost()) || volume.phase == VolumePhase::Missing {
+                self.blocked.push(format!("it has the only available copy of volume {name}"));
+            } else if has_other_standby(view, volume) {
+                self.waiting.push(format!("volume {name} is being copied to a new standby"));
+            } else {
+                self.warnings.push(format!("no other node can be the standby of volume {name}"));
+            }
+        }
+    }
+
+    fn check_image(&mut self, view: &Snapshot, node: &Node, image: &SharedImage) {
+        // A node reports an image a few seconds after it has built it.
+        let is_origin = image.node == node.id && image.replicas.contains(&node.id);
+        let successors = || view.nodes().filter(|other| other.is_peer() && !other.is_drained());
+        if !(is_origin || reports_image(node, image))
+            || successors().any(|other| reports_image(other, image))
+        {
+            return;
+        }
+
+        let name = &image.name;
+        match successors().next().filter(|_| node.is_peer()) {
+            Some(_) => self.waiting.push(format!("image {name} is being copied to another node")),
+            None => self.warnings.push(format!("no active node has a copy of image {name}")),
+        }
+    }
+
+    fn check_quorum(&mut self, node: &Node, members: &[RaftMember]) {
+        let Some(manager) = &node.manager else { return };
+        if keeps_quorum_without(members, manager.raft_id) {
+            return;
+        }
+
+        if members.iter().filter(|member| member.voter).count() < 3 {
+            self.warnings.push("the cluster has no leader while this manager is off".to_owned());
+        } else {
+            self.blocked.push("the quorum needs this manager until the others are back".to_owned());
+        }
+    }
+}
+
+/// `true` if a node other than the primary accepts the volume's tasks.
+fn has_other_standby(view: &Snapshot, volume: &Volume) -> bool {
+    let services = || volume.services.iter().filter_map(|id| view.service(*id));
+    let revisions = || services().filter_map(|service| view.revision(service.id, service.revision));
+    view.nodes().any(|node| {
+        Some(node.id) != volume.primary
+            && node.is_peer()
+            && node.is_schedulable()
+            && revisions().all(|revision| revision.allows(node))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use state::{Change, ChangeAuthor};
+    use testkit::{apply, fixture, node_id};
+    use types::ManagerStatus;
+
+    use super::*;
+
+    fn cluster(lines: &str) -> Snapshot {
+        fixture(&format!("node a ready drain\nnode b ready\nservice db mount=data\n{lines}")).view
+    }
+
+    /// The numbers of tasks, steps under way, blocked steps and warnings for node `a`.
+    fn counts(view: &Snapshot, members: &[RaftMember]) -> [usize; 4] {
+        let node = view.node(node_id("a")).unwrap();
+        let DrainProgress { tasks, waiting, blocked, warnings } =
+            DrainProgress::of(view, node, members, |_| false);
+        [tasks.len(), waiting.len(), blocked.len(), warnings.len()]
+    }
+
+    #[test]
+    fn a_drain_lasts_until_tasks_have_exited_and_volumes_have_left() {
+        for (lines, expected) in [
+            ("service web\ntask web.1 @a running desired=shutdown", [1, 0, 0, 0]),
+            ("service web\ntask web.1 @a shutdown desired=shutdown", [0, 0, 0, 0]),
+            ("volume data @a for=db to=b", [0, 1, 0, 0]),
+            ("volume data @a for=db", [0, 0, 1, 0]),
+            ("volume unused @a", [0, 0, 0, 1]),
+            ("volume data @b for=db", [0, 0, 0, 0]),
+            ("volume data @b for=db standby=a shoal.copies=1", [0, 0, 0, 1]),
+            ("node c ready\nvolume data @b for=db standby=a shoal.copies=1", [0, 1, 0, 0]),
+            ("node c down\nvolume data @c for=db standby=a shoal.copies=1", [0, 0, 1, 0]),
+        ] {
+            assert_eq!(counts(&cluster(lines), &[]), expected, "{lines}");
+        }
+    }
+
+    #[test]
+    fn a_manager_that_the_quorum_needs_must_stay_on() {
+        let mut view = cluster("");
+        let manager = Some(ManagerStatus { raft_id: 1, address: "a:2377".into() });
+        let change = Change::SetNodeManager { id: node_id("a"), manager };
+        apply(&mut view, ChangeAuthor::Cluster, change);
+        let member =
+            |raft_id, reachable| RaftMember { raft_id, voter: true, caught_up: true, reachable };
+
+        assert_eq!(counts(&view, &[member(1, true)]), [0, 0, 0, 1]);
+        for (is_up, expected) in [(true, [0, 0, 0, 0]), (false, [0, 0, 1, 0])] {
+            let members = [member(1, true), member(2, true), member(3, is_up)];
+            assert_eq!(counts(&view, &members), expected);
+        }
+    }
+}
