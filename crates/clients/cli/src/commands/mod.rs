@@ -23,6 +23,7 @@ pub(crate) mod network;
 mod network_check;
 pub(crate) mod node;
 mod node_add;
+mod node_drain;
 mod pin_image;
 pub(crate) mod plugin;
 pub(crate) mod secret_and_config;

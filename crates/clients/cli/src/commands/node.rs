@@ -30,6 +30,8 @@ pub(crate) enum Command {
     Ps(Ps),
     /// Update a node's availability, labels or role
     Update(Update),
+    /// Move a node's tasks, volumes and images elsewhere, and wait until it can be switched off
+    Drain(super::node_drain::Drain),
     /// Promote workers to managers
     Promote(Names),
     /// Demote managers to workers
@@ -116,6 +118,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Inspect(args) => inspect(daemon, &args).await,
         Command::Ps(args) => ps(daemon, args).await,
         Command::Update(args) => update(daemon, &args).await,
+        Command::Drain(args) => super::node_drain::run(daemon, &args).await,
         Command::Promote(args) => change_roles(daemon, &args, NodeRole::Manager).await,
         Command::Demote(args) => change_roles(daemon, &args, NodeRole::Worker).await,
         Command::Rm(args) => rm(daemon, &args).await,
@@ -223,7 +226,7 @@ async fn path(daemon: &mut Daemon, name: &str) -> Result<String, CliError> {
     Ok(format!("/nodes/{}", percent_encode(&reference)))
 }
 
-async fn find(daemon: &mut Daemon, name: &str) -> Result<Node, CliError> {
+pub(super) async fn find(daemon: &mut Daemon, name: &str) -> Result<Node, CliError> {
     let path = path(daemon, name).await?;
     daemon.get(&path).await
 }
@@ -286,7 +289,7 @@ fn edit(spec: &mut NodeSpec, args: &Update) -> Result<(), CliError> {
 }
 
 /// Changes a node's spec, retrying on a concurrent update. Returns whether anything changed.
-async fn change(
+pub(super) async fn change(
     daemon: &mut Daemon,
     name: &str,
     edit: impl Fn(&mut NodeSpec) -> Result<bool, CliError>,
