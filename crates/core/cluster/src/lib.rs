@@ -131,13 +131,20 @@ fn remove(
     leader: u64,
 ) -> Option<MembershipStep> {
     if member.raft_id == leader {
-        let fit = |m: &&RaftMember| m.voter && m.reachable && m.caught_up && m.raft_id != leader;
-        // A member that may not campaign would hand over leadership again at once.
-        let heir = members.iter().filter(fit).min_by_key(|m| !may_campaign(view, m.raft_id))?;
-        return Some(MembershipStep::TransferLeadership { to: heir.raft_id });
+        return Some(MembershipStep::TransferLeadership {
+            to: next_leader(view, members, leader)?,
+        });
     }
     keeps_quorum_without(members, member.raft_id)
         .then_some(MembershipStep::Remove { raft_id: member.raft_id })
+}
+
+/// Chooses the member that the leader should hand over to.
+#[must_use]
+pub fn next_leader(view: &Snapshot, members: &[RaftMember], leader: u64) -> Option<u64> {
+    let fit = |m: &&RaftMember| m.voter && m.reachable && m.caught_up && m.raft_id != leader;
+    // A member that may not campaign would hand over leadership again at once.
+    members.iter().filter(fit).map(|m| m.raft_id).min_by_key(|id| !may_campaign(view, *id))
 }
 
 /// `true` if the member may start an election, which requires that its clock agrees with the

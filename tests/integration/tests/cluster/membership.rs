@@ -180,3 +180,18 @@ fn a_host_whose_udp_ports_are_in_use_cannot_join() {
     second.start().unwrap();
     first.wait_for_nodes(2, LONG).unwrap();
 }
+
+#[test]
+fn a_demoted_leader_can_be_switched_off_and_removed_at_once() {
+    // The command runs on the leader itself, and then on a follower that is left as the only voter.
+    let lab = joined(3, 0).unwrap();
+    let mut left: Vec<_> = lab.hosts().iter().collect();
+    for asks_leader in [true, false] {
+        let name = left[0].leader().unwrap();
+        let leader = left.remove(left.iter().position(|host| host.name() == name).unwrap());
+        let asked = if asks_leader { leader } else { left[0] };
+        asked.run(&format!("node demote {name}")).unwrap();
+        leader.kill().unwrap();
+        left[0].run(&format!("node rm --force {name}")).unwrap();
+    }
+}

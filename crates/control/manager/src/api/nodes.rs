@@ -5,12 +5,15 @@
 
 use base::Timestamp;
 use interfaces::Clock;
-use interfaces::store::Store;
+use interfaces::store::{ProposeError, Store};
 use state::{Change, Snapshot};
 use types::{ConditionCode, ErrorCode, Fault, Node, NodeCondition, NodeId, NodeRole, NodeSpec};
 
 use super::{ClusterApi, ClusterRequest};
 use crate::membership::wait_until_demoted;
+
+/// The first format level whose managers repeat a write that was redirected.
+const REDIRECTED_WRITES_LEVEL: u32 = 4;
 
 impl ClusterRequest {
     /// Replaces a node's spec; `expect` is the version that the user has seen.
@@ -34,6 +37,29 @@ impl ClusterRequest {
             return Err(Fault::new(ErrorCode::TimedOut, message));
         }
         Ok(())
+    }
+
+    /// Hands over the leadership if the node that is to be demoted is this leader, and redirects
+    /// the request. A leader never learns that its own removal from Raft has been committed, so
+    /// only its successor can tell the caller when the host may be switched off.
+    pub async fn hand_over_before_demotion(&self, node: &Node) -> Result<(), Fault> {
+        let store = &self.api.store;
+        let is_own = node.manager.as_ref().is_some_and(|it| it.raft_id == store.raft_id());
+        if !is_own || !self.api.is_leader() || self.view.format_level() < REDIRECTED_WRITES_LEVEL {
+            return Ok(());
+        }
+
+        let members = store.members();
+        cluster::check_demotion(&self.view, node, &members)?;
+        let Some(next) = cluster::next_leader(&self.view, &members, store.raft_id()) else {
+            return Ok(());
+        };
+        match store.transfer_leadership(next).await {
+            Ok(()) | Err(ProposeError::NotLeader { .. }) => {
+                Err(self.api.leader.redirection().await)
+            }
+            Err(error) => Err(crate::proposal_fault(&error)),
+        }
     }
 
     pub async fn remove_node(&self, node: &Node, force: bool) -> Result<(), Fault> {

@@ -61,6 +61,11 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     if spec.role == types::NodeRole::Manager && node.spec.role != spec.role {
         super::sites::check_promotion(&cluster, node).await?;
     }
+    // Only a request of known length is repeated for the next leader.
+    if spec.role == NodeRole::Worker && request.headers().contains_key(http::header::CONTENT_LENGTH)
+    {
+        cluster.hand_over_before_demotion(node).await?;
+    }
     let has_new_site = spec.labels.get(SITE) != node.spec.labels.get(SITE);
     cluster.update_node(node.id, spec_version, spec).await?;
     let warning = match has_new_site {
