@@ -18,22 +18,15 @@ use wire::v1::image_report::Report;
 use crate::ImageSharing;
 use crate::ledger::FetchedImage;
 use crate::names::REPORT_TIMEOUT;
+use crate::removal_rules::{
+    EvictionPacing, EvictionStep, ImageNeed, decide_eviction, eviction_rank,
+};
 
 const CHECK_PERIOD: Duration = Duration::from_secs(5);
-/// The longest pause while the disk stays full of other things.
-const FRUITLESS_PAUSE_MAX: Duration = Duration::from_secs(300);
 /// Eviction continues until the disk is this many percentage points below the threshold.
 const TARGET_MARGIN: u8 = 5;
 /// More registries than any cluster uses.
 const LOGINS_MAX: usize = 256;
-
-/// The leader's answer on whether the cluster needs an image.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ImageNeed {
-    Needed,
-    Unneeded,
-    Unknown,
-}
 
 impl ImageSharing {
     /// Evicts images whenever the disk of `dir` is fuller than `threshold` percent. It runs until
@@ -43,20 +36,16 @@ impl ImageSharing {
         if threshold >= 100 {
             return;
         }
-        let mut pause = CHECK_PERIOD;
-        let mut tried = BTreeSet::new();
+        let mut pacing = EvictionPacing::default();
         let mut tried_at = Instant::now();
         loop {
             clock::next_tick(CHECK_PERIOD).await;
             if !is_above(threshold) {
                 continue;
             }
-            // The same images are only put to the leader and the registries again after a pause.
             let candidates = self.eviction_candidates();
             let ids: BTreeSet<String> = candidates.iter().map(|image| image.id.clone()).collect();
-            if !ids.is_subset(&tried) {
-                pause = CHECK_PERIOD;
-            } else if tried_at.elapsed() < pause {
+            if !pacing.admit(ids, tried_at.elapsed()) {
                 continue;
             }
             for image in candidates {
@@ -65,9 +54,7 @@ impl ImageSharing {
                 }
                 self.evict(&image).await;
             }
-            tried = ids;
             tried_at = Instant::now();
-            pause = (pause * 2).min(FRUITLESS_PAUSE_MAX);
         }
     }
 
@@ -77,25 +64,23 @@ impl ImageSharing {
         let fetched: Vec<String> = ledger.fetched.keys().cloned().collect();
         let unused = self.runtime.images().unused_images(&fetched, true);
         let mut images = self.runtime.images().list();
-        images.retain(|image| {
-            let is_fetched_name = |name: &String| {
-                ledger.fetched.get(&image.id).is_some_and(|it| it.names.contains(name))
-                    || ledger.is_copy(&(name.clone(), image.id.clone()))
-            };
-            unused.contains(&image.id) && image.references.iter().all(is_fetched_name)
-        });
-        images.sort_by_key(|image| ledger.fetched.get(&image.id).map(|fetched| fetched.at));
+        let rank = |image: &ImageRecord| eviction_rank(&ledger, &image.id, &image.references);
+        images.retain(|image| unused.contains(&image.id) && rank(image).is_some());
+        images.sort_by_key(rank);
         images
     }
 
     async fn evict(&self, image: &ImageRecord) {
-        if self.image_need(image).await != ImageNeed::Unneeded {
+        let need = self.image_need(image).await;
+        let may_prune = match decide_eviction(self.image_role(&image.id, &self.replicas()), need) {
+            EvictionStep::Keep => false,
+            EvictionStep::Prune => true,
+            EvictionStep::PruneIfInRegistry => self.is_in_registry(image).await,
+        };
+        if !may_prune {
             return;
         }
-        // Pruning checks that another node has an intact copy of a shared image.
-        if !self.may_be_shared(&image.id) && !self.is_in_registry(image).await {
-            return;
-        }
+
         match self.prune_images(std::slice::from_ref(&image.id), true).await {
             Ok((_, 0)) => {}
             Ok((_, bytes)) => {

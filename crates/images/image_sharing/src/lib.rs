@@ -8,6 +8,7 @@ mod eviction;
 mod ledger;
 mod names;
 mod prune;
+mod removal_rules;
 mod replicas;
 mod transfer;
 mod trust;

@@ -13,8 +13,8 @@ use types::{ErrorCode, Fault, NodeId, SharedImage};
 use wire::v1::image_report::Report;
 
 use crate::ImageSharing;
-use crate::eviction::ImageNeed;
 use crate::names::REPORT_TIMEOUT;
+use crate::removal_rules::{ClusterContact, ImageNeed, ImageRole, PruneStep, decide_prune};
 
 /// A node that takes this long to fail counts as unresponsive.
 const SLOW_FAILURE: Duration = Duration::from_secs(5);
@@ -27,42 +27,32 @@ impl ImageSharing {
         among: &[String],
         all: bool,
     ) -> Result<(Vec<String>, u64), RuntimeError> {
-        let is_member = self.cluster.info_now().is_none_or(|facts| facts.member || facts.locked);
-        // Names that are still on their way to the leader have no record that could protect them.
-        let announced = timeout(REPORT_TIMEOUT, self.announce()).await;
-        let mut has_leader = self.table.borrow().is_some() && matches!(announced, Ok(Ok(())));
-        let mut asks_leader = is_member && has_leader;
-        let spares = self.replicas();
+        let mut contact = self.cluster_contact().await;
+        let mut asks_need = true;
+        let replicas = self.replicas();
         let mut released = Vec::new();
         let mut silent = BTreeSet::new();
         for id in self.runtime.images().unused_images(among, all) {
-            if spares.iter().any(|spare| spare.has_image(&id)) {
-                continue;
-            }
-            if !is_member || !self.may_be_shared(&id) {
-                // Without a leader, a user must still be able to free the disk.
-                let image = self.runtime.images().find(&id)?.filter(|_| asks_leader);
-                let need = match image {
-                    Some(image) => self.image_need(&image).await,
-                    None => ImageNeed::Unneeded,
-                };
-                asks_leader &= need != ImageNeed::Unknown;
-                released.extend((need != ImageNeed::Needed).then_some(id));
-            } else if has_leader
-                && (self.is_alone() || self.has_intact_replica_elsewhere(&id, &mut silent).await)
-            {
-                match timeout(
-                    REPORT_TIMEOUT,
-                    self.cluster.report_image(Report::Pruning(id.clone())),
-                )
-                .await
-                {
-                    Ok(Ok(())) => released.push(id),
-                    Ok(Err(fault)) => tracing::info!(image = id, %fault, "cannot prune an image"),
-                    Err(_) => has_leader = false,
+            let may_remove = match decide_prune(self.image_role(&id, &replicas), contact) {
+                PruneStep::Keep => false,
+                PruneStep::Remove => true,
+                PruneStep::AskNeed => {
+                    let need = match self.runtime.images().find(&id)?.filter(|_| asks_need) {
+                        Some(image) => self.image_need(&image).await,
+                        None => ImageNeed::Unneeded,
+                    };
+                    asks_need &= need != ImageNeed::Unknown;
+                    need != ImageNeed::Needed
                 }
-            }
+                PruneStep::AskConsent => self.has_consent(&id, &mut contact).await,
+                PruneStep::VerifyReplica => {
+                    self.has_intact_replica_elsewhere(&id, &mut silent).await
+                        && self.has_consent(&id, &mut contact).await
+                }
+            };
+            released.extend(may_remove.then_some(id));
         }
+
         let pruned = self.runtime.images().prune_images(&released, all).await?;
         let deleted = pruned.0.iter().filter_map(|line| line.strip_prefix("Deleted: "));
         let noted = self.ledger.change(|ledger| deleted.for_each(|id| ledger.forget(id)));
@@ -126,13 +116,39 @@ impl ImageSharing {
         false
     }
 
-    fn is_alone(&self) -> bool {
-        self.cluster.cluster_state().is_some_and(|state| state.nodes().nth(1).is_none())
+    async fn cluster_contact(&self) -> ClusterContact {
+        let is_member = self.cluster.info_now().is_none_or(|facts| facts.member || facts.locked);
+        // Names that are still on their way to the leader have no record that could protect them.
+        let announced = timeout(REPORT_TIMEOUT, self.announce()).await;
+        let has_leader = self.table.borrow().is_some() && matches!(announced, Ok(Ok(())));
+        match self.cluster.cluster_state() {
+            _ if !is_member => ClusterContact::NoCluster,
+            _ if !has_leader => ClusterContact::NoLeader,
+            Some(state) if state.nodes().nth(1).is_none() => ClusterContact::Alone,
+            _ => ClusterContact::Connected,
+        }
     }
 
-    pub(crate) fn may_be_shared(&self, id: &str) -> bool {
-        let table = self.table.borrow();
-        self.ledger.read().knows(id)
-            || table.iter().any(|table| table.with_image(id).next().is_some())
+    /// A leader that doesn't respond is noted in `contact`, so that it costs only one timeout.
+    async fn has_consent(&self, id: &str, contact: &mut ClusterContact) -> bool {
+        let report = self.cluster.report_image(Report::Pruning(id.to_owned()));
+        match timeout(REPORT_TIMEOUT, report).await {
+            Ok(Ok(())) => return true,
+            Ok(Err(fault)) => tracing::info!(image = id, %fault, "cannot prune an image"),
+            Err(_) => *contact = ClusterContact::NoLeader,
+        }
+        false
+    }
+
+    pub(crate) fn image_role(&self, id: &str, replicas: &[SharedImage]) -> ImageRole {
+        if replicas.iter().any(|record| record.has_image(id)) {
+            return ImageRole::Replica;
+        }
+        let has_record = self.table.borrow().iter().any(|it| it.with_image(id).next().is_some());
+        if has_record || self.ledger.read().knows(id) {
+            ImageRole::Shared
+        } else {
+            ImageRole::Unshared
+        }
     }
 }
