@@ -20,6 +20,7 @@ enum Flaw {
     AfterEmptyStart,
     /// The backup of this other volume from the same freeze is missing.
     Incomplete(String),
+    Foreign,
 }
 
 /// `--at` is given in whole seconds, and means the end of that second.
@@ -36,7 +37,10 @@ pub fn choose_snapshot(
     let flaw = |snapshot: &BackupSnapshot| {
         let is_named = at_ms.is_some_and(|at| at - snapshot.time_ms < EXACT_MS);
         let flaw = find_flaw(snapshot, others, now_ms);
-        flaw.filter(|flaw| !is_named || matches!(flaw, Flaw::Incomplete(_)))
+        match is_named {
+            true => flaw.filter(|flaw| matches!(flaw, Flaw::Incomplete(_))),
+            false => snapshot.is_foreign.then_some(Flaw::Foreign).or(flaw),
+        }
     };
     let in_time = own.all.iter().rev().filter(|item| at_ms.is_none_or(|at| item.time_ms <= at));
     let candidates: Vec<(&BackupSnapshot, Option<Flaw>)> =
@@ -49,6 +53,13 @@ pub fn choose_snapshot(
             return Err(invalid_data(format!(
                 "{other} has no backup from the same point in time as any backup of {0}: use \
                  `--only` to restore just {0}",
+                own.volume
+            )));
+        }
+        Some(Flaw::Foreign) => {
+            return Err(invalid_data(format!(
+                "{} only has backups from another copy of this cluster: to restore backup \
+                 {snapshot} anyway, pass its time to --at",
                 own.volume
             )));
         }
@@ -89,6 +100,9 @@ fn describe_skipped(skipped: &[(&BackupSnapshot, Option<Flaw>)]) -> Vec<String> 
             Flaw::Future => "dated in the future".to_owned(),
             Flaw::AfterEmptyStart => {
                 "made after the volume started empty (use --at TIME to restore it)".to_owned()
+            }
+            Flaw::Foreign => {
+                "made by another copy of this cluster (use --at TIME to restore it)".to_owned()
             }
             Flaw::Incomplete(other) => {
                 format!("with no backup of {other} from the same point in time")

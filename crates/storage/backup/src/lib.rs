@@ -12,6 +12,7 @@ mod crypto;
 mod deadline;
 mod fetch;
 mod index;
+mod lineage;
 mod lock;
 mod parallel;
 mod prune;
@@ -28,6 +29,7 @@ mod tree_node;
 use std::io;
 
 pub use crate::choose::{RestoreChoice, choose_snapshot};
+pub use crate::lineage::Lineage;
 pub use crate::repository::Repository;
 pub use crate::retention::select_retained;
 pub use crate::s3::{S3Bucket, S3Credentials};

@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::crypto::{ContentId, MasterKey, random};
+use crate::lineage::Lineage;
 use crate::target::{FILE_BYTES_MAX, ListedFile};
 use crate::{BackupTarget, invalid_data, is_outage, parallel};
 
@@ -19,6 +20,7 @@ pub struct Repository {
     pub(crate) key: Arc<MasterKey>,
     id: Option<String>,
     has_key_file: bool,
+    pub(crate) lineage: Lineage,
 }
 
 /// The files of one directory of a repository.
@@ -44,7 +46,13 @@ impl Repository {
         });
         let key = key.ok_or_else(|| other_password(&target))?;
         let id = read_id(&target, &key, &config)?;
-        Ok(Self { target: Arc::new(target), key: Arc::new(key), id, has_key_file })
+        Ok(Self {
+            target: Arc::new(target),
+            key: Arc::new(key),
+            id,
+            has_key_file,
+            lineage: Lineage::default(),
+        })
     }
 
     /// Also replaces a damaged configuration, which gives the repository a new ID.
@@ -90,7 +98,19 @@ impl Repository {
                 key
             }
         };
-        Ok(Self { target: Arc::new(target), key: Arc::new(key), id: None, has_key_file: true })
+        Ok(Self {
+            target: Arc::new(target),
+            key: Arc::new(key),
+            id: None,
+            has_key_file: true,
+            lineage: Lineage::default(),
+        })
+    }
+
+    /// Sets the cluster on whose behalf backups are written, listed and expired.
+    #[must_use]
+    pub fn with_lineage(self, lineage: Lineage) -> Self {
+        Self { lineage, ..self }
     }
 
     /// Writes a key file if none opens with the password, because restic needs one.

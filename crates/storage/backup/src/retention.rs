@@ -36,6 +36,8 @@ pub(crate) fn select_expired(
     keep: BackupRetention,
     newest: &BackupSnapshot,
 ) -> Vec<BackupSnapshot> {
+    // The backups of another incarnation may be all that a running cluster has.
+    all.retain(|item| item.incarnation == newest.incarnation);
     // Later times come from a clock that was wrong. Those backups stay, and push out no others.
     all.retain(|item| item.time_ms <= newest.time_ms);
     let kept_of = |positions: Vec<usize>| {
@@ -60,6 +62,19 @@ const DAY: u64 = 24 * HOUR;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_incarnation_only_expires_its_own_backups() {
+        let keep = BackupRetention { days: 2, ..BackupRetention::default() };
+        let snapshot = |at: u64| BackupSnapshot {
+            incarnation: (at % 2 == 1).then_some(7),
+            ..BackupSnapshot::example(at * DAY, false, &[])
+        };
+        for (newest, expired) in [(4, 0), (5, 1)] {
+            let all = (0..6).map(snapshot).collect();
+            assert_eq!(select_expired(all, keep, &snapshot(newest)), [snapshot(expired)]);
+        }
+    }
 
     #[test]
     fn the_last_backup_of_each_period_and_all_of_the_last_day_are_kept() {

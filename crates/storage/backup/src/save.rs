@@ -189,6 +189,8 @@ impl<'a> Saver<'a> {
             is_after_empty_start: self.source.is_after_empty_start,
             group: self.source.group.clone(),
             created_ms: Some(self.source.created_ms),
+            is_foreign: false,
+            incarnation: self.source.repository.lineage.own(),
             tree: root,
         }))
     }

@@ -22,6 +22,11 @@ pub struct BackupSnapshot {
     pub added_bytes: u64,
     /// The volume had recently lost its data and started empty.
     pub is_after_empty_start: bool,
+    /// Another copy of the cluster made it, such as a test restore.
+    pub is_foreign: bool,
+    /// `None` if the cluster that made it had never been restored.
+    #[serde(skip)]
+    pub(crate) incarnation: Option<u64>,
     /// The other volumes that were captured in the same freeze.
     pub group: Vec<String>,
     /// The volume's creation time, which distinguishes it from others with the same name.
@@ -56,7 +61,7 @@ impl BackupList {
     /// one counts as a regular backup yet.
     #[must_use]
     pub fn are_of_earlier_volume(&self, created_ms: u64) -> bool {
-        let last = self.all.iter().rfind(|item| !item.is_after_empty_start);
+        let last = self.all.iter().rfind(|item| !item.is_after_empty_start && !item.is_foreign);
         last.and_then(|last| last.created_ms).is_some_and(|other| other != created_ms)
     }
 
@@ -98,10 +103,15 @@ impl Repository {
                 is_after_empty_start: tags.iter().any(|tag| tag == EMPTY_START_TAG),
                 group: group.map(str::to_owned).collect(),
                 created_ms: tags.iter().find_map(|tag| tag.strip_prefix(CREATED_TAG)?.parse().ok()),
+                is_foreign: false,
+                incarnation: tags
+                    .iter()
+                    .find_map(|tag| tag.strip_prefix(INCARNATION_TAG)?.parse().ok()),
                 tree: file.tree,
             });
         }
         all.sort_by_key(|snapshot| snapshot.time_ms);
+        self.lineage.mark_foreign(&mut all);
         Ok(BackupList { volume: volume.to_owned(), all, unreadable })
     }
 
@@ -129,6 +139,7 @@ impl Repository {
         tags.extend(snapshot.is_after_empty_start.then(|| EMPTY_START_TAG.to_owned()));
         tags.extend(snapshot.group.iter().map(|name| format!("{GROUP_TAG}{name}")));
         tags.extend(snapshot.created_ms.map(|created| format!("{CREATED_TAG}{created}")));
+        tags.extend(snapshot.incarnation.map(|own| format!("{INCARNATION_TAG}{own}")));
         let file = json!({
             "time": base::time::format_rfc3339_ns(time_ms * 1_000_000), "tree": tree,
             "paths": [format!("/{volume}")], "hostname": TAG, "username": "root", "tags": tags,
@@ -153,6 +164,8 @@ impl BackupSnapshot {
             is_after_empty_start,
             group,
             created_ms: None,
+            is_foreign: false,
+            incarnation: None,
             tree: id,
         }
     }
@@ -166,4 +179,5 @@ const SNAPSHOTS: &str = "snapshots";
 const TAG: &str = "shoal";
 const EMPTY_START_TAG: &str = "shoal-after-empty-start";
 const GROUP_TAG: &str = "shoal-with=";
+const INCARNATION_TAG: &str = "shoal-incarnation=";
 const CREATED_TAG: &str = "shoal-created=";
