@@ -102,6 +102,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The backup of {{ $labels.object }} is overdue"
+      - alert: ShoalRestoreNeeded
+        expr: max by (job, object) (shoal_problem{kind="restore-needed"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Volume {{ $labels.object }} has to be restored from its backup"
+      - alert: ShoalRehearsal
+        expr: max by (job, object) (shoal_problem{kind="rehearsal"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster is a rehearsal, so its backups, jobs and alerts are off"
       - alert: ShoalCertificateExpiring
         expr: max by (job, object) (shoal_problem{kind="certificate-expiring"}) > 0
         for: 30s

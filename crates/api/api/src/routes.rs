@@ -192,6 +192,7 @@ fn recovery_routes(table: RouteTable) -> RouteTable {
         .on(POST, "/shoal/swarm/backup/schedule", Write, Admin, cluster_backup::schedule)
         .on(DELETE, "/shoal/swarm/backup/schedule", Write, Admin, cluster_backup::unschedule)
         .on(POST, "/shoal/swarm/restore", Here, Admin, cluster_backup::restore)
+        .on(POST, "/shoal/swarm/rehearse", Here, Admin, cluster_backup::rehearse)
         .on(POST, "/shoal/swarm/rejoin", Here, Admin, cluster_backup::rejoin)
         .on(GET, "/shoal/swarm/unknown", Leader, View, unknown_tasks::list)
         .on(GET, "/shoal/swarm/unknown/{}", Leader, View, unknown_tasks::templates)

@@ -132,6 +132,8 @@ impl ApiServer {
         let method = request.method().clone();
         let object = ObjectName::default();
         request.extensions_mut().insert(object.clone());
+        // Backups run on the leader, and need its images as well as the cluster's state.
+        request.extensions_mut().insert(Arc::clone(&self.node().membership));
         let responded = match strip_version(request.uri().path()).map(str::to_owned) {
             Ok(path) => {
                 let found = self.0.table.find(&method, &path);

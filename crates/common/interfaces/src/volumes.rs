@@ -36,6 +36,8 @@ pub struct BackupKeys {
     pub target_secret: Option<RedactedString>,
     /// Sent during a verification, if this node may run `shoal.backup-verify-command`.
     pub verify: Option<types::VerifyContainer>,
+    /// Tells this cluster's backups from those of its copies: see [`types::RestoreInfo::lineage`].
+    pub lineage: Vec<u64>,
 }
 
 /// A reply from the standby, which extends the lease of the primary's tasks.

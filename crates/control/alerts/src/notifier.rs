@@ -106,6 +106,11 @@ impl<C: AlertCluster> Notifier<C> {
     /// find the problems.
     pub async fn check(&mut self) -> Duration {
         let view = self.cluster.snapshot();
+        // A rehearsal's heartbeats would hide an outage of the real cluster.
+        if view.is_rehearsal() {
+            return Duration::ZERO;
+        }
+
         let is_leader = self.cluster.is_leader();
         self.update_senders(&view, is_leader);
         if view.alerts().all(|alert| alert.target.format == AlertFormat::Heartbeat) {

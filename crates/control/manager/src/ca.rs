@@ -40,11 +40,7 @@ impl SigningCa {
 }
 
 /// Returns the change that starts a CA rotation.
-pub(crate) fn begin_rotation(
-    view: &Snapshot,
-    cluster: &Cluster,
-    now: Timestamp,
-) -> Result<Change, Fault> {
+pub fn begin_rotation(view: &Snapshot, cluster: &Cluster, now: Timestamp) -> Result<Change, Fault> {
     let is_older = |node: &&std::sync::Arc<types::Node>| {
         node.status.state == NodeState::Ready && node.description.trust.is_empty()
     };

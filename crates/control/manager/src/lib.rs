@@ -27,6 +27,7 @@ mod server;
 pub use api::{
     ClusterApi, ClusterEventLog, ClusterRequest, Freshness, LegacyLeader, LogBroker, new_unlock_key,
 };
+pub use ca::begin_rotation;
 pub use callbacks::{PROTOCOL as CALL_PROTOCOL, PendingCalls, accept_callbacks};
 pub use certificates::{CertificateApi, sign_for_itself};
 pub(crate) use dispatcher::dispatcher_addresses;

@@ -26,6 +26,7 @@ pub(crate) enum Purpose {
     Log,
     Snapshot,
     Backup,
+    BackupPart,
 }
 
 impl FileKey {
@@ -35,6 +36,7 @@ impl FileKey {
             Purpose::Log => [b"shoal log 1"],
             Purpose::Snapshot => [b"shoal snapshot 1"],
             Purpose::Backup => [b"shoal backup 1"],
+            Purpose::BackupPart => [b"shoal backup part 1"],
         };
         let extracted = Salt::new(HKDF_SHA256, salt).extract(key.as_bytes());
         let key = extracted.expand(&info, &AES_256_GCM).map(UnboundKey::from);

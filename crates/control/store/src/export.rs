@@ -66,6 +66,40 @@ pub fn import(mut file: Vec<u8>, key: &DataKey) -> Result<Snapshot, ImportError>
     Ok(wire::decode_snapshot(&mut clear.as_slice())?)
 }
 
+/// Encrypts data that accompanies a backup under this name. Returns `None` if there is no entropy.
+#[must_use]
+pub fn seal_part(key: &DataKey, name: &str, plain: &[u8]) -> Option<Vec<u8>> {
+    let salt = salt()?;
+    let mut part = Vec::with_capacity(SALT_BYTES + plain.len() + TAG_BYTES);
+    part.extend_from_slice(&salt);
+    part.extend_from_slice(plain);
+    FileKey::derive(key, &salt, Purpose::BackupPart).seal(
+        0,
+        name.as_bytes(),
+        &mut part,
+        SALT_BYTES,
+    );
+    Some(part)
+}
+
+/// Decrypts the result of [`seal_part`].
+pub fn open_part(key: &DataKey, name: &str, mut part: Vec<u8>) -> Result<Vec<u8>, ImportError> {
+    let (salt, sealed) = part.split_first_chunk_mut::<SALT_BYTES>().ok_or(ImportError::Seal)?;
+    let key = FileKey::derive(key, salt, Purpose::BackupPart);
+    key.open(0, name.as_bytes(), sealed).ok_or(ImportError::Seal)?;
+    part.truncate(part.len() - TAG_BYTES);
+    part.drain(..SALT_BYTES);
+    Ok(part)
+}
+
+/// A number that tells keys apart without revealing them.
+#[must_use]
+pub fn key_fingerprint(key: &DataKey) -> u32 {
+    let mut tag = Vec::new();
+    FileKey::derive(key, &[0; SALT_BYTES], Purpose::BackupPart).seal(1, b"", &mut tag, 0);
+    u32::from_be_bytes([tag[0], tag[1], tag[2], tag[3]])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -78,6 +78,9 @@ async fn lead(issuer: Issuer) {
             let due = policy.due(record, &wanted.request(&settings));
             // The first task for any name only issues its temporary certificate.
             let is_order = wanted == WantedCertificate::Acme && record.is_some();
+            if is_order && view.is_rehearsal() {
+                continue;
+            }
             let must_wait = is_order && busy.values().filter(|it| it.1).count() >= ORDERS_AT_ONCE;
             if due > now {
                 next = next.into_iter().chain([due]).min();

@@ -29,6 +29,11 @@ pub(crate) fn revision_of<'a>(
 pub(crate) fn decide_job(decision: &mut ServiceDecision<'_>, slots: &Slots<'_>) {
     let run = decision.service.run.clone().unwrap_or_default();
     let goes_on = slots.values().any(|slot| slot.tasks.iter().any(|task| task.is_active()));
+    // In a rehearsal, a job only runs if a user has started it there.
+    let rehearsal = decision.view.restore_info().filter(|restored| restored.is_rehearsal);
+    if rehearsal.is_some_and(|restored| run.revision <= restored.index) {
+        return stop_all(decision, slots);
+    }
     if !goes_on && is_due(decision, &run) {
         decision.run_job();
         return;
@@ -88,7 +93,7 @@ fn is_slot_eligible(decision: &ServiceDecision<'_>, key: SlotKey) -> bool {
 
 /// `true` once the next scheduled time has passed. Several missed runs count as one.
 fn is_due(decision: &mut ServiceDecision<'_>, run: &JobRun) -> bool {
-    if decision.service.spec.is_stopped() {
+    if decision.service.spec.is_stopped() || decision.view.is_rehearsal() {
         return false;
     }
     let last = run.started.max(decision.service.meta.created);

@@ -6,6 +6,7 @@
 mod certificates;
 mod nodes;
 mod notify;
+mod restore;
 mod schedules;
 mod services;
 mod tokens;
@@ -26,8 +27,10 @@ const DELIVERY_PATIENCE: Millis = Millis::from_secs(60);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProblemKind {
     NoLeader,
+    Rehearsal,
     NodeDown,
     QuorumAtRisk,
+    RestoreNeeded,
     UpdatePaused,
     CrashLoop,
     BelowReplicas,
@@ -49,10 +52,12 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 23] = [
         Self::NoLeader,
+        Self::Rehearsal,
         Self::NodeDown,
         Self::QuorumAtRisk,
+        Self::RestoreNeeded,
         Self::UpdatePaused,
         Self::CrashLoop,
         Self::BelowReplicas,
@@ -78,8 +83,10 @@ impl ProblemKind {
     pub const fn name(self) -> &'static str {
         match self {
             Self::NoLeader => "no-leader",
+            Self::Rehearsal => "rehearsal",
             Self::NodeDown => "node-down",
             Self::QuorumAtRisk => "quorum-at-risk",
+            Self::RestoreNeeded => "restore-needed",
             Self::UpdatePaused => "update-paused",
             Self::CrashLoop => "crash-loop",
             Self::BelowReplicas => "below-replicas",
@@ -176,6 +183,7 @@ pub struct LiveFacts {
 #[must_use]
 pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Problem> {
     let mut found = nodes::find(view, facts, now);
+    found.extend(restore::find(view));
     for service in view.services() {
         found.extend(services::find(view, facts, service, now));
     }
@@ -183,7 +191,7 @@ pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<
     found.extend(certificates::find(view));
     found.extend(services::failed_tag_checks(view));
     found.extend(view.tokens().filter_map(|token| tokens::expiry(token, now)));
-    for alert in view.alerts() {
+    for alert in view.alerts().filter(|_| !view.is_rehearsal()) {
         let name = &alert.target.name;
         let oldest = alert.queue.first().map(|message| message.created);
         if let Some(since) = oldest.filter(|since| now.since(*since) >= DELIVERY_PATIENCE) {

@@ -17,13 +17,15 @@ pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Pr
     let mut found = Vec::from_iter(quorum(view, facts));
     let has_sites = view.nodes().any(|node| node.site() != Some(DEFAULT_SITE));
     for node in view.nodes() {
-        if !node.is_lost() {
+        if view.is_unheard(node.id) {
+            found.push(unheard(view, node));
+        } else if !node.is_lost() {
             found.extend(node.status.conditions.iter().filter_map(|item| condition(node, item)));
             found.extend(certificate(view, node, now));
             found.extend(has_sites.then(|| lacks_sites(node)).flatten());
         } else if !node.is_drained() {
             // A drained node is down for maintenance.
-            found.push(down(node));
+            found.push(down(view, node, now));
         }
     }
     if let Some(expires) = facts.ca_expires.filter(|expires| *expires < now + CA_WARNING) {
@@ -41,10 +43,31 @@ fn subject(node: &Node) -> Subject {
     Subject { kind: "node", name: node.hostname().to_owned(), id: node.id.to_string() }
 }
 
-fn down(node: &Node) -> Problem {
+fn down(view: &Snapshot, node: &Node, now: Timestamp) -> Problem {
     let name = node.hostname();
     let message = format!("node {name} has been down since {}", node.status.since);
-    let hint = format!("bring the host back, or see what it holds with `shoal explain {name}`");
+    let mut hint = format!("bring the host back, or see what it holds with `shoal explain {name}`");
+
+    let is_from_backup =
+        view.restore_info().is_some_and(|it| it.is_recent(now) && node.meta.created < it.at);
+    if is_from_backup && node.manager.is_none() {
+        let name = view.unambiguous_node_name(node.id);
+        hint = match view.is_rehearsal() {
+            true => format!("it is not part of this rehearsal: run `shoal node rm {name}`"),
+            false => format!("{hint}; if it is lost, run `shoal node rm {name}`"),
+        };
+    }
+    Problem::new(ProblemKind::NodeDown, subject(node), message, hint).caused_by(Some(node.id))
+}
+
+fn unheard(view: &Snapshot, node: &Node) -> Problem {
+    let message = format!("node {} has not reconnected since the restore", node.hostname());
+    let manager = view.managers().find_map(|it| it.manager.as_ref());
+    let hint = format!(
+        "if the host is lost, run `shoal node rm {}`; otherwise run `shoal swarm rejoin {}` on it",
+        view.unambiguous_node_name(node.id),
+        manager.map_or("ADDRESS", |manager| &manager.address)
+    );
     Problem::new(ProblemKind::NodeDown, subject(node), message, hint).caused_by(Some(node.id))
 }
 

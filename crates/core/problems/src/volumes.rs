@@ -66,7 +66,7 @@ fn missed(
 }
 
 fn volume_backup(view: &Snapshot, volume: &Volume, now: Timestamp) -> Option<Problem> {
-    let policy = volume.policy().backup?;
+    let policy = volume.policy().backup.filter(|_| !view.is_rehearsal())?;
     let name = &volume.name;
     let state = &volume.backups;
     let (kind, message) = match (&state.backup.error, &state.verify.error) {
@@ -91,9 +91,14 @@ fn volume_backup(view: &Snapshot, volume: &Volume, now: Timestamp) -> Option<Pro
 }
 
 fn cluster_backup(view: &Snapshot, now: Timestamp) -> Option<Problem> {
-    let backup = view.cluster()?.backup.as_ref()?;
+    let cluster = view.cluster().filter(|_| !view.is_rehearsal())?;
+    let backup = cluster.backup.as_ref()?;
     let (kind, message) = match &backup.attempts.error {
         Some(error) => (ProblemKind::BackupFailed, format!("the cluster backup failed: {error}")),
+        None if cluster.has_outdated_backup() => (
+            ProblemKind::BackupOverdue,
+            "the cluster backup is from before the CA rotation".to_owned(),
+        ),
         None => {
             let schedule = Schedule::parse(&backup.schedule, &backup.time_zone).ok()?;
             let last = backup.done.unwrap_or(backup.configured);

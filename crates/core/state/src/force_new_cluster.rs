@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use base::Timestamp;
-use types::{ManagerStatus, NodeId, NodeRole, RestoreInfo, limits};
+use types::{ManagerStatus, NodeId, NodeRole, NodeState, RestoreInfo, limits};
 
 use crate::Snapshot;
 
@@ -20,16 +20,82 @@ impl Snapshot {
         // those of the lost managers, and those of an earlier restore of the same file.
         state.index = (self.index + (1 << 32)).max(now.0.saturating_mul(10));
         state.time = self.time.max(now);
-        let workers = self.nodes().filter(|node| node.role == NodeRole::Worker && node.is_peer());
+
+        let workers = self.nodes().filter(|node| {
+            node.role == NodeRole::Worker && node.is_peer()
+                || self.awaited_workers().contains(&node.id)
+        });
         let awaited = workers.map(|node| node.id).collect();
+        let mut lineage = [self.lineage(), &[incarnation]].concat();
+        lineage.drain(..lineage.len().saturating_sub(limits::LINEAGE_MAX));
         if let Some(cluster) = state.cluster.as_mut().map(Arc::make_mut) {
             cluster.format_level = limits::FORMAT_LEVEL;
-            cluster.restored =
-                Some(RestoreInfo { incarnation, at: now, index: state.index, awaited });
+            cluster.restored = Some(RestoreInfo {
+                incarnation,
+                at: now,
+                index: state.index,
+                awaited,
+                lineage,
+                is_rehearsal: false,
+            });
         }
         // Now, while the file's managers still have their role.
         state.enforce_image_trust(&mut Vec::new());
         state
+    }
+
+    /// Marks the nodes of a restored state as unknown, because the file only says how they were.
+    pub fn forget_node_states(&mut self) {
+        self.set_node_states(NodeState::Unknown, "not reconnected since the restore");
+    }
+
+    /// Turns a restored state into a rehearsal, to which none of its nodes will connect.
+    pub fn begin_rehearsal(&mut self) {
+        self.set_node_states(NodeState::Down, "not part of this rehearsal");
+        let cluster = self.cluster.as_mut().map(Arc::make_mut);
+        if let Some(restored) = cluster.and_then(|cluster| cluster.restored.as_mut()) {
+            restored.is_rehearsal = true;
+            restored.awaited.clear();
+        }
+    }
+
+    fn set_node_states(&mut self, state: NodeState, message: &str) {
+        for known in self.nodes.clone().values().filter(|node| !node.is_lost()) {
+            let mut node = (**known).clone();
+            node.status.state = state;
+            node.status.message = message.to_owned();
+            node.status.since = self.time;
+            self.store_node(node);
+        }
+    }
+
+    #[must_use]
+    pub fn is_rehearsal(&self) -> bool {
+        self.restore_info().is_some_and(|restored| restored.is_rehearsal)
+    }
+
+    /// See [`RestoreInfo::lineage`].
+    #[must_use]
+    pub fn lineage(&self) -> &[u64] {
+        self.restore_info().map_or(&[], |restored| &restored.lineage)
+    }
+
+    /// `true` for a node from a restored file that has neither reconnected nor been marked as down.
+    #[must_use]
+    pub fn is_unheard(&self, id: NodeId) -> bool {
+        // A node that is just joining is unknown too, but has no address yet.
+        self.restore_info().is_some()
+            && self.node(id).is_some_and(|node| {
+                node.status.state == NodeState::Unknown && !node.status.address.is_empty()
+            })
+    }
+
+    /// The node's name for a command line. A replacement host often has the same host name.
+    #[must_use]
+    pub fn unambiguous_node_name(&self, id: NodeId) -> String {
+        let name = self.node_name(id);
+        let is_shared = self.nodes().any(|other| other.id != id && other.hostname() == name);
+        if is_shared { id.to_string() } else { name }
     }
 
     #[must_use]

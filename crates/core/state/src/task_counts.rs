@@ -55,5 +55,5 @@ fn is_running(view: &Snapshot, task: &Task) -> bool {
     let node = view.node_of(task);
     task.desired == TaskState::Running
         && task.status.state == TaskState::Running
-        && node.is_some_and(|node| !node.is_lost())
+        && node.is_some_and(|node| !node.is_lost() && !view.is_unheard(node.id))
 }

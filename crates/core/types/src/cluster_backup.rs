@@ -3,7 +3,7 @@
 use base::{Millis, Timestamp};
 
 use crate::volume_policy::{RETRY_FIRST, RETRY_LONGEST, is_bucket, parse_keep};
-use crate::{AttemptHistory, BackupRetention, Fault, RedactedString, Schedule};
+use crate::{AttemptHistory, BackupRetention, Cluster, Fault, RedactedString, Schedule, limits};
 
 /// Stored from [`crate::limits::VOLUME_SAFETY_LEVEL`] on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,6 +23,10 @@ pub struct ClusterBackup {
     pub done: Option<Timestamp>,
     /// Name of the last file that was written.
     pub file: String,
+    /// The value of [`Cluster::trust`] in that file. Stored from [`limits::RECOVERY_LEVEL`] on.
+    pub trust: String,
+    /// Stored from [`limits::RECOVERY_LEVEL`] on.
+    pub skips_images: bool,
 }
 
 /// A recorded time that is further ahead than this comes from a clock that was wrong.
@@ -60,6 +64,37 @@ impl ClusterBackup {
         }
         let scheduled = self.parse_schedule().ok()?.next_after(self.attempts.last);
         scheduled.into_iter().chain(self.attempts.retry_at(RETRY_FIRST, RETRY_LONGEST)).min()
+    }
+}
+
+impl Cluster {
+    /// `true` if the CA was rotated after the last scheduled backup, so that nodes would reject a
+    /// manager that is restored from it.
+    #[must_use]
+    pub fn has_outdated_backup(&self) -> bool {
+        self.format_level >= limits::RECOVERY_LEVEL
+            && self.ca_rotation.is_none()
+            && self.backup.as_ref().is_some_and(|it| it.done.is_some() && it.trust != self.trust)
+    }
+
+    /// When the leader should write the next scheduled backup.
+    #[must_use]
+    pub fn next_backup(&self, now: Timestamp) -> Option<Timestamp> {
+        let backup = self.backup.as_ref()?;
+        let restored = self.restored.as_ref();
+        if restored.is_some_and(|restored| restored.is_rehearsal) {
+            return None;
+        }
+
+        // A later restore only finds this incarnation's volume backups if a file names it.
+        let is_unrecorded = restored.is_some_and(|restored| {
+            restored.awaited.is_empty() && backup.attempts.last < restored.at && restored.at <= now
+        });
+        let has_last_attempt_written = backup.done == Some(backup.attempts.last);
+        match is_unrecorded || self.has_outdated_backup() && has_last_attempt_written {
+            true => Some(now),
+            false => backup.next(now),
+        }
     }
 }
 

@@ -85,6 +85,10 @@ pub const IMAGES_PER_WORKER_MAX: usize = 1_000;
 pub const IMAGE_TRUST_LEVEL: u32 = 4;
 /// From this level on, the record of a shared image lists its variants for all platforms.
 pub const IMAGE_INDEX_LEVEL: u32 = 4;
+/// The first format level that records a cluster's lineage, and what its backup covers.
+pub const RECOVERY_LEVEL: u32 = 5;
+/// The restores that a cluster remembers. Backups from before those count as another cluster's.
+pub const LINEAGE_MAX: usize = 100;
 /// The first format level that records a volume's loss guard and the state of its backups.
 pub const VOLUME_SAFETY_LEVEL: u32 = 4;
 /// The first format level that stores version histories and lets users start a job's run.

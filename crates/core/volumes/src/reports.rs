@@ -68,7 +68,9 @@ impl<'a> VolumeInput<'a> {
 
     pub(crate) fn has_all_reports(self) -> bool {
         self.since(self.facts.leads_since) >= REPORT_GRACE
-            || self.view.nodes().all(|node| !node.is_peer() || self.report(node.id).is_some())
+            || self.view.nodes().all(|node| {
+                !node.is_peer() && !self.view.is_unheard(node.id) || self.report(node.id).is_some()
+            })
     }
 
     pub(crate) fn report(self, node: NodeId) -> Option<&'a NodeVolumeReport> {

@@ -4,6 +4,7 @@
 //! node. A name that a manager has built never comes from a registry, and a worker's image is used
 //! only if no registry has that name.
 
+mod backup;
 mod eviction;
 mod ledger;
 mod names;

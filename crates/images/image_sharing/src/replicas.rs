@@ -118,7 +118,7 @@ impl ImageSharing {
         self.note_received(record).await
     }
 
-    async fn note_received(&self, record: &SharedImage) -> Result<(), RuntimeError> {
+    pub(crate) async fn note_received(&self, record: &SharedImage) -> Result<(), RuntimeError> {
         let noted = self.ledger.change(|ledger| {
             // A user may have loaded the same image here meanwhile. It then doesn't count as a
             // copy.

@@ -52,10 +52,10 @@ use tokio::task::JoinHandle;
 use types::{ConditionCode, ErrorCode, Fault, NodeCondition, NodeDescription, NodeId};
 use wiring::{ManagerOptions, RunningManager};
 
-pub use cluster_backup::{fetch_cluster_backup, schedule_cluster_backup};
+pub use cluster_backup::{BackupContents, BackupStream, RestoreSource};
 pub use incoming_calls::{CallHandler, Connection};
 pub use requests::{FirstManager, InitOptions, JoinOptions, JoinedNode};
-pub use restore::export_cluster;
+pub use restore::{RestoreMode, RestoreOutcome};
 pub use status::{MembershipStatus, StatusWatch};
 pub use swarm_dir::SwarmDir;
 
@@ -99,6 +99,8 @@ pub struct Membership {
     description: watch::Sender<NodeDescription>,
     active: Mutex<Active>,
     handlers: Handlers,
+    /// Held during a scheduled cluster backup, which reads and rewrites the catalog of images.
+    backing_up: Mutex<()>,
 }
 
 /// The running membership, if any, and the error or lock that prevents it from running.
@@ -158,6 +160,7 @@ impl Membership {
             description: watch::Sender::new(description),
             active: Mutex::default(),
             handlers: Handlers::default(),
+            backing_up: Mutex::default(),
         }
     }
 

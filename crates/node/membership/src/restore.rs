@@ -1,4 +1,4 @@
-//! Exports the cluster state, restores it after the loss of all managers, and lets nodes rejoin.
+//! Restores a cluster after the loss of all managers, and lets nodes rejoin.
 //!
 //! Containers keep running. A cluster that still has a leader is never split in two.
 
@@ -7,36 +7,41 @@ use std::time::Duration;
 
 use agent::TaskDb;
 use anyhow::Result;
+use base::Timestamp;
 use interfaces::Clock as _;
-use manager::ClusterApi;
 use pki::files::StoredIdentity;
 use pki::{DataKey, NodeKey, NodeTls, UnlockKey};
 use state::{Change, ChangeAuthor, ChangeSet, EntryStamp, Snapshot};
-use types::{Availability, ErrorCode, Fault, NodeId, NodeRole};
+use types::{Availability, ErrorCode, Fault, ImageKey, NodeId, NodeRole};
 
 use crate::checks::{add_default_ports, check_joined_ports, check_not_member};
 use crate::swarm_dir::MemberSettings;
 use crate::{
-    JOIN_TIMEOUT, JoinOptions, Member, Membership, address, internal, join_timed_out, leader_calls,
-    stop_member, unlock,
+    BackupContents, JOIN_TIMEOUT, JoinOptions, Member, Membership, RestoreSource, address,
+    internal, join_timed_out, leader_calls, stop_member, unlock,
 };
 
 /// How long to wait for a manager to name the leader. A lost manager uses all of this time.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns an encrypted backup of the cluster, from a state that a quorum has confirmed.
-///
-/// # Errors
-/// Fails if the key is invalid or this manager isn't the leader.
-pub async fn export_cluster(cluster: &ClusterApi, key: &str) -> Result<Vec<u8>, Fault> {
-    let key = parse_key(key)?;
-    let now = cluster.now();
-    let (view, freshness) = cluster.read().await?;
-    if freshness != manager::Freshness::CURRENT {
-        return Err(manager::not_leader(None));
-    }
-    let file = tokio::task::spawn_blocking(move || store::export::export(&view, &key, now)).await;
-    file.ok().flatten().ok_or_else(|| Fault::new(ErrorCode::Internal, "cannot encrypt the backup"))
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RestoreMode {
+    /// The cluster takes the place of one whose managers are lost.
+    Recovery,
+    /// The cluster is a test copy, and the real one may be running.
+    Rehearsal,
+}
+
+#[derive(Debug)]
+pub struct RestoreOutcome {
+    /// The nodes know this manager's address, and so reconnect automatically.
+    pub is_address_known: bool,
+    /// Says which scheduled backup was chosen.
+    pub source: String,
+    /// The nodes in the backup, as commands accept them.
+    pub former_nodes: Vec<String>,
+    /// Names the images that were not restored.
+    pub warning: Option<String>,
 }
 
 pub(crate) fn parse_key(text: &str) -> Result<DataKey, Fault> {
@@ -48,55 +53,57 @@ pub(crate) fn parse_key(text: &str) -> Result<DataKey, Fault> {
 
 impl Membership {
     /// Restores a cluster from a backup file, with this node as its only manager. The file's key
-    /// replaces the join token. Returns `true` if the nodes know this manager's address.
+    /// replaces the join token.
     pub async fn restore(
         self: &Arc<Self>,
         request: JoinOptions,
-        file: Vec<u8>,
-    ) -> Result<bool, Fault> {
-        let mut active = self.change().await;
-        check_not_member(&active)?;
-        let key = parse_key(&request.token)?;
-        let read = tokio::task::spawn_blocking(move || store::export::import(file, &key)).await;
-        let view = read
-            .map_err(|error| internal(&error.into()))?
-            .map_err(|error| Fault::invalid("FILE", error.to_string()))?;
+        source: RestoreSource,
+        mode: RestoreMode,
+        contents: BackupContents,
+    ) -> Result<RestoreOutcome, Fault> {
+        check_not_member(&*self.change().await)?;
+        let backup = self.open_backup(source, parse_key(&request.token)?, contents).await?;
+        let view = &backup.view;
         let addresses =
             address::read(&request.listen_addr, &request.advertise_addr, &request.data_path_addr)
                 .await?;
         let own = addresses.advertise.to_string();
+        // A rehearsal has nothing to do with the real managers.
+        let nodes = view.nodes().filter(|_| mode == RestoreMode::Recovery);
         let managers: Vec<String> =
-            view.nodes().filter_map(|node| Some(node.manager.clone()?.address)).collect();
-        let cluster = manager::api::cluster_record(&view)?;
+            nodes.filter_map(|node| Some(node.manager.clone()?.address)).collect();
+        let cluster = manager::api::cluster_record(view)?;
         let path = u16::try_from(cluster.data_path_port).ok();
         check_joined_ports(&path.into_iter().chain(cluster.encryption_ports).collect::<Vec<_>>())
             .await?;
 
-        let (view, identity) = self
-            .add_self_to_state(&view, request.availability)
+        let (mut view, identity) = self
+            .add_self_to_state(view, request.availability, mode)
             .map_err(|error| internal(&error))?;
         let tls = NodeTls::new(&identity.key, &identity.chain_pem, &identity.roots_pem)
             .map_err(|error| internal(&error.into()))?;
-        let probes =
-            managers.iter().map(|address| leader_calls::leader_at(&tls, address, PROBE_TIMEOUT));
-        if let Some(leader) = futures::future::join_all(probes).await.into_iter().flatten().next() {
-            let fault = Fault::new(
-                ErrorCode::FailedPrecondition,
-                format!("the swarm has a leader, at {leader}"),
-            );
-            return Err(fault.hint("join it, or stop all of its managers first"));
-        }
+        check_no_leader(&tls, &managers).await?;
+
+        // The images come first, so that no task starts without its image, and a restore that is
+        // interrupted can simply be repeated.
+        let (images, warning) = self.restore_images(&backup).await;
+        add_replica(&mut view, NodeId(tls.identity().node), &images)
+            .map_err(|error| internal(&error))?;
+        let former_nodes = backup
+            .view
+            .nodes()
+            .map(|node| match node.hostname() == self.options.hostname {
+                true => node.id.to_string(),
+                false => view.unambiguous_node_name(node.id),
+            })
+            .collect();
+
+        let mut active = self.change().await;
+        check_not_member(&active)?;
         self.dir.begin(self.clock.now()).map_err(|error| internal(&error))?;
         active.mark_starting();
-        match self
-            .begin_restored(
-                MemberSettings::new(addresses, vec![own.clone()]),
-                view,
-                &identity,
-                &tls,
-            )
-            .await
-        {
+        let settings = MemberSettings::new(addresses, vec![own.clone()]);
+        match self.begin_restored(settings, view, &identity, &tls).await {
             Ok(member) => (active.member, active.error) = (Some(member), None),
             Err(error) => {
                 let _ = self.dir.abandon();
@@ -105,7 +112,8 @@ impl Membership {
         }
         active.wait_until_ready().await?;
         tracing::info!("restored the swarm with this node as its only manager");
-        Ok(managers.contains(&own))
+        let is_address_known = managers.contains(&own);
+        Ok(RestoreOutcome { is_address_known, source: backup.message, former_nodes, warning })
     }
 
     /// Adds this node to the backup's state, with a certificate from the backup's CA, and replaces
@@ -114,6 +122,7 @@ impl Membership {
         &self,
         view: &Snapshot,
         availability: Availability,
+        mode: RestoreMode,
     ) -> Result<(Snapshot, StoredIdentity)> {
         let mut ids = self.parts.ids.fork();
         let now = self.clock.now();
@@ -122,11 +131,20 @@ impl Membership {
         let expiry = manager::api::cluster_record(&view)?.spec.certificate_expiry;
         let mut node = types::Node::new(id, NodeRole::Manager, now + expiry);
         node.spec.availability = availability;
-        let stamp = EntryStamp { index: view.index(), time: view.time() };
+
+        match mode {
+            RestoreMode::Recovery => view.forget_node_states(),
+            RestoreMode::Rehearsal => {
+                view.begin_rehearsal();
+                replace_ca(&mut view, now)?;
+            }
+        }
+
         // The file's tokens may have been rotated since, because they had leaked.
         let mut changes = manager::api::replace_join_tokens(manager::api::cluster_record(&view)?)?;
         changes.push(Change::CreateNode(Box::new(node)));
-        view.apply(stamp, &ChangeSet { author: ChangeAuthor::Api, changes }, &mut Vec::new())?;
+        apply(&mut view, ChangeAuthor::Api, changes)?;
+
         let key = NodeKey::generate()?;
         let issued = manager::sign_for_itself(&view, id, &key.signing_request()?, now)?;
         Ok((view, StoredIdentity { key, chain_pem: issued.certificate, roots_pem: issued.root }))
@@ -200,4 +218,40 @@ impl Membership {
             .map(drop)
             .ok_or_else(join_timed_out)
     }
+}
+
+async fn check_no_leader(tls: &Arc<NodeTls>, managers: &[String]) -> Result<(), Fault> {
+    let probes =
+        managers.iter().map(|address| leader_calls::leader_at(tls, address, PROBE_TIMEOUT));
+    let Some(leader) = futures::future::join_all(probes).await.into_iter().flatten().next() else {
+        return Ok(());
+    };
+    let fault =
+        Fault::new(ErrorCode::FailedPrecondition, format!("the swarm has a leader, at {leader}"));
+    Err(fault.hint("join it, or stop all of its managers first; to test a backup, add --rehearsal"))
+}
+
+/// With a CA of its own, a rehearsal and the real nodes reject each other, whatever their release.
+fn replace_ca(view: &mut Snapshot, now: Timestamp) -> Result<()> {
+    let begin = manager::begin_rotation(view, manager::api::cluster_record(view)?, now)?;
+    apply(view, ChangeAuthor::Api, vec![begin])?;
+    let trust = manager::api::cluster_record(view)?.trust.clone();
+    apply(view, ChangeAuthor::Cluster, vec![Change::FinishCaRotation { trust }])
+}
+
+/// Makes `node` a replica of these images, because it may have their only copies.
+fn add_replica(view: &mut Snapshot, node: NodeId, images: &[ImageKey]) -> Result<()> {
+    let records = view.images().filter(|record| images.contains(&record.key()));
+    let changes = records
+        .map(|record| Change::SetImageReplicas {
+            key: record.key(),
+            keepers: [&[node], &record.replicas[..]].concat(),
+        })
+        .collect();
+    apply(view, ChangeAuthor::Dispatch, changes)
+}
+
+fn apply(view: &mut Snapshot, author: ChangeAuthor, changes: Vec<Change>) -> Result<()> {
+    let stamp = EntryStamp { index: view.index(), time: view.time() };
+    Ok(view.apply(stamp, &ChangeSet { author, changes }, &mut Vec::new())?)
 }

@@ -59,6 +59,7 @@ mod push;
 mod registry;
 mod request_log;
 mod restore;
+mod restore_from_backups;
 mod rolling;
 mod run_command;
 mod scale;

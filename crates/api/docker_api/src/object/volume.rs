@@ -44,4 +44,6 @@ pub struct ClusterBackupStatus {
     pub error: Option<String>,
     /// Milliseconds since 1970.
     pub next_ms: Option<u64>,
+    /// The last file is from before a CA rotation.
+    pub is_outdated: bool,
 }

@@ -213,7 +213,9 @@ fn packed(from: PathBuf, top: Option<PathBuf>, follow: bool) -> Body {
 }
 
 /// Runs `write` in a thread, and returns its output as a request body.
-fn from_thread(write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static) -> Body {
+pub(super) fn from_thread(
+    write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
+) -> Body {
     let (sender, receiver) = mpsc::channel::<io::Result<Bytes>>(CHUNKS_MAX);
     std::thread::spawn(move || {
         let mut out = io::BufWriter::with_capacity(CHUNK_BYTES, ChannelWriter(sender.clone()));

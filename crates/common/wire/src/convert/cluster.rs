@@ -71,6 +71,8 @@ impl From<&Cluster> for v1::Cluster {
                 incarnation: restored.incarnation,
                 at: restored.at.0,
                 index: restored.index,
+                lineage: restored.lineage.clone(),
+                rehearsal: restored.is_rehearsal,
                 awaited: restored.awaited.iter().map(|node| crate::id_bytes(node.0)).collect(),
             }),
             backup_key: cluster.backup_key.0.clone(),
@@ -166,11 +168,13 @@ fn next_port((protocol, port): (u32, u32)) -> Result<(PortProtocol, u16), Fault>
 }
 
 fn restore_info(form: v1::Restoration) -> Result<types::RestoreInfo, Fault> {
-    let v1::Restoration { incarnation, at, index, awaited } = form;
+    let v1::Restoration { incarnation, at, index, awaited, lineage, rehearsal } = form;
     Ok(types::RestoreInfo {
         incarnation,
         at: base::Timestamp(at),
         index,
         awaited: super::ids(&awaited, "cluster.restored.awaited")?,
+        lineage,
+        is_rehearsal: rehearsal,
     })
 }

@@ -218,6 +218,8 @@ impl From<&ClusterBackup> for v1::ClusterBackup {
             attempts: attempts_to_wire(&backup.attempts),
             done: millis(backup.done),
             file: backup.file.clone(),
+            trust: backup.trust.clone(),
+            skips_images: backup.skips_images,
         }
     }
 }
@@ -235,6 +237,8 @@ impl From<v1::ClusterBackup> for ClusterBackup {
             attempts: attempts(form.attempts),
             done: form.done.map(Timestamp),
             file: form.file,
+            trust: form.trust,
+            skips_images: form.skips_images,
         }
     }
 }

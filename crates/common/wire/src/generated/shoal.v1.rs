@@ -147,6 +147,10 @@ pub struct ClusterBackup {
     pub done: ::core::option::Option<u64>,
     #[prost(string, tag = "10")]
     pub file: ::prost::alloc::string::String,
+    #[prost(string, tag = "11")]
+    pub trust: ::prost::alloc::string::String,
+    #[prost(bool, tag = "12")]
+    pub skips_images: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Meta {
@@ -1312,6 +1316,10 @@ pub struct Restoration {
     pub index: u64,
     #[prost(bytes = "bytes", repeated, tag = "4")]
     pub awaited: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(uint64, repeated, tag = "5")]
+    pub lineage: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, tag = "6")]
+    pub rehearsal: bool,
 }
 /// The authority that takes over once every node trusts it. Key and tokens are secret.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1910,6 +1918,9 @@ pub struct VolumeOrder {
     /// ID, ID prefix or name of the container
     #[prost(string, optional, tag = "4")]
     pub target_secret: ::core::option::Option<::prost::alloc::string::String>,
+    /// the restores that the cluster descends from
+    #[prost(uint64, repeated, tag = "50")]
+    pub lineage: ::prost::alloc::vec::Vec<u64>,
     /// for a holder: those of the tasks that may come to it
     #[prost(string, repeated, tag = "5")]
     pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,

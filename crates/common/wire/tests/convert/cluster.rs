@@ -25,6 +25,8 @@ fn a_cluster_round_trips() {
             at: base::Timestamp(8),
             index: 9,
             awaited: vec![types::NodeId::MAX],
+            lineage: vec![6, 7],
+            is_rehearsal: true,
         }),
         plugins: Vec::new(),
         backup_key: types::RedactedString("b".into()),

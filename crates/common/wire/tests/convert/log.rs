@@ -484,6 +484,8 @@ pub(super) fn cluster_backup() -> types::ClusterBackup {
         attempts: attempts(4),
         done: Some(base::Timestamp(8)),
         file: "swarm.shoal".into(),
+        trust: "digest".into(),
+        skips_images: true,
     }
 }
 

@@ -149,6 +149,26 @@ fn a_snapshot_keeps_histories_old_contents_alerts_and_records() {
     assert!(view.records().count() == 5 && view.records().eq(decoded.records()));
 }
 
+#[test]
+fn a_recorded_rehearsal_keeps_its_lineage_and_what_its_backup_covers() {
+    if let Ok(dir) = std::env::var("SHOAL_RECORD_DIR") {
+        let mut view = log::view();
+        let backup = Some(Box::new(log::cluster_backup()));
+        apply(&mut view, ChangeAuthor::Api, Change::SetClusterBackup { expect: None, backup });
+        let mut view = view.restored(8, view.time()).restored(9, view.time());
+        view.begin_rehearsal();
+        std::fs::write(Path::new(&dir).join("rehearsal"), snapshot_bytes(&view)).unwrap();
+        return testkit::skip("it has written a new recording instead");
+    }
+
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/recorded/level-5/rehearsal");
+    let stored = std::fs::read(path).unwrap();
+    let view = decode_snapshot(&mut stored.as_slice()).unwrap();
+    assert_eq!((view.is_rehearsal(), view.lineage()), (true, &[8, 9][..]));
+    assert_eq!(view.cluster().unwrap().backup.as_deref(), Some(&log::cluster_backup()));
+    assert_eq!(snapshot_bytes(&view), stored);
+}
+
 fn external_endpoint() -> types::ExternalEndpoint {
     let v4 = "10.0.0.77".parse().ok();
     let v6 = "fd00::77".parse().ok();

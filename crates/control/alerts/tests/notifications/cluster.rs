@@ -87,7 +87,12 @@ impl Cluster {
     }
 
     pub(crate) fn show(&self, scene: Scene) {
-        self.world.lock().scene = scene;
+        let mut world = self.world.lock();
+        if scene.view.is_rehearsal() {
+            world.alerts = world.alerts.restored(9, world.alerts.time());
+            world.alerts.begin_rehearsal();
+        }
+        world.scene = scene;
     }
 
     pub(crate) fn change_leader(&self) {

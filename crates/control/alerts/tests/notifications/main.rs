@@ -18,7 +18,8 @@ use self::scenes::{Scene, healthy, scene};
 async fn each_kind_of_problem_gives_one_alert_and_one_all_clear() {
     let mut tests = tokio::task::JoinSet::new();
     // A manager without a leader can't store an alert. The heartbeat covers that.
-    for kind in ProblemKind::ALL.into_iter().filter(|kind| *kind != ProblemKind::NoLeader) {
+    let unsent = [ProblemKind::NoLeader, ProblemKind::Rehearsal];
+    for kind in ProblemKind::ALL.into_iter().filter(|kind| !unsent.contains(kind)) {
         tests.spawn(async move {
             let mut cluster = Cluster::start().await;
             cluster.show(scene(kind));
@@ -33,6 +34,14 @@ async fn each_kind_of_problem_gives_one_alert_and_one_all_clear() {
         });
     }
     tests.join_all().await;
+}
+
+#[tokio::test]
+async fn a_rehearsal_sends_no_alerts() {
+    let mut cluster = Cluster::start().await;
+    cluster.show(scene(ProblemKind::Rehearsal));
+    cluster.pass(120).await;
+    assert_eq!(cluster.delivered().await, [""; 0]);
 }
 
 #[test]

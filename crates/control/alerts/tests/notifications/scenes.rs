@@ -99,6 +99,17 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
     let now = healthy().view.time();
     match kind {
         ProblemKind::NoLeader => healthy().knowing(|facts| facts.is_leaderless = true),
+        ProblemKind::Rehearsal => {
+            let mut view = healthy().view.restored(9, now);
+            view.begin_rehearsal();
+            Scene { view, facts: LiveFacts::default() }
+        }
+        ProblemKind::RestoreNeeded => nodes_and(WEB).with_volume(|volume| {
+            volume.primary = Some(node_id("removed"));
+            volume.standby = None;
+            volume.services = vec![service_id("web")];
+            volume.labels.remove("shoal.copies");
+        }),
         ProblemKind::NodeDown => nodes_and("node d down"),
         ProblemKind::QuorumAtRisk => {
             healthy().knowing(|facts| facts.unreachable_managers.extend([node_id("b")]))

@@ -8,12 +8,27 @@ use super::{ClusterApi, ClusterRequest};
 use crate::leader::proposal_fault;
 
 impl ClusterRequest {
+    /// Rejects work that a rehearsal must leave to the real cluster.
+    pub fn check_not_rehearsal(&self, work: &str) -> Result<(), Fault> {
+        match self.view.is_rehearsal() {
+            true => Err(Fault::new(
+                ErrorCode::FailedPrecondition,
+                format!("{work} are off in a rehearsal"),
+            )),
+            false => Ok(()),
+        }
+    }
+
     /// Rejects a schedule that some manager could not store.
     pub fn check_cluster_backup(&self, backup: &ClusterBackup) -> Result<(), Fault> {
         if self.view.format_level() < limits::VOLUME_SAFETY_LEVEL {
             let message = "upgrade all managers before scheduling cluster backups";
             return Err(Fault::new(ErrorCode::FailedPrecondition, message));
         }
+        if backup.skips_images {
+            self.require_level(limits::RECOVERY_LEVEL, "--no-images")?;
+        }
+        self.check_not_rehearsal("backups")?;
         backup.validate()
     }
 

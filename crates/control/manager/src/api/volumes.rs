@@ -47,6 +47,33 @@ fn is_lost(view: &Snapshot, volume: &Volume) -> bool {
     volume.phase == VolumePhase::Missing || volume.primary.is_some_and(is_down)
 }
 
+/// After a cluster restore, a volume is left alone while a worker that hasn't reconnected may have
+/// its newest data.
+fn check_not_awaited(view: &Snapshot, volume: &Volume) -> Result<(), Fault> {
+    let is_up =
+        |node: Option<NodeId>| node.and_then(|id| view.node(id)).is_some_and(|it| it.is_peer());
+    let awaited: Vec<NodeId> =
+        view.awaited_workers().iter().copied().filter(|id| view.is_unheard(*id)).collect();
+    let is_blocked = volume.primary.is_some_and(|primary| {
+        awaited.contains(&primary) || !is_up(volume.primary) && !is_up(volume.standby)
+    });
+    if awaited.is_empty() || !is_blocked {
+        return Ok(());
+    }
+
+    let names: Vec<String> = awaited.iter().map(|id| view.unambiguous_node_name(*id)).collect();
+    let message = format!(
+        "{} is waiting for nodes that have not reconnected since the restore: {}",
+        volume.name,
+        names.join(", ")
+    );
+    Err(refusal(message).hint(format!(
+        "if the hosts are lost, run `shoal node rm --force {}`; otherwise run `shoal swarm rejoin \
+         ADDRESS` on each",
+        names.join(" ")
+    )))
+}
+
 impl ClusterApi {
     pub(super) fn with_volumes<T>(&self, read: impl FnOnce(VolumeInput<'_>) -> T) -> T {
         let view = self.snapshot();
@@ -138,6 +165,7 @@ impl ClusterRequest {
     /// Moves a volume, with all volumes that share a task with it. Naming its current node cancels
     /// a move.
     pub async fn move_volume(&self, name: &str, node: &Node) -> Result<String, Fault> {
+        check_not_awaited(&self.view, &*self.volume(name)?)?;
         let host = node.hostname();
         self.edit(name, |input, volume| {
             if volume.primary != Some(node.id) {
@@ -171,6 +199,7 @@ impl ClusterRequest {
     /// Opens a volume whose node or disk is lost: from its newest copy, or empty if it has none.
     pub async fn start_volume(&self, name: &str, accepts_loss: bool) -> Result<String, Fault> {
         let volume = self.volume(name)?;
+        check_not_awaited(&self.view, &volume)?;
         let warnings = self.api.with_volumes(|input| volumes::start_warnings(input, &volume));
         let before = self
             .edit(name, |input, volume| {
@@ -230,6 +259,7 @@ impl ClusterRequest {
 
     /// Runs a job once the present one has ended, and returns a line for each volume in it.
     pub async fn run_volume_job(&self, name: &str, request: &JobRequest) -> Result<String, Fault> {
+        check_not_awaited(&self.view, &*self.volume(name)?)?;
         let members = self.begin_job(name, request).await?;
         let mut lines = Vec::new();
         let mut has_failed = false;

@@ -95,6 +95,7 @@ impl ClusterRequest {
                 let fault = Fault::new(ErrorCode::NotFound, format!("no certificate for {name}"));
                 fault.hint("run `shoal web ls` to see the names")
             })?;
+        self.check_not_rehearsal("certificate renewals")?;
         record.due = Timestamp::ZERO;
         self.write(vec![Change::SetRecord(Arc::new(Record::Certificate(record)))]).await.map(drop)
     }
@@ -102,6 +103,7 @@ impl ClusterRequest {
     /// Makes a new certificate due for every name, and returns the IDs of their current keys.
     pub async fn rotate_web_keys(&self) -> Result<BTreeMap<String, String>, Fault> {
         self.require_level(limits::WEB_SAFETY_LEVEL, "web rotate-keys")?;
+        self.check_not_rehearsal("certificate renewals")?;
         let plan = ::web::WebPlan::new(&self.view);
         let change = |record: &WebCertificate| match plan.certificates.contains_key(&record.name) {
             true => {

@@ -52,6 +52,7 @@ fn order(view: &Snapshot, volume: &Volume, node: NodeId) -> v1::VolumeOrder {
             .standby
             .and_then(|standby| Some(view.node(standby)?.manager.clone()?.address)),
         password,
+        lineage: view.lineage().to_vec(),
         target_secret: target_secret.flatten().map(|secret| secret.0),
         images: services(view, volume)
             .filter(|_| volume.standby == Some(node))
@@ -101,7 +102,12 @@ pub(crate) fn backup_keys(
             .filter(|_| is_trusted)
     });
     let text = secret.map(|secret| base::decode_text(&secret.spec.content.0).unwrap_or_default());
-    Some(BackupKeys { password, target_secret: text.map(RedactedString), verify: None })
+    Some(BackupKeys {
+        password,
+        target_secret: text.map(RedactedString),
+        verify: None,
+        lineage: view.lineage().to_vec(),
+    })
 }
 
 /// The container for `shoal.backup-verify-command`. A command that a node has set on its own volume

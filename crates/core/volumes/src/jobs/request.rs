@@ -46,6 +46,10 @@ pub fn request_job(
             "backups are not configured: add the label shoal.backup".into(),
         ));
     }
+    if input.view.is_rehearsal() && matches!(action, VolumeAction::Backup | VolumeAction::Prune) {
+        return Err(JobRefusal::Impossible("backups are off in a rehearsal".into()));
+    }
+
     let group = VolumeGroup::of(input.view, volume);
     let node = choose_node(input, volume, &group, action)?;
     let mut job = VolumeJob::new(input.view.index() + 1, node, action.clone());
@@ -121,7 +125,8 @@ fn choose_node(
         let primary = volume.primary.ok_or(JobRefusal::NotReady)?;
         // The node will soon either reconnect or be marked as down, and a restore works in both
         // cases.
-        let is_in_doubt = input.silence(primary) >= SUSPICION_PERIOD
+        let is_in_doubt = (input.silence(primary) >= SUSPICION_PERIOD
+            || input.view.is_unheard(primary))
             && matches!(action, VolumeAction::Restore { .. });
         return if is_in_doubt { Err(JobRefusal::Busy) } else { Ok(primary) };
     }

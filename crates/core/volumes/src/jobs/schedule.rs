@@ -92,7 +92,7 @@ pub(super) fn is_idle(input: VolumeInput<'_>, volume: &Volume) -> bool {
 }
 
 pub(super) fn begin(input: VolumeInput<'_>, group: &mut VolumeGroup) {
-    if group.volumes.iter().any(|volume| volume.job.is_some()) {
+    if input.view.is_rehearsal() || group.volumes.iter().any(|volume| volume.job.is_some()) {
         return;
     }
     for action in [VolumeAction::Backup, VolumeAction::Verify, VolumeAction::Prune] {

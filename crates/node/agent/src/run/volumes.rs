@@ -153,6 +153,7 @@ fn read(orders: &[v1::VolumeOrder]) -> Vec<VolumeOrder> {
             password: RedactedString(password),
             target_secret: form.target_secret.map(RedactedString),
             verify: form.verify.map(Into::into),
+            lineage: form.lineage,
         };
         Some(VolumeOrder {
             volume: volume.ok()?,

@@ -84,6 +84,8 @@ async fn no_message_but_a_volume_report_does_so_after_a_restore() {
         at: pki::wall_now(),
         index: u64::MAX / 2,
         awaited: Vec::new(),
+        lineage: vec![1],
+        is_rehearsal: false,
     };
     let rows = MESSAGES.iter().filter(|(name, _)| *name != "NodeMessage.volumes");
     Scene::start(Some(restored)).await.withstands(rows).await;

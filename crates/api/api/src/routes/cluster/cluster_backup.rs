@@ -5,33 +5,47 @@
 use std::sync::Arc;
 
 use docker_api::object::ClusterBackupStatus;
-use docker_api::{ApiRequest, ApiResult};
-use http_body_util::{BodyExt, Limited};
+use docker_api::{ApiRequest, ApiResult, Body};
+use http::Response;
+use http_body_util::BodyExt;
 use manager::ClusterRequest;
-use membership::JoinOptions;
+use membership::{BackupContents, JoinOptions, Membership, RestoreMode, RestoreSource};
 use node::Node;
 use serde_json::json;
 use types::volume_policy::KEEP_DEFAULT;
-use types::{Availability, ClusterBackup, Fault};
+use types::{Availability, ClusterBackup, ErrorCode, Fault};
 
 use crate::routes::node::membership::check_addresses;
 use crate::routes::run_to_completion;
-
-/// Several times the state of the largest cluster.
-const FILE_BYTES_MAX: usize = 2 << 30;
 
 fn key(request: &ApiRequest) -> String {
     let header = request.headers().get("shoal-backup-key");
     header.and_then(|key| key.to_str().ok()).unwrap_or_default().to_owned()
 }
 
+fn contents(request: &ApiRequest) -> BackupContents {
+    if request.query.flag("no-images") {
+        BackupContents::StateOnly
+    } else {
+        BackupContents::WithImages
+    }
+}
+
+fn membership(request: &ApiRequest) -> Result<Arc<Membership>, Fault> {
+    let membership = request.extensions().get().cloned();
+    membership.ok_or_else(|| Fault::new(ErrorCode::Internal, "the request has bypassed the server"))
+}
+
+fn with_warning(response: Response<Body>, warning: Option<String>) -> Response<Body> {
+    docker_api::with_warning(response, warning.map(|text| format!("WARNING: {text}")))
+}
+
 pub(crate) async fn backup(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let key = key(&request);
-    let file = membership::export_cluster(&cluster.api, &key).await?;
-    Ok(docker_api::stream(
-        "application/octet-stream",
-        futures::stream::iter([std::io::Result::Ok(file.into())]),
-    ))
+    let contents = contents(&request);
+    let membership = membership(&request)?;
+    let backup = membership.export_cluster(&cluster, &key, contents).await?;
+    Ok(with_warning(docker_api::stream("application/octet-stream", backup.file), backup.warning))
 }
 
 pub(crate) async fn schedule(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
@@ -43,13 +57,13 @@ pub(crate) async fn schedule(cluster: ClusterRequest, request: ApiRequest) -> Ap
         time_zone: option("timezone"),
         keep: Some(option("keep")).filter(|keep| !keep.is_empty()).unwrap_or(KEEP_DEFAULT.into()),
         key: types::RedactedString(key(&request)),
+        skips_images: contents(&request) == BackupContents::StateOnly,
         ..ClusterBackup::default()
     };
-    let file =
-        run_to_completion(
-            async move { membership::schedule_cluster_backup(&cluster, backup).await },
-        );
-    Ok(docker_api::json(&json!({ "File": file.await? })))
+    let membership = membership(&request)?;
+    let scheduled = async move { membership.schedule_cluster_backup(&cluster, backup).await };
+    let (file, warning) = run_to_completion(scheduled).await?;
+    Ok(with_warning(docker_api::json(&json!({ "File": file })), warning))
 }
 
 pub(crate) async fn unschedule(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
@@ -59,10 +73,12 @@ pub(crate) async fn unschedule(cluster: ClusterRequest, _: ApiRequest) -> ApiRes
 
 pub(crate) async fn schedule_status(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
     let now = cluster.api.now();
-    let backup = manager::api::cluster_record(&cluster.view)?.backup.clone();
+    let record = manager::api::cluster_record(&cluster.view)?;
+    let backup = record.backup.clone();
     Ok(docker_api::json(&backup.map(|backup| ClusterBackupStatus {
         age_ms: backup.done.map(|done| now.since(done).0),
-        next_ms: backup.next(now).map(|next| next.0),
+        is_outdated: record.has_outdated_backup() && !cluster.view.is_rehearsal(),
+        next_ms: record.next_backup(now).map(|next| next.0),
         target: backup.target,
         schedule: backup.schedule,
         time_zone: backup.time_zone,
@@ -72,8 +88,17 @@ pub(crate) async fn schedule_status(cluster: ClusterRequest, _: ApiRequest) -> A
     })))
 }
 
-/// The body is the file. With `from`, a directory or a bucket, it is the S3 credentials instead.
 pub(crate) async fn restore(node: Arc<Node>, request: ApiRequest) -> ApiResult {
+    restore_as(node, request, RestoreMode::Recovery).await
+}
+
+/// It has its own route, because an earlier release would ignore a parameter and really restore.
+pub(crate) async fn rehearse(node: Arc<Node>, request: ApiRequest) -> ApiResult {
+    restore_as(node, request, RestoreMode::Rehearsal).await
+}
+
+/// The body is the file. With `from`, a directory or a bucket, it is the S3 credentials instead.
+async fn restore_as(node: Arc<Node>, request: ApiRequest, mode: RestoreMode) -> ApiResult {
     let query = &request.query;
     let availability = Availability::from_name(query.get("availability"))
         .ok_or_else(|| Fault::invalid("availability", "use active, pause or drain"))?;
@@ -85,20 +110,31 @@ pub(crate) async fn restore(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         data_path_addr: query.get("data-path-addr").to_owned(),
         availability,
     };
-    let from = query.get("from").to_owned();
-    let file = docker_api::boxed(Limited::new(request.into_body(), FILE_BYTES_MAX)).collect().await;
-    let file = file.map_err(|error| Fault::invalid("FILE", error.to_string()))?.to_bytes();
     check_addresses(&options.advertise_addr, &options.data_path_addr)?;
-    let (file, source) = match from.is_empty() {
-        true => (file.into(), String::new()),
+
+    let contents = contents(&request);
+    let place = query.get("from").to_owned();
+    let directory = Some(query.get("images-from").to_owned()).filter(|path| !path.is_empty());
+    let body = request.into_body();
+    let source = match place.is_empty() {
+        true => {
+            let file = Box::pin(body.map_err(std::io::Error::other).into_data_stream());
+            RestoreSource::Upload { file, directory }
+        }
         false => {
-            let credentials = base::decode_text(&file).ok();
-            membership::fetch_cluster_backup(from, credentials, &options.token).await?
+            let credentials = base::decode_text(&docker_api::read_body(body).await?).ok();
+            RestoreSource::Target { place, credentials }
         }
     };
-    let is_known =
-        run_to_completion(async move { node.membership.restore(options, file).await }).await?;
-    Ok(docker_api::json(&json!({ "AddressIsKnown": is_known, "Source": source })))
+
+    let restored = async move { node.membership.restore(options, source, mode, contents).await };
+    let outcome = run_to_completion(restored).await?;
+    let response = docker_api::json(&json!({
+        "AddressIsKnown": outcome.is_address_known,
+        "Source": outcome.source,
+        "FormerNodes": outcome.former_nodes,
+    }));
+    Ok(with_warning(response, outcome.warning))
 }
 
 pub(crate) async fn rejoin(node: Arc<Node>, request: ApiRequest) -> ApiResult {

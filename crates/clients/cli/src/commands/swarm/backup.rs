@@ -2,7 +2,8 @@
 //!
 //! An existing file is only replaced by a complete backup whose key has been saved or printed.
 
-use std::io::IsTerminal;
+use std::fs::File;
+use std::io::{self, IsTerminal, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -14,6 +15,7 @@ use serde_json::Value;
 
 use super::Addresses;
 use crate::client::{Daemon, next_chunk, query, read_json, request};
+use crate::commands::copy::from_thread;
 use crate::commands::stack::compare;
 use crate::commands::{print, print_line};
 use crate::error::CliError;
@@ -43,6 +45,9 @@ pub(crate) struct Backup {
     /// Secret that contains the credentials for an S3 target
     #[arg(long, value_name = "NAME", requires = "schedule")]
     pub(super) secret: Option<String>,
+    /// Leave out the images that were built or loaded in the swarm
+    #[arg(long, conflicts_with = "status")]
+    pub(super) no_images: bool,
     /// Show the schedule and the last result; exit with code 1 if the last attempt failed
     #[arg(long, conflicts_with_all = ["key_file", "schedule", "file"])]
     status: bool,
@@ -61,6 +66,13 @@ pub(crate) struct Restore {
     /// File with the S3 credentials, in the same format as the secret for `swarm backup --secret`
     #[arg(long, value_name = "FILE")]
     s3_credentials: Option<PathBuf>,
+    /// Test the backup: keep backups, jobs, alerts and certificate orders off, and reject the
+    /// nodes of the real swarm
+    #[arg(long)]
+    rehearsal: bool,
+    /// Do not restore the images in the backup
+    #[arg(long)]
+    no_images: bool,
     /// Backup file, or the directory or s3://BUCKET/PREFIX that contains scheduled backups
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -130,15 +142,23 @@ async fn write_file(daemon: &mut Daemon, args: &Backup, path: &Path) -> Result<(
     }
     let known = args.key_file.as_deref().filter(|path| path.exists());
     let key = known.map_or_else(new_key, |path| read_text("--key-file", path))?;
-    let mut body = send(daemon, "/shoal/swarm/backup", &key, Body::default()).await?.into_body();
-    let mut file = Vec::new();
+
+    let unwritable =
+        |error: io::Error| CliError::failed(format!("cannot write {}: {error}", path.display()));
+    let directory = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let mut file = tempfile::NamedTempFile::new_in(directory).map_err(unwritable)?;
+    let route = format!("/shoal/swarm/backup{}", if args.no_images { "?no-images=1" } else { "" });
+    let mut body = send(daemon, &route, &key, Body::default()).await?.into_body();
     while let Some(piece) = next_chunk(&mut body).await? {
-        file.extend_from_slice(&piece);
+        file.write_all(&piece).map_err(unwritable)?;
     }
+    file.as_file().sync_all().map_err(unwritable)?;
+
     if known.is_none() {
         save_or_print_key(&key, args.key_file.as_deref())?;
     }
-    save(path, &file)?;
+    file.persist(path).map_err(|failure| unwritable(failure.error))?;
+    File::open(directory).and_then(|directory| directory.sync_all()).map_err(unwritable)?;
     print_line(format!("Saved the swarm backup to {}.", path.display()))
 }
 
@@ -147,7 +167,7 @@ fn is_bucket(path: &Path) -> bool {
 }
 
 /// The place where the daemon is to look for the backup, if any, and the body of the request.
-fn source(args: &Restore) -> Result<(Option<String>, Vec<u8>), CliError> {
+fn source(args: &Restore) -> Result<(Option<String>, Body), CliError> {
     match (&args.s3_credentials, is_bucket(&args.file)) {
         (Some(credentials), true) => {
             Ok((Some(args.file.display().to_string()), load(credentials)?))
@@ -158,7 +178,7 @@ fn source(args: &Restore) -> Result<(Option<String>, Vec<u8>), CliError> {
             "requires a target of the form s3://BUCKET/PREFIX",
         )),
         (None, false) if args.file.is_dir() => {
-            Ok((Some(resolved(&args.file).display().to_string()), Vec::new()))
+            Ok((Some(resolved(&args.file).display().to_string()), Body::default()))
         }
         (None, false) => Ok((None, load(&args.file)?)),
     }
@@ -172,18 +192,35 @@ pub(super) async fn restore(daemon: &mut Daemon, args: &Restore) -> Result<(), C
     };
     let addresses = &args.addresses;
     let availability = args.addresses.availability.to_possible_value();
+    // The images of a scheduled backup are beside its file.
+    let directory = resolved(&args.file).parent().map(|path| path.display().to_string());
     let options = query([
         ("listen-addr", Some(&*addresses.listen_addr)),
         ("advertise-addr", Some(&*addresses.advertise_addr)),
         ("data-path-addr", Some(&*addresses.data_path_addr)),
         ("availability", availability.as_ref().map(|value| value.get_name())),
         ("from", from.as_deref()),
+        ("images-from", directory.as_deref().filter(|_| from.is_none())),
+        ("no-images", args.no_images.then_some("1")),
     ]);
-    let path = format!("/shoal/swarm/restore?{options}");
-    let response: Value =
-        read_json(send(daemon, &path, &key, docker_api::full(file)).await?).await?;
+
+    let action = if args.rehearsal { "rehearse" } else { "restore" };
+    let path = format!("/shoal/swarm/{action}?{options}");
+    let response: Value = read_json(send(daemon, &path, &key, file).await?).await?;
     response["Source"].as_str().filter(|source| !source.is_empty()).map_or(Ok(()), print_line)?;
     print_line("Swarm restored: this node is its only manager.")?;
+
+    let former = response["FormerNodes"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let mut former: Vec<&str> = former.collect();
+    former.sort_unstable();
+    let removal = format!("run `shoal node rm {}`, and then `shoal status`.", former.join(" "));
+    if args.rehearsal {
+        return print_line(format!(
+            "This is a rehearsal: backups, jobs, alerts and certificate orders stay off.\n\
+             The nodes of the real swarm cannot connect: {removal}"
+        ));
+    }
+
     let hours = types::limits::RESTORE_WINDOW.0 / 3_600_000;
     print_line(format!(
         "The join tokens have changed: run `shoal swarm join-token worker` to get a new one.\n\
@@ -191,6 +228,10 @@ pub(super) async fn restore(daemon: &mut Daemon, args: &Restore) -> Result<(), C
          Settings, such as --worker-images, are as they were at the time of the backup.\n\
          Nodes that joined after the backup can rejoin for the next {hours} hours."
     ))?;
+    if !former.is_empty() {
+        print_line(format!("If every host is lost, {removal}"))?;
+    }
+
     let started = Instant::now();
     while response["AddressIsKnown"] == true
         && started.elapsed() < RECONNECT_WAIT
@@ -299,9 +340,10 @@ fn resolved(path: &Path) -> PathBuf {
     path.canonicalize().ok().or_else(in_dir).unwrap_or_else(|| path.to_owned())
 }
 
-fn load(path: &Path) -> Result<Vec<u8>, CliError> {
-    std::fs::read(path)
-        .map_err(|error| CliError::failed(format!("cannot read {}: {error}", path.display())))
+fn load(path: &Path) -> Result<Body, CliError> {
+    let mut file = File::open(path)
+        .map_err(|error| CliError::failed(format!("cannot read {}: {error}", path.display())))?;
+    Ok(from_thread(move |out| io::copy(&mut file, out).map(drop)))
 }
 
 fn save(path: &Path, bytes: &[u8]) -> Result<(), CliError> {

@@ -17,6 +17,9 @@ use crate::error::CliError;
 const SCHEDULE: &str = "/shoal/swarm/backup/schedule";
 /// Short, because people run `info` when the cluster has no leader.
 const INFO_TIMEOUT: Duration = Duration::from_secs(1);
+const RENEWAL_WAIT: Duration = Duration::from_secs(30);
+const RENEWAL_POLL: Duration = Duration::from_millis(200);
+const OUTDATED: &str = "the last cluster backup is from before the CA rotation";
 
 pub(super) async fn set(
     daemon: &mut Daemon,
@@ -38,6 +41,7 @@ pub(super) async fn set(
         ("timezone", args.timezone.as_deref()),
         ("keep", args.keep.as_deref()),
         ("secret", args.secret.as_deref()),
+        ("no-images", args.no_images.then_some("1")),
     ]);
     let response = send(daemon, &format!("{SCHEDULE}?{options}"), &key, Body::default()).await?;
     let answer: Value = read_json(response).await?;
@@ -64,9 +68,25 @@ pub(super) async fn status(daemon: &mut Daemon) -> Result<(), CliError> {
         last_success(&status),
         status.file,
     ))?;
+    if status.is_outdated && status.error.is_none() {
+        return Err(CliError::failed(OUTDATED));
+    }
     status.error.map_or(Ok(()), |reason| {
         Err(CliError::failed(format!("the last attempt failed: {reason}")))
     })
+}
+
+/// Waits for the scheduled backup that follows a CA rotation, and warns if there is none in time.
+pub(super) async fn wait_until_current(daemon: &mut Daemon) {
+    let started = std::time::Instant::now();
+    while let Ok(Some(status)) = daemon.get::<Option<ClusterBackupStatus>>(SCHEDULE).await
+        && status.is_outdated
+    {
+        if status.error.is_some() || started.elapsed() > RENEWAL_WAIT {
+            return eprintln!("WARNING: {OUTDATED}: see `shoal swarm backup --status`");
+        }
+        tokio::time::sleep(RENEWAL_POLL).await;
+    }
 }
 
 /// The line of `shoal info`; `None` without a schedule.

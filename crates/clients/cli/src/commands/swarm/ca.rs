@@ -16,7 +16,11 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Ca) -> Result<(), CliError> 
             spec.certificate_expiry = args.cert_expiry.unwrap_or(spec.certificate_expiry);
         };
         change(daemon, &[], "", edit).await?;
-        if args.detach || !wait_for_rotation(daemon, args.quiet).await? || args.quiet {
+        if args.detach || !wait_for_rotation(daemon, args.quiet).await? {
+            return Ok(());
+        }
+        super::backup_schedule::wait_until_current(daemon).await;
+        if args.quiet {
             return Ok(());
         }
     }

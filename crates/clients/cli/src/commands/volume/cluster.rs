@@ -235,6 +235,13 @@ async fn backups(daemon: &mut Daemon, volume: &str, format: &ListFormat) -> Resu
              restore skips them"
         );
     }
+    let foreign = all.iter().filter(|item| item["IsForeign"] == true).count();
+    if foreign > 0 {
+        eprintln!(
+            "WARNING: {foreign} of these backups were made by another copy of this cluster, so a \
+             restore skips them"
+        );
+    }
     let row = |item: &Value| {
         let [time, size, added] =
             ["TimeMs", "SizeBytes", "AddedBytes"].map(|name| item[name].as_u64().unwrap_or(0));
@@ -242,6 +249,7 @@ async fn backups(daemon: &mut Daemon, volume: &str, format: &ListFormat) -> Resu
             "ID": format!("{:.8}", item["ID"].as_str().unwrap_or_default()),
             "Time": Timestamp(time).to_string(),
             "Size": human::size(size), "Added": human::size(added),
+            "Foreign": item["IsForeign"] == true,
             "AfterEmptyStart": item["IsAfterEmptyStart"] == true,
         }))
     };
@@ -306,6 +314,7 @@ const BACKUPS: ListLayout = ListLayout {
         ("Size", "SIZE"),
         ("Added", "ADDED"),
         ("AfterEmptyStart", "AFTER EMPTY START"),
+        ("Foreign", "FOREIGN"),
     ],
     id: "ID",
 };
