@@ -10,7 +10,7 @@ use crate::{Problem, ProblemKind, Subject};
 const GRACE_MAX: Millis = Millis::from_secs(3_600);
 
 pub(crate) fn overdue_job(view: &Snapshot, service: &Service, now: Timestamp) -> Option<Problem> {
-    let schedule = service.spec.schedule()?;
+    let schedule = service.spec.schedule().filter(|_| !view.is_rehearsal())?;
     let run = service.run.clone().unwrap_or_default();
     let next = schedule.next_after(run.started.max(service.meta.created))?;
     let period = schedule.next_after(next).map_or(GRACE_MAX, |later| later.since(next));
