@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use interfaces::runtime_errors::blocking;
@@ -57,13 +58,27 @@ fn listening_ports(pid: u32) -> BTreeSet<u16> {
 /// The kernel prints a header, then all listeners, then the connections (`tcp_seq_next` in
 /// `net/ipv4/tcp_ipv4.c`).
 fn parse_table(table: impl BufRead) -> impl Iterator<Item = u16> {
-    table.lines().skip(1).map_while(io::Result::ok).map_while(|line| {
+    let listeners = table.lines().skip(1).map_while(io::Result::ok).map_while(|line| {
         let mut fields = line.split_ascii_whitespace().skip(1);
         let local = fields.next()?;
         let state = fields.nth(1)?;
-        let (_, port) = local.rsplit_once(':').filter(|_| state == LISTEN)?;
-        u16::from_str_radix(port, 16).ok()
-    })
+        let (address, port) = local.rsplit_once(':').filter(|_| state == LISTEN)?;
+        Some((parse_address(address)?, u16::from_str_radix(port, 16).ok()?))
+    });
+
+    // No client outside the container can reach a listener on its loopback interface.
+    listeners.filter(|(address, _)| !address.to_canonical().is_loopback()).map(|(_, port)| port)
+}
+
+/// The kernel prints each 32-bit word of an address in the host's byte order.
+fn parse_address(text: &str) -> Option<IpAddr> {
+    let mut bytes = Vec::new();
+    for at in (0..text.len()).step_by(8) {
+        bytes.extend(u32::from_str_radix(text.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
+    }
+
+    let v4 = <[u8; 4]>::try_from(&bytes[..]).map(IpAddr::from);
+    v4.or_else(|_| <[u8; 16]>::try_from(&bytes[..]).map(IpAddr::from)).ok()
 }
 
 #[cfg(test)]
@@ -74,7 +89,7 @@ mod tests {
     fn listeners_come_before_connections() {
         let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when
    0: 00000000:0050 00000000:0000 0A 00000000:00000000 00:00000000 00000000
-   1: 0100007F:1F90 00000000:0000 0A 00000000:00000000 00:00000000 00000000
+   1: 0200000A:1F90 00000000:0000 0A 00000000:00000000 00:00000000 00000000
    2: 0100007F:01BB 0100007F:D431 01 00000000:00000000 00:00000000 00000000
    3: 00000000:0016 00000000:0000 0A 00000000:00000000 00:00000000 00000000
 ";
@@ -87,8 +102,19 @@ mod tests {
     }
 
     #[test]
+    fn loopback_listeners_do_not_count() {
+        let table = "title
+   0: 0100007F:0050 0:0 0A
+   1: 00000000000000000000000001000000:0051 0:0 0A
+   2: 0000000000000000FFFF00000100007F:0052 0:0 0A
+   3: 00000000:0053 0:0 0A
+";
+        assert_eq!(parse_table(table.as_bytes()).collect::<Vec<_>>(), [83]);
+    }
+
+    #[test]
     fn a_process_sees_its_own_listener() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let listener = std::net::TcpListener::bind("0.0.0.0:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         assert!(listening_ports(std::process::id()).contains(&port));
         drop(listener);
