@@ -1,22 +1,15 @@
-//! Keeps new connections away from silent peers while this node is out of contact with the
-//! managers.
+//! Keeps new connections away from the peers that don't respond to this node's probes.
 //!
-//! As long as a manager is reachable, no further peer is suspected, because the managers decide
-//! which nodes are down.
+//! The managers only know whether a node reaches them, which says little about the data path
+//! between two nodes. Each node therefore acts on its own probes, with or without a manager.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
-use tokio::time::{Instant, sleep_until};
 use types::EndpointPart;
 
 use super::{NodeNetwork, RETRY_PERIOD};
-
-/// How long a peer that is still silent stays suspected after a manager has responded. A new leader
-/// needs this time to reach its own verdict.
-const HANDOVER: Duration = Duration::from_millis(types::limits::SUSPICION_PERIOD.0 + 2_000);
 
 /// The suspicions that are in effect.
 #[derive(Default)]
@@ -33,19 +26,11 @@ impl NodeNetwork {
         let mut silence = self.path.silent_peers();
         let mut contact = self.contact.subscribe();
         let mut done = AppliedSuspicions::default();
-        let mut handover_end = None;
         loop {
-            let received = *contact.borrow_and_update();
-            self.path.set_alert(!received);
-            handover_end = received.then(|| handover_end.unwrap_or(Instant::now() + HANDOVER));
-            let keep_until = handover_end.filter(|end| *end > Instant::now());
-            let wanted = match (received, silence.borrow_and_update().clone()) {
-                (true, now) if keep_until.is_some() => &done.suspected & &now.silent,
-                (true, _) => BTreeSet::new(),
-                // Suspect any number of peers. If this node is at fault nothing is lost, as peers
-                // that miss its probes would miss its connections too.
-                (false, now) => now.silent,
-            };
+            self.path.set_alert(!*contact.borrow_and_update());
+            // Suspect any number of peers. If this node is at fault nothing is lost, as peers that
+            // miss its probes would miss its connections too.
+            let wanted = silence.borrow_and_update().silent.clone();
             let result = self.apply_suspicions(wanted, &mut done).await;
             if let Err(error) = &result {
                 tracing::warn!(
@@ -53,12 +38,10 @@ impl NodeNetwork {
                     "cannot update the list of unreachable peers"
                 );
             }
-            let handover = sleep_until(keep_until.unwrap_or_else(Instant::now));
             tokio::select! {
                 biased;
                 () = &mut shutdown => return,
                 () = tokio::time::sleep(RETRY_PERIOD), if result.is_err() => {}
-                () = handover, if keep_until.is_some() => {}
                 Ok(()) = contact.changed() => {}
                 Ok(()) = silence.changed() => {}
             }

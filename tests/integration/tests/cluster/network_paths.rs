@@ -70,6 +70,31 @@ fn a_node_that_hears_no_manager_keeps_its_connections_from_a_peer_that_does_not_
         .unwrap();
 }
 
+#[test]
+fn a_node_avoids_a_peer_that_it_cannot_reach_although_the_managers_can() {
+    let (lab, _, clients) = with_services(1, 1);
+    let client = of(&clients, lab.host(1));
+    let vip = SocketAddr::new(addresses(&lab, client, "db")[0], 80);
+    let wait_for_backends = |count: usize| {
+        let has_count = || Ok(addresses(&lab, client, "tasks.db").len() == count);
+        wait_until(&format!("{count} backends"), SHORT, has_count).unwrap();
+    };
+    let block = |verb: &str| {
+        let rule = ["rule", verb, "pref", "1", "ipproto", "udp", "dport", "4789", "blackhole"];
+        lab.host(2).inside("ip", &rule).unwrap().ok().unwrap();
+    };
+    wait_for_backends(2);
+
+    block("add");
+    wait_for_backends(1);
+    for _ in 0..20 {
+        lab.whoami_from(client, vip).unwrap();
+    }
+
+    block("del");
+    wait_for_backends(2);
+}
+
 /// Exit code, standard output and error of a check.
 fn check(host: &Host, words: &[&str]) -> (i32, String, String) {
     let answer = host.shoal(&[&["network", "check"], words].concat()).unwrap();
