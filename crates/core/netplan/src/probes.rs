@@ -1,9 +1,10 @@
 //! Schedules probes of the paths to peers, and evaluates their replies.
 //!
 //! A node sends a bounded number of probes per second, however large the cluster is. A peer with
-//! tasks that this node may send traffic to is watched continuously on one network, and its other
-//! paths are surveyed occasionally. Any other peer is idle: it is probed when it appears, and from
-//! then on only in turn with all idle peers. The caller supplies the time and does the I/O.
+//! tasks that this node may send traffic to is watched continuously on one plain and one encrypted
+//! network, and its other paths are surveyed occasionally. Any other peer is idle: it is probed
+//! when it appears, and from then on only in turn with all idle peers. The caller supplies the time
+//! and does the I/O.
 
 mod measure;
 
@@ -23,6 +24,7 @@ pub struct NetworkPeers {
     pub network: NetworkId,
     /// The largest packet of the network, in bytes.
     pub mtu: u32,
+    pub is_encrypted: bool,
     pub peers: BTreeMap<u32, ProbePeer>,
 }
 
@@ -78,6 +80,24 @@ impl UnansweredProbes {
 struct Path {
     small: UnansweredProbes,
     full: UnansweredProbes,
+    /// A small probe has come back since the last full-size one was sent.
+    has_small_reply: bool,
+    /// How many full-size probes were lost while small ones passed. Those that were lost while the
+    /// peer was down say nothing about the MTU.
+    lost_for_size: u32,
+}
+
+impl Path {
+    fn record_full_size(&mut self, now: Millis) {
+        if std::mem::take(&mut self.has_small_reply) && self.full.unanswered > 0 {
+            self.lost_for_size = self.lost_for_size.saturating_add(1);
+        }
+        self.full.record_sent(now);
+    }
+
+    fn drops_large_packets(&self, now: Millis) -> bool {
+        self.lost_for_size >= UNANSWERED_MIN && self.full.is_silent(now, BAD_PERIOD)
+    }
 }
 
 /// A peer's number, and the namespace that leads to it.
@@ -106,14 +126,17 @@ pub struct PathMonitor {
     paths: BTreeMap<PathKey, Path>,
     /// The network that each peer is watched on.
     watched: BTreeMap<u32, NamespaceId>,
+    /// Those paths, and for each peer one with the other kind of transport. A firewall may block
+    /// WireGuard's port and not VXLAN's, or the other way around.
+    watched_paths: BTreeSet<PathKey>,
     /// The paths to the peers that are not watched.
     idle: BTreeSet<PathKey>,
     last_idle: Option<PathKey>,
     idle_due: Millis,
-    /// Paths whose last probe went unanswered, except the watched ones.
+    /// Paths whose last full-size probe went unanswered, or that have yet to get their first.
     doubtful: BTreeSet<PathKey>,
     now: Millis,
-    last_watched: u32,
+    last_watched: Option<PathKey>,
     last_surveyed: Option<PathKey>,
     last_doubted: Option<PathKey>,
     credits: [ProbeBudget; 3],
@@ -141,9 +164,10 @@ impl PathMonitor {
             let known: Vec<u32> = known.copied().collect();
             self.watched.extend(known.into_iter().map(|number| (number, NamespaceId::Mesh)));
         }
+        self.watched_paths = self.choose_watched_paths();
         let mut before = std::mem::take(&mut self.paths);
         self.idle.clear();
-        let watched = self.watched.iter().map(|(number, scope)| (*scope, *number));
+        let watched = self.watched_paths.iter().copied();
         let others = self
             .all
             .iter()
@@ -161,11 +185,23 @@ impl PathMonitor {
             self.paths.entry(key).or_insert(known.unwrap_or_default());
         }
         let paths = &self.paths;
-        let all = &self.watched;
-        self.doubtful.retain(|key| paths.contains_key(key) && all.get(&key.1) != Some(&key.0));
+        self.doubtful.retain(|key| paths.contains_key(key));
     }
 
-    /// Probes more often, because load balancing depends on the results.
+    fn choose_watched_paths(&self) -> BTreeSet<PathKey> {
+        let mut chosen = BTreeMap::new();
+        for (number, scope) in &self.watched {
+            chosen.insert((*number, self.all[scope].is_encrypted), *scope);
+        }
+        for (scope, network) in &self.all {
+            for (number, _) in network.peers.iter().filter(|(_, peer)| peer.is_in_use) {
+                chosen.entry((*number, network.is_encrypted)).or_insert(*scope);
+            }
+        }
+        chosen.into_iter().map(|((number, _), scope)| (scope, number)).collect()
+    }
+
+    /// Probes more often, because no manager reports which nodes are down.
     pub fn set_alert(&mut self, alert: bool) {
         self.alert = alert;
     }
@@ -209,14 +245,12 @@ impl PathMonitor {
 
     fn watch_peers(&mut self, elapsed: Millis, now: Millis, all: &mut Vec<Probe>) {
         let most = if self.alert { ALERT_PER_SECOND } else { WATCHED_PER_SECOND };
-        let count = self.credits[0].take(elapsed, self.watched.len().min(most) as u64, most);
-        for _ in 0..count.min(self.watched.len()) {
-            let next = next_after(&self.watched, self.last_watched);
-            let Some((number, scope)) = next.map(|(number, scope)| (*number, *scope)) else {
-                break;
-            };
-            self.last_watched = number;
-            self.send_probe((scope, number), SMALL_BYTES, now, all);
+        let paths = self.watched_paths.len();
+        let count = self.credits[0].take(elapsed, paths.min(most) as u64, most);
+        for _ in 0..count.min(paths) {
+            let Some(key) = next_in(&self.watched_paths, self.last_watched) else { break };
+            self.last_watched = Some(key);
+            self.send_probe(key, SMALL_BYTES, now, all);
         }
     }
 
@@ -247,7 +281,7 @@ impl PathMonitor {
     }
 
     fn is_watched(&self, key: PathKey) -> bool {
-        self.watched.get(&key.1) == Some(&key.0)
+        self.watched_paths.contains(&key)
     }
 
     fn probe_full_size(&mut self, key: PathKey, now: Millis, all: &mut Vec<Probe>) {
@@ -262,7 +296,7 @@ impl PathMonitor {
         let Some(path) = self.paths.get_mut(&key) else { return };
         match size {
             SMALL_BYTES => path.small.record_sent(now),
-            _ => path.full.record_sent(now),
+            _ => path.record_full_size(now),
         }
         all.push(Probe { scope: key.0, number: key.1, size });
     }
@@ -273,22 +307,24 @@ impl PathMonitor {
         let is_watched = self.is_watched(key);
         let Some(path) = self.paths.get_mut(&key) else { return };
         path.small = UnansweredProbes::default();
+        path.has_small_reply = true;
         if size > SMALL_BYTES {
-            path.full = UnansweredProbes::default();
+            *path = Path::default();
         }
         if path.full.unanswered == 0 && (is_watched || path.small.unanswered == 0) {
             self.doubtful.remove(&key);
         }
     }
 
-    /// Returns the numbers of the peers that do not reply at all.
+    /// Returns the numbers of the peers that do not reply on a watched path.
     #[must_use]
     pub fn silent(&self, now: Millis, period: Millis) -> BTreeSet<u32> {
-        let silent = |(number, scope): &(&u32, &NamespaceId)| {
-            let path = self.paths.get(&(**scope, **number));
-            path.is_some_and(|path| path.small.is_silent(now, period))
-        };
-        self.watched.iter().filter(silent).map(|(number, _)| *number).collect()
+        let silent = self.watched_paths.iter().filter(|key| self.is_silent(**key, now, period));
+        silent.map(|(_, number)| *number).collect()
+    }
+
+    fn is_silent(&self, key: PathKey, now: Millis, period: Millis) -> bool {
+        self.paths.get(&key).is_some_and(|path| path.small.is_silent(now, period))
     }
 
     /// How many peers are watched.
@@ -302,17 +338,23 @@ impl PathMonitor {
     /// out.
     #[must_use]
     pub fn bad_paths(&self, now: Millis) -> Vec<BadPath> {
-        let silent = self.silent(now, BAD_PERIOD);
+        let mut silent = self.silent(now, BAD_PERIOD);
+        silent.retain(|number| {
+            self.watched
+                .get(number)
+                .is_some_and(|it| self.is_silent((*it, *number), now, BAD_PERIOD))
+        });
         let watched =
             silent.iter().filter_map(|number| Some((*self.watched.get(number)?, *number)));
-        let others = self.doubtful.iter().copied().filter(|(_, number)| !silent.contains(number));
+        let others = self.doubtful.union(&self.watched_paths).copied();
+        let others = others.filter(|(_, number)| !silent.contains(number));
         let bad = watched.chain(others).filter_map(|key| {
             let path = self.paths.get(&key)?;
             let peers = self.all.get(&key.0)?;
             let peer = peers.peers.get(&key.1)?;
             let problem = if path.small.is_silent(now, BAD_PERIOD) {
                 PathProblem::Silent
-            } else if path.full.is_silent(now, BAD_PERIOD) {
+            } else if path.drops_large_packets(now) {
                 PathProblem::TooLarge(peer.mtu)
             } else {
                 return None;
@@ -325,10 +367,6 @@ impl PathMonitor {
     }
 }
 
-fn next_after<V>(all: &BTreeMap<u32, V>, last: u32) -> Option<(&u32, &V)> {
-    all.range((Bound::Excluded(last), Bound::Unbounded)).next().or_else(|| all.iter().next())
-}
-
 fn next_in(all: &BTreeSet<PathKey>, last: Option<PathKey>) -> Option<PathKey> {
     let later = last.and_then(|key| all.range((Bound::Excluded(key), Bound::Unbounded)).next());
     later.or_else(|| all.first()).copied()
@@ -339,7 +377,7 @@ fn next_key(all: &BTreeMap<PathKey, Path>, last: Option<PathKey>) -> Option<Path
     later.or_else(|| all.iter().next()).map(|(key, _)| *key)
 }
 
-/// The pause between rounds of probes, if there are many or load balancing depends on them.
+/// The pause between rounds of probes, if there are many or no manager is reachable.
 const TICK: Millis = Millis(100);
 /// The pause otherwise. Waking up costs more than sending a probe.
 const SLOW_TICK: Millis = Millis(500);
@@ -353,7 +391,7 @@ pub const SMALL_BYTES: u32 = 72;
 /// The liveness probes per second. Each peer gets one, unless there are more peers than this. A
 /// probe costs the node about ten microseconds.
 const WATCHED_PER_SECOND: usize = 200;
-/// The same limit while load balancing depends on the probes.
+/// The same limit while no manager is reachable.
 const ALERT_PER_SECOND: usize = 500;
 /// The probes per second for packet sizes and for the other networks.
 const OTHERS_PER_SECOND: usize = 50;

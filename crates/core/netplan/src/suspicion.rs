@@ -99,6 +99,7 @@ impl NetworkPlanner {
             let peers = NetworkPeers {
                 network: table.part.id,
                 mtu: table.part.mtu,
+                is_encrypted: table.part.encrypted,
                 peers: table.peers.values().map(|part| (part.number, peer(part))).collect(),
             };
             all.insert(scope, Arc::new(peers));

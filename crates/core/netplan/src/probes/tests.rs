@@ -28,7 +28,8 @@ fn peers_on(network: u128, numbers: impl IntoIterator<Item = u32>) -> Arc<Networ
         )
     };
     let network = network_id(network);
-    Arc::new(NetworkPeers { network, mtu: 1450, peers: numbers.into_iter().map(peer).collect() })
+    let peers = numbers.into_iter().map(peer).collect();
+    Arc::new(NetworkPeers { network, mtu: 1450, is_encrypted: false, peers })
 }
 
 /// Runs the monitor between two times. `answers` decides which probes get a reply.
@@ -212,6 +213,35 @@ fn large_packets_that_do_not_come_back_are_named_by_their_size() {
     assert_eq!(bad.len(), 1, "{bad:?}");
     assert_eq!(bad[0].problem, PathProblem::TooLarge(1450));
     assert!(watch.silent(Millis(80_000), Millis::from_secs(3)).is_empty());
+}
+
+#[test]
+fn a_reboot_is_never_mistaken_for_a_wrong_mtu() {
+    for (start, length) in (10_000..14_000).step_by(100).zip((3_000..).step_by(300)) {
+        let mut watch = PathMonitor::default();
+        watch.set_peers(&AllPeers::from([
+            (NamespaceId::Mesh, peers(1..=3)),
+            (scope(1), peers([2])),
+        ]));
+        for now in (0..40_000).step_by(100) {
+            let is_off = (start..start + length).contains(&now);
+            run(&mut watch, now, now + 1, |probe| probe.number != 2 || !is_off);
+            let bad = watch.bad_paths(Millis(now));
+            assert!(bad.iter().all(|it| it.problem == PathProblem::Silent), "{start}: {bad:?}");
+        }
+    }
+}
+
+#[test]
+fn a_blocked_tunnel_is_noticed_although_plain_networks_work() {
+    let encrypted = NetworkPeers { is_encrypted: true, ..NetworkPeers::clone(&peers_on(1, [2])) };
+    let mut watch = PathMonitor::default();
+    watch.set_peers(&[(NamespaceId::Mesh, peers(1..=3)), (scope(1), Arc::new(encrypted))].into());
+
+    run(&mut watch, 0, 4_500, |probe| probe.scope == NamespaceId::Mesh);
+    assert_eq!(watch.silent(Millis(4_500), Millis::from_secs(3)), BTreeSet::from([2]));
+    let bad = watch.bad_paths(Millis(7_000));
+    assert_eq!(bad.iter().map(|it| it.network).collect::<Vec<_>>(), [network_id(1)]);
 }
 
 #[test]
