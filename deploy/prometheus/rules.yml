@@ -72,6 +72,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Service {{ $labels.object }} cannot be reached through every node"
+      - alert: ShoalRequestsFailing
+        expr: max by (job, object) (shoal_problem{kind="requests-failing"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "HTTP requests to service {{ $labels.object }} keep failing"
       - alert: ShoalDiskNearlyFull
         expr: max by (job, object) (shoal_problem{kind="disk-nearly-full"}) > 0
         for: 30s

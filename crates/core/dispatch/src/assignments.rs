@@ -17,6 +17,8 @@ pub struct SentAssignments {
     revisions: BTreeSet<(ServiceId, u64)>,
     /// Tasks whose stop has not been sent yet, because their connections are draining.
     held: BTreeSet<TaskId>,
+    /// Tasks to send again, although they haven't changed themselves.
+    outdated: BTreeSet<TaskId>,
 }
 
 /// The assignment changes that a session must be sent now.
@@ -36,6 +38,11 @@ impl AssignmentChanges {
 }
 
 impl SentAssignments {
+    /// Includes the task in the next update, because its service has changed its assignment.
+    pub fn resend(&mut self, task: TaskId) {
+        self.outdated.extend(self.tasks.contains_key(&task).then_some(task));
+    }
+
     /// Computes the changes and records them as sent. If `holds` returns `true` for a running task,
     /// its stop is being delayed for connection draining and is not sent yet.
     pub fn update(
@@ -57,6 +64,8 @@ impl SentAssignments {
         mut holds: impl FnMut(&Task) -> bool,
     ) -> AssignmentChanges {
         let mut difference = AssignmentChanges::default();
+        let outdated = std::mem::take(&mut self.outdated);
+        changed.extend(&outdated);
         changed.append(&mut self.held);
         for id in changed {
             // A global task has its node before that is confirmed.
@@ -68,7 +77,8 @@ impl SentAssignments {
                 continue;
             };
             let reported = self.tasks.get(&id).copied();
-            if reported == Some(task.desired) && !self.update_connections(task) {
+            let is_current = reported == Some(task.desired) && !outdated.contains(&id);
+            if is_current && !self.update_connections(task) {
                 continue;
             }
             let leaves = reported.is_some_and(|reported| reported <= TaskState::Running)

@@ -14,7 +14,9 @@ mod web_table;
 use std::collections::{BTreeMap, BTreeSet};
 
 use state::{Snapshot, StateEvent};
-use types::{LocalNodePart, NetworkId, NetworkMapUpdate, NodeId, PeerPart, ServiceId, TaskId};
+use types::{
+    LocalNodePart, NetworkId, NetworkMapUpdate, NodeId, PeerPart, ServiceId, ServicePart, TaskId,
+};
 use web::WebAudience;
 
 use self::journal::Journal;
@@ -38,6 +40,10 @@ pub struct NetworkMap {
     numbers: BTreeMap<NodeId, u32>,
     /// Nodes whose silence counts: their tasks get no new connections while others can.
     suspected: BTreeSet<NodeId>,
+    /// Nodes that are down, whose unwanted tasks are abandoned.
+    lost: BTreeSet<NodeId>,
+    /// Services whose ports in the routing mesh may have changed since `take_changed_ports`.
+    changed_ports: BTreeSet<ServiceId>,
     /// The key generation that nodes should have, which is sent in each node's own part.
     generation: u32,
     /// Networks that have changed since the last `take_dirty`.
@@ -99,6 +105,7 @@ impl NetworkMap {
             self.refresh_task(view, endpoint.id);
         }
         self.sites.refresh();
+        self.changed_ports.clear();
     }
 
     /// Refreshes the parts that an event affects.
@@ -151,6 +158,11 @@ impl NetworkMap {
             }
         }
         nodes
+    }
+
+    /// Returns the services whose tasks may have to listen on other ports since the last call.
+    pub fn take_changed_ports(&mut self) -> BTreeSet<ServiceId> {
+        std::mem::take(&mut self.changed_ports)
     }
 
     fn ingress_journal(&self) -> Option<&Journal> {
@@ -333,6 +345,12 @@ impl NetworkMap {
             self.suspected.remove(&id);
         }
         self.renumber(view, id);
+
+        let is_lost = view.node(id).is_some_and(|node| node.is_lost());
+        let has_changed = if is_lost { self.lost.insert(id) } else { self.lost.remove(&id) };
+        if has_changed {
+            self.refresh_endpoints_on(view, id);
+        }
     }
 
     /// Endpoints carry their node's number, so they are resent when it changes.
@@ -370,15 +388,22 @@ impl NetworkMap {
             .collect();
         let old = self.services.get(&id).cloned().unwrap_or_default();
         for network in old.difference(&wanted) {
-            self.record(*network, |journal, at| journal.set_service(id, None, at));
+            self.set_service(*network, id, None);
         }
         for part in parts.into_iter().filter(|part| wanted.contains(&part.network)) {
-            self.record(part.network, |journal, at| journal.set_service(id, Some(part), at));
+            self.set_service(part.network, id, Some(part));
         }
         match wanted.is_empty() {
             true => self.services.remove(&id),
             false => self.services.insert(id, wanted),
         };
+    }
+
+    fn set_service(&mut self, network: NetworkId, id: ServiceId, part: Option<ServicePart>) {
+        let has_changed = self.record(network, |journal, at| journal.set_service(id, part, at));
+        if has_changed && self.ingress == Some(network) {
+            self.changed_ports.insert(id);
+        }
     }
 
     fn refresh_task(&mut self, view: &Snapshot, id: TaskId) {

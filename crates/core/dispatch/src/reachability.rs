@@ -1,5 +1,5 @@
-//! Explains why a service can't be reached everywhere: a host process has its port, or a path
-//! between nodes is broken.
+//! Explains why a service can't be reached everywhere: a host process has its port, a path
+//! between nodes is broken, or its requests fail in the HTTP proxy.
 //!
 //! These reasons are derived from current node reports and never stored, so they disappear with
 //! their cause.
@@ -10,12 +10,13 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use state::{ChangeAuthor, Snapshot};
+use types::web::FailedRequests;
 use types::{
     BadPath, ConditionCode, Network, NetworkId, Node, NodeId, PortBinding, PortProtocol, PortSpec,
-    PublishMode, Service, ServiceReason, Task,
+    PublishMode, Service, ServiceId, ServiceReason, Task,
 };
 
-use crate::network_check::{affects, describe_problem, members};
+use crate::network_check::{affects, describe_problem, is_down, members};
 
 /// A port of a node.
 type NodePort<'a> = (&'a Arc<Node>, &'a PortBinding);
@@ -27,6 +28,8 @@ pub struct ReachabilityProblems<'a> {
     taken: BTreeMap<(PortProtocol, u16), Vec<NodePort<'a>>>,
     /// Bad paths that each node reports.
     bad: BTreeMap<NodeId, Vec<BadPath>>,
+    /// The failed requests of each service, and the nodes whose proxies report them.
+    failed: BTreeMap<ServiceId, BTreeMap<NodeId, FailedRequests>>,
     /// Derived when the first service with routes is asked about.
     web: std::sync::OnceLock<web::WebPlan>,
 }
@@ -44,7 +47,18 @@ impl<'a> ReachabilityProblems<'a> {
                 }
             }
         }
-        Self { view, taken, bad, web: Default::default() }
+        Self { view, taken, bad, failed: BTreeMap::new(), web: Default::default() }
+    }
+
+    /// Adds what the nodes' HTTP proxies report.
+    #[must_use]
+    pub fn with_failed_requests(mut self, reports: BTreeMap<NodeId, Vec<FailedRequests>>) -> Self {
+        for (node, all) in reports.into_iter().filter(|(node, _)| !is_down(self.view, *node)) {
+            for failed in all {
+                self.failed.entry(failed.service).or_default().insert(node, failed);
+            }
+        }
+        self
     }
 
     /// The reasons to show in addition to those stored on the service.
@@ -83,7 +97,33 @@ impl<'a> ReachabilityProblems<'a> {
             let message = format!("the proxy cannot listen on port {port}: {message}");
             reasons.push(reason("port-taken", message, nodes.map_or(0, Vec::len)));
         }
+        reasons.extend(self.silent_port(service));
+        reasons.extend(self.failing_requests(service));
         reasons
+    }
+
+    fn silent_port(&self, service: &Service) -> Option<ServiceReason> {
+        let silent = || self.active(service).filter(|task| task.status.is_not_listening());
+        let message = format!(
+            "a task {}: check the route's port, and that the process listens on 0.0.0.0",
+            silent().next()?.status.message.as_deref()?
+        );
+        Some(reason("not-listening", message, silent().count()))
+    }
+
+    fn failing_requests(&self, service: &Service) -> Option<ServiceReason> {
+        let reports = self.failed.get(&service.id)?;
+        let total = reports.values().copied().reduce(FailedRequests::merge);
+        let outcome = match total.filter(FailedRequests::is_persistent)?.status {
+            Some(status) => format!("keep failing with status {status}"),
+            None => "get no response before their clients give up".to_owned(),
+        };
+
+        let nodes = reports.keys().filter_map(|id| self.view.node(*id));
+        let names: BTreeSet<_> = nodes.map(|node| node.hostname().to_owned()).collect();
+        let names = shortened(names.into_iter(), ", ");
+        let message = format!("HTTP requests through {names} {outcome}");
+        Some(reason(FailedRequests::REASON, message, 0))
     }
 
     fn followed_tag(&self, service: &Service) -> Option<ServiceReason> {

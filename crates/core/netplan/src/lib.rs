@@ -12,6 +12,7 @@ mod balance;
 mod element_keys;
 pub mod key_rotation;
 mod local_networks;
+mod lost_endpoints;
 mod mesh;
 mod network_map;
 mod node_addresses;

@@ -185,10 +185,12 @@ pub struct NetworkPlanner {
     pub(crate) unavailable: BTreeSet<PortBinding>,
     /// Local networks, by bridge name.
     pub(crate) bridges: BTreeMap<String, BridgePolicy>,
-    /// Node numbers that don't respond to probes, while no manager reports which nodes are up.
+    /// Node numbers that don't respond to probes.
     pub(crate) suspected: BTreeSet<u32>,
     /// Addresses that no longer get new connections, each with its namespace.
     pub(crate) departed: Vec<(NamespaceId, IpAddr)>,
+    /// Addresses on other nodes that will never respond again.
+    pub(crate) lost: Vec<(NamespaceId, IpAddr)>,
 }
 
 /// The changes for each namespace.
@@ -213,6 +215,7 @@ impl NetworkPlanner {
             bridges: BTreeMap::new(),
             suspected: BTreeSet::new(),
             departed: Vec::new(),
+            lost: Vec::new(),
         }
     }
 

@@ -1,5 +1,4 @@
-//! Keeps new connections away from peers that do not answer probes, while no manager says which
-//! nodes are down.
+//! Keeps new connections away from peers that do not answer probes.
 //!
 //! A service is never left without a task that takes connections. Lifting the suspicion restores
 //! exactly the previous state.
@@ -32,6 +31,7 @@ impl NetworkPlanner {
         self.suspected.clone_from(&suspected);
         let mut services: Vec<(NetworkId, ServiceId)> = Vec::new();
         let mut departed = Vec::new();
+        let mut lost = Vec::new();
         for (scope, table) in self.tables_mut() {
             let touched: BTreeSet<ServiceId> = table
                 .endpoints
@@ -42,6 +42,8 @@ impl NetworkPlanner {
             let before: Vec<EndpointPart> =
                 touched.iter().flat_map(|service| table.effective_endpoints(*service)).collect();
             table.suspected.clone_from(&suspected);
+            let affected = table.endpoints.values().filter(|part| changed.contains(&part.number));
+            lost.extend(affected.filter(|it| table.is_lost(it)).map(|it| (scope, it.clone())));
             let now = touched.iter().flat_map(|service| table.effective_endpoints(*service));
             for (before, now) in before.into_iter().zip(now).filter(|(before, now)| before != now) {
                 if before.serving {
@@ -52,6 +54,7 @@ impl NetworkPlanner {
             services.extend(touched.into_iter().map(|service| (table.part.id, service)));
         }
         self.departed.extend(departed);
+        lost.iter().for_each(|(scope, part)| self.mark_lost(*scope, part));
         for (network, service) in services {
             self.rebalance(network, service, &mut all);
         }
@@ -114,7 +117,7 @@ impl NetworkPlanner {
         std::mem::take(&mut table.hosts_changed).then_some(table.part.id)
     }
 
-    fn tables(&self) -> impl Iterator<Item = (NamespaceId, &NetworkTable)> {
+    pub(crate) fn tables(&self) -> impl Iterator<Item = (NamespaceId, &NetworkTable)> {
         let overlays =
             self.overlays.iter().map(|(id, overlay)| (NamespaceId::Overlay(*id), &overlay.table));
         overlays.chain(self.ingress.iter().map(|table| (NamespaceId::Mesh, table)))

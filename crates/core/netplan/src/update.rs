@@ -274,6 +274,7 @@ impl NetworkPlanner {
             }
             services.extend(gone.service.map(|service| (*network, service)));
             tasks.extend((Some(*network) == ingress).then_some(*task));
+            self.mark_lost(scope, &gone);
         }
         for key in &update.removed_services {
             let Some((_, table, _)) = self.network_mut(key.0) else { continue };
@@ -301,6 +302,9 @@ impl NetworkPlanner {
             }
             services.extend(part.service.map(|service| (part.network, service)));
             tasks.extend((Some(part.network) == ingress).then_some(part.task));
+            if table.is_lost(part) {
+                self.mark_lost(scope, part);
+            }
         }
         self.departed.extend(departed);
         if let Some(table) = &self.ingress {

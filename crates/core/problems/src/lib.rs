@@ -6,6 +6,7 @@
 mod certificates;
 mod nodes;
 mod notify;
+mod requests;
 mod restore;
 mod schedules;
 mod services;
@@ -39,6 +40,7 @@ pub enum ProblemKind {
     JobOverdue,
     PortNotListening,
     ServiceUnreachable,
+    RequestsFailing,
     DiskNearlyFull,
     NodeUnhealthy,
     StandbyStale,
@@ -52,7 +54,7 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 24] = [
         Self::NoLeader,
         Self::Rehearsal,
         Self::NodeDown,
@@ -66,6 +68,7 @@ impl ProblemKind {
         Self::JobOverdue,
         Self::PortNotListening,
         Self::ServiceUnreachable,
+        Self::RequestsFailing,
         Self::DiskNearlyFull,
         Self::NodeUnhealthy,
         Self::StandbyStale,
@@ -95,6 +98,7 @@ impl ProblemKind {
             Self::JobOverdue => "job-overdue",
             Self::PortNotListening => "port-not-listening",
             Self::ServiceUnreachable => "service-unreachable",
+            Self::RequestsFailing => "requests-failing",
             Self::DiskNearlyFull => "disk-nearly-full",
             Self::NodeUnhealthy => "node-unhealthy",
             Self::StandbyStale => "standby-stale",
@@ -174,7 +178,7 @@ pub struct LiveFacts {
     pub unreachable_managers: BTreeSet<NodeId>,
     /// The age of each standby's copy.
     pub copy_ages: BTreeMap<VolumeId, Millis>,
-    /// Port conflicts and broken paths between nodes.
+    /// Port conflicts, broken paths between nodes and failing HTTP requests.
     pub unreachable_services: BTreeMap<ServiceId, Vec<ServiceReason>>,
     pub ca_expires: Option<Timestamp>,
 }
@@ -185,7 +189,9 @@ pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<
     let mut found = nodes::find(view, facts, now);
     found.extend(restore::find(view));
     for service in view.services() {
-        found.extend(services::find(view, facts, service, now));
+        let of_service = services::find(view, facts, service, now);
+        found.extend(requests::failing(facts, service, &of_service));
+        found.extend(of_service);
     }
     found.extend(volumes::find(view, facts, now));
     found.extend(certificates::find(view));

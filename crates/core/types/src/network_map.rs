@@ -100,6 +100,8 @@ pub struct EndpointPart {
     /// The task is running, healthy and not draining, so it gets new connections and is listed in
     /// `tasks.SERVICE`. Its address is reachable either way.
     pub serving: bool,
+    /// Its node is down, and the task will be stopped even if the node returns.
+    pub is_abandoned: bool,
 }
 
 /// Changes of the network map since the last update; a full update replaces everything.
@@ -267,6 +269,7 @@ mod tests {
             v6: None,
             names: Vec::new(),
             serving: true,
+            is_abandoned: false,
         }
     }
 

@@ -1,6 +1,7 @@
 //! HTTP routing by host name: the routes that a service asks for in its labels, the cluster's
 //! settings for them, and what the nodes are sent.
 
+mod failures;
 mod guards;
 mod labels;
 mod names;
@@ -23,6 +24,7 @@ pub use self::settings::{
 };
 pub use self::users::{PasswordHash, parse_users};
 use crate::{Fault, NetworkId, RedactedString, ServiceSpec};
+pub use failures::FailedRequests;
 
 /// The ports that the proxy listens on.
 pub const HTTP_PORT: u16 = 80;

@@ -32,6 +32,9 @@ pub(crate) type TrackedAddresses = BTreeMap<NamespaceId, BTreeSet<IpAddr>>;
 pub(crate) struct DrainingContainer {
     pub(crate) id: String,
     pub(crate) addresses: TrackedAddresses,
+    /// When draining began, if the service has no other backend. New connections are then refused
+    /// until the container has stopped, so only requests from before this time are waited for.
+    pub(crate) outage_start: Option<Instant>,
 }
 
 /// The requests that the next scan has to serve.
@@ -151,6 +154,7 @@ impl DataPath {
             };
             let tracked: usize = container.addresses.iter().map(of).sum();
             match self.count_sockets(&container) {
+                Ok(own) if container.outage_start.is_some() => drop(answer.send(own)),
                 Ok(own) => drop(answer.send(tracked + own)),
                 Err(error) => {
                     let id = &container.id;
@@ -176,7 +180,10 @@ impl DataPath {
         let namespace = self.inner.node().containers.open_one(&container.id);
         match namespace {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-            namespace => enter(&namespace?, || sock_diag::open_to(&addresses)),
+            namespace => enter(&namespace?, || match container.outage_start {
+                Some(start) => sock_diag::busy_for(&addresses, start.elapsed()),
+                None => sock_diag::open_to(&addresses),
+            }),
         }
     }
 }
@@ -193,7 +200,7 @@ impl DataPathState {
         places
     }
 
-    fn namespace_of(&self, scope: NamespaceId) -> io::Result<Option<OwnedFd>> {
+    pub(crate) fn namespace_of(&self, scope: NamespaceId) -> io::Result<Option<OwnedFd>> {
         if scope == NamespaceId::Host {
             return self.namespace.try_clone().map(Some);
         }

@@ -14,4 +14,5 @@ pub(crate) mod sock_diag;
 pub(crate) mod source_rule;
 pub(crate) mod sysctl;
 pub(crate) mod sysctl_files;
+pub(crate) mod tcp_reset;
 pub(crate) mod uplink;

@@ -20,6 +20,7 @@ mod instance_names;
 mod kernel;
 mod local_api;
 mod local_networks;
+mod lost_connections;
 mod namespace;
 mod priority_lock;
 mod probe;
@@ -51,6 +52,7 @@ use crate::instance_names::check_id;
 pub use crate::instance_names::{CANDIDATES, is_own_link};
 pub use crate::kernel::requirements::missing_features;
 pub use crate::local_api::ConnectOptions;
+use crate::lost_connections::ResetQueue;
 pub use crate::namespace::container::{chosen_ports, extra_hosts};
 use crate::namespace::dns_redirect::ResolverPorts;
 use crate::namespace::persistent::NamespaceDir;
@@ -106,6 +108,7 @@ struct Inner {
     resolver_port: u16,
     subnet: Ipv4Net,
     scans: ScanQueue,
+    resets: Mutex<ResetQueue>,
     reservations: watch::Sender<BTreeSet<PortBinding>>,
     conditions: watch::Sender<Vec<NodeCondition>>,
     paths: PathState,
@@ -141,6 +144,7 @@ impl DataPath {
             node: Mutex::new(node),
             subnet,
             scans: ScanQueue::default(),
+            resets: Mutex::default(),
             reservations,
             conditions: watch::Sender::new(Vec::new()),
             paths: PathState::new(),
@@ -281,6 +285,7 @@ impl NodeNetworking for DataPath {
     async fn update(&self, update: NetworkMapUpdate) -> Result<(), RuntimeError> {
         let departed = self.program(update).await?;
         self.flush_flows_soon(departed);
+        self.reset_lost_connections();
         Ok(())
     }
 
@@ -290,12 +295,16 @@ impl NodeNetworking for DataPath {
 
     async fn drain(&self, id: &str, limit: DrainLimits) {
         let started = tokio::time::Instant::now();
-        let least = started + limit.min.as_duration();
+        let is_last = id.parse().is_ok_and(|id| self.inner.node().planner.leaves_no_backend(id));
+        // Without another backend, clients gain nothing if their cached DNS records expire first.
+        // A connection that has just been accepted still needs a moment to send its request.
+        let least = started + if is_last { DRAIN_PERIOD } else { limit.min.as_duration() };
         let most = started + limit.max.as_duration();
         let most = most.max(least);
         let leaver = DrainingContainer {
             id: id.to_owned(),
             addresses: self.inner.node().tracked_addresses(id),
+            outage_start: is_last.then_some(started),
         };
         let mut looks = tokio::time::interval(DRAIN_PERIOD);
         looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -348,6 +357,7 @@ impl Inner {
                 None => self.attached().remove(&id),
             };
         }
+        self.resets.lock().extend(node.planner.take_lost_addresses());
         if let Some(peers) = node.take_peers() {
             self.paths.peers.send_replace(peers);
         }

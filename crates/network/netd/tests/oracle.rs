@@ -112,6 +112,7 @@ prop_compose! {
                 v6: has_v6.then(|| v6(on, 10 + at)),
                 names: names.into_iter().map(|name| format!("{name}.t{at}")).collect(),
                 serving,
+                is_abandoned: false,
             }
         };
         list.into_iter().enumerate().map(make).collect()

@@ -136,6 +136,7 @@ fn network_map(
                     v6: end.v6,
                     names: container.names.iter().chain(&end.aliases).cloned().collect(),
                     serving: true,
+                    is_abandoned: false,
                 });
             }
         }
@@ -162,6 +163,7 @@ mod tests {
             v6: None,
             names: Vec::new(),
             serving,
+            is_abandoned: false,
         };
         let id = |number| TaskId(base::Id::from_u128(number).unwrap());
         let update = NetworkMapUpdate {

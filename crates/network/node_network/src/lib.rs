@@ -189,10 +189,11 @@ impl NodeNetwork {
         Ok(this)
     }
 
-    /// Returns the channels through which the agent reports bad paths, and says whether it is in
-    /// contact with the managers.
+    /// Returns the channels through which the agent reports bad paths and failed requests, and says
+    /// whether it is in contact with the managers.
     pub fn path_links(&self) -> PathLinks {
-        PathLinks { bad: self.path.bad_paths(), contact: self.contact.clone() }
+        let failed_requests = self.web.failed_requests();
+        PathLinks { bad: self.path.bad_paths(), failed_requests, contact: self.contact.clone() }
     }
 
     pub fn path(&self) -> &DataPath {

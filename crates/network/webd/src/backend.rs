@@ -18,6 +18,7 @@ use tokio::net::{TcpSocket, UnixStream};
 
 use crate::body::RequestBody;
 use crate::connection::{HEAD_BYTES_MAX, configure_socket};
+use crate::failures::FailureTracker;
 use crate::h2c;
 
 /// Long enough for a lost SYN to be repeated once.
@@ -33,13 +34,14 @@ const AVOID_TIME: Duration = Duration::from_secs(2);
 pub(crate) struct Service {
     backends: ArcSwap<Vec<Arc<Backend>>>,
     turn: AtomicUsize,
+    pub failures: Mutex<FailureTracker>,
 }
 
 impl Service {
     /// The daemon's API, as a service with one task.
     pub(crate) fn api(socket: PathBuf) -> Self {
         let backend = Arc::new(Backend::new(String::new(), Address::Unix(socket)));
-        Self { backends: ArcSwap::from_pointee(vec![backend]), turn: AtomicUsize::new(0) }
+        Self { backends: ArcSwap::from_pointee(vec![backend]), ..Self::default() }
     }
 
     /// Idle connections to tasks that have left are closed, so that those tasks can stop.

@@ -9,6 +9,7 @@ mod backend;
 mod body;
 mod connection;
 mod desired;
+mod failures;
 mod forward;
 mod h2c;
 mod head_scanner;

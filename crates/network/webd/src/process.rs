@@ -128,5 +128,6 @@ async fn serve_request(proxy: &Arc<Proxy>, stream: &mut UnixStream) -> io::Resul
     match protocol::receive(stream).await? {
         Request::Update(update) => protocol::send(stream, &proxy.apply(update)).await,
         Request::Stats => protocol::send(stream, &proxy.stats()).await,
+        Request::Failures => protocol::send(stream, &proxy.failed_requests()).await,
     }
 }

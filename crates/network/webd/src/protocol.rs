@@ -60,6 +60,8 @@ pub(crate) enum Request {
     Update(ProxyUpdate),
     /// The response is a list of `NameStats`.
     Stats,
+    /// The response is a list of `FailedRequests`.
+    Failures,
 }
 
 pub(crate) async fn send(stream: &mut UnixStream, message: &impl Serialize) -> io::Result<()> {

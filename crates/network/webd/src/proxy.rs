@@ -1,5 +1,6 @@
 //! Finds a request's route, and applies the route's redirects, restrictions and headers.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
@@ -12,11 +13,12 @@ use hyper::upgrade::OnUpgrade;
 use parking_lot::Mutex;
 use rustls::pki_types::UnixTime;
 use tokio::sync::watch;
-use types::web::RouteTarget;
+use types::web::{FailedRequests, RouteTarget};
 
 use crate::backend::{Dial, Service};
 use crate::body::{RequestBody, ResponseBody, text_response};
 use crate::connection::{Client, RequestSlot};
+use crate::failures::PendingRequest;
 use crate::forward::Forwarding;
 use crate::limits::Limits;
 use crate::request::{self, FORWARDED_PREFIX, FORWARDED_PROTO, Origin, Rejection};
@@ -77,6 +79,24 @@ impl Proxy {
     #[must_use]
     pub fn stats(&self) -> Vec<NameStats> {
         self.table.load().hosts.iter().map(|(name, host)| host.counters.read(name)).collect()
+    }
+
+    /// Lists the services whose requests fail, those with the most failures first.
+    pub(crate) fn failed_requests(&self) -> Vec<FailedRequests> {
+        let now = Instant::now();
+        let report = |route: &Arc<Route>| {
+            let RouteTarget::Service { id, .. } = &route.spec.target else { return None };
+            let id = id.parse().ok()?;
+            Some((id, route.service.as_ref()?.failures.lock().report(id, now)?))
+        };
+        let table = self.table.load();
+        let routes = table.hosts.values().flat_map(|host| &host.routes);
+        let by_service: BTreeMap<_, _> = routes.filter_map(report).collect();
+
+        let mut all: Vec<_> = by_service.into_values().collect();
+        all.sort_by_key(|failed| std::cmp::Reverse(failed.count));
+        all.truncate(FailedRequests::REPORTED_MAX);
+        all
     }
 
     pub(crate) fn close_idle_connections(&self) {
@@ -181,7 +201,11 @@ impl Proxy {
         });
         let dial = Dial { source: routed.table.source, port, is_h2c: options.is_h2c };
         let body = RequestBody::new(body, routed.head.version, options.is_h2c);
-        Forwarding { service, dial, sticky, upgrade }.send(routed.head, body).await
+
+        let mut pending = PendingRequest::new(&service.failures);
+        let outcome = Forwarding { service, dial, sticky, upgrade }.send(routed.head, body).await;
+        pending.set_status(outcome.as_ref().map_or_else(|rejection| rejection.0, Response::status));
+        outcome
     }
 }
 

@@ -19,7 +19,7 @@ use tokio::net::unix::pipe;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use types::web::{HTTP_PORT, HTTPS_PORT};
+use types::web::{FailedRequests, HTTP_PORT, HTTPS_PORT};
 use types::{NetworkMapUpdate, PortBinding, PortProtocol};
 
 use crate::NameStats;
@@ -29,7 +29,7 @@ use crate::protocol::{self, API_SOCKET, Hello, ProxyUpdate, Request};
 
 /// A webd that takes longer to respond is killed.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often taken ports and failed starts are tried again.
+/// How often taken ports and failed starts are tried again, and failed requests are collected.
 const CHECK_PERIOD: Duration = Duration::from_secs(2);
 /// Keeps a webd that crashes at once from using a whole core.
 const RESTART_PAUSE: Duration = Duration::from_millis(20);
@@ -58,6 +58,7 @@ pub struct WebSupervisor {
     state: Arc<Mutex<State>>,
     wake: Arc<Notify>,
     taken: watch::Receiver<BTreeSet<u16>>,
+    failed: watch::Sender<Vec<FailedRequests>>,
     is_disabled: bool,
 }
 
@@ -114,7 +115,8 @@ impl WebSupervisor {
             wake: Arc::clone(&wake),
             taken: sender,
         };
-        Self { state: Arc::new(Mutex::new(state)), wake, taken, is_disabled }
+        let failed = watch::Sender::default();
+        Self { state: Arc::new(Mutex::new(state)), wake, taken, failed, is_disabled }
     }
 
     /// Returns `true` if this node's settings turn the proxy off.
@@ -154,12 +156,22 @@ impl WebSupervisor {
 
     /// Returns the counters of each name since webd was started.
     pub async fn stats(&self) -> Vec<NameStats> {
+        self.list(Request::Stats).await
+    }
+
+    /// Watches the services whose requests fail on this node.
+    #[must_use]
+    pub fn failed_requests(&self) -> watch::Receiver<Vec<FailedRequests>> {
+        self.failed.subscribe()
+    }
+
+    async fn list<T: DeserializeOwned + Send + 'static>(&self, request: Request) -> Vec<T> {
         // A caller that gives up must not leave a response unread.
         let state = Arc::clone(&self.state);
         let asked = tokio::spawn(async move {
             let mut state = state.lock().await;
-            let stats = state.running.as_mut()?.call(&Request::Stats).await;
-            stats.inspect_err(|_| state.running = None).ok()
+            let list = state.running.as_mut()?.call(&request).await;
+            list.inspect_err(|_| state.running = None).ok()
         });
         asked.await.ok().flatten().unwrap_or_default()
     }
@@ -168,6 +180,7 @@ impl WebSupervisor {
     pub async fn run(&self) {
         loop {
             let is_wanted = self.state.lock().await.reconcile().await;
+            self.failed.send_replace(self.list(Request::Failures).await);
             tokio::select! {
                 biased;
                 () = self.wake.notified() => sleep(RESTART_PAUSE).await,

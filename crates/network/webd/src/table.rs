@@ -75,7 +75,7 @@ pub(crate) enum TlsEnd {
 #[derive(Default)]
 pub(crate) struct Host {
     /// The longest path comes first.
-    routes: Vec<Arc<Route>>,
+    pub routes: Vec<Arc<Route>>,
     tls: Option<TlsEnd>,
     pub counters: Arc<Counters>,
 }

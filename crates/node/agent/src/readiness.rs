@@ -1,10 +1,11 @@
-//! Delays a task's readiness until its process listens on the service's published ports.
+//! Delays a task's readiness until it listens on the service's published and proxied ports.
 //!
 //! A task that doesn't listen in time runs anyway, and its status says so until it does.
 
 use base::Millis;
 use interfaces::Clock;
 use interfaces::runtime::ContainerBackend;
+use tokio::sync::watch;
 use types::task_errors::NOT_LISTENING;
 use types::{TaskState, TaskStatus};
 use wire::v1;
@@ -14,8 +15,16 @@ use crate::task::TaskContext;
 /// Programs that take longer need a health check.
 const LISTEN_TIMEOUT: Millis = Millis::from_secs(5);
 
-#[derive(Debug, Default)]
+/// Returns the ports that a task should listen on.
+pub(crate) fn assigned_ports(network: Option<&v1::AssignedNetwork>) -> Vec<u16> {
+    let ports = network.into_iter().flat_map(|network| &network.listens);
+    ports.filter_map(|port| u16::try_from(*port).ok()).collect()
+}
+
+#[derive(Debug)]
 pub(crate) struct PortReadiness {
+    /// These change with the service's labels, while the task keeps running.
+    assigned: watch::Receiver<Vec<u16>>,
     /// Ports to wait for. Empty once the task listens.
     ports: Vec<u16>,
     until: Option<Millis>,
@@ -25,12 +34,11 @@ pub(crate) struct PortReadiness {
 
 impl PortReadiness {
     /// `status` is the task's last one, which an earlier daemon may have reported.
-    pub(crate) fn new(assigned: Option<&v1::AssignedNetwork>, status: &TaskStatus) -> Self {
+    pub(crate) fn new(assigned: watch::Receiver<Vec<u16>>, status: &TaskStatus) -> Self {
         let is_late = status.is_not_listening();
         let is_settled = status.state >= TaskState::Running && !is_late;
-        let ports = assigned.filter(|_| !is_settled).map_or(&[][..], |assigned| &assigned.listens);
-        let ports = ports.iter().filter_map(|port| u16::try_from(*port).ok()).collect();
-        Self { ports, until: None, is_late }
+        let ports = if is_settled { Vec::new() } else { assigned.borrow().clone() };
+        Self { assigned, ports, until: None, is_late }
     }
 
     /// `true` while the task must not count as running.
@@ -38,7 +46,7 @@ impl PortReadiness {
         self.is_watched() && !self.is_late
     }
 
-    pub(crate) const fn is_watched(&self) -> bool {
+    const fn is_watched(&self) -> bool {
         !self.ports.is_empty()
     }
 
@@ -50,7 +58,13 @@ impl PortReadiness {
             .then(|| format!("{NOT_LISTENING} ({}) within {seconds} s", ports.join(", ")))
     }
 
-    /// Waits until the task listens or the timeout expires. Cancel-safe.
+    /// Returns `true` if a running task's status no longer tells the truth about its ports.
+    pub(crate) fn contradicts(&self, status: &TaskStatus) -> bool {
+        let reported = status.message.as_deref().filter(|_| status.is_not_listening());
+        status.state == TaskState::Running && reported != self.missed().as_deref()
+    }
+
+    /// Waits until the task listens, the timeout expires or the ports change. Cancel-safe.
     pub(crate) async fn wait<R: ContainerBackend, N, C: Clock>(
         &mut self,
         node: &TaskContext<R, N, C>,
@@ -60,8 +74,15 @@ impl PortReadiness {
         let until = *self.until.get_or_insert(Millis(now.0 + LISTEN_TIMEOUT.0));
         tokio::select! {
             biased;
-            () = node.runtime.wait_until_listening(id, &self.ports) => self.ports.clear(),
-            () = node.clock.sleep_until(until), if !self.is_late => {
+            Ok(()) = self.assigned.changed() => {
+                self.is_late &= self.is_watched();
+                self.ports = self.assigned.borrow_and_update().clone();
+                self.until = None;
+            }
+            () = node.runtime.wait_until_listening(id, &self.ports), if self.is_watched() => {
+                self.ports.clear();
+            }
+            () = node.clock.sleep_until(until), if self.is_awaited() => {
                 let ports = &self.ports;
                 tracing::warn!(
                     task.id = id,
@@ -70,6 +91,7 @@ impl PortReadiness {
                 );
                 self.is_late = true;
             }
+            else => std::future::pending().await,
         }
     }
 }

@@ -61,6 +61,8 @@ struct LocalTask {
     status: TaskStatus,
     wanted: watch::Sender<DesiredTask>,
     connected: watch::Sender<ConnectionUpdate>,
+    /// The TCP ports that the task should listen on.
+    ports: watch::Sender<Vec<u16>>,
     /// Names of the task's volumes.
     mounted: Vec<String>,
     isolation_stop: Option<Millis>,

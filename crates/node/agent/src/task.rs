@@ -99,9 +99,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             let step =
                 decide_step(wanted, &self.status, &self.observation(), self.node.clock.now());
             let outcome = match step {
-                TaskStep::Wait
-                    if self.status.is_not_listening() && !self.listening.is_watched() =>
-                {
+                TaskStep::Wait if self.listening.contradicts(&self.status) => {
                     let message = Some("started".into());
                     self.report(TaskStatus { message, ..self.status.clone() }).await;
                     StepOutcome::Done
@@ -459,7 +457,6 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             TaskObservation::Running { health, .. } => Some(*health),
             _ => None,
         };
-        let awaits_listening = self.listening.is_watched();
         let renews = running && self.spec.container.files().any(|file| file.in_place);
         let isolated = self.spec.container.isolation_stop().filter(|_| running);
         tokio::select! {
@@ -477,7 +474,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
                 self.observe().await;
                 true
             }
-            () = self.listening.wait(&*self.node, &id), if running && awaits_listening => true,
+            () = self.listening.wait(&*self.node, &id), if running => true,
             changed = self.connected.changed(), if running => {
                 self.unconnected = Some(0);
                 changed.is_ok()

@@ -198,6 +198,7 @@ fn endpoint(number: u32, task: u32) -> EndpointPart {
         v6: None,
         names: vec![name, format!("service-{service}.{slot}")],
         serving: true,
+        is_abandoned: false,
     }
 }
 

@@ -135,6 +135,7 @@ fn endpoint(service: u32, backend: u32) -> EndpointPart {
         v6: None,
         names: Vec::new(),
         serving: true,
+        is_abandoned: false,
     }
 }
 

@@ -340,6 +340,7 @@ pub(crate) fn network_map() -> NetworkMapUpdate {
         v6: Some([0xfd00, 0, 0, 0, 0, 0, 0, number.into()].into()),
         names: vec![format!("db.{number}.x"), format!("db.{number}")],
         serving: true,
+        is_abandoned: false,
     };
     NetworkMapUpdate {
         full: true,

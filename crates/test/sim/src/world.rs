@@ -260,6 +260,7 @@ impl World {
             conditions,
             paths: agent::PathLinks {
                 bad: watch::channel(Vec::new()).1,
+                failed_requests: watch::channel(Vec::new()).1,
                 contact: watch::Sender::new(true),
             },
             calls: tokio::sync::mpsc::channel(1).0,

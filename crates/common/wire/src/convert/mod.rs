@@ -22,6 +22,7 @@ macro_rules! same {
 mod cluster;
 mod container;
 mod encryption;
+mod failed_requests;
 mod fault;
 mod image;
 mod local_network;
@@ -43,6 +44,7 @@ pub(crate) use node::role;
 pub(crate) use secret_or_config::secret_or_config_kind;
 pub(crate) use task::state;
 
+pub use failed_requests::failed_requests;
 pub use fault::{ERROR_KEY, fault_to_status, status_to_fault};
 pub use network_check::bad_paths;
 

@@ -273,6 +273,7 @@ impl From<&EndpointPart> for v1::EndpointPart {
             v6: v6_bytes(endpoint.v6),
             names: endpoint.names.clone(),
             serving: endpoint.serving,
+            is_abandoned: endpoint.is_abandoned,
         }
     }
 }
@@ -291,6 +292,7 @@ impl TryFrom<v1::EndpointPart> for EndpointPart {
             v6: v6(&endpoint.v6, "endpoint.v6")?,
             names: endpoint.names,
             serving: endpoint.serving,
+            is_abandoned: endpoint.is_abandoned,
         })
     }
 }

@@ -4826,6 +4826,9 @@ pub struct EndpointPart {
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "9")]
     pub serving: bool,
+    /// Its node is down, and the task will be stopped even if the node returns.
+    #[prost(bool, tag = "10")]
+    pub is_abandoned: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindNetworkRequest {
@@ -4962,6 +4965,24 @@ pub struct Heartbeat {
     /// the node's monotonic clock
     #[prost(uint64, tag = "5")]
     pub asked_ms: u64,
+    /// The services whose requests fail in this node's HTTP proxy. Always the complete list.
+    #[prost(message, repeated, tag = "60")]
+    pub failed_requests: ::prost::alloc::vec::Vec<FailedRequests>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FailedRequests {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub service: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub count: u32,
+    /// The time since the first and the last failure.
+    #[prost(uint64, tag = "3")]
+    pub first_age_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub last_age_ms: u64,
+    /// The HTTP status of the last failure. Unset if the client gave up waiting.
+    #[prost(uint32, optional, tag = "5")]
+    pub status: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BadPath {
@@ -5284,7 +5305,7 @@ pub struct AssignedNetwork {
     pub drain_min_ms: u64,
     #[prost(uint64, tag = "4")]
     pub drain_max_ms: u64,
-    /// Published TCP ports of the container. It gets traffic once it listens on them.
+    /// Published and proxied TCP ports of the container. It gets traffic once it listens on them.
     #[prost(uint32, repeated, tag = "5")]
     pub listens: ::prost::alloc::vec::Vec<u32>,
 }

@@ -101,6 +101,7 @@ fn update() -> NetworkMapUpdate {
             v6: None,
             names: vec!["web.1".into()],
             serving: true,
+            is_abandoned: true,
         }],
         removed_endpoints: vec![(network, some(13))],
     }

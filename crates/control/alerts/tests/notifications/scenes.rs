@@ -128,16 +128,8 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
             nodes_and("service nightly job=1\nrun nightly since=11:00:00\ntask nightly.1 @a failed")
         }
         ProblemKind::PortNotListening => not_listening(),
-        ProblemKind::ServiceUnreachable => healthy().knowing(|facts| {
-            let reason = ServiceReason {
-                decider: "dispatch".into(),
-                code: "port-taken".into(),
-                message: "port 80 is in use on b".into(),
-                count: 1,
-                since: now,
-            };
-            facts.unreachable_services.insert(service_id("web"), vec![reason]);
-        }),
+        ProblemKind::ServiceUnreachable => with_reason("port-taken", "port 80 is in use on b"),
+        ProblemKind::RequestsFailing => with_reason("requests-failing", "HTTP requests fail"),
         ProblemKind::DiskNearlyFull => healthy().with_condition(ConditionCode::DiskLow),
         ProblemKind::NodeUnhealthy => healthy().with_condition(ConditionCode::Cloned),
         ProblemKind::StandbyStale => healthy()
@@ -203,6 +195,18 @@ fn rolled_back(now: Timestamp) -> Scene {
     });
     let change = Change::SetUpdateStatus { id: service_id("web"), expect: 0, status };
     healthy().with(ChangeAuthor::Orchestrator, change)
+}
+
+fn with_reason(code: &str, message: &str) -> Scene {
+    let reason = ServiceReason {
+        decider: "dispatch".into(),
+        code: code.into(),
+        message: message.into(),
+        count: 1,
+        since: Default::default(),
+    };
+    healthy()
+        .knowing(|facts| facts.unreachable_services.extend([(service_id("web"), vec![reason])]))
 }
 
 fn not_listening() -> Scene {

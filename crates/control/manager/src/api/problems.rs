@@ -10,7 +10,7 @@ impl ClusterApi {
     /// Returns the problems in `view`. A follower only finds those that the store shows.
     #[must_use]
     pub fn problems(&self, view: &Snapshot, is_leaderless: bool) -> Vec<Problem> {
-        let reachability = dispatch::ReachabilityProblems::new(view, self.dispatcher.bad_paths());
+        let reachability = self.dispatcher.reachability(view);
         let reasons = view.services().map(|service| (service.id, reachability.reasons(service)));
         let ca = view
             .cluster()

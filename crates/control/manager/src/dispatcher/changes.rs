@@ -31,6 +31,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                     }
                     self.mark_event(event);
                 }
+                self.resend_changed_ports();
             }
             ChangeBatch::Resync | ChangeBatch::Closed => {
                 self.rescan();

@@ -27,6 +27,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         if let Some(session) = self.sessions.get_mut(&node) {
             session.conditions = Some(reported(beat.conditions));
             session.bad_paths = wire::bad_paths(beat.paths);
+            self.published.set_failed_requests(node, wire::failed_requests(beat.failed_requests));
         }
         self.set_status(node, NodeState::Ready, "");
         if self.managers.contains(&node) {

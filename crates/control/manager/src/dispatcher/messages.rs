@@ -151,14 +151,21 @@ fn network(view: &Snapshot, task: &Task) -> Option<AssignedNetwork> {
         host_ports: forwarded.iter().map(host_port).collect(),
         drain_min_ms: if named { limits::TASK_DNS_TTL.0 } else { 0 },
         drain_max_ms: limits::DRAIN_LIMIT_DEFAULT.0,
-        listens: service.map(|service| published_tcp_ports(service)).unwrap_or_default(),
+        listens: service.map(|service| served_tcp_ports(view, service)).unwrap_or_default(),
     })
 }
 
 /// The TCP ports on which outside clients reach the service's tasks.
-fn published_tcp_ports(service: &Service) -> Vec<u32> {
-    let tcp = service.spec.ports().iter().filter(|port| port.protocol == PortProtocol::Tcp);
-    tcp.map(|port| port.target.into()).collect::<BTreeSet<_>>().into_iter().collect()
+fn served_tcp_ports(view: &Snapshot, service: &Service) -> Vec<u32> {
+    let spec = &service.spec;
+    let tcp = spec.ports().iter().filter(|port| port.protocol == PortProtocol::Tcp);
+    let mut ports: BTreeSet<u16> = tcp.map(|port| port.target).collect();
+
+    let dialect = view.label_dialect();
+    if spec.uses_proxy(dialect) {
+        ports.extend(spec.web(dialect).unwrap_or_default().target_ports());
+    }
+    ports.into_iter().map(u32::from).collect()
 }
 
 fn host_port(port: &PortSpec) -> wire::v1::HostPort {

@@ -102,6 +102,7 @@ pub struct SubscribedNodes {
 pub struct DispatcherHandle {
     inbox: mpsc::Sender<DispatcherCommand>,
     bad_paths: watch::Receiver<BadPaths>,
+    failed_requests: watch::Receiver<ProxyReports>,
     greetings: watch::Receiver<Sessions>,
     pub(crate) volumes: watch::Sender<::volumes::VolumeReports>,
     /// Tasks that a restore has left unknown, as their nodes last reported them.
@@ -129,6 +130,9 @@ pub(crate) struct DispatcherChannels {
 /// Bad paths that each node reports; nodes that see none are left out.
 pub(crate) type BadPaths = BTreeMap<NodeId, Vec<BadPath>>;
 
+/// The failed requests that each node's HTTP proxy reports.
+pub(crate) type ProxyReports = BTreeMap<NodeId, Vec<types::web::FailedRequests>>;
+
 impl DispatcherHandle {
     pub(crate) fn new() -> (Self, DispatcherChannels) {
         let (inbox, messages) = mpsc::channel(INBOX_MAX);
@@ -138,6 +142,7 @@ impl DispatcherHandle {
             Self {
                 inbox,
                 bad_paths,
+                failed_requests: ends.published.failed_requests.subscribe(),
                 greetings,
                 volumes: watch::Sender::default(),
                 unknown_tasks: watch::Sender::default(),

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use base::Id;
-use dispatch::is_down;
+use dispatch::{ReachabilityProblems, is_down};
 use interfaces::Clock;
 use interfaces::store::Store;
 use tokio::sync::oneshot;
@@ -47,6 +47,12 @@ impl DispatcherHandle {
     #[must_use]
     pub fn bad_paths(&self) -> BTreeMap<NodeId, Vec<BadPath>> {
         self.bad_paths.borrow().clone()
+    }
+
+    /// Everything that nodes report which keeps services from being reached.
+    pub(crate) fn reachability<'a>(&self, view: &'a state::Snapshot) -> ReachabilityProblems<'a> {
+        let failed = self.failed_requests.borrow().clone();
+        ReachabilityProblems::new(view, self.bad_paths()).with_failed_requests(failed)
     }
 }
 

@@ -172,6 +172,20 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
     }
 
+    /// A route's port can change without new tasks, so the running ones must be checked again.
+    pub(super) fn resend_changed_ports(&mut self) {
+        for service in self.networks.network_map.take_changed_ports() {
+            for task in self.view.tasks_of_service(service).filter(|task| task.is_active()) {
+                if let Some(node) = task.node
+                    && let Some(session) = self.sessions.get_mut(&node)
+                {
+                    session.resend_task(task.id);
+                    self.dirty.insert(node);
+                }
+            }
+        }
+    }
+
     /// Nodes that have been silent for too long are suspected.
     pub(super) fn suspect_silent_nodes(&mut self, now: Millis) {
         if self.silence.expire(now) {

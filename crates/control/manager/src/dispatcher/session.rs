@@ -126,6 +126,10 @@ impl Session {
         }
     }
 
+    pub(crate) fn resend_task(&mut self, task: TaskId) {
+        self.sent_assignments.resend(task);
+    }
+
     pub(crate) fn mark_all_tasks(&mut self) {
         self.changed_tasks = None;
     }

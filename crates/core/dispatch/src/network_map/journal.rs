@@ -48,6 +48,8 @@ pub(crate) struct EndpointEntry {
     pub(crate) version: u64,
     /// The task is running and should keep running.
     pub(crate) running: bool,
+    /// Its node is down, and the task is no longer wanted.
+    pub(crate) is_abandoned: bool,
     /// Its node is suspected.
     pub(crate) suspected: bool,
 }

@@ -137,13 +137,14 @@ pub(super) struct EndpointLocation {
     service: Option<ServiceId>,
     version: u64,
     running: bool,
+    is_abandoned: bool,
     pub(super) networks: Vec<NetworkId>,
 }
 
 impl EndpointLocation {
     pub(super) fn entry(&self, suspected: bool) -> EndpointEntry {
-        let Self { node, number, service, version, running, .. } = *self;
-        EndpointEntry { node, number, service, version, running, suspected }
+        let Self { node, number, service, version, running, is_abandoned, .. } = *self;
+        EndpointEntry { node, number, service, version, running, is_abandoned, suspected }
     }
 }
 
@@ -161,6 +162,7 @@ pub(super) fn locate(view: &Snapshot, id: TaskId) -> Option<EndpointLocation> {
             service: None,
             version,
             running: number != 0,
+            is_abandoned: false,
             networks,
         });
     }
@@ -180,6 +182,7 @@ pub(super) fn locate(view: &Snapshot, id: TaskId) -> Option<EndpointLocation> {
         service: Some(task.service),
         version: 0,
         running: runs && number != 0,
+        is_abandoned: is_abandoned(view, task),
         networks: networks.collect(),
     })
 }
@@ -202,6 +205,7 @@ pub(super) fn endpoint(
             v6: connection.attachment.v6,
             names: endpoint.names.iter().chain(&connection.aliases).cloned().collect(),
             serving,
+            is_abandoned: false,
         });
     }
     let task = view.task(id)?;
@@ -222,7 +226,13 @@ pub(super) fn endpoint(
         v6: held.v6,
         names,
         serving,
+        is_abandoned: is_abandoned(view, task),
     })
+}
+
+/// A task on a node that is down stays wanted for as long as the node's return would save it.
+fn is_abandoned(view: &Snapshot, task: &Task) -> bool {
+    task.desired > TaskState::Running && view.node_of(task).is_none_or(|node| node.is_lost())
 }
 
 /// The container's name comes first, because it answers reverse lookups.

@@ -42,6 +42,7 @@ fn endpoint(network: u8, task: u8, service: u8, node: u32) -> EndpointPart {
         v6: None,
         names: Vec::new(),
         serving: true,
+        is_abandoned: false,
     }
 }
 
@@ -178,4 +179,32 @@ fn peers_are_listed_with_their_mtu() {
     let now = planner.peers(&all, |network| network == id(1));
     assert_eq!(now[&NamespaceId::Overlay(id(1))].peers.len(), 2);
     assert!(Arc::ptr_eq(&now[&NamespaceId::Mesh], &all[&NamespaceId::Mesh]));
+}
+
+#[test]
+fn a_task_is_lost_only_if_it_is_both_abandoned_and_silent_or_is_removed() {
+    let scope = NamespaceId::Overlay(id(1));
+    let address = std::net::IpAddr::from([10, 0, 1, 12]);
+    let part = EndpointPart { serving: false, is_abandoned: true, ..endpoint(1, 12, 2, 2) };
+    let abandon = NetworkMapUpdate { endpoints: vec![part], ..NetworkMapUpdate::default() };
+    let mut planner = planner();
+
+    planner.set_suspected([2].into());
+    assert_eq!(planner.take_lost_addresses(), []);
+    planner.update(&abandon);
+    assert_eq!(planner.take_lost_addresses(), [(scope, address)]);
+
+    planner.set_suspected([].into());
+    planner.update(&abandon);
+    assert_eq!(planner.take_lost_addresses(), []);
+    let mut queued = [address].into();
+    planner.retain_lost(scope, &mut queued);
+    assert!(queued.is_empty());
+    planner.set_suspected([2].into());
+    assert_eq!(planner.take_lost_addresses(), [(scope, address)]);
+
+    planner.set_suspected([].into());
+    let removed_endpoints = vec![(id(1), id(12))];
+    planner.update(&NetworkMapUpdate { removed_endpoints, ..NetworkMapUpdate::default() });
+    assert_eq!(planner.take_lost_addresses(), [(scope, address)]);
 }

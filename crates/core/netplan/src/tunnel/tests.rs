@@ -59,6 +59,7 @@ fn endpoint(network: u8, number: u32) -> EndpointPart {
         v6: None,
         names: Vec::new(),
         serving: true,
+        is_abandoned: false,
     }
 }
 

@@ -72,6 +72,7 @@ fn endpoint(network: u32, number: u32, node: u32) -> EndpointPart {
         v6: Some(std::net::Ipv6Addr::from_bits((0xfd << 120) + u128::from(number))),
         names: Vec::new(),
         serving: true,
+        is_abandoned: false,
     }
 }
 

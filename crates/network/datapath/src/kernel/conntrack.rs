@@ -1,13 +1,14 @@
 //! Lists and deletes the conntrack entries that lead to a given backend address.
 //!
-//! A TCP connection is never deleted. It closes normally, or times out.
+//! A TCP connection is deleted only if its backend is gone for good.
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use crate::kernel::netlink::{Message, NetlinkSocket, attribute};
 use crate::kernel::route::{family_of, octets, parse_ip};
+use crate::kernel::tcp_reset::{HalfOpen, Tuple};
 
 /// One tracked connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +21,8 @@ pub(crate) struct Connection {
     pub(crate) seconds: u32,
     /// The tuple of its original direction, as the kernel encodes it.
     original: Vec<u8>,
+    reply: Option<Tuple>,
+    has_server_closed: bool,
     zone: Option<Vec<u8>>,
 }
 
@@ -27,6 +30,13 @@ impl Connection {
     /// Returns `true` if either side may still send.
     pub(crate) fn is_open(&self) -> bool {
         !matches!(self.state, Some(LAST_ACK | TIME_WAIT | CLOSE) | None)
+    }
+
+    /// Describes the connection for a reset, unless the client already knows that it has ended.
+    pub(crate) fn half_open(&self) -> Option<(Tuple, HalfOpen)> {
+        let reply = self.reply.filter(|_| self.is_open() && !self.has_server_closed)?;
+        let is_connecting = self.state == Some(SYN_SENT);
+        Some((parse_tuple(&self.original)?, HalfOpen { reply, is_connecting }))
     }
 
     /// Returns the port that the client sent to, before any translation.
@@ -73,7 +83,7 @@ pub(crate) fn delete_udp_flows_on(
     delete(socket, flows)
 }
 
-fn delete(socket: &mut NetlinkSocket, flows: Vec<Connection>) -> io::Result<()> {
+pub(crate) fn delete(socket: &mut NetlinkSocket, flows: Vec<Connection>) -> io::Result<()> {
     for flow in flows {
         let item = message(DELETE, family_of(flow.server))
             .nested(TUPLE_ORIGINAL, |tuple| tuple.raw(&flow.original));
@@ -136,13 +146,27 @@ fn parse(response: &[u8]) -> Option<Connection> {
     let server = attribute(ip, SOURCE_V4).or_else(|| attribute(ip, SOURCE_V6))?;
     let tcp = attribute(rest, PROTOCOL_INFO).and_then(|info| attribute(info, 1));
     let seconds = attribute(rest, TIMEOUT).and_then(|bytes| bytes.first_chunk().copied());
+    let flags = tcp.and_then(|tcp| attribute(tcp, TCP_FLAGS_REPLY)?.first());
     Some(Connection {
         server: parse_ip(server)?,
         state: tcp.and_then(|tcp| attribute(tcp, 1)).and_then(|bytes| bytes.first().copied()),
         seconds: seconds.map_or(0, u32::from_be_bytes),
         original: attribute(rest, TUPLE_ORIGINAL)?.to_vec(),
+        reply: attribute(rest, TUPLE_REPLY).and_then(parse_tuple),
+        has_server_closed: flags.is_some_and(|flags| flags & SENT_FIRST_FIN != 0),
         zone: attribute(rest, ZONE).map(<[u8]>::to_vec),
     })
+}
+
+fn parse_tuple(tuple: &[u8]) -> Option<Tuple> {
+    let ip = attribute(tuple, TUPLE_IP)?;
+    let ports = attribute(tuple, TUPLE_PROTOCOL)?;
+    let end = |v4, v6, port| {
+        let address = parse_ip(attribute(ip, v4).or_else(|| attribute(ip, v6))?)?;
+        Some(SocketAddr::new(address, u16::from_be_bytes(*attribute(ports, port)?.first_chunk()?)))
+    };
+    let source = end(SOURCE_V4, SOURCE_V6, SOURCE_PORT)?;
+    Some((source, end(DESTINATION_V4, DESTINATION_V6, DESTINATION_PORT)?))
 }
 
 fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
@@ -171,13 +195,19 @@ const FILTER_ORIGINAL: u16 = 1;
 const FILTER_REPLY: u16 = 2;
 const TUPLE_IP: u16 = 1;
 const TUPLE_PROTOCOL: u16 = 2;
+const SOURCE_PORT: u16 = 2;
 const DESTINATION_PORT: u16 = 3;
 const SOURCE_V4: u16 = 1;
 const SOURCE_V6: u16 = 3;
+const DESTINATION_V4: u16 = 2;
+const DESTINATION_V6: u16 = 4;
+const TCP_FLAGS_REPLY: u16 = 5;
+const SENT_FIRST_FIN: u8 = 0x04;
 const BY_SOURCE: u32 = 1;
 const BY_PROTOCOL: u32 = 1 << 3;
 const TCP: u8 = libc::IPPROTO_TCP as u8;
 const UDP: u8 = libc::IPPROTO_UDP as u8;
+const SYN_SENT: u8 = 1;
 const LAST_ACK: u8 = 6;
 const TIME_WAIT: u8 = 7;
 const CLOSE: u8 = 8;

@@ -1,13 +1,14 @@
-//! Counts the open inbound TCP connections of a namespace, using sock_diag(7).
-//!
-//! Connections that the namespace's processes opened themselves do not count.
+//! Counts, lists and closes the TCP connections of a namespace, using sock_diag(7).
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
+use std::time::Duration;
 
 use crate::kernel::netlink::{Message, NetlinkSocket, attribute};
 use crate::kernel::route::{V4, V6, parse_ip};
+use crate::kernel::tcp_reset::{HalfOpen, Tuple};
 
 /// A TCP socket, or a connection request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +23,9 @@ struct Entry {
     unsent: u32,
     /// The time since the last packet.
     idle_ms: u32,
+    /// The time since data was last sent and received, if there has been any.
+    sent_ms: Option<u32>,
+    received_ms: Option<u32>,
 }
 
 impl Entry {
@@ -35,18 +39,70 @@ impl Entry {
             _ => true,
         }
     }
+
+    /// Returns `true` if a request that began at least `ms` ago seems to be unfinished. Once data
+    /// has flowed both ways since then, the connection has moved on to later requests.
+    fn is_busy_for(&self, ms: u32) -> bool {
+        let sent = self.sent_ms.unwrap_or(u32::MAX);
+        let received = self.received_ms.unwrap_or(u32::MAX);
+        let owes_response = received < sent && sent >= ms;
+        let is_responding = received >= ms && (self.unsent > 0 || sent < RESPONSE_PAUSE_MILLIS);
+        owes_response || is_responding
+    }
 }
 
 /// Counts the open connections to these addresses on listening ports, in the calling thread's
 /// namespace.
 pub(crate) fn open_to(addresses: &BTreeSet<IpAddr>) -> io::Result<usize> {
+    Ok(open_among(&list(STATES, parse)?, addresses))
+}
+
+/// Like [`open_to`], but only counts those that have been serving one request for this long.
+pub(crate) fn busy_for(addresses: &BTreeSet<IpAddr>, time: Duration) -> io::Result<usize> {
+    let ms = u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
+    let mut all = list(STATES, parse)?;
+    all.retain(|entry| entry.state == LISTEN || entry.is_busy_for(ms));
+    Ok(open_among(&all, addresses))
+}
+
+/// Lists the connections that still expect something from one of these peers.
+pub(crate) fn waiting_for(peers: &BTreeSet<IpAddr>) -> io::Result<Vec<(Tuple, HalfOpen)>> {
+    list(WAITING_STATES, |response| {
+        let entry = parse(response)?;
+        let local = SocketAddr::new(entry.local, entry.port);
+        let peer = parse_peer(response).filter(|peer| peers.contains(&peer.ip()))?;
+        let is_connecting = entry.state == SYN_SENT;
+        Some(((local, peer), HalfOpen { reply: (peer, local), is_connecting }))
+    })
+}
+
+/// Aborts those connections, if the kernel has `CONFIG_INET_DIAG_DESTROY`.
+pub(crate) fn abort_waiting_for(peers: &BTreeSet<IpAddr>) -> io::Result<()> {
+    let requests = list(WAITING_STATES, |response| {
+        parse_peer(response).filter(|peer| peers.contains(&peer.ip()))?;
+        let mut bytes = request(*response.first()?, WAITING_STATES);
+        bytes[8..].copy_from_slice(response.get(SOCKET_ID)?);
+        Some(Message::new(DESTROY, 0, &bytes))
+    })?;
+
+    let mut socket = NetlinkSocket::open(libc::NETLINK_SOCK_DIAG)?;
+    for message in requests {
+        // The socket may also have been closed in the meantime.
+        if let Err(error) = socket.request(message) {
+            tracing::debug!(%error, "cannot abort a connection");
+        }
+    }
+    Ok(())
+}
+
+fn list<T>(states: u32, read: impl Fn(&[u8]) -> Option<T>) -> io::Result<Vec<T>> {
     let mut socket = NetlinkSocket::open(libc::NETLINK_SOCK_DIAG)?;
     let mut all = Vec::new();
     for family in [V4, V6] {
-        let answers = socket.dump(Message::new(BY_FAMILY, 0, &request(family)))?;
-        all.extend(answers.iter().filter_map(|response| parse(response)));
+        let answers = socket.dump(Message::new(BY_FAMILY, 0, &request(family, states)))?;
+        all.extend(answers.iter().filter_map(|response| read(response)));
     }
-    Ok(open_among(&all, addresses))
+    Ok(all)
 }
 
 fn open_among(all: &[Entry], addresses: &BTreeSet<IpAddr>) -> usize {
@@ -58,11 +114,11 @@ fn open_among(all: &[Entry], addresses: &BTreeSet<IpAddr>) -> usize {
     all.iter().filter(is_one).count()
 }
 
-/// Builds a `struct inet_diag_req_v2` for all sockets in the relevant states.
-fn request(family: u8) -> [u8; 56] {
+/// Builds a `struct inet_diag_req_v2` for all sockets in these states.
+fn request(family: u8, states: u32) -> [u8; 56] {
     let mut bytes = [0; 56];
     bytes[..3].copy_from_slice(&[family, libc::IPPROTO_TCP as u8, WITH_INFO]);
-    bytes[4..8].copy_from_slice(&STATES.to_ne_bytes());
+    bytes[4..8].copy_from_slice(&states.to_ne_bytes());
     bytes
 }
 
@@ -75,7 +131,7 @@ fn parse(response: &[u8]) -> Option<Entry> {
     let port = u16::from_be_bytes(*response.get(4..)?.first_chunk()?);
     let number = |at: usize| Some(u32::from_ne_bytes(*response.get(at..)?.first_chunk()?));
     let info = response.get(72..).and_then(|rest| attribute(rest, INFO)).unwrap_or_default();
-    let silent = |at: usize| {
+    let field = |at: usize| {
         let bytes = info.get(at..).and_then(|bytes| bytes.first_chunk().copied());
         bytes.map_or(0, u32::from_ne_bytes)
     };
@@ -86,17 +142,32 @@ fn parse(response: &[u8]) -> Option<Entry> {
         port,
         owned: number(68)? != 0,
         unsent: number(60)?,
-        idle_ms: silent(LAST_DATA_SENT).min(silent(LAST_ACK_RECEIVED)),
+        idle_ms: field(LAST_DATA_SENT).min(field(LAST_ACK_RECEIVED)),
+        sent_ms: (field(DATA_SEGMENTS_OUT) > 0).then(|| field(LAST_DATA_SENT)),
+        received_ms: (field(DATA_SEGMENTS_IN) > 0).then(|| field(LAST_DATA_RECEIVED)),
     })
 }
 
+fn parse_peer(response: &[u8]) -> Option<SocketAddr> {
+    let address = response.get(24..40)?;
+    let address = if *response.first()? == V4 { &address[..4] } else { address };
+    let port = u16::from_be_bytes(*response.get(6..)?.first_chunk()?);
+    Some(SocketAddr::new(parse_ip(address)?.to_canonical(), port))
+}
+
 const BY_FAMILY: u16 = 20;
+const DESTROY: u16 = 21;
+const SOCKET_ID: Range<usize> = 4..52;
 const INFO: u16 = 2;
 const WITH_INFO: u8 = 1 << (INFO - 1);
 const LAST_DATA_SENT: usize = 44;
+const LAST_DATA_RECEIVED: usize = 52;
 const LAST_ACK_RECEIVED: usize = 56;
+const DATA_SEGMENTS_IN: usize = 152;
+const DATA_SEGMENTS_OUT: usize = 156;
 
 const ESTABLISHED: u8 = 1;
+const SYN_SENT: u8 = 2;
 const SYN_RECEIVED: u8 = 3;
 const FIN_WAIT_1: u8 = 4;
 const FIN_WAIT_2: u8 = 5;
@@ -112,6 +183,10 @@ const STATES: u32 = 1 << ESTABLISHED
     | 1 << LAST_ACK
     | 1 << LISTEN
     | 1 << CLOSING;
+const WAITING_STATES: u32 = 1 << ESTABLISHED | 1 << SYN_SENT | 1 << FIN_WAIT_1 | 1 << FIN_WAIT_2;
+
+/// A response counts as complete after a pause of this length.
+const RESPONSE_PAUSE_MILLIS: u32 = 300;
 
 /// As long as conntrack keeps a connection that only the client has closed.
 const CLOSE_WAIT_MILLIS: u32 = 60_000;
@@ -127,7 +202,31 @@ mod tests {
 
     fn entry(state: u8, port: u16) -> Entry {
         let local = [10, 0, 0, 1].into();
-        Entry { state, local, port, owned: true, unsent: 0, idle_ms: 0 }
+        Entry {
+            state,
+            local,
+            port,
+            owned: true,
+            unsent: 0,
+            idle_ms: 0,
+            sent_ms: None,
+            received_ms: None,
+        }
+    }
+
+    #[test]
+    fn only_an_unfinished_earlier_request_keeps_a_connection_busy() {
+        for (what, sent_ms, received_ms, is_busy) in [
+            ("unused", None, None, false),
+            ("idle in a pool", Some(5_000), Some(5_010), false),
+            ("a later query", Some(20), Some(5), false),
+            ("a slow first request", None, Some(2_000), true),
+            ("an upload", Some(5_000), Some(5), true),
+            ("a download", Some(5), Some(2_000), true),
+        ] {
+            let entry = Entry { sent_ms, received_ms, ..entry(ESTABLISHED, 80) };
+            assert_eq!(entry.is_busy_for(1_000), is_busy, "{what}");
+        }
     }
 
     #[test]

@@ -92,6 +92,7 @@ impl DataPath {
         let (update, departed) =
             self.with_node(step, move |node| node.set_suspected(suspected)).await?;
         self.flush_flows_soon(departed);
+        self.reset_lost_connections();
         Ok(update)
     }
 

@@ -239,6 +239,7 @@ impl Lab {
             v6: ipv6(v6(network, u16::from(number))),
             names: Vec::new(),
             serving: true,
+            is_abandoned: false,
         };
         self.network_map.endpoints.push(part);
     }

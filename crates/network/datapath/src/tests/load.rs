@@ -47,6 +47,7 @@ fn add_crowd(update: &mut NetworkMapUpdate, lab: &Lab, network: u8) {
             v6: Some(v6_of(network, number)),
             names: Vec::new(),
             serving: true,
+            is_abandoned: false,
         });
     }
     let peer = update.peers.iter().find(|peer| peer.network == id(1000 + u128::from(network)));

@@ -493,6 +493,7 @@ fn update_time_grows_linearly_with_services() {
                         v6: None,
                         names: Vec::new(),
                         serving: true,
+                        is_abandoned: false,
                     });
                 }
             }

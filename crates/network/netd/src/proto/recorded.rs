@@ -298,6 +298,7 @@ fn parts() -> NetworkMapUpdate {
         v6: Some("fd00::3".parse().unwrap()),
         names: vec!["web.1".into(), "x".into()],
         serving: true,
+        is_abandoned: false,
     };
     let attached = EndpointPart {
         task: TaskId(id(6)),

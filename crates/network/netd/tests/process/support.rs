@@ -283,6 +283,7 @@ pub(crate) fn endpoint(
         v6: None,
         names: names.iter().map(|name| (*name).to_owned()).collect(),
         serving: true,
+        is_abandoned: false,
     }
 }
 

@@ -14,6 +14,7 @@ use super::{Agent, Connection, desired_task};
 use crate::container::connected;
 use crate::db::{Batch, DbError, FORMAT};
 use crate::logs::LogUplink;
+use crate::readiness::assigned_ports;
 
 /// Number of unused revisions to keep.
 const REVISIONS_SPARE: usize = 1_000;
@@ -105,6 +106,8 @@ where
                         task.wanted.send_replace(desired_task(desired));
                     }
                     let network = stored.assignment.as_ref().and_then(|a| a.network.as_ref());
+                    let ports = assigned_ports(network);
+                    task.ports.send_if_modified(|known| std::mem::replace(known, ports) != *known);
                     let Some(now) = connected(network) else { continue };
                     let number = self.network_maps.max(1);
                     task.connected.send_if_modified(|known| {

@@ -14,6 +14,8 @@ use types::limits::SUSPICION_PERIOD;
 pub struct PathLinks {
     /// Faulty paths to peers, which are reported to the managers.
     pub bad: watch::Receiver<Vec<BadPath>>,
+    /// The requests that fail in the HTTP proxy, which are reported too.
+    pub failed_requests: watch::Receiver<Vec<types::web::FailedRequests>>,
     /// `true` while a manager is reachable.
     pub contact: watch::Sender<bool>,
 }
@@ -67,7 +69,8 @@ mod tests {
         let (_bad, bad) = watch::channel(Vec::new());
         let contact = watch::Sender::new(false);
         let reported = contact.subscribe();
-        let mut known = ManagerContact::new(PathLinks { bad, contact }, Millis(1_000));
+        let links = PathLinks { bad, failed_requests: watch::channel(Vec::new()).1, contact };
+        let mut known = ManagerContact::new(links, Millis(1_000));
         assert!(*reported.borrow());
         known.expire(Millis(3_999));
         assert!(*reported.borrow());

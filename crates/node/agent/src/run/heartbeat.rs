@@ -35,11 +35,14 @@ where
         // Replies arrive in order, so the next one belongs to the oldest heartbeat.
         session.heartbeat_sent.get_or_insert(now);
         let conditions = self.conditions.borrow_and_update().iter().map(Into::into).collect();
+        let failed_requests =
+            self.contact.links.failed_requests.borrow().iter().map(Into::into).collect();
         let beat = v1::Heartbeat {
             asked_ms: now.0,
             clock_ahead_ms: session.clock_offset.map(|(ahead, _)| ahead),
             clock_error_ms: session.clock_offset.map_or(0, |(_, error)| error),
             conditions,
+            failed_requests,
             paths: self.contact.links.bad.borrow_and_update().iter().map(Into::into).collect(),
         };
         self.send(Out::Heartbeat(beat));

@@ -11,7 +11,7 @@ use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
 use lifecycle::TaskObservation;
 use tokio::sync::watch;
-use types::{TaskId, TaskSpec};
+use types::{ServiceId, TaskId, TaskSpec};
 use wire::agent_v1::StoredTask;
 use wire::v1::{ManagerMessage, NodeMessage};
 
@@ -19,7 +19,7 @@ use super::{Agent, LocalTask, desired_task};
 use crate::container::{TaskIdentity, TaskNetworking, scope};
 use crate::db::DbError;
 use crate::logs::LogUplink;
-use crate::readiness::PortReadiness;
+use crate::readiness::{PortReadiness, assigned_ports};
 use crate::task::{TaskLoop, assigned, observed};
 
 /// Delay before listing containers again, if that failed at startup.
@@ -87,6 +87,18 @@ where
         status.unwrap_or_else(|| assigned(self.node.clock.now()))
     }
 
+    fn identity(&self, id: TaskId, service: ServiceId, name: &str, slot: u32) -> TaskIdentity {
+        TaskIdentity {
+            id,
+            service,
+            service_name: name.to_owned(),
+            slot: types::Slot::from_number(slot),
+            node: self.node_id,
+            node_name: self.hostname.clone(),
+            host_name: host_name().unwrap_or_else(|| self.hostname.clone()),
+        }
+    }
+
     /// Spawns a task's loop.
     pub(super) fn start_task(&mut self, id: TaskId, stored: StoredTask, observed: TaskObservation) {
         let (Some(assignment), Some(revision)) = (&stored.assignment, &stored.revision) else {
@@ -102,15 +114,7 @@ where
                 return;
             }
         };
-        let identity = TaskIdentity {
-            id,
-            service,
-            service_name: revision.service_name.clone(),
-            slot: types::Slot::from_number(assignment.slot),
-            node: self.node_id,
-            node_name: self.hostname.clone(),
-            host_name: host_name().unwrap_or_else(|| self.hostname.clone()),
-        };
+        let identity = self.identity(id, service, &revision.service_name, assignment.slot);
         let platform = self.description.borrow().platform.clone();
         let scope = scope(&identity, revision.service_labels.clone(), &platform);
         let rejected = scope.expand_spec(&mut spec.container).err();
@@ -130,6 +134,7 @@ where
         // The task's networks are sent before the task, in this session or in the next one.
         let number = self.network_maps.max(1);
         let connected = watch::Sender::new((number, network.container.connected.clone()));
+        let ports = watch::Sender::new(assigned_ports(assignment.network.as_ref()));
         self.loops.spawn(
             TaskLoop {
                 node: Arc::clone(&self.node),
@@ -139,7 +144,7 @@ where
                 status: status.clone(),
                 observed,
                 network,
-                listening: PortReadiness::new(assignment.network.as_ref(), &status),
+                listening: PortReadiness::new(ports.subscribe(), &status),
                 network_map: (number, self.applied_maps.clone()),
                 wanted: wanted.subscribe(),
                 connected: connected.subscribe(),
@@ -153,9 +158,16 @@ where
             }
             .run(),
         );
-        let is_halted = false;
-        let task =
-            LocalTask { stored, status, wanted, connected, mounted, isolation_stop, is_halted };
+        let task = LocalTask {
+            stored,
+            status,
+            wanted,
+            connected,
+            ports,
+            mounted,
+            isolation_stop,
+            is_halted: false,
+        };
         self.tasks.insert(id, task);
     }
 }

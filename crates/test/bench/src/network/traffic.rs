@@ -165,6 +165,7 @@ fn endpoint(
         v6: None,
         names: Vec::new(),
         serving: true,
+        is_abandoned: false,
     }
 }
 

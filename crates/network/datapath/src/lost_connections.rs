@@ -1,0 +1,136 @@
+//! Resets the TCP connections to endpoints that are gone for good.
+//!
+//! A host that loses power closes nothing, so its peers would wait for minutes, or forever if they
+//! are idle. `netplan` decides which addresses are lost. Each node then finds the connections that
+//! it has balanced to them, and those of its own containers and its HTTP proxy.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use base::chain;
+use netplan::NamespaceId;
+use tokio::task::JoinSet;
+
+use crate::DataPath;
+use crate::drain::TrackedAddresses;
+use crate::kernel::conntrack::{self, Connection};
+use crate::kernel::netlink::NetlinkSocket;
+use crate::kernel::sock_diag;
+use crate::kernel::tcp_reset::{self, HalfOpenConnections};
+use crate::namespace::persistent::enter;
+
+/// The lost addresses whose connections have yet to be reset.
+#[derive(Debug, Default)]
+pub(crate) struct ResetQueue {
+    lost: TrackedAddresses,
+    is_running: bool,
+}
+
+impl ResetQueue {
+    pub(crate) fn extend(&mut self, lost: Vec<(NamespaceId, IpAddr)>) {
+        for (scope, address) in lost {
+            self.lost.entry(scope).or_default().insert(address);
+        }
+    }
+
+    /// Returns `None` if the worker should exit.
+    fn take(&mut self) -> Option<TrackedAddresses> {
+        self.is_running = !self.lost.is_empty();
+        self.is_running.then(|| std::mem::take(&mut self.lost))
+    }
+}
+
+impl DataPath {
+    /// Works off the queue in the background.
+    pub(crate) fn reset_lost_connections(&self) {
+        let mut queue = self.inner.resets.lock();
+        if !queue.lost.is_empty() && !std::mem::replace(&mut queue.is_running, true) {
+            tokio::spawn(self.clone().reset_until_idle());
+        }
+    }
+
+    async fn reset_until_idle(self) {
+        loop {
+            let Some(lost) = self.inner.resets.lock().take() else { return };
+            tokio::time::sleep(SETTLE_TIME).await;
+
+            // Slow clients of a published port must not delay the resets on other networks.
+            let started = Instant::now();
+            let mut workers = JoinSet::new();
+            for (scope, addresses) in lost {
+                if workers.len() >= WORKERS_MAX {
+                    workers.join_next().await;
+                }
+                let path = self.clone();
+                workers.spawn_blocking(move || {
+                    if let Err(error) = path.reset_in(scope, addresses) {
+                        let error = chain(&error);
+                        tracing::warn!(?scope, %error, "cannot reset connections to lost tasks");
+                    }
+                });
+            }
+            while workers.join_next().await.is_some() {}
+
+            tokio::time::sleep((started.elapsed() * REST_FACTOR).min(REST_MAX)).await;
+        }
+    }
+
+    fn reset_in(&self, scope: NamespaceId, mut lost: BTreeSet<IpAddr>) -> io::Result<()> {
+        self.inner.node().planner.retain_lost(scope, &mut lost);
+        let namespace = self.inner.node().namespace_of(scope)?;
+        let Some(namespace) = namespace.filter(|_| !lost.is_empty()) else { return Ok(()) };
+        let mut pending = self.container_connections(scope, &lost);
+
+        enter(&namespace, || {
+            let mut socket = NetlinkSocket::open(libc::NETLINK_NETFILTER)?;
+            let mut tracked = match conntrack::is_empty(&mut socket)? {
+                true => Vec::new(),
+                false => conntrack::tcp_to(&mut socket, &lost)?,
+            };
+            pending.extend(tracked.iter().filter_map(Connection::half_open));
+            if pending.is_empty() {
+                return Ok(());
+            }
+
+            tracing::info!(count = pending.len(), "resetting connections to tasks that are gone");
+            // The proxy's sockets are in this namespace, and send nothing once the route is gone.
+            sock_diag::abort_waiting_for(&lost)?;
+            let result = tcp_reset::reset(&mut pending);
+
+            // The next packet of the remaining clients is balanced to a live task, which resets it.
+            tracked.retain(|it| it.half_open().is_some_and(|(key, _)| pending.contains_key(&key)));
+            conntrack::delete(&mut socket, tracked).and(result)
+        })
+    }
+
+    /// Finds the untracked connections, and those that the lost end opened. The latter may hold a
+    /// database's locks.
+    fn container_connections(
+        &self,
+        scope: NamespaceId,
+        lost: &BTreeSet<IpAddr>,
+    ) -> HalfOpenConnections {
+        let NamespaceId::Overlay(network) = scope else { return HalfOpenConnections::new() };
+        let ids: Vec<String> = {
+            let attached = self.inner.attached();
+            let members = attached.iter().filter(|(_, it)| it.link(Some(network)).is_some());
+            members.map(|(id, _)| id.clone()).collect()
+        };
+
+        // A container may be removed at any time.
+        let list =
+            |id: &String| self.inner.containers.enter(id, || sock_diag::waiting_for(lost)).ok();
+        ids.iter().filter_map(list).flatten().collect()
+    }
+}
+
+/// Lets the last packets of a task that has closed its connections arrive, and DNS catch up before
+/// clients reconnect.
+const SETTLE_TIME: Duration = Duration::from_millis(250);
+const WORKERS_MAX: usize = 4;
+/// Every task that stops causes a search through the kernel's tables, so searches are spaced out by
+/// this multiple of their duration.
+const REST_FACTOR: u32 = 50;
+const REST_MAX: Duration = Duration::from_secs(1);
