@@ -90,6 +90,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.object }} reports a problem"
+      - alert: ShoalVolumeUnavailable
+        expr: max by (job, object) (shoal_problem{kind="volume-unavailable"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Volume {{ $labels.object }} is unavailable, and won't fail over automatically"
+      - alert: ShoalWritesLost
+        expr: max by (job, object) (shoal_problem{kind="writes-lost"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Volume {{ $labels.object }} has lost writes"
       - alert: ShoalStandbyStale
         expr: max by (job, object) (shoal_problem{kind="standby-stale"}) > 0
         for: 30s

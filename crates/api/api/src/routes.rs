@@ -201,6 +201,7 @@ fn recovery_routes(table: RouteTable) -> RouteTable {
         .on(GET, "/shoal/volumes", Leader, View, cluster::volumes::list)
         .on(POST, "/shoal/volumes/{}/move", Write, Deploy, cluster::volumes::relocate)
         .on(POST, "/shoal/volumes/{}/start", Write, Admin, cluster::volumes::start)
+        .on(POST, "/shoal/volumes/{}/dismiss-loss", Write, Admin, cluster::volumes::dismiss_loss)
         .on(POST, "/shoal/volumes/{}/use", Write, Admin, cluster::volumes::use_retained)
         .on(POST, "/shoal/volumes/{}/backup", Write, Deploy, cluster::volumes::backup)
         .on(POST, "/shoal/volumes/{}/cancel", Write, Deploy, cluster::volumes::cancel)

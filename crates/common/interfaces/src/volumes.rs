@@ -9,8 +9,10 @@ use std::sync::Arc;
 use base::Millis;
 use futures::future::BoxFuture;
 pub use lifecycle::lease::LeasePromise;
+pub use lifecycle::volume_data;
 pub use lifecycle::volume_dir::VolumeDirState;
 use tokio::sync::{mpsc, oneshot, watch};
+use types::lineage::Lineage;
 use types::{NodeId, NodeVolumes, RedactedString, Volume, VolumeId};
 
 use crate::peers::PeerStream;
@@ -21,6 +23,10 @@ pub struct VolumeOrder {
     pub volume: Volume,
     /// The standby's address, if it is a manager.
     pub standby_address: Option<String>,
+    /// For the primary: the standby's IP address, for reconnecting without a manager.
+    pub standby_host: Option<String>,
+    /// For a former standby: the lineage that the primary last reported.
+    pub lineage: Lineage,
     /// Never stored on a node's disk, so this is `None` after a restart until a manager sends it.
     pub backup_keys: Option<BackupKeys>,
     /// The volumes that share a task with this one, itself included, in ascending order. Empty if

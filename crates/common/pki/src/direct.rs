@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use base::Id;
-use futures::StreamExt;
+use futures::{Stream, StreamExt, TryStreamExt};
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -22,13 +22,20 @@ use crate::{CertificateRole, ExpectedPeer, NodeTls, TlsConn, accept_stream};
 /// # Errors
 /// When the port fails.
 pub async fn accept(listener: TcpListener, tls: &Arc<NodeTls>, node: Id) -> io::Result<TlsConn> {
-    let mut incoming = accept_stream(listener, tls).map_err(io::Error::other)?;
-    while let Some(connection) = incoming.next().await.transpose()? {
-        if connection.connect_info().identity.is_some_and(|peer| peer.node == node) {
-            return Ok(connection);
-        }
-    }
-    Err(io::ErrorKind::UnexpectedEof.into())
+    let first = accept_all(listener, tls, node)?.next().await;
+    first.unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into()))
+}
+
+/// Like [`accept`], but keeps the port open for further connections from `node`.
+pub fn accept_all(
+    listener: TcpListener,
+    tls: &Arc<NodeTls>,
+    node: Id,
+) -> io::Result<impl Stream<Item = io::Result<TlsConn>> + Unpin + Send + use<>> {
+    let incoming = accept_stream(listener, tls).map_err(io::Error::other)?;
+    Ok(incoming.try_filter(move |connection| {
+        std::future::ready(connection.connect_info().identity.is_some_and(|peer| peer.node == node))
+    }))
 }
 
 /// Performs the handshake with `node`. Fails if another node answers, or on a timeout.

@@ -8,6 +8,7 @@ pub mod lease;
 pub mod plugin_mount;
 pub mod shutdown;
 pub mod standalone;
+pub mod volume_data;
 pub mod volume_dir;
 
 use std::sync::Arc;

@@ -11,13 +11,14 @@ mod restore;
 mod schedules;
 mod services;
 mod tokens;
+mod volume_health;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Millis, Timestamp};
 use state::Snapshot;
-use types::{NodeId, ServiceId, ServiceReason, VolumeId};
+use types::{NodeId, ServiceId, ServiceReason, VolumeCondition, VolumeId};
 
 pub use notify::ProblemTimeline;
 
@@ -32,6 +33,8 @@ pub enum ProblemKind {
     NodeDown,
     QuorumAtRisk,
     RestoreNeeded,
+    VolumeUnavailable,
+    WritesLost,
     UpdatePaused,
     CrashLoop,
     BelowReplicas,
@@ -54,12 +57,14 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 26] = [
         Self::NoLeader,
         Self::Rehearsal,
         Self::NodeDown,
         Self::QuorumAtRisk,
         Self::RestoreNeeded,
+        Self::VolumeUnavailable,
+        Self::WritesLost,
         Self::UpdatePaused,
         Self::CrashLoop,
         Self::BelowReplicas,
@@ -90,6 +95,8 @@ impl ProblemKind {
             Self::NodeDown => "node-down",
             Self::QuorumAtRisk => "quorum-at-risk",
             Self::RestoreNeeded => "restore-needed",
+            Self::VolumeUnavailable => "volume-unavailable",
+            Self::WritesLost => "writes-lost",
             Self::UpdatePaused => "update-paused",
             Self::CrashLoop => "crash-loop",
             Self::BelowReplicas => "below-replicas",
@@ -178,6 +185,7 @@ pub struct LiveFacts {
     pub unreachable_managers: BTreeSet<NodeId>,
     /// The age of each standby's copy.
     pub copy_ages: BTreeMap<VolumeId, Millis>,
+    pub volume_conditions: BTreeMap<VolumeId, VolumeCondition>,
     /// Port conflicts, broken paths between nodes and failing HTTP requests.
     pub unreachable_services: BTreeMap<ServiceId, Vec<ServiceReason>>,
     pub ca_expires: Option<Timestamp>,
@@ -194,6 +202,7 @@ pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<
         found.extend(of_service);
     }
     found.extend(volumes::find(view, facts, now));
+    volume_health::add(view, facts, now, &mut found);
     found.extend(certificates::find(view));
     found.extend(services::failed_tag_checks(view));
     found.extend(view.tokens().filter_map(|token| tokens::expiry(token, now)));

@@ -7,6 +7,7 @@
 
 use std::fmt;
 
+use crate::lineage::Ancestry;
 use crate::{HandoverKind, NodeId, Volume};
 
 /// An occasion for destroying data, with the evidence that the caller has.
@@ -31,7 +32,7 @@ pub enum Deletion<'a> {
     /// A complete copy on `node`, which is no longer the standby. The managers send the record to
     /// such a node only while the primary is serving the volume and the next standby, if there is
     /// one, has verified its own copy.
-    FormerStandby { volume: &'a Volume, node: NodeId, generation: u64 },
+    FormerStandby { volume: &'a Volume, node: NodeId, generation: u64, ancestry: Ancestry },
     /// A copy that never received a whole sync.
     IncompleteCopy,
     /// A sync that overwrites the standby's copy.
@@ -93,7 +94,10 @@ pub fn check(deletion: Deletion<'_>) -> Result<DeletionPermit, LastCopyError> {
         {
             Err(LastCopyError::NoOtherStandby)
         }
-        Deletion::FormerStandby { volume, node, generation }
+        Deletion::FormerStandby {
+            ancestry: Ancestry::RolledBack | Ancestry::Unrelated, ..
+        } => Err(LastCopyError::OtherData),
+        Deletion::FormerStandby { volume, node, generation, ancestry: Ancestry::Unrecorded }
             if !descends_from(volume, node, generation) =>
         {
             Err(LastCopyError::OtherData)
@@ -166,7 +170,8 @@ mod tests {
             volume.generation = 5;
             volume.handover = Some(arrival);
             let allowed = |volume: &Volume| {
-                check(Deletion::FormerStandby { volume, node: me, generation }).is_ok()
+                let ancestry = Ancestry::Unrecorded;
+                check(Deletion::FormerStandby { volume, node: me, generation, ancestry }).is_ok()
             };
             assert_eq!(allowed(&volume), may_go, "{generation} {kind:?}");
             volume.labels.insert("shoal.copies".into(), "1".into());

@@ -27,6 +27,7 @@ mod json;
 pub mod labels;
 pub mod last_copy;
 pub mod limits;
+pub mod lineage;
 mod local_network;
 mod log_address;
 pub mod loss_bound;
@@ -53,6 +54,7 @@ mod task;
 pub mod task_errors;
 mod validate;
 mod volume;
+mod volume_health;
 mod volume_job;
 mod volume_mounts;
 pub mod volume_policy;
@@ -132,8 +134,9 @@ pub use validate::{
 };
 pub use volume::{
     HandoverKind, LocalVolume, LossGuard, NodeVolumes, ReplicaReport, ReplicaState, ScrubStatus,
-    Volume, VolumeHandover, VolumePhase,
+    Volume, VolumeHandover, VolumePhase, WriterState,
 };
+pub use volume_health::{LossCause, VolumeCondition, WriteLoss};
 pub use volume_job::{
     AttemptHistory, BackupState, EmptyStart, JobFindings, JobOutcome, PruneResult, RepositoryId,
     VerifyContainer, VerifyMount, VolumeAction, VolumeJob,

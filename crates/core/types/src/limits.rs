@@ -91,6 +91,8 @@ pub const RECOVERY_LEVEL: u32 = 5;
 pub const LINEAGE_MAX: usize = 100;
 /// The first format level that records a volume's loss guard and the state of its backups.
 pub const VOLUME_SAFETY_LEVEL: u32 = 4;
+/// The first format level that records the writes that a volume has lost.
+pub const WRITE_LOSS_LEVEL: u32 = 5;
 /// The first format level that stores version histories and lets users start a job's run.
 pub const HISTORY_LEVEL: u32 = 4;
 /// Versions that are kept of each service, including the current one.

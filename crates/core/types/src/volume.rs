@@ -6,8 +6,10 @@
 
 use base::{Millis, Timestamp};
 
+use crate::lineage::Lineage;
 use crate::{
     BackupState, JobOutcome, Labels, NodeId, ServiceId, VolumeId, VolumeJob, VolumePolicy,
+    WriteLoss,
 };
 
 /// A volume's record. It changes when the volume moves, not with each sync.
@@ -49,6 +51,10 @@ pub struct Volume {
     pub backup_done: Option<Timestamp>,
     pub backups: BackupState,
     pub loss_guard: LossGuard,
+    /// The latest losses, oldest first.
+    pub losses: Vec<WriteLoss>,
+    /// The latest nodes that have had a complete copy. Only they can report a rollback.
+    pub copied_to: Vec<NodeId>,
 }
 
 /// Whether the primary pauses its tasks before they write more than `shoal.max-loss` allows.
@@ -162,6 +168,23 @@ pub struct ReplicaReport {
     pub enforced_loss: Option<Millis>,
     /// On a standby. Earlier releases don't scrub, and report `None`.
     pub scrub: Option<ScrubStatus>,
+    /// On a standby: what the primary's last lease request said about its containers.
+    pub writers: WriterState,
+    /// On a primary: the syncs that its directory includes.
+    pub lineage: Lineage,
+    /// On a primary: the file system of its directory has next to no free space.
+    pub is_disk_full: bool,
+}
+
+/// Whether the primary's containers can have written anything since the last sync.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum WriterState {
+    #[default]
+    Active = 0,
+    /// No container has used the volume since then, but a task may start at any time.
+    Idle = 1,
+    /// The daemon is stopping, and paused them before that sync.
+    Held = 2,
 }
 
 /// What a standby has found by reading its copy back.
@@ -213,6 +236,8 @@ impl Volume {
             backup_done: None,
             backups: BackupState::default(),
             loss_guard: LossGuard::Off,
+            losses: Vec::new(),
+            copied_to: Vec::new(),
         }
     }
 
@@ -302,6 +327,9 @@ impl ReplicaReport {
             failure: None,
             enforced_loss: None,
             scrub: None,
+            writers: WriterState::Active,
+            lineage: Lineage::default(),
+            is_disk_full: false,
         }
     }
 }

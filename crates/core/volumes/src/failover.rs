@@ -9,8 +9,8 @@ use types::limits::{BEAT_PERIOD_MAX, SUSPICION_PERIOD};
 use types::loss_bound::{self, Outage};
 use types::volume_policy::LEASE_PROMISE;
 use types::{
-    HandoverKind, JobOutcome, LossGuard, NodeId, ReplicaReport, ReplicaState, ScrubStatus,
-    TaskState, Volume, VolumePhase,
+    HandoverKind, JobOutcome, LossGuard, NodeId, ReplicaReport, ReplicaState, ScrubStatus, Task,
+    TaskState, Volume, VolumePhase, WriterState,
 };
 
 use crate::group::{VolumeGroup, is_in_use, tasks};
@@ -188,6 +188,10 @@ fn max_possible_loss(
 ) -> Option<Millis> {
     let is_standby = volume.standby == Some(standby) && copy.generation == volume.generation;
     let is_enforced = is_standby && volume.loss_guard == LossGuard::Enforced;
+    if is_enforced && has_every_write(input, volume, standby, copy) {
+        return Some(Millis::ZERO);
+    }
+
     // A standby that has restarted may have answered the primary up to then, and a former standby
     // doesn't know who else did.
     let standby_silence = input.age_now(standby, copy.primary_silence).filter(|_| is_standby);
@@ -204,6 +208,48 @@ fn max_possible_loss(
     let has_stopped = !is_primary_down(input, volume) && is_fenced(input, volume);
     let by_age = Millis(outage.copy_age.0.saturating_add(BEAT_PERIOD_MAX.0));
     Some(if has_stopped { outage.loss().min(by_age) } else { outage.loss() })
+}
+
+/// `true` if nothing has written to the volume since the standby's last sync. This holds only while
+/// the loss guard is enforced, because a task then cannot resume without the standby's knowledge.
+fn has_every_write(
+    input: VolumeInput<'_>,
+    volume: &Volume,
+    standby: NodeId,
+    copy: &ReplicaReport,
+) -> bool {
+    match copy.writers {
+        WriterState::Active => false,
+        WriterState::Held => true,
+        // Without a service, whatever writes to it is unknown to the cluster.
+        WriterState::Idle if volume.services.is_empty() => false,
+        // A task may have started just after the primary's last request.
+        WriterState::Idle => {
+            let Some((primary, age)) = volume.primary.zip(input.age_now(standby, copy.copy_age))
+            else {
+                return false;
+            };
+            let may_have_run = |task: &Task| {
+                let has_ended =
+                    task.status.state.is_terminal() && input.now.since(task.status.at) > age;
+                volume.services.contains(&task.service) && !has_ended
+            };
+            // If the managers reached the primary for longer, that task may be deleted by now.
+            let is_latest = input
+                .age_now(standby, copy.primary_silence)
+                .is_some_and(|silence| silence.0 <= input.silence(primary).0 + SUSPICION_PERIOD.0);
+            is_latest && !input.view.tasks_on_node(primary).any(|task| may_have_run(task))
+        }
+    }
+}
+
+/// `true` if the managers cannot reach the primary, but its standby can.
+pub(crate) fn is_isolated(input: VolumeInput<'_>, volume: &Volume) -> bool {
+    let copy = volume.standby.zip(input.replica(volume, volume.standby));
+    let silence = copy.and_then(|(standby, copy)| input.age_now(standby, copy.primary_silence));
+    is_primary_down(input, volume)
+        && volume.phase != VolumePhase::Missing
+        && silence.is_some_and(|silence| silence < SUSPICION_PERIOD)
 }
 
 /// Explains why the group does not fail over automatically.
@@ -236,8 +282,7 @@ pub(crate) fn failover_blocker(input: VolumeInput<'_>, group: &VolumeGroup) -> O
         if copy.scrub.is_some_and(|scrub| scrub.damaged_blocks > 0) {
             return Some(format!("the copy of {name} on {standby_name} is damaged"));
         }
-        let silence = input.age_now(standby, copy.primary_silence).unwrap_or(Millis::MAX);
-        if silence < SUSPICION_PERIOD && volume.phase != VolumePhase::Missing {
+        if is_isolated(input, volume) {
             return Some(format!(
                 "{standby_name} can still reach it, so its tasks keep running there"
             ));

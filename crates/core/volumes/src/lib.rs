@@ -4,10 +4,12 @@
 //! second while there are volumes. It returns changes to the volumes' records, which the nodes then
 //! act on. Volumes that share a task change their primary together, in one atomic change.
 
+mod condition;
 mod failover;
 mod group;
 mod jobs;
 mod loss_guard;
+mod losses;
 mod moves;
 mod records;
 mod reports;
@@ -21,6 +23,7 @@ use base::{Millis, Timestamp};
 use state::{Change, ChangeAuthor, ChangeSet, Snapshot};
 use types::{NodeId, ScrubStatus, Volume, VolumeId, VolumePhase, limits};
 
+pub use condition::condition;
 pub use group::group_of;
 pub use jobs::{JobRefusal, JobRequest, cancel_job, request_job};
 pub use reports::{CONFIRMATION_MAX, NodeVolumeReport, VolumeReports};
@@ -67,6 +70,7 @@ pub fn decide(input: VolumeInput<'_>, memory: &mut VolumeTimers) -> Vec<ChangeSe
             jobs::decide(input, memory, &mut group);
             standby::decide(input, memory, &mut group);
             group.volumes.iter_mut().for_each(|volume| loss_guard::decide(input, volume));
+            group.volumes.iter_mut().for_each(|volume| losses::decide(input, volume));
         } else if input.view.is_settling(input.now) {
             // This has to be stored before the first task is created.
             let outdated = group.volumes.iter_mut().filter(|item| input.newer_copy(item).is_some());

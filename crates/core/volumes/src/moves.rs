@@ -7,8 +7,8 @@
 
 use base::Millis;
 use types::{
-    HandoverKind, JobOutcome, NodeId, ReplicaState, ServiceId, Task, Volume, VolumeHandover,
-    VolumePhase, limits,
+    ConditionCode, HandoverKind, JobOutcome, NodeId, ReplicaState, ServiceId, Task, Volume,
+    VolumeHandover, VolumePhase, limits,
 };
 
 use crate::group::{VolumeGroup, is_in_use, tasks};
@@ -24,6 +24,10 @@ const RETRY_DELAY: Millis = Millis::from_secs(30);
 const RETRY_DELAY_AFTER_RETURN: Millis = Millis::from_secs(600);
 /// A task that doesn't fit on its node waits this long before its volume moves.
 const PENDING_MAX: Millis = Millis::from_secs(10);
+/// A disk that is full only for a moment, as during a pull, is not worth a restart of the tasks.
+const DISK_FULL_MAX: Millis = Millis::from_secs(5);
+/// A node with less free space would soon have to pass the volume back.
+const SPARE_BYTES_MIN: u64 = 64 << 20;
 
 /// `balancing` lists the services that have already started to move a volume in this turn.
 pub(crate) fn decide(
@@ -188,6 +192,9 @@ fn move_blocker(
         if volume.phase == VolumePhase::Missing {
             return Some(format!("the data of {} is missing", volume.name));
         }
+        if is_shutting_down(input, target) {
+            return Some(format!("{} is shutting down", input.view.node_name(target)));
+        }
         [volume.primary?, target].into_iter().find_map(|node| match input.is_lost(node) {
             true => Some(format!("{} is down", input.view.node_name(node))),
             false => input.problem(volume, Some(node)),
@@ -241,10 +248,47 @@ pub(crate) fn must_leave(input: VolumeInput<'_>, group: &VolumeGroup, primary: N
         })
 }
 
-/// The target of a move that no user has requested: for a drain, a constraint or rebalancing.
+fn is_shutting_down(input: VolumeInput<'_>, node: NodeId) -> bool {
+    input.view.node(node).is_some_and(|node| node.status.has(ConditionCode::ShuttingDown))
+}
+
+pub(crate) fn is_disk_full(input: VolumeInput<'_>, volume: &Volume) -> bool {
+    input.replica(volume, volume.primary).is_some_and(|report| report.is_disk_full)
+}
+
+pub(crate) fn has_spare_space(input: VolumeInput<'_>, node: NodeId) -> bool {
+    input.report(node).is_some_and(|report| report.volumes.free_bytes >= SPARE_BYTES_MIN)
+}
+
+/// The group's standby, if it should take over from a primary that is shutting down or out of disk
+/// space. Neither is a reason to send all data to a node that has none of it.
+fn relieving_standby(
+    input: VolumeInput<'_>,
+    memory: &mut VolumeTimers,
+    group: &VolumeGroup,
+    primary: NodeId,
+) -> Option<NodeId> {
+    let first = group.volumes.first().filter(|volume| !volume.services.is_empty())?;
+    let standby = first.standby?;
+    let is_copied = |volume: &Volume| {
+        volume.is_leased() && volume.standby_is_complete && volume.standby == Some(standby)
+    };
+
+    let needs_space = group.volumes.iter().any(|volume| is_disk_full(input, volume))
+        && has_spare_space(input, standby)
+        && memory.timers.elapsed(input, first.id, Wait::DiskFull) >= DISK_FULL_MAX;
+    let should_move = (needs_space || is_shutting_down(input, primary))
+        && input.is_responsive(primary)
+        && group.volumes.iter().all(is_copied)
+        && group.candidates(input, memory, primary).iter().any(|node| node.id == standby);
+    should_move.then_some(standby)
+}
+
+/// The target of a move that no user has requested: for a shutdown, a full disk, a drain, a
+/// constraint or rebalancing.
 fn automatic_target(
     input: VolumeInput<'_>,
-    memory: &VolumeTimers,
+    memory: &mut VolumeTimers,
     group: &VolumeGroup,
     balancing: &mut Vec<ServiceId>,
 ) -> Option<NodeId> {
@@ -257,6 +301,9 @@ fn automatic_target(
             input.local(&volume.name, volume.primary).and_then(|local| local.size_bytes)
         })?
         .primary?;
+    if let Some(standby) = relieving_standby(input, memory, group, primary) {
+        return Some(standby);
+    }
     if must_leave(input, group, primary) {
         let rank = |node: &NodeId| {
             (placed().all(|volume| volume.standby != Some(*node)), input.view.usage(*node).tasks)

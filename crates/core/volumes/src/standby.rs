@@ -4,7 +4,9 @@
 //! the primary's tasks run on a lease, which is what makes a failover safe.
 
 use base::Millis;
-use types::{LossGuard, Node, NodeId, ReplicaState, Volume, VolumePhase};
+use types::{
+    ConditionCode, HandoverKind, LossGuard, Node, NodeId, ReplicaState, Volume, VolumePhase,
+};
 
 use crate::group::VolumeGroup;
 use crate::timers::Wait;
@@ -15,6 +17,8 @@ const AVOID_PERIOD: Millis = Millis::from_secs(600);
 /// A better standby has to stay better for this long, because changing costs a full sync. Updates
 /// of other services take a node's resources and ports for a few seconds.
 const BETTER_STANDBY_DELAY: Millis = Millis::from_secs(10);
+/// A standby may reconnect this much later than its primary, however small `shoal.max-loss` is.
+const RECONNECT_DELAY: Millis = Millis::from_secs(15);
 const FIRST_STANDBY_DELAY: Millis = Millis::from_secs(3);
 
 pub(crate) fn decide(input: VolumeInput<'_>, memory: &mut VolumeTimers, group: &mut VolumeGroup) {
@@ -62,9 +66,7 @@ fn wanted_standby(
             .avoided_nodes
             .insert((volume.id, standby.id), Millis(input.monotonic.0 + AVOID_PERIOD.0));
     }
-    // Its copy is too old for a failover by now. It is kept until the next one is verified.
-    let is_gone = standby.is_lost()
-        && (!volume.standby_is_complete || input.silence(standby.id) >= volume.policy().max_loss);
+    let is_gone = is_gone(input, memory, volume, standby);
     let is_apart =
         group.volumes.iter().any(|other| other.standby.is_some_and(|id| id != standby.id));
     let is_unfit = has_failed
@@ -75,6 +77,20 @@ fn wanted_standby(
         || has_better_alternative(input, memory, group, volume, standby);
     // A copy in a bad place is better than none.
     is_unfit.then(|| group.choose_standby(input, memory, primary)).flatten().or(volume.standby)
+}
+
+/// `true` if the standby has been down for so long that its copy is too old for a failover. That
+/// copy is kept until the next one is verified.
+fn is_gone(
+    input: VolumeInput<'_>,
+    memory: &mut VolumeTimers,
+    volume: &Volume,
+    standby: &Node,
+) -> bool {
+    // Two nodes that were cut off together seldom reconnect at the same moment.
+    let presence = memory.timers.elapsed(input, volume.id, Wait::PrimaryPresent);
+    let is_too_old = input.silence(standby.id).min(presence) >= volume.policy().max_loss;
+    standby.is_lost() && presence >= RECONNECT_DELAY && (is_too_old || !volume.standby_is_complete)
 }
 
 /// Nodes often become available one after the other, so one with drawbacks is chosen only after a
@@ -89,11 +105,27 @@ fn first_standby(
     let best = input.view.node(group.choose_standby(input, memory, primary)?)?;
     let has_rival =
         input.view.nodes().any(|node| node.id != primary && node.id != best.id && !node.is_lost());
-    if !has_rival || group.drawbacks(input.view, best) == (false, false) {
+    let has_drawbacks = group.drawbacks(input.view, best) != (false, false);
+    if has_drawbacks && is_former_primary_rebooting(input, volume) {
+        return None;
+    }
+    if !has_rival || !has_drawbacks {
         return Some(best.id);
     }
     (memory.timers.elapsed(input, volume.id, Wait::FirstStandby) >= FIRST_STANDBY_DELAY)
         .then_some(best.id)
+}
+
+/// `true` shortly after a node has handed the volume over and shut down. It still has a copy, so it
+/// gets as long to return as a standby would.
+fn is_former_primary_rebooting(input: VolumeInput<'_>, volume: &Volume) -> bool {
+    let recent = volume.handover.filter(|handover| {
+        handover.kind == HandoverKind::Move
+            && input.now.since(handover.at) < volume.policy().max_loss
+    });
+    recent.and_then(|handover| input.view.node(handover.from)).is_some_and(|node| {
+        !node.is_drained() && (node.is_lost() || node.status.has(ConditionCode::ShuttingDown))
+    })
 }
 
 /// `true` if another node has been free of this standby's drawbacks for a while.
@@ -112,7 +144,7 @@ fn has_better_alternative(
     };
     // A standby that reboots is back sooner than a new one could be filled.
     drawbacks != (false, false)
-        && !standby.status.has(types::ConditionCode::ShuttingDown)
+        && !standby.status.has(ConditionCode::ShuttingDown)
         && input.is_responsive(standby.id)
         && has_better()
         && memory.timers.elapsed(input, volume.id, Wait::BetterStandby) >= BETTER_STANDBY_DELAY

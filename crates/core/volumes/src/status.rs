@@ -11,7 +11,7 @@ use types::{
 };
 
 use crate::group::{VolumeGroup, is_indispensable};
-use crate::{VolumeInput, VolumeTimers, failover, jobs, moves};
+use crate::{VolumeInput, VolumeTimers, failover, jobs, losses, moves};
 
 pub(crate) fn seconds(time: Millis) -> String {
     format!("{} s", time.0.div_ceil(1_000))
@@ -121,11 +121,7 @@ pub fn status(input: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
 /// Names the newest copy that a standby retained because the primary came back with other data.
 fn rollback(input: VolumeInput<'_>, volume: &Volume) -> Option<String> {
     let is_evidence = |local: &&LocalVolume| {
-        local
-            .retained_reason
-            .as_ref()
-            .is_some_and(|reason| reason.starts_with(retained::ROLLED_BACK))
-            && retained::origin(&local.name) == Some(&volume.name)
+        losses::is_rolled_back(local) && retained::origin(&local.name) == Some(&volume.name)
     };
     let found = input.facts.reports.iter().flat_map(|(node, report)| {
         report.volumes.local.iter().filter(is_evidence).map(move |local| (&local.name, *node))
@@ -138,17 +134,22 @@ fn rollback(input: VolumeInput<'_>, volume: &Volume) -> Option<String> {
     ))
 }
 
-fn stranded_status(input: VolumeInput<'_>, volume: &Volume, group: &VolumeGroup) -> String {
+/// Says why a volume is stranded, and what has to come back.
+pub(crate) fn stranding(input: VolumeInput<'_>, volume: &Volume) -> (String, String) {
     let primary = node_name(input, volume.primary);
-    let (cause, lost) = match failover::is_primary_down(input, volume) {
-        true => (format!("{primary} is down"), &*primary),
+    match failover::is_primary_down(input, volume) {
+        true => (format!("{primary} is down"), primary),
         false => {
             let failure =
                 input.replica(volume, volume.primary).and_then(|item| item.failure.as_ref());
             let detail = failure.map(|reason| format!(" ({reason})")).unwrap_or_default();
-            (format!("its data is missing on {primary}{detail}"), "the data")
+            (format!("its data is missing on {primary}{detail}"), "the data".to_owned())
         }
-    };
+    }
+}
+
+fn stranded_status(input: VolumeInput<'_>, volume: &Volume, group: &VolumeGroup) -> String {
+    let (cause, lost) = stranding(input, volume);
     let start = format!("`shoal volume start {} --accept-loss`", volume.name);
     let has_backup = volume.backup_done.is_some() && volume.policy().backup.is_some();
     match failover::failover_blocker(input, group) {
@@ -260,6 +261,9 @@ pub fn explain(input: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
             (_, None) => {
                 let of = arrival.copy_of.map_or("unknown age".into(), |moment| moment.to_string());
                 format!("failed over at {at} to the copy of {of}; {from} keeps any newer data")
+            }
+            (_, Some((moment, Millis::ZERO))) => {
+                format!("failed over to the copy of {moment}; nothing was lost")
             }
             (_, Some((moment, loss))) => format!(
                 "failed over to the copy of {moment}. At most {} of writes are lost; if {from} was \

@@ -20,6 +20,10 @@ pub(crate) enum Wait {
     FirstStandby,
     /// Another node would be a better standby.
     BetterStandby,
+    /// The primary has been up and reporting.
+    PrimaryPresent,
+    /// The primary's disk is full.
+    DiskFull,
 }
 
 #[derive(Debug, Default)]

@@ -1,8 +1,9 @@
-//! Stops this node's tasks in order when its host shuts down.
+//! Hands over this node's replicated volumes and stops its tasks in order when its host shuts down.
 
 use std::time::Duration;
 
 use interfaces::runtime::{ContainerBackend as _, ContainerState};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use types::{ConditionCode, ErrorCode, Fault, NodeCondition, limits};
 
 use crate::Membership;
@@ -12,6 +13,10 @@ const WITHDRAWAL_TIME: Duration = Duration::from_secs(1);
 /// Less than the five minutes that the systemd unit allows. Tasks that are left then get their stop
 /// signal together, whatever they depend on.
 const ORDERED_STOP_MAX: Duration = Duration::from_secs(240);
+/// The part of that time for moving volumes. A volume that takes longer fails over instead.
+const HANDOVER_MAX: Duration = Duration::from_secs(120);
+/// Long enough for an election. Nothing moves without a leader, as when all hosts shut down.
+const RECONNECT_MAX: Duration = Duration::from_secs(5);
 
 impl Membership {
     /// Stops all tasks, each before those that it depends on. The node gets no new ones until its
@@ -21,13 +26,28 @@ impl Membership {
         if let Some(member) = &member {
             let condition = NodeCondition::new(ConditionCode::ShuttingDown, "shutting down");
             self.set_condition(ConditionCode::ShuttingDown, Some(condition));
+            let deadline = Instant::now() + ORDERED_STOP_MAX;
             let mut orders = member.orders.clone();
             if orders.borrow().connected {
-                tokio::time::sleep(WITHDRAWAL_TIME).await;
+                sleep(WITHDRAWAL_TIME).await;
             }
+
+            // Tasks keep serving until their volume's move stops them.
+            let leader_is_gone = async {
+                while orders.wait_for(|it| !it.connected).await.is_ok()
+                    && timeout(RECONNECT_MAX, orders.wait_for(|it| it.connected))
+                        .await
+                        .is_ok_and(|waited| waited.is_ok())
+                {}
+            };
+            tokio::select! {
+                biased;
+                _ = timeout(HANDOVER_MAX, self.parts.volumes.wait_for_handovers()) => {}
+                () = leader_is_gone => {}
+            }
+
             member.halt.send_replace(true);
-            let _ =
-                tokio::time::timeout(ORDERED_STOP_MAX, orders.wait_for(|it| it.is_halted)).await;
+            let _ = timeout_at(deadline, orders.wait_for(|it| it.is_halted)).await;
         }
         // A locked or failed member has no agent, but its tasks are running.
         self.stop_task_containers().await?;

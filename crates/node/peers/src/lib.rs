@@ -2,10 +2,12 @@
 //!
 //! Workers have no permanent port, so both ends meet at a manager. The called node then opens a
 //! port for this one caller, on the host and in the tunnel between sites. If the caller can reach
-//! neither, the manager relays the stream.
+//! neither, the manager relays the stream. Two nodes that expect each other can also meet
+//! without a manager (`rendezvous`).
 
 pub mod datagrams;
 pub mod protocol;
+mod rendezvous;
 pub mod trial;
 
 use std::collections::BTreeMap;

@@ -8,6 +8,7 @@
 use std::io;
 use std::sync::Arc;
 
+use interfaces::volumes::volume_data::{Participation, SyncReadiness, decide_participation};
 use replication::frame::SyncHeader;
 use replication::{
     DirectoryWriters, GroupSyncError, NoWriters, ReplicationSender, SyncStats, WrittenRanges,
@@ -109,22 +110,29 @@ impl GroupMember {
         for (member, stream) in streams {
             let mut part =
                 SyncParticipant { volume: member.volume()?, member, stream, greeting: None };
-            match part.prepare().await {
-                Ok(true) => parts.push(part),
-                Ok(false) if is_own(&part.member) => {
+            let (readiness, error) = match part.prepare().await {
+                Ok(readiness) => (readiness, None),
+                Err(error) => {
+                    (SyncReadiness::Failed { is_essential: part.is_essential() }, Some(error))
+                }
+            };
+
+            match (decide_participation(readiness), error) {
+                (Participation::Join, _) => parts.push(part),
+                // The other members' own loops decide whether they can sync without this volume.
+                (_, Some(error)) if is_own(&part.member) => return Err(error),
+                (_, None) if is_own(&part.member) => {
                     part.publish(began, Ok(None));
                     return Ok(());
                 }
-                Err(error) if is_own(&part.member) => return Err(error),
-                Ok(false) if lacks_data(&part.member.worker, &part.volume).await? => {
-                    return Err(waits_for(&part.volume.name, "its directory is missing"));
+                (Participation::Skip, _) => {}
+                (Participation::Block, error) => {
+                    let reason = error.unwrap_or_else(|| aborted("its directory is missing"));
+                    return Err(waits_for(&part.volume.name, reason));
                 }
-                Err(error) if part.is_essential() => {
-                    return Err(waits_for(&part.volume.name, error));
-                }
-                Ok(false) | Err(_) => {}
             }
         }
+
         blocking(move || {
             let result = send(&mut parts);
             publish(&mut parts, began, result);
@@ -186,8 +194,8 @@ impl SyncParticipant {
             || has_failed && self.volume.expects_data()
     }
 
-    /// Checks the directory, and opens a stream if there is none. `false` without a directory.
-    async fn prepare(&mut self) -> io::Result<bool> {
+    /// Checks the directory, and opens a stream if there is none.
+    async fn prepare(&mut self) -> io::Result<SyncReadiness> {
         let worker = &self.member.worker;
         // A volume without data moves as an empty one, unless that data was lost.
         if (self.volume.target.is_some() || self.volume.phase == VolumePhase::Sealing)
@@ -201,7 +209,10 @@ impl SyncParticipant {
         if let Some(failure) = worker.shared.status().failure.clone() {
             return Err(aborted(failure));
         }
-        let Some(local) = local else { return Ok(false) };
+        let Some(local) = local else {
+            let is_missing = lacks_data(worker, &self.volume).await?;
+            return Ok(if is_missing { SyncReadiness::Missing } else { SyncReadiness::Unused });
+        };
         // The report names such a container for just as long as it is there.
         worker.host.runtime.check_no_standalone_user(&self.volume.name).map_err(aborted)?;
         if self.stream.link.is_none() || self.stream.created_at_ms != local.created_at_ms {
@@ -213,13 +224,14 @@ impl SyncParticipant {
                 ..worker.header()
             });
         }
-        Ok(true)
+        Ok(SyncReadiness::Ready)
     }
 
     fn greet(&mut self, sender: &mut ReplicationSender) -> io::Result<()> {
         let Some(head) = self.greeting.take() else { return Ok(()) };
         let mut link = BlockingStream::open(&self.member.worker, self.member.standby)?;
         self.stream.created_at_ms = head.created_at_ms;
+        sender.standby = Some(self.member.standby);
         sender.greet(&mut link, head)?;
         self.stream.link = Some(link);
         Ok(())

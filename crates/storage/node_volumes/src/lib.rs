@@ -15,6 +15,7 @@ mod group_sync;
 mod jobs;
 mod primary;
 mod promotion;
+mod reconnect;
 mod report;
 mod service;
 mod shared_state;
@@ -22,6 +23,7 @@ mod shutdown;
 mod standby;
 mod sync_schedule;
 mod worker;
+mod writer_state;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -64,7 +66,11 @@ struct WorkerLoops {
 }
 
 /// Runs the volume workers until the order channel closes.
-async fn run(runtime: ContainerRuntime, links: VolumeWorkerChannels) {
+async fn run(
+    runtime: ContainerRuntime,
+    links: VolumeWorkerChannels,
+    ports: reconnect::StandbyPorts,
+) {
     let VolumeWorkerChannels {
         node: id,
         mut orders,
@@ -94,6 +100,7 @@ async fn run(runtime: ContainerRuntime, links: VolumeWorkerChannels) {
     let mut helpers = JoinSet::new();
     helpers.spawn(report::refresh_periodically(Arc::clone(&node)));
     helpers.spawn(report::measure_sizes(Arc::clone(&node)));
+    helpers.spawn(ports.run(Arc::clone(&node)));
     helpers.spawn(shutdown::sync_before_stop(Arc::clone(&node), stop));
     loop {
         let all = orders.borrow_and_update().clone();

@@ -15,7 +15,7 @@ use types::{NodeId, ReplicaState, Volume, VolumePhase};
 
 use crate::blocking_stream::with_timeout;
 use crate::worker::VolumeWorker;
-use crate::{TICK, blocking, now};
+use crate::{TICK, blocking, now, writer_state};
 
 /// A volume's block hashes and the writes since the last sync. They outlive a role, because after a
 /// move they prove that the old directory can be deleted.
@@ -47,6 +47,7 @@ impl VolumeWorker {
             status.synced_at = None;
             status.primary_heard_at = None;
             status.last_sync = None;
+            status.writers = writer_state::WriterHistory::default();
             status.problem = None;
         }
         self.host.publish();
@@ -96,7 +97,8 @@ impl VolumeWorker {
                 tokio::time::sleep(TICK).await;
                 continue;
             }
-            bytes.push(b'?');
+            let writers = self.observe_writers();
+            bytes.push(writer_state::to_request(writers));
             // The lease counts from before the request is sent, and the standby's promise from
             // after it has arrived. So the lease ends first, however long the network takes.
             let sent_at = now();
@@ -106,11 +108,12 @@ impl VolumeWorker {
                 stream.read_u8().await
             })
             .await?;
+            self.shared.status().writers.confirmed = writers;
             let synced = self.shared.status().synced_at;
             self.host.standby_answers.send_modify(|all| {
                 all.insert(self.shared.id, StandbyAck { standby, generation, sent_at, synced });
             });
-            tokio::time::sleep(TICK).await;
+            let _ = tokio::time::timeout(TICK, self.shared.renew_now.notified()).await;
         }
     }
 }

@@ -11,18 +11,19 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use interfaces::Clock;
+use interfaces::volumes::volume_data::{self, DamageResponse, Disposal, MovedDirectory, Promotion};
 use replication::frame::SyncHeader;
 use replication::{CopyChecksums, Replica, ReplicationSender};
 use runtime::Volume;
 use safefs::remove;
-use types::last_copy::{self, Deletion, DeletionPermit, LastCopyError};
-use types::{HandoverKind, ScrubStatus, VolumeHandover, VolumeId, retained};
+use types::last_copy::{self, Deletion, DeletionPermit};
+use types::{ScrubStatus, VolumeId, retained};
 
-use crate::VolumeHost;
 use crate::primary::SyncSource;
-use crate::shared_state::LocalVolumeData;
+use crate::shared_state::{LocalVolumeData, version_of};
 use crate::standby::CHECK_BYTES;
 use crate::worker::VolumeWorker;
+use crate::{TICK, VolumeHost};
 
 impl VolumeHost {
     fn staged_dir(&self, id: VolumeId) -> PathBuf {
@@ -69,13 +70,15 @@ impl VolumeWorker {
         // From here on the old primary gets no more answers, so its lease ends by `promised`. After
         // a move its tasks have already stopped, and there is nothing to wait for.
         let promised = self.shared.status().promise.close();
-        match self.volume.handover.map(|arrival| arrival.kind) {
-            Some(HandoverKind::Move) => {}
-            Some(HandoverKind::Empty) => {
+        match volume_data::decide_promotion(&self.volume) {
+            Promotion::Immediate => {}
+            Promotion::Empty => {
                 self.start_empty().await?;
                 return self.blocking(Self::tidy_primary).await;
             }
-            _ => self.unless_superseded(clock::SystemClock.sleep_until(promised)).await?,
+            Promotion::AfterPromise => {
+                self.unless_superseded(clock::SystemClock.sleep_until(promised)).await?
+            }
         }
         self.blocking(|worker| {
             let name = &worker.shared.name;
@@ -102,8 +105,8 @@ impl VolumeWorker {
 
     /// Deals with damage in a copy that is about to be promoted.
     fn check_for_damage(&self, copy: &mut Replica) -> io::Result<()> {
-        let is_move = self.volume.handover.is_some_and(|item| item.kind == HandoverKind::Move);
-        if !is_move {
+        let response = volume_data::decide_damage(&self.volume);
+        if response != DamageResponse::Refuse {
             // The managers fail over to a copy with known damage only if a user accepts the loss.
             copy.fill_gaps()?;
         } else if !copy.is_built() {
@@ -117,13 +120,12 @@ impl VolumeWorker {
         }
         match copy.checksums().damaged_blocks() {
             0 => Ok(()),
-            blocks if is_move => Err(io::Error::other(format!(
+            blocks if response == DamageResponse::Refuse => Err(io::Error::other(format!(
                 "the copy has {blocks} damaged blocks; check this node's disk"
             ))),
             blocks => {
                 tracing::error!(volume = self.shared.name, blocks, "promoting a damaged copy");
-                // The managers give a bound on the loss only for a copy that they think is intact.
-                if self.volume.handover.is_some_and(|arrival| arrival.loss.is_some()) {
+                if response == DamageResponse::Warn {
                     let warning = ScrubStatus::promotion_warning(blocks);
                     self.shared.status().promotion_warning =
                         Some((self.volume.generation, warning));
@@ -139,27 +141,19 @@ impl VolumeWorker {
         let name = &self.shared.name;
         runtime.check_volume_idle(name)?;
         let _dir = self.shared.directory_lock.lock();
-        let next = self.shared.status().data.as_ref().map(|found| found.generation + 1);
-        let is_next = |item: &VolumeHandover| {
-            item.from == self.host.id && next == Some(self.volume.generation)
-        };
-        let sender = source.take();
-        let verdict = match self.volume.handover.filter(is_next) {
-            Some(VolumeHandover { kind: HandoverKind::Move, .. }) => {
-                self.check_moved_directory(sender)
-            }
-            Some(VolumeHandover { copy_of: Some(at), .. }) => {
-                Err(format!("was replaced by the copy of {at}"))
-            }
-            _ => Err("was replaced while this node was unreachable".into()),
-        };
+        let generation = self.shared.status().data.as_ref().map_or(0, |found| found.generation);
+        let mut sender = source.take();
+        let examine = || self.examine_moved_directory(sender.as_mut());
+        let disposal =
+            volume_data::decide_former_primary(self.host.id, &self.volume, generation, examine);
+
         runtime.check_volume_idle(name)?;
-        match verdict {
-            Ok((permit, sender)) => {
+        match disposal {
+            Disposal::Delete(permit) => {
                 self.recycle(permit, sender)?;
                 tracing::info!(volume = name, "volume moved to another node");
             }
-            Err(reason) => {
+            Disposal::Retain(reason) => {
                 let kept = runtime.retain_volume(name, &reason)?;
                 let message = "retained a volume's data under another name";
                 tracing::warn!(volume = name, kept, reason, "{message}");
@@ -171,32 +165,25 @@ impl VolumeWorker {
         Ok(())
     }
 
-    /// Decides whether the directory that a move left behind may go. The error is the reason for
-    /// retaining it.
-    fn check_moved_directory(
-        &self,
-        sender: Option<ReplicationSender>,
-    ) -> Result<(DeletionPermit, ReplicationSender), String> {
-        const UNKNOWN: &str = "was moved, and could not be compared afterwards";
-        let mut sender = sender.ok_or(UNKNOWN)?;
+    fn examine_moved_directory(&self, sender: Option<&mut ReplicationSender>) -> MovedDirectory {
+        let Some(sender) = sender else { return MovedDirectory::Unknown };
         if self.host.runtime.volumes().has_own_disk(&self.shared.name) {
-            return Err("was moved, and has a dedicated disk".into());
+            return MovedDirectory::OnOwnDisk;
         }
+
         let is_verified = sender.is_proven();
-        let is_unchanged = sender.has_sent_all(&|| self.check_running()).or(Err(UNKNOWN))?;
-        match last_copy::check(Deletion::FormerPrimary { is_unchanged, is_verified }) {
-            Ok(permit) => Ok((permit, sender)),
-            Err(LastCopyError::Changed) => Err("differs from the data that was moved".into()),
-            Err(_) => Err("was moved to a node that did not verify its copy".into()),
+        match sender.has_sent_all(&|| self.check_running()) {
+            Ok(is_unchanged) => MovedDirectory::Compared { is_unchanged, is_verified },
+            Err(_) => MovedDirectory::Unknown,
         }
     }
 
     /// Deletes a directory that has moved away. If the volume is replicated, its files become a
     /// copy instead, because this node may well be the next standby.
-    fn recycle(&self, permit: DeletionPermit, sender: ReplicationSender) -> io::Result<()> {
+    fn recycle(&self, permit: DeletionPermit, sender: Option<ReplicationSender>) -> io::Result<()> {
         let dir = self.host.runtime.volumes().dir().join(&self.shared.name);
         let Some(trash) = self.move_to_trash(permit, &dir)? else { return Ok(()) };
-        if self.volume.policy().is_replicated {
+        if let Some(sender) = sender.filter(|_| self.volume.policy().is_replicated) {
             let adopt = || {
                 let staged = self.create_scratch_dir("recycled")?;
                 let content = trash.join(local_volumes::CONTENT_DIR);
@@ -217,15 +204,27 @@ impl VolumeWorker {
     }
 
     /// Deletes or retains a copy that is no longer needed.
-    pub(crate) fn drop_copy(&self) -> io::Result<()> {
-        let generation = self.shared.status().data.as_ref().map_or(0, |found| found.generation);
-        let deletion =
-            Deletion::FormerStandby { volume: &self.volume, node: self.host.id, generation };
-        match last_copy::check(deletion) {
-            Ok(permit) => self.discard_copy(permit),
-            // The volume may have been started empty while this node was down.
-            Err(_) => self.retain_copy("was the copy of an earlier generation"),
+    pub(crate) async fn drop_copy(&self) -> io::Result<()> {
+        if let Disposal::Retain(_) = self.blocking(Self::disposal_of_copy).await? {
+            // The lineage in the order may be from just before the copy's last sync.
+            self.sleep(3 * TICK).await;
         }
+
+        self.blocking(|worker| match worker.disposal_of_copy()? {
+            Disposal::Delete(permit) => worker.discard_copy(permit),
+            Disposal::Retain(reason) => worker.retain_copy(&reason),
+        })
+        .await
+    }
+
+    fn disposal_of_copy(&self) -> io::Result<Disposal> {
+        let head = Replica::read_header(&self.host.copy_dir(self.shared.id))?;
+        let copy = version_of(&head.unwrap_or_default());
+        let primary = self.shared.orders.borrow().as_ref().map(|order| order.lineage.clone());
+
+        self.check_current()?;
+        let primary = primary.unwrap_or_default();
+        Ok(volume_data::decide_former_standby(self.host.id, &self.volume, &copy, &primary))
     }
 
     /// Turns a complete copy into a retained volume, and removes an incomplete one.
@@ -265,6 +264,10 @@ impl VolumeWorker {
         };
         let dest = self.host.built_dir(self.shared.id);
         self.with_copy(Replica::open, &head, |copy| vet(copy).and_then(|()| copy.build(&dest)))?;
+        // Without the lineage, other nodes retain their copies instead of deleting them.
+        if let Err(error) = replication::write_lineage(&dest, &version_of(&head).lineage) {
+            tracing::debug!(volume = self.shared.name, %error, "cannot record the lineage");
+        }
         Ok(Some(Volume {
             name: self.shared.name.clone(),
             labels: head.labels,

@@ -17,7 +17,7 @@ use types::{
 
 pub(crate) use self::health::DirectoryHealth;
 use crate::primary::is_catching_up;
-use crate::shared_state::SharedVolume;
+use crate::shared_state::{SharedVolume, VolumeStatus};
 use crate::{TICK, VolumeHost, blocking, now};
 
 /// How often a node without volumes reports its free space.
@@ -161,15 +161,6 @@ impl VolumeHost {
             Some(failure) => health.failing.contains(&slot.id).then(|| failure.clone()),
             None => in_the_way.err().map(|error| error.to_string()).or(status.problem.clone()),
         };
-        let warning = status.promotion_warning.as_ref().filter(|(of, _)| *of == generation);
-        let remarks: Vec<&str> = health
-            .nested
-            .get(&slot.id)
-            .into_iter()
-            .chain(warning.map(|(_, warning)| warning))
-            .chain(&status.remark)
-            .map(String::as_str)
-            .collect();
         let guarded =
             volume.filter(|volume| volume.loss_guard != LossGuard::Off && state.is_open());
         let enforced_loss = guarded
@@ -177,13 +168,16 @@ impl VolumeHost {
             .filter(|limit| self.runtime.pauses_writers_by(&slot.name, Millis(now().0 + limit.0)));
         Some(ReplicaReport {
             enforced_loss,
+            writers: status.primary_writers,
+            lineage: health.lineages.get(&slot.id).cloned().unwrap_or_default(),
+            is_disk_full: health.full.contains(&slot.id),
             synced_at: status.data.as_ref().and_then(|found| found.copy_of),
             copy_age: status.synced_at.map(since),
             primary_silence: status.primary_heard_at.map(since),
             pause: status.last_sync.map(|round| round.pause),
             sync_bytes: status.last_sync.map_or(0, |round| round.bytes),
             problem: problem.or_else(|| health.unreadable.clone()),
-            remark: (!remarks.is_empty()).then(|| remarks.join("; ")),
+            remark: remark(health.nested.get(&slot.id), &status, generation),
             outcome: status.outcome.clone(),
             failure: status.failure.clone(),
             scrub: state.is_copy().then(|| ScrubStatus {
@@ -193,4 +187,11 @@ impl VolumeHost {
             ..ReplicaReport::new(slot.id, slot.name.clone(), generation, state)
         })
     }
+}
+
+fn remark(nested: Option<&String>, status: &VolumeStatus, generation: u64) -> Option<String> {
+    let warning = status.promotion_warning.as_ref().filter(|(of, _)| *of == generation);
+    let all = [nested, warning.map(|(_, warning)| warning), status.remark.as_ref()];
+    let remarks: Vec<&str> = all.into_iter().flatten().map(String::as_str).collect();
+    (!remarks.is_empty()).then(|| remarks.join("; "))
 }

@@ -11,10 +11,13 @@ use futures::future::BoxFuture;
 use interfaces::peers::PeerStream;
 use interfaces::volumes::{OpenPeer, VolumeOrder, VolumeWorkerChannels};
 use tokio::sync::{mpsc, oneshot, watch};
-use types::{ErrorCode, Fault, NodeId};
+use types::{ErrorCode, Fault, NodeId, NodeVolumes};
 use wire::v1::PeerRequest;
 
 use peers::Peers;
+
+use crate::reconnect::{self, StandbyPorts};
+use crate::shutdown;
 
 /// Streams that wait for a worker: two for each volume of a primary that has just connected.
 const INCOMING_MAX: usize = 256;
@@ -24,6 +27,8 @@ const INCOMING_MAX: usize = 256;
 struct Channels {
     incoming: mpsc::Sender<(NodeId, PeerStream)>,
     orders: watch::Receiver<Vec<VolumeOrder>>,
+    report: watch::Receiver<Option<NodeVolumes>>,
+    node: NodeId,
     stop: mpsc::Sender<oneshot::Sender<()>>,
 }
 
@@ -57,7 +62,14 @@ impl VolumeService {
         let VolumeChannels { orders, report, answers: acks } = ends;
         let (arrivals, incoming) = mpsc::channel(INCOMING_MAX);
         let (stop_requests, stop) = mpsc::channel(1);
-        let channels = Channels { incoming: arrivals, orders: orders.clone(), stop: stop_requests };
+        let ports = StandbyPorts { peers: Arc::clone(&self.peers), arrivals: arrivals.clone() };
+        let channels = Channels {
+            incoming: arrivals,
+            report: report.subscribe(),
+            node,
+            orders: orders.clone(),
+            stop: stop_requests,
+        };
         self.channels.send_replace(Some(channels));
         let this = Arc::clone(self);
         let open: OpenPeer =
@@ -65,7 +77,15 @@ impl VolumeService {
         Box::pin(crate::run(
             self.runtime.clone(),
             VolumeWorkerChannels { node, orders, report, acks, open, incoming, stop },
+            ports,
         ))
+    }
+
+    /// Waits while the managers move this node's replicated volumes to their standbys, which they
+    /// do once it reports that it is shutting down. The caller has to limit the wait.
+    pub async fn wait_for_handovers(&self) {
+        let Some(channels) = self.channels.borrow().clone() else { return };
+        shutdown::wait_for_handovers(channels.node, channels.orders, channels.report).await;
     }
 
     /// Pauses the tasks that have replicated volumes and syncs those volumes one last time, so that
@@ -90,12 +110,20 @@ impl VolumeService {
     }
 
     async fn connect_to_standby(self: Arc<Self>, standby: NodeId) -> std::io::Result<PeerStream> {
-        let address = self
-            .volume_order(|volume| volume.standby == Some(standby))
-            .and_then(|order| order.standby_address);
-        let request = PeerRequest { node: wire::id_bytes(standby.0), ..PeerRequest::default() };
-        let (reply, stream) = self.peers.request(address, &request).await?;
-        Ok(self.peers.connect(reply, stream).await?.stream)
+        let order = self.volume_order(|volume| volume.standby == Some(standby));
+        let (address, host) =
+            order.map(|order| (order.standby_address, order.standby_host)).unwrap_or_default();
+        let worker_host = host.filter(|_| address.is_none());
+
+        let through_manager = async {
+            let request = PeerRequest { node: wire::id_bytes(standby.0), ..PeerRequest::default() };
+            let (reply, stream) = self.peers.request(address, &request).await?;
+            Ok(self.peers.connect(reply, stream).await?.stream)
+        };
+        match worker_host {
+            Some(host) => reconnect::connect(&self.peers, standby, &host, through_manager).await,
+            None => through_manager.await,
+        }
     }
 
     /// Lists the backups of a volume whose primary is this node.

@@ -7,17 +7,20 @@ use std::io;
 use std::sync::{Arc, Weak};
 
 use base::{Millis, Timestamp};
+use interfaces::volumes::volume_data::{self, DataVersion, StoredData};
 use interfaces::volumes::{LeasePromise, VolumeOrder};
 use parking_lot::{Mutex, MutexGuard};
 use replication::frame::SyncHeader;
 use replication::{CopyChecksums, SyncStats};
-use tokio::sync::{mpsc, watch};
-use types::{JobOutcome, NodeId, ReplicaState, VolumeId};
+use tokio::sync::{Notify, mpsc, watch};
+use types::lineage::Lineage;
+use types::{JobOutcome, NodeId, ReplicaState, VolumeId, WriterState};
 
 use crate::blocking_stream::aborted;
 use crate::group_sync::GroupMember;
 use crate::now;
 use crate::standby::IncomingStream;
+use crate::writer_state::WriterHistory;
 
 pub(crate) struct SharedVolume {
     pub(crate) id: VolumeId,
@@ -29,6 +32,8 @@ pub(crate) struct SharedVolume {
     pub(crate) close_stream: watch::Sender<()>,
     /// A change asks the primary for a sync right away.
     pub(crate) sync_now: watch::Sender<()>,
+    /// Asks the primary to send its next lease request right away.
+    pub(crate) renew_now: Notify,
     /// Held during a sync, and while the directory or its record is being replaced.
     pub(crate) directory_lock: Mutex<()>,
     /// On the primary: the volume's part in its group's syncs.
@@ -56,6 +61,12 @@ pub(crate) struct VolumeStatus {
     /// The moment that the last complete sync captured.
     pub(crate) synced_at: Option<Millis>,
     pub(crate) primary_heard_at: Option<Millis>,
+    /// On the standby: the state in the primary's last lease request.
+    pub(crate) primary_writers: WriterState,
+    /// The time of that request. Unlike `primary_heard_at`, syncs don't count.
+    pub(crate) lease_requested_at: Option<Millis>,
+    pub(crate) has_sync_stream: bool,
+    pub(crate) writers: WriterHistory,
     pub(crate) last_sync: Option<SyncStats>,
     /// The last delay after a pause that was too long. A complete sync resets it.
     pub(crate) backoff_ticks: u32,
@@ -84,6 +95,7 @@ impl VolumeStatus {
         if moment(&self.data) != moment(&found) {
             self.synced_at = None;
             self.verified_at = None;
+            self.primary_writers = WriterState::Active;
         }
         self.data = found;
     }
@@ -94,11 +106,19 @@ impl LocalVolumeData {
         Self { name: name.to_owned(), generation, state, copy_of: None }
     }
 
+    pub(crate) fn stored(&self) -> StoredData {
+        StoredData { generation: self.generation, state: self.state }
+    }
+
     pub(crate) fn copy(name: &str, head: &SyncHeader) -> Self {
         let copy_of = (head.round > 0).then_some(Timestamp(head.moment_ms));
         let state = copy_of.map_or(ReplicaState::Partial, |_| ReplicaState::Complete);
         Self { copy_of, ..Self::new(name, head.generation, state) }
     }
+}
+
+pub(crate) fn version_of(head: &SyncHeader) -> DataVersion {
+    DataVersion { tenure: head.tenure(), lineage: Lineage::from_bytes(&head.lineage) }
 }
 
 impl SharedVolume {
@@ -113,6 +133,10 @@ impl SharedVolume {
             promise: LeasePromise::new(now()),
             synced_at: None,
             primary_heard_at: None,
+            primary_writers: WriterState::Active,
+            lease_requested_at: None,
+            has_sync_stream: false,
+            writers: WriterHistory::default(),
             last_sync: None,
             backoff_ticks: 0,
             move_step: None,
@@ -133,6 +157,7 @@ impl SharedVolume {
             streams,
             close_stream: watch::Sender::default(),
             sync_now: watch::Sender::default(),
+            renew_now: Notify::new(),
             directory_lock: Mutex::default(),
             member: Mutex::default(),
             checksums: Mutex::default(),
@@ -158,14 +183,11 @@ impl SharedVolume {
         generation: u64,
     ) -> io::Result<()> {
         let mut status = self.status();
-        let is_ordered =
-            self.orders.borrow().as_ref().is_some_and(|VolumeOrder { volume, .. }| {
-                (volume.standby, volume.primary, volume.generation)
-                    == (Some(me), Some(primary), generation)
-            });
-        // Managers that were restored may not know of the last failover.
-        let has_newer = status.data.as_ref().is_some_and(|found| found.generation > generation);
-        if !is_ordered || has_newer || !status.promise.renew(now()) {
+        let found = status.data.as_ref().map(LocalVolumeData::stored);
+        let is_standby = self.orders.borrow().as_ref().is_some_and(|order| {
+            volume_data::is_standby_of(me, &order.volume, found, primary, generation)
+        });
+        if !is_standby || !status.promise.renew(now()) {
             return Err(aborted("this node is not the standby for that generation"));
         }
         status.primary_heard_at = Some(now());

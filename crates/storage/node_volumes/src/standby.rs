@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use base::Millis;
 use interfaces::peers::PeerStream;
 use interfaces::volumes::LeasePromise;
+use interfaces::volumes::volume_data::{Disposal, decide_overwrite};
 use replication::frame::{Frame, SyncHeader};
 use replication::{
     HandledRequest, Replica, ReusableData, answer_greeting, commit_sync, handle_request,
@@ -19,13 +20,14 @@ use replication::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
 use types::last_copy::{self, Deletion};
-use types::{NodeId, ReplicaState, VolumeId, retained};
+use types::volume_policy::LEASE_PROMISE;
+use types::{NodeId, ReplicaState, VolumeId, WriterState, retained};
 
 use crate::blocking_stream::{BlockingStream, aborted, with_timeout};
 use crate::group_commit::PreparedSync;
-use crate::shared_state::LocalVolumeData;
+use crate::shared_state::{LocalVolumeData, version_of};
 use crate::worker::VolumeWorker;
-use crate::{TICK, VolumeHost, now};
+use crate::{TICK, VolumeHost, now, writer_state};
 
 /// A sync stream whose greeting has been read.
 pub(crate) struct IncomingStream {
@@ -73,6 +75,12 @@ async fn serve(node: &VolumeHost, primary: NodeId, mut stream: PeerStream) -> io
         with_timeout(LEASE_REQUEST_TIMEOUT, async {
             let request = stream.read_u8().await?;
             slot.renew_promise(node.id, primary, head.generation)?;
+            slot.status().lease_requested_at = Some(now());
+            let writers = writer_state::from_request(request);
+            let before = std::mem::replace(&mut slot.status().primary_writers, writers);
+            if before != writers {
+                node.publish();
+            }
             stream.write_u8(request).await?;
             stream.flush().await
         })
@@ -95,14 +103,16 @@ impl VolumeWorker {
     pub(crate) async fn run_standby(&self, streams: &mut mpsc::Receiver<IncomingStream>) {
         // Start with a full promise, because an earlier daemon may have just given one.
         self.shared.status().promise = LeasePromise::new(now());
+        self.shared.status().primary_writers = WriterState::Active;
         if self.shared.status().data.is_none() {
             self.shared.set_local_data(self.volume.generation, ReplicaState::Partial);
         }
         self.host.publish();
         let mut checked_silence = None;
         loop {
+            let wait = self.report_expired_promise();
             let received =
-                match self.unless_superseded(tokio::time::timeout(TICK, streams.recv())).await {
+                match self.unless_superseded(tokio::time::timeout(wait, streams.recv())).await {
                     Ok(Ok(Some(incoming))) => self.serve_stream(incoming).await,
                     Ok(Err(_)) => Ok(()),
                     Ok(Ok(None)) | Err(_) => return,
@@ -113,6 +123,19 @@ impl VolumeWorker {
                 checked_silence = Some(since);
                 let checked = self.blocking(move |worker| worker.check_during_silence(since)).await;
                 self.report_copy_error(checked).await;
+            }
+        }
+    }
+
+    /// Reports the end of the lease promise at once, because a failover waits for it. Returns the
+    /// time until the next check.
+    fn report_expired_promise(&self) -> Duration {
+        let Some(since) = self.silent_since() else { return TICK };
+        match (since.0 + LEASE_PROMISE.0).checked_sub(now().0) {
+            Some(left) => Duration::from_millis(left + 1).min(TICK),
+            None => {
+                self.host.publish();
+                TICK
             }
         }
     }
@@ -158,10 +181,14 @@ impl VolumeWorker {
     }
 
     async fn serve_stream(&self, incoming: IncomingStream) -> io::Result<()> {
+        self.shared.status().has_sync_stream = true;
         let mut work = std::pin::pin!(self.blocking(|worker| worker.receive_syncs(incoming)));
         loop {
             match tokio::time::timeout(TICK, &mut work).await {
-                Ok(received) => return received,
+                Ok(received) => {
+                    self.shared.status().has_sync_stream = false;
+                    return received;
+                }
                 // The stream of a primary that has lost power stays open.
                 Err(_) if self.silent_since().is_some() => {
                     self.shared.close_stream.send_replace(())
@@ -181,11 +208,11 @@ impl VolumeWorker {
         }
         let dir = self.host.copy_dir(self.shared.id);
         let own = Replica::read_header(&dir)?;
-        let is_same_volume = own.is_none_or(|own| own.created_at_ms == head.created_at_ms);
-        if last_copy::check(Deletion::Sync { is_same_volume }).is_err() {
-            // Syncs of the new volume would wipe out the last that is left of the old one.
-            self.retain_copy("was the copy of a volume that has since been recreated")?;
+        let disposal = own.map(|own| decide_overwrite(&version_of(&own), &version_of(&head)));
+        if let Some(Disposal::Retain(reason)) = disposal {
+            self.retain_copy(&reason)?;
         }
+
         let mut link = BlockingStream::new(stream, self, breaks);
         let received = self.with_copy(Replica::open_for_sync, &head, |copy| {
             self.shared.status().observe(Some(LocalVolumeData::copy(&head.name, copy.head())));

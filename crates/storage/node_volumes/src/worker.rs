@@ -10,8 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use interfaces::volumes::VolumeOrder;
+use interfaces::volumes::volume_data::{VolumeRole, decide_role};
 use tokio::sync::mpsc;
-use types::{NodeId, ReplicaState, Volume, VolumeId, VolumePhase};
+use types::{Volume, VolumeId, VolumePhase};
 
 use crate::blocking_stream::aborted;
 use crate::primary::SyncSource;
@@ -28,16 +29,6 @@ pub(crate) struct VolumeWorker {
     pub(crate) volume: Arc<Volume>,
     /// Compares that record with a later one, and returns `true` if the work should continue.
     pub(crate) is_same_work: fn(&Volume, &Volume) -> bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Role {
-    Wait,
-    Promote,
-    Primary,
-    RetireDirectory,
-    Standby,
-    DropCopy,
 }
 
 /// Returns when the node has neither an order for the volume nor any of its data.
@@ -110,33 +101,6 @@ fn has_same_roles(a: &Volume, b: &Volume) -> bool {
     roles(a) == roles(b)
 }
 
-fn decide_role(me: NodeId, volume: &Volume, found: Option<&LocalVolumeData>) -> Role {
-    let dir = found.filter(|item| item.state == ReplicaState::Open).map(|item| item.generation);
-    let is_opening = volume.phase == VolumePhase::Opening;
-    let is_current = dir == Some(volume.generation);
-    let awaits_standby =
-        volume.policy().is_replicated && volume.standby.is_none() && !volume.services.is_empty();
-    match volume.primary {
-        // The managers were restored from a backup, and have yet to learn of the newer data.
-        _ if found.is_some_and(|item| item.generation > volume.generation) => Role::Wait,
-        None => Role::Wait,
-        Some(primary) if primary == me && is_opening && !is_current => Role::Promote,
-        Some(primary) if primary == me => Role::Primary,
-        // Until the new primary has opened the volume, this may be the last copy.
-        _ if is_opening || is_current => Role::Wait,
-        _ if dir.is_some() => Role::RetireDirectory,
-        _ if volume.standby == Some(me) => Role::Standby,
-        // This is the only copy until the next standby has a complete one.
-        _ if volume.is_leased() && !volume.standby_is_complete => Role::Wait,
-        // Right after a move or a failover the next standby may not be chosen yet.
-        _ if awaits_standby && found.is_some_and(|item| item.generation < volume.generation) => {
-            Role::Wait
-        }
-        _ if found.is_some() => Role::DropCopy,
-        _ => Role::Wait,
-    }
-}
-
 impl VolumeWorker {
     async fn perform(
         &self,
@@ -145,20 +109,22 @@ impl VolumeWorker {
     ) -> io::Result<()> {
         let found = observe(&self.host, &self.shared).await?;
         self.host.publish();
-        match decide_role(self.host.id, &self.volume, found.as_ref()) {
-            Role::Wait => self.sleep(2 * TICK).await,
-            Role::Promote => {
+        match decide_role(self.host.id, &self.volume, found.as_ref().map(LocalVolumeData::stored)) {
+            VolumeRole::Wait => self.sleep(2 * TICK).await,
+            VolumeRole::Promote => {
                 self.promote().await?;
                 // An open volume that is not listed would count as missing.
                 self.blocking(|worker| worker.host.publish_all()).await?;
             }
-            Role::Primary => self.run_primary(source).await?,
-            Role::RetireDirectory => {
+            VolumeRole::Primary => self.run_primary(source).await?,
+            VolumeRole::RetireDirectory => {
                 let source = source.clone();
                 self.blocking(move |worker| worker.retire_directory(&source)).await?;
+                // A host that is shutting down may not get to its next periodic report.
+                self.blocking(|worker| worker.host.publish_all()).await?;
             }
-            Role::Standby => self.run_standby(streams).await,
-            Role::DropCopy => self.blocking(Self::drop_copy).await?,
+            VolumeRole::Standby => self.run_standby(streams).await,
+            VolumeRole::DropCopy => self.drop_copy().await?,
         }
         let mut status = self.shared.status();
         status.problem = None;
@@ -244,39 +210,5 @@ impl VolumeWorker {
         }
         let changed = async { orders.wait_for(|order| phase(order) != known).await.is_ok() };
         let _ = self.unless_superseded(tokio::time::timeout(ticks * TICK, changed)).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use ReplicaState::{Complete, Open as Folder};
-    use VolumePhase::{Open, Opening};
-
-    use super::*;
-
-    #[test]
-    fn the_role_follows_from_the_order_and_the_local_data() {
-        let [me, other, third] =
-            [1, 2, 3].map(|number| NodeId(base::Id::from_u128(number).unwrap()));
-        let mut new = Volume::new(VolumeId(me.0), "data".into(), base::Timestamp(0));
-        new.labels.insert("shoal.copies".into(), "1".into());
-        for (primary, standby, phase, found, role) in [
-            (Some(me), None, Opening, Some((1, Complete)), Role::Promote),
-            (Some(me), None, Opening, Some((2, Folder)), Role::Primary),
-            (Some(me), None, Open, Some((3, Folder)), Role::Wait),
-            (Some(other), Some(me), Opening, Some((1, Folder)), Role::Wait),
-            (Some(other), Some(me), Open, Some((1, Folder)), Role::RetireDirectory),
-            (Some(other), Some(me), Open, Some((2, Folder)), Role::Wait),
-            (Some(other), Some(me), Open, Some((3, Complete)), Role::Wait),
-            (Some(other), Some(me), Open, None, Role::Standby),
-            (Some(other), None, Open, Some((2, Complete)), Role::DropCopy),
-            (Some(other), Some(third), Open, Some((2, Complete)), Role::Wait),
-            (None, None, Open, Some((1, Complete)), Role::Wait),
-        ] {
-            let volume = Volume { generation: 2, primary, standby, phase, ..new.clone() };
-            let found =
-                found.map(|(generation, state)| LocalVolumeData::new("data", generation, state));
-            assert_eq!(decide_role(me, &volume, found.as_ref()), role, "{volume:?} {found:?}");
-        }
     }
 }

@@ -8,6 +8,7 @@ use std::io::{self, Read, Write};
 
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use types::lineage::Tenure;
 
 use crate::listing::ENTRIES_MAX;
 use crate::{FileTree, PIECE_BYTES, TreeEntry, invalid_data};
@@ -100,9 +101,18 @@ pub struct SyncHeader {
     /// The number of syncs with changes that the primary's directory has recorded on its own disk.
     #[prost(uint64, tag = "14")]
     pub progress: u64,
+    /// The encoded [`types::lineage::Lineage`] of the primary's directory.
+    #[prost(bytes = "vec", tag = "15")]
+    pub lineage: Vec<u8>,
 }
 
 impl SyncHeader {
+    #[must_use]
+    pub fn tenure(&self) -> Tenure {
+        let Self { generation, replaced_by, created_at_ms, .. } = *self;
+        Tenure { generation, replaced_by, created_at_ms }
+    }
+
     /// The fields that stay the same for all syncs of a stream.
     #[must_use]
     pub fn without_sync_fields(&self) -> Self {
@@ -113,6 +123,7 @@ impl SyncHeader {
             group_sync: 0,
             group: Vec::new(),
             progress: 0,
+            lineage: Vec::new(),
             ..self.clone()
         }
     }

@@ -37,6 +37,7 @@ pub use crate::replica::{Replica, free_bytes};
 pub use crate::scan::Scanner;
 pub use crate::scrub::CopyChecksums;
 pub use crate::stream::{ReplicationSender, sync_together};
+pub use crate::sync_counter::{read_lineage, write_lineage};
 pub use crate::sync_pass::{SyncStats, capture_together};
 pub use crate::tree::{ExtendedAttribute, FileTree, TreeEntry};
 pub use crate::verify::VerifyOutcome;

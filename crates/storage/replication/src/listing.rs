@@ -508,7 +508,7 @@ fn attributes(path: &Path) -> io::Result<Vec<ExtendedAttribute>> {
     let mut all = Vec::new();
     // SELinux's labels belong to the host.
     for name in
-        names.filter(|name| name != "security.selinux" && name != crate::sync_counter::ATTRIBUTE)
+        names.filter(|name| name != "security.selinux" && !crate::sync_counter::is_attribute(name))
     {
         all.extend(
             xattr::get(path, &name)?

@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use safefs::Root;
+use types::NodeId;
+use types::lineage::Lineage;
 
 use crate::blocks::BLOCK;
 use crate::frame::{BlockData, CopyState, Frame, Offer, SyncHeader, TreePatch};
@@ -26,6 +28,8 @@ use crate::{
 #[derive(Debug)]
 pub struct ReplicationSender {
     pub scanner: Scanner,
+    /// The node that the directory's lineage counts the syncs for.
+    pub standby: Option<NodeId>,
     head: SyncHeader,
     /// The standby has exactly the scanner's tree and hashes.
     pub(crate) is_confirmed: bool,
@@ -41,6 +45,7 @@ impl ReplicationSender {
     pub fn new(dir: PathBuf) -> Self {
         Self {
             scanner: Scanner::new(dir),
+            standby: None,
             head: SyncHeader::default(),
             is_confirmed: false,
             is_extended: false,
@@ -65,6 +70,7 @@ impl ReplicationSender {
         self.head =
             SyncHeader { seed, round: self.head.round, is_extended: true, directory, ..volume };
         self.head.progress = sync_counter::read(&self.scanner.dir);
+        self.head.lineage = sync_counter::read_lineage(&self.scanner.dir).to_bytes();
         self.base = None;
         let (offer, is_extended) = match exchange_frames(link, &Frame::Rounds(self.head.clone()))? {
             Frame::Offer(offer) => (offer, true),
@@ -125,6 +131,19 @@ impl ReplicationSender {
         )
     }
 
+    fn count_sync(&mut self) {
+        let dir = &self.scanner.dir;
+        self.head.progress = sync_counter::advance(dir, self.head.progress);
+
+        let Some(standby) = self.standby else { return };
+        let mut lineage = Lineage::from_bytes(&self.head.lineage);
+        lineage.advance(self.head.tenure(), standby);
+        // A copy that is ahead of the disk would look like a rollback.
+        if sync_counter::write_lineage(dir, &lineage).is_ok() {
+            self.head.lineage = lineage.to_bytes();
+        }
+    }
+
     fn end_frame(&self, head: &SyncHeader) -> io::Result<Frame> {
         if self.scanner.listing.identity != head.directory {
             // The standby has to see this in a greeting, where it can retain its copy.
@@ -164,7 +183,7 @@ pub fn sync_together<L: Read + Write>(
             sender.base.as_ref().is_some_and(|base| Arc::ptr_eq(base, &sender.scanner.tree));
         // Without a confirmed sync, a failed one may have sent the changes.
         if stats[member].bytes > 0 || !is_same_tree || !were_confirmed[member] {
-            sender.head.progress = sync_counter::advance(&sender.scanner.dir, sender.head.progress);
+            sender.count_sync();
         }
         let head = SyncHeader {
             round: sender.head.round + 1,

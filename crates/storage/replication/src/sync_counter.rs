@@ -2,15 +2,23 @@
 //!
 //! A snapshot of the primary's disk has the same inodes as the original, but an older count. The
 //! count is on disk before the standby commits it, so a crash never makes it look older.
+//! The [`Lineage`] next to it also reveals a rollback after the standby or the primary has changed.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use types::lineage::Lineage;
 use xattr::FileExt;
 
 /// Containers cannot see this namespace, and listings leave the attribute out.
 pub(crate) const ATTRIBUTE: &str = "trusted.shoal.syncs";
+const LINEAGE_ATTRIBUTE: &str = "trusted.shoal.lineage";
+
+pub(crate) fn is_attribute(name: &OsStr) -> bool {
+    name == ATTRIBUTE || name == LINEAGE_ATTRIBUTE
+}
 
 /// Zero if nothing has been counted, or the file system has no extended attributes.
 pub(crate) fn read(directory: &Path) -> u64 {
@@ -22,10 +30,22 @@ pub(crate) fn read(directory: &Path) -> u64 {
 /// because that must not stop replication.
 pub(crate) fn advance(directory: &Path, count: u64) -> u64 {
     let next = count.saturating_add(1);
-    let write = || -> io::Result<()> {
-        let directory = File::open(directory)?;
-        directory.set_xattr(ATTRIBUTE, &next.to_le_bytes())?;
-        directory.sync_all()
-    };
-    write().map_or(count, |()| next)
+    write(directory, ATTRIBUTE, &next.to_le_bytes()).map_or(count, |()| next)
+}
+
+/// Empty if the directory has none, or cannot be read.
+#[must_use]
+pub fn read_lineage(directory: &Path) -> Lineage {
+    let value = xattr::get_deref(directory, LINEAGE_ATTRIBUTE).ok().flatten();
+    Lineage::from_bytes(&value.unwrap_or_default())
+}
+
+pub fn write_lineage(directory: &Path, lineage: &Lineage) -> io::Result<()> {
+    write(directory, LINEAGE_ATTRIBUTE, &lineage.to_bytes())
+}
+
+fn write(directory: &Path, attribute: &str, value: &[u8]) -> io::Result<()> {
+    let directory = File::open(directory)?;
+    directory.set_xattr(attribute, value)?;
+    directory.sync_all()
 }

@@ -1,8 +1,9 @@
 //! A model of the nodes' disks: directories, standbys' copies, and the faults that strike them.
 //!
 //! The decisions are the product's own: the managers' deciders, the agent's leases, the standby's
-//! promise, what counts as missing data, and the rule for deleting it. Only files and streams are
-//! modelled. A daemon that starts has forgotten everything but its disk.
+//! promise, what counts as missing data, and all that a node decides about its data
+//! (`lifecycle::volume_data`). Only files and streams are modelled. A daemon that starts has
+//! forgotten everything but its disk.
 
 mod data;
 mod jobs;
@@ -17,7 +18,8 @@ use base::{Millis, Timestamp};
 use interfaces::volumes::{LeasePromise, VolumeDirState};
 use testkit::fake::SimClock;
 use types::last_copy::{self, Deletion};
-use types::{JobOutcome, NodeId, ReplicaState, Volume, VolumeId, VolumePhase};
+use types::lineage::Lineage;
+use types::{JobOutcome, NodeId, ReplicaState, Volume, VolumeId, VolumePhase, WriterState};
 
 use self::data::{Data, History};
 pub(crate) use self::sync::SyncMessage;
@@ -38,6 +40,7 @@ pub(crate) struct Disks {
     destroyed: Vec<(VolumeId, Data)>,
     /// Failovers and moves.
     pub openings: (u64, u64),
+    daemon_starts: u64,
 }
 
 struct SimNode {
@@ -53,13 +56,21 @@ struct SimNode {
     is_outdated: bool,
     /// When the daemon was asked to stop. Its tasks are paused from then on.
     stopping_since: Option<Millis>,
+    /// The deadline of the lease that its tasks had then. They resume only with another lease.
+    held_lease: Option<Millis>,
+    /// Tells the answers to this daemon from those to an earlier one.
+    daemon: u64,
 }
 
 #[derive(Default)]
 struct VolumePart {
     name: String,
     directory: Option<Data>,
+    lineage: Lineage,
+    /// The directory as a snapshot of the disk has it.
+    snapshot: Option<(Data, Lineage)>,
     copy: Option<StandbyCopy>,
+    copy_lineage: Lineage,
     retained: Vec<Data>,
     memory: DaemonMemory,
 }
@@ -79,6 +90,10 @@ struct DaemonMemory {
     promise: Option<(u64, LeasePromise)>,
     heard: Option<Millis>,
     asked: Millis,
+    /// The standby that has accepted this primary's greeting.
+    greeted: Option<NodeId>,
+    /// The state in the last request that this node has answered, or had answered.
+    writers: WriterState,
     sent: Millis,
     /// The standby that confirmed the last sync, and that sync's moment.
     synced: Option<(NodeId, Millis)>,
@@ -92,6 +107,7 @@ struct DaemonMemory {
 impl Disks {
     pub(crate) fn start_daemon(&mut self, id: NodeId, ends: VolumeChannels, clock: SimClock) {
         let old = self.nodes.remove(&id);
+        self.daemon_starts += 1;
         let mut node = SimNode {
             ends,
             clock,
@@ -101,9 +117,12 @@ impl Disks {
             cannot_open_until: Millis::ZERO,
             is_outdated: false,
             stopping_since: None,
+            held_lease: None,
+            daemon: self.daemon_starts,
         };
-        if let Some(SimNode { parts, fault, cannot_open_until, is_outdated, .. }) = old {
-            node = SimNode { parts, fault, cannot_open_until, is_outdated, ..node };
+        if let Some(SimNode { parts, fault, cannot_open_until, is_outdated, held_lease, .. }) = old
+        {
+            node = SimNode { parts, fault, cannot_open_until, is_outdated, held_lease, ..node };
         }
         node.parts.values_mut().for_each(|part| part.memory = DaemonMemory::default());
         self.nodes.insert(id, node);
@@ -144,6 +163,24 @@ impl Disks {
         }
     }
 
+    pub(crate) fn take_snapshot(&mut self, id: NodeId) {
+        for part in self.node(id).parts.values_mut() {
+            part.snapshot = part.directory.map(|data| (data, part.lineage.clone()));
+        }
+    }
+
+    /// Rolls the directories of a host that is off back to their snapshot.
+    pub(crate) fn roll_back(&mut self, id: NodeId) {
+        for (volume, part) in self.nodes.get_mut(&id).into_iter().flat_map(|node| &mut node.parts) {
+            if let Some((data, lineage)) = part.snapshot.take()
+                && part.directory.is_some_and(|own| own.generation == data.generation)
+            {
+                part.directory = Some(self.history.fork(*volume, data));
+                part.lineage = lineage;
+            }
+        }
+    }
+
     /// Asks a daemon to stop. It pauses its tasks and syncs a last time first.
     pub(crate) fn begin_stop(&mut self, id: NodeId) {
         let node = self.node(id);
@@ -153,7 +190,7 @@ impl Disks {
     pub(crate) fn may_stop(&self, id: NodeId) -> bool {
         let node = &self.nodes[&id];
         let Some(since) = node.stopping_since else { return false };
-        let is_synced = |part: &VolumePart| part.memory.synced.is_some_and(|(_, at)| at > since);
+        let is_synced = |part: &VolumePart| part.memory.writers == WriterState::Held;
         node.own_time().0 >= since.0 + LAST_SYNC_LIMIT
             || node.parts.values().all(|part| part.directory.is_none() || is_synced(part))
     }
@@ -178,7 +215,11 @@ impl Disks {
         pause_at: Option<Millis>,
     ) -> Result<(), String> {
         let node = self.node(id);
+        if node.stopping_since.is_some() {
+            node.held_lease = pause_at;
+        }
         let is_paused = node.stopping_since.is_some()
+            || pause_at.is_some() && pause_at == node.held_lease
             || !node.is_outdated && pause_at.is_some_and(|at| at <= node.own_time());
         let directory = node.parts.get_mut(&volume).and_then(|part| part.directory.as_mut());
         match (node.fault, directory) {
@@ -218,7 +259,7 @@ impl Disks {
                     let copy = part.copy.map(|copy| copy.data);
                     part.retained.iter().copied().chain(part.directory).chain(copy)
                 });
-            if !left.any(|data| data.replaces(gone)) {
+            if !left.any(|data| self.history.replaces(data, gone)) {
                 return Err(format!("the last good copy was destroyed: {gone:?}"));
             }
         }

@@ -140,6 +140,7 @@ struct HostState {
     clock: SimClock,
     gate: SuspendGate,
     agent: Option<(JoinHandle<()>, watch::Sender<bool>)>,
+    conditions: watch::Sender<Vec<types::NodeCondition>>,
     cut_until: Option<Millis>,
     down_until: Option<Millis>,
     stopped_until: Option<Millis>,
@@ -190,6 +191,7 @@ impl World {
             clock: clock.of_node(gate).with_rate(rate(number)),
             gate: gate.clone(),
             agent: None,
+            conditions: watch::Sender::default(),
             cut_until: None,
             down_until: None,
             stopped_until: None,
@@ -243,7 +245,8 @@ impl World {
         let state = &self.hosts[number];
         let dialer = Dialer { net: self.net.clone(), host: number, node: state.node };
         let (_, description) = watch::channel(description(number));
-        let (_, conditions) = watch::channel(Vec::new());
+        state.conditions.send_replace(Vec::new());
+        let conditions = state.conditions.subscribe();
         let (agent, handle) = Agent::new(AgentOptions {
             node: state.node,
             hostname: format!("host-{number}"),

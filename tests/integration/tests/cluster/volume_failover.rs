@@ -42,6 +42,25 @@ fn wait_for_column(manager: &Host, column: &str, is_met: impl Fn(&str) -> bool) 
     .unwrap();
 }
 
+fn status(manager: &Host) -> String {
+    manager.attempt("status").unwrap().out
+}
+
+fn wait_for_status(manager: &Host, text: &str) {
+    wait_until(text, LONG, || {
+        let output = status(manager);
+        anyhow::ensure!(output.contains(text), "{output}");
+        Ok(true)
+    })
+    .unwrap();
+}
+
+fn wait_for_copy(manager: &Host, standby: &Host) {
+    wait_for_column(manager, "Copy", |copy| {
+        copy.starts_with(standby.name()) && copy.contains(" old")
+    });
+}
+
 /// Starts the service `app` on `primary`, which must have the volume `data` already.
 fn create(lab: &Lab, primary: &Host, labels: &[&str], options: &[&str]) {
     import_machine(lab).unwrap();
@@ -86,6 +105,8 @@ fn a_task_is_paused_without_its_daemon_and_an_orderly_stop_loses_nothing() {
     })
     .unwrap();
     assert_eq!(written(primary), confirmed);
+    assert!(!status(manager).contains("dismiss-loss"));
+    assert!(run(manager, "explain service app").contains("nothing was lost"));
 }
 
 #[test]
@@ -150,6 +171,7 @@ fn a_restore_of_lost_data_does_not_overwrite_the_copy_of_a_standby_that_was_down
     run(manager, "volume backup data");
     fs::rename(directory(primary), lab.folder().join("lost")).unwrap();
     wait_for_column(manager, "Status", |status| status.contains("its data is missing"));
+    wait_for_status(manager, "`shoal volume restore data`");
     run(manager, "volume restore data");
 
     standby.start().unwrap();
@@ -172,6 +194,83 @@ fn damage_that_only_the_promotion_finds_is_shown() {
         }
     }
     wait_for_column(manager, "Status", |status| status.contains("a copy with 1 damaged blocks"));
+
+    wait_for_status(manager, "`shoal volume dismiss-loss data`");
+    run(manager, "volume dismiss-loss data");
+    assert!(!status(manager).contains("dismiss-loss"));
+}
+
+#[test]
+fn a_host_that_shuts_down_hands_its_volume_to_the_standby() {
+    let lab = replicated(&[]);
+    let [manager, primary, standby] = [1, 2, 3].map(|number| lab.host(number));
+    run(manager, "node update --availability active h1");
+    let confirmed = written(primary);
+
+    run(primary, "system stop");
+    assert!(written(standby) >= confirmed);
+    primary.kill().unwrap();
+    wait_until("the new task", LONG, || Ok(is_writing(standby))).unwrap();
+
+    // The only manager would be a poor standby, so the volume waits for the host to return.
+    sleep(Duration::from_secs(4));
+    assert!(manager.volume_column("data", "Copy").unwrap().concat().contains("none yet"));
+
+    primary.start().unwrap();
+    wait_for_copy(manager, primary);
+    assert_eq!(run(primary, "volume ls -q"), "", "nothing is retained");
+    assert!(!status(manager).contains("dismiss-loss"));
+}
+
+#[test]
+fn a_primary_and_its_standby_reconnect_without_a_manager() {
+    let lab = replicated(&["shoal.max-loss=6s"]);
+    let [manager, primary, standby] = [1, 2, 3].map(|number| lab.host(number));
+    manager.cut().unwrap();
+
+    for restarted in [standby, primary] {
+        restarted.kill().unwrap();
+        restarted.start().unwrap();
+        wait_for_sync(primary, standby, &format!("{} has restarted", restarted.name()));
+        wait_until("the task", LONG, || Ok(is_writing(primary))).unwrap();
+    }
+}
+
+/// Adds a file with this text to the volume, and waits until the standby has received it.
+fn wait_for_sync(primary: &Host, standby: &Host, text: &str) {
+    fs::write(directory(primary).join(text), text).unwrap();
+    wait_until(text, LONG, || {
+        let mut grep = Command::new("grep");
+        grep.args(["-rqs", "--include=state", text])
+            .arg(standby.data_dir().join("volumes/.copies"));
+        Ok(grep.status()?.success())
+    })
+    .unwrap();
+}
+
+#[test]
+fn a_former_standby_retains_the_writes_that_a_rollback_has_undone() {
+    let lab = replicated(&["shoal.max-loss=6s"]);
+    let [manager, primary, standby] = [1, 2, 3].map(|number| lab.host(number));
+    let volume = primary.data_dir().join("volumes/data");
+    let snapshot = lab.folder().join("snapshot");
+    run(manager, "service scale app=0");
+    assert!(Command::new("cp").arg("-a").args([&volume, &snapshot]).status().unwrap().success());
+    wait_for_sync(primary, standby, "newer");
+
+    standby.kill().unwrap();
+    primary.kill().unwrap();
+    fs::rename(&volume, lab.folder().join("undone")).unwrap();
+    fs::rename(snapshot, volume).unwrap();
+    primary.start().unwrap();
+    run(manager, "node update --availability active h1");
+    run(manager, "node update --availability drain h3");
+    wait_for_copy(manager, manager);
+
+    standby.start().unwrap();
+    let retained = standby.retained_volume().unwrap();
+    assert!(standby.data_dir().join("volumes").join(&retained).join("_data/newer").exists());
+    wait_for_status(manager, &retained);
 }
 
 #[test]

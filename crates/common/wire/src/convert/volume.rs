@@ -2,9 +2,10 @@
 
 use base::{Millis, Timestamp};
 use bytes::Bytes;
+use types::lineage::Lineage;
 use types::{
-    Fault, HandoverKind, LocalVolume, LossGuard, NodeId, NodeVolumes, ReplicaReport, ReplicaState,
-    ScrubStatus, Volume, VolumeHandover, VolumePhase,
+    Fault, HandoverKind, LocalVolume, LossCause, LossGuard, NodeId, NodeVolumes, ReplicaReport,
+    ReplicaState, ScrubStatus, Volume, VolumeHandover, VolumePhase, WriteLoss, WriterState,
 };
 
 use super::volume_job::{backups, backups_to_wire, job, job_to_wire, outcome, outcome_to_wire};
@@ -46,6 +47,8 @@ impl From<&Volume> for v1::Volume {
             backup_done: volume.backup_done.map(|at| at.0),
             backups: backups_to_wire(&volume.backups),
             loss_guard: volume.loss_guard as i32,
+            losses: volume.losses.iter().map(Into::into).collect(),
+            copied_to: volume.copied_to.iter().map(|id| id_bytes(id.0)).collect(),
         }
     }
 }
@@ -76,12 +79,45 @@ impl TryFrom<v1::Volume> for Volume {
             backup_tried: Timestamp(form.backup_tried),
             backup_done: form.backup_done.map(Timestamp),
             backups: form.backups.map(backups).unwrap_or_default(),
+            losses: all(form.losses)?,
+            copied_to: ids(&form.copied_to, "copied_to")?,
             loss_guard: match form.loss_guard {
                 0 => LossGuard::Off,
                 1 => LossGuard::Requested,
                 2 => LossGuard::Enforced,
                 other => return Err(unknown("loss_guard", other)),
             },
+        })
+    }
+}
+
+impl From<&WriteLoss> for v1::WriteLoss {
+    fn from(loss: &WriteLoss) -> Self {
+        Self {
+            at: loss.at.0,
+            cause: loss.cause as i32,
+            node: id_bytes(loss.node.0),
+            since: loss.since.map(|at| at.0),
+            span_ms: loss.span.map(|span| span.0),
+            retained: loss.retained.clone(),
+            dismissed: loss.is_dismissed,
+        }
+    }
+}
+
+impl TryFrom<v1::WriteLoss> for WriteLoss {
+    type Error = Fault;
+
+    fn try_from(form: v1::WriteLoss) -> Result<Self, Fault> {
+        let cause = LossCause::ALL.into_iter().find(|cause| *cause as i32 == form.cause);
+        Ok(Self {
+            at: Timestamp(form.at),
+            cause: cause.ok_or_else(|| unknown("losses.cause", form.cause))?,
+            node: id(&form.node, "losses.node")?,
+            since: form.since.map(Timestamp),
+            span: form.span_ms.map(Millis),
+            retained: form.retained,
+            is_dismissed: form.dismissed,
         })
     }
 }
@@ -169,6 +205,9 @@ impl From<ReplicaReport> for v1::ReplicaReport {
             copy_of: report.synced_at.map(|at| at.0),
             outcome: report.outcome.map(outcome_to_wire),
             failure: report.failure,
+            writers: report.writers as i32,
+            lineage: report.lineage.to_bytes().into(),
+            disk_full: report.is_disk_full,
             enforced_loss_ms: report.enforced_loss.map(|time| time.0),
             scrub: report.scrub.map(|scrub| v1::Scrub {
                 verified_age_ms: scrub.verified_age.map(|time| time.0),
@@ -204,6 +243,13 @@ impl TryFrom<v1::ReplicaReport> for ReplicaReport {
             synced_at: form.copy_of.map(Timestamp),
             outcome: form.outcome.map(outcome),
             failure: form.failure,
+            writers: match form.writers {
+                1 => WriterState::Idle,
+                2 => WriterState::Held,
+                _ => WriterState::Active,
+            },
+            lineage: Lineage::from_bytes(&form.lineage),
+            is_disk_full: form.disk_full,
             enforced_loss: form.enforced_loss_ms.map(Millis),
             scrub: form.scrub.map(|scrub| ScrubStatus {
                 verified_age: scrub.verified_age_ms.map(Millis),

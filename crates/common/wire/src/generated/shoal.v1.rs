@@ -1876,6 +1876,28 @@ pub struct Volume {
     /// 0 off, 1 requested, 2 enforced
     #[prost(int32, tag = "21")]
     pub loss_guard: i32,
+    #[prost(message, repeated, tag = "22")]
+    pub losses: ::prost::alloc::vec::Vec<WriteLoss>,
+    #[prost(bytes = "bytes", repeated, tag = "23")]
+    pub copied_to: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriteLoss {
+    #[prost(uint64, tag = "1")]
+    pub at: u64,
+    /// 1 failover, 2 empty start, 3 restore, 4 rollback
+    #[prost(int32, tag = "2")]
+    pub cause: i32,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(uint64, optional, tag = "4")]
+    pub since: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "5")]
+    pub span_ms: ::core::option::Option<u64>,
+    #[prost(string, optional, tag = "6")]
+    pub retained: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "7")]
+    pub dismissed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VolumeArrival {
@@ -1912,6 +1934,12 @@ pub struct VolumeOrder {
     pub volume: ::core::option::Option<Volume>,
     #[prost(string, optional, tag = "2")]
     pub holder_address: ::core::option::Option<::prost::alloc::string::String>,
+    /// for the primary: the standby's IP address
+    #[prost(string, optional, tag = "8")]
+    pub standby_host: ::core::option::Option<::prost::alloc::string::String>,
+    /// for a former standby: the lineage of the primary's data
+    #[prost(bytes = "bytes", tag = "9")]
+    pub lineage: ::prost::bytes::Bytes,
     /// secret, never stored
     #[prost(string, optional, tag = "3")]
     pub password: ::core::option::Option<::prost::alloc::string::String>,
@@ -1919,8 +1947,8 @@ pub struct VolumeOrder {
     #[prost(string, optional, tag = "4")]
     pub target_secret: ::core::option::Option<::prost::alloc::string::String>,
     /// the restores that the cluster descends from
-    #[prost(uint64, repeated, tag = "50")]
-    pub lineage: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "10")]
+    pub incarnations: ::prost::alloc::vec::Vec<u64>,
     /// for a holder: those of the tasks that may come to it
     #[prost(string, repeated, tag = "5")]
     pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -2005,6 +2033,13 @@ pub struct ReplicaReport {
     pub enforced_loss_ms: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "17")]
     pub scrub: ::core::option::Option<Scrub>,
+    /// 0 active, 1 idle, 2 held
+    #[prost(int32, tag = "18")]
+    pub writers: i32,
+    #[prost(bytes = "bytes", tag = "19")]
+    pub lineage: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "20")]
+    pub disk_full: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Scrub {
@@ -4966,7 +5001,7 @@ pub struct Heartbeat {
     #[prost(uint64, tag = "5")]
     pub asked_ms: u64,
     /// The services whose requests fail in this node's HTTP proxy. Always the complete list.
-    #[prost(message, repeated, tag = "60")]
+    #[prost(message, repeated, tag = "6")]
     pub failed_requests: ::prost::alloc::vec::Vec<FailedRequests>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -17,3 +17,4 @@ mod node;
 mod recorded;
 mod spec;
 mod task;
+mod write_loss;

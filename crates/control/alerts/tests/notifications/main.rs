@@ -83,6 +83,30 @@ fn a_token_is_a_problem_for_two_weeks_before_and_after_its_expiry() {
     }
 }
 
+#[tokio::test]
+async fn each_loss_of_writes_is_an_alert_that_expires() {
+    let mut cluster = Cluster::start().await;
+    for count in 1..=2 {
+        cluster.show(scenes::with_losses(count));
+        cluster.pass(60).await;
+        assert_eq!(cluster.delivered().await, ["firing writes-lost"]);
+    }
+
+    let Scene { view, facts } = scenes::with_losses(1);
+    let later = problems::find_problems(&view, &facts, view.time() + types::WriteLoss::NOTICE);
+    assert!(later.iter().all(|problem| problem.kind != ProblemKind::WritesLost));
+}
+
+#[test]
+fn a_service_without_its_volume_does_not_blame_its_exit_code() {
+    let Scene { view, facts } = scene(ProblemKind::CrashLoop)
+        .with_volume(|volume| volume.services = vec![testkit::service_id("web")])
+        .with_unavailable_volume();
+    let found = problems::find_problems(&view, &facts, view.time());
+    assert!(found[1].message.ends_with("its volume data is unavailable"), "{found:?}");
+    assert_eq!(found[1].hint, "run `shoal volume restore data`");
+}
+
 #[test]
 fn an_older_node_is_only_a_problem_once_there_is_another_site() {
     let messages = |Scene { view, facts }: &Scene| -> Vec<String> {

@@ -57,8 +57,16 @@ impl Scene {
         self.with(ChangeAuthor::Dispatch, Change::DescribeNode { id, description })
     }
 
+    pub(crate) fn with_unavailable_volume(self) -> Self {
+        let condition = types::VolumeCondition::Unavailable {
+            reason: "its data is missing".into(),
+            hint: "run `shoal volume restore data`".into(),
+        };
+        self.knowing(|facts| facts.volume_conditions.extend([(VolumeId::MAX, condition)]))
+    }
+
     /// Adds a volume with a standby and an hourly backup, both of which are up to date.
-    fn with_volume(self, change: impl FnOnce(&mut Volume)) -> Self {
+    pub(crate) fn with_volume(self, change: impl FnOnce(&mut Volume)) -> Self {
         let now = self.view.time();
         let labels =
             [("shoal.copies", "1"), ("shoal.backup", "/b"), ("shoal.backup-schedule", "@hourly")];
@@ -114,6 +122,8 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
         ProblemKind::QuorumAtRisk => {
             healthy().knowing(|facts| facts.unreachable_managers.extend([node_id("b")]))
         }
+        ProblemKind::VolumeUnavailable => healthy().with_unavailable_volume(),
+        ProblemKind::WritesLost => with_losses(1),
         ProblemKind::UpdatePaused => nodes_and(&format!("{WEB}update web paused since=11:59:00")),
         ProblemKind::CrashLoop => nodes_and(
             "service web
@@ -166,6 +176,14 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
             with_record("shoal.follow-tag=5m", types::Record::FollowedTag(failed))
         }
     }
+}
+
+pub(crate) fn with_losses(count: u64) -> Scene {
+    let scene = Scene::of(NODES);
+    let now = scene.view.time();
+    let loss =
+        |age| types::WriteLoss::new(now - Millis(age), types::LossCause::Failover, node_id("c"));
+    scene.with_volume(|volume| volume.losses = (0..count).map(loss).collect())
 }
 
 pub(crate) fn with_token(created: Timestamp, expires: Timestamp) -> Scene {

@@ -30,6 +30,10 @@ impl ClusterApi {
                 node.manager.as_ref().is_some_and(|manager| is_silent(manager.raft_id))
             });
             facts.unreachable_managers = silent.map(|node| node.id).collect();
+            facts.volume_conditions = self.with_volumes(|input| {
+                let all = input.view.volumes();
+                all.filter_map(|item| Some((item.id, volumes::condition(input, item)?))).collect()
+            });
             facts.copy_ages = self.with_volumes(|input| {
                 let volumes = input.view.volumes();
                 volumes.filter_map(|volume| Some((volume.id, input.copy_age(volume)?))).collect()

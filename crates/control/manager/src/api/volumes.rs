@@ -226,6 +226,20 @@ impl ClusterRequest {
         Ok([lines, warnings].concat().join("\n"))
     }
 
+    /// Stops reporting the writes that a volume has lost so far.
+    pub async fn dismiss_volume_loss(&self, name: &str) -> Result<String, Fault> {
+        if self.volume(name)?.losses.iter().all(|loss| loss.is_dismissed) {
+            return Ok(format!("{name} has no lost writes to dismiss"));
+        }
+
+        self.edit(name, |_, volume| {
+            volume.losses.iter_mut().for_each(|loss| loss.is_dismissed = true);
+            Ok(())
+        })
+        .await?;
+        Ok(format!("the lost writes of {name} are no longer reported"))
+    }
+
     /// Swaps a volume's data with a retained volume, on the node that has it.
     pub async fn use_volume(&self, kept: &str, is_alone: bool) -> Result<String, Fault> {
         let node = self.api.with_volumes(|input| {

@@ -31,9 +31,14 @@ pub(super) fn orders(input: VolumeInput<'_>) -> BTreeMap<NodeId, v1::VolumeOrder
         for node in
             nodes.into_iter().filter(|node| volumes::should_send_record(input, volume, *node))
         {
-            orders
-                .entry(node)
-                .and_modify(|known| known.orders.push(order(input.view, volume, node)));
+            let mut order = order(input.view, volume, node);
+            // The lineage changes with each sync, so only nodes without a role get it.
+            if ![volume.primary, volume.standby].contains(&Some(node))
+                && let Some(primary) = input.replica(volume, volume.primary)
+            {
+                order.lineage = primary.lineage.to_bytes().into();
+            }
+            orders.entry(node).and_modify(|known| known.orders.push(order));
         }
     }
     orders
@@ -48,11 +53,15 @@ fn order(view: &Snapshot, volume: &Volume, node: NodeId) -> v1::VolumeOrder {
     let verify = job.filter(|job| job.action == VolumeAction::Verify);
     v1::VolumeOrder {
         volume: Some(volume.into()),
+        standby_host: volume
+            .standby
+            .and_then(|standby| Some(view.node(standby)?.status.address.clone())),
+        lineage: Default::default(),
         holder_address: volume
             .standby
             .and_then(|standby| Some(view.node(standby)?.manager.clone()?.address)),
         password,
-        lineage: view.lineage().to_vec(),
+        incarnations: view.lineage().to_vec(),
         target_secret: target_secret.flatten().map(|secret| secret.0),
         images: services(view, volume)
             .filter(|_| volume.standby == Some(node))

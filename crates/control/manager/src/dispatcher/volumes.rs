@@ -10,6 +10,7 @@ use base::Millis;
 use interfaces::{Clock, Store};
 use state::{Change, ChangeSet, Snapshot, StateEvent};
 use tokio::task::JoinSet;
+use types::volume_policy::LEASE_PROMISE;
 use types::{NodeId, NodeVolumes, RedactedString, VolumeId, limits};
 use volumes::{CONFIRMATION_MAX, NodeVolumeReport, VolumeInput, VolumeReports, VolumeTimers};
 use wire::v1;
@@ -104,10 +105,10 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         };
         // Ages and sizes change with every report. Only decide early if a state has changed.
         let gist = |volumes: &NodeVolumes| {
-            let states = volumes
-                .replicas
-                .iter()
-                .map(|item| (item.generation, item.state, item.outcome.clone()));
+            let states = volumes.replicas.iter().map(|item| {
+                let is_promise_over = item.primary_silence >= Some(LEASE_PROMISE);
+                (item.generation, item.state, item.outcome.clone(), is_promise_over)
+            });
             (states.collect::<Vec<_>>(), volumes.local.len())
         };
         let before = self

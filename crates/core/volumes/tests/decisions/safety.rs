@@ -11,7 +11,7 @@ impl Scene {
         apply(&mut self.view, ChangeAuthor::Api, Change::SetVolume(Box::new(volume)));
     }
 
-    fn set_down(&mut self, node: &str) {
+    pub(super) fn set_down(&mut self, node: &str) {
         self.facts.reports.remove(&node_id(node));
         let status = NodeStatus { state: NodeState::Down, ..NodeStatus::default() };
         let change = Change::SetNodeStatus { id: node_id(node), status };
@@ -87,6 +87,7 @@ fn a_damaged_copy_is_not_promoted_automatically() {
 fn a_lost_standby_is_replaced_after_max_loss_and_its_copy_outlasts_the_next_ones_verification() {
     let mut scene = Scene::copied();
     let mut memory = VolumeTimers::default();
+    scene.pass(&mut memory, 1, &["a", "b", "c"]);
     scene.set_down("c");
     assert_eq!(scene.pass(&mut memory, 29, &["a", "b"]).standby, Some(node_id("c")));
     assert_eq!(scene.pass(&mut memory, 1, &["a", "b"]).standby, Some(node_id("b")));

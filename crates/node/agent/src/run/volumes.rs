@@ -10,6 +10,7 @@ use interfaces::runtime::ContainerBackend;
 use interfaces::volumes::{BackupKeys, StandbyAck, VolumeOrder};
 use interfaces::{Clock, SessionDialer};
 use tokio::sync::watch;
+use types::lineage::Lineage;
 use types::{
     MountKind, NodeId, NodeVolumes, RedactedString, ServiceId, TaskSpec, VolumeId, VolumePolicy,
 };
@@ -153,11 +154,13 @@ fn read(orders: &[v1::VolumeOrder]) -> Vec<VolumeOrder> {
             password: RedactedString(password),
             target_secret: form.target_secret.map(RedactedString),
             verify: form.verify.map(Into::into),
-            lineage: form.lineage,
+            lineage: form.incarnations,
         };
         Some(VolumeOrder {
             volume: volume.ok()?,
             standby_address: form.holder_address,
+            standby_host: form.standby_host,
+            lineage: Lineage::from_bytes(&form.lineage),
             backup_keys: form.password.map(keys),
             group: form.group.iter().filter_map(|id| VolumeId::from_bytes(id)).collect(),
         })

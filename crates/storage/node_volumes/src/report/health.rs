@@ -9,6 +9,7 @@ use std::sync::Arc;
 use base::Millis;
 use interfaces::volumes::VolumeDirState;
 use runtime::VolumeDirError;
+use types::lineage::Lineage;
 use types::{ReplicaState, Volume, VolumeId, VolumePhase, loss_bound};
 
 use crate::shared_state::SharedVolume;
@@ -24,6 +25,9 @@ pub(crate) struct DirectoryHealth {
     pub(super) failing: BTreeSet<VolumeId>,
     /// Warnings about volumes that have another volume mounted inside them.
     pub(super) nested: BTreeMap<VolumeId, String>,
+    /// Volumes whose file system has next to no free space.
+    pub(super) full: BTreeSet<VolumeId>,
+    pub(super) lineages: BTreeMap<VolumeId, Lineage>,
     /// The error that the directory of all volumes returns.
     pub(super) unreadable: Option<String>,
 }
@@ -35,6 +39,12 @@ impl VolumeHost {
         let mut health = DirectoryHealth::default();
         let mut failures = BTreeMap::new();
         for slot in &slots {
+            let path = self.runtime.volumes().path(&slot.name);
+            health.lineages.insert(slot.id, replication::read_lineage(&path));
+            if replication::free_bytes(&path).is_ok_and(|bytes| bytes == 0) {
+                health.full.insert(slot.id);
+            }
+
             if let Some(fault) = self.find_fault(slot) {
                 health
                     .failing

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use base::{Millis, Timestamp};
+use interfaces::volumes::volume_data::DataVersion;
+use types::lineage::{Lineage, Tenure};
 use types::{Volume, VolumeId};
 
 /// The contents of a directory, a copy or a backup.
@@ -14,19 +16,25 @@ pub(super) struct Data {
     /// For how long a task has written to it.
     pub written: Millis,
     pub is_corrupt: bool,
+    /// The last rollback that it has been through, as an index into the history's forks.
+    pub fork: Option<usize>,
 }
 
 impl Data {
     pub(super) fn empty(generation: u64) -> Self {
-        Self { generation, origin: generation, written: Millis::ZERO, is_corrupt: false }
+        Self {
+            generation,
+            origin: generation,
+            written: Millis::ZERO,
+            is_corrupt: false,
+            fork: None,
+        }
     }
 
-    /// `true` if nothing of value is lost when `other` goes and this stays. A later generation
-    /// counts, because the loss of a failover is checked when it happens.
-    pub(super) fn replaces(self, other: Self) -> bool {
-        !self.is_corrupt
-            && self.origin == other.origin
-            && (self.written >= other.written || self.generation > other.generation)
+    pub(super) fn version(self, lineage: &Lineage) -> DataVersion {
+        let tenure =
+            Tenure { generation: self.generation, replaced_by: 0, created_at_ms: self.origin };
+        DataVersion { tenure, lineage: lineage.clone() }
     }
 }
 
@@ -39,9 +47,31 @@ pub(super) struct History {
     in_use: BTreeMap<VolumeId, u64>,
     /// The moment of the copies that each failover promoted, by the time of that failover.
     promoted: BTreeMap<Timestamp, Timestamp>,
+    /// The data that each rollback went back to.
+    forks: Vec<Data>,
 }
 
 impl History {
+    /// Returns the data that continues from `snapshot` after a rollback.
+    pub(super) fn fork(&mut self, id: VolumeId, snapshot: Data) -> Data {
+        self.open(id, snapshot);
+        self.forks.push(snapshot);
+        Data { fork: Some(self.forks.len() - 1), ..snapshot }
+    }
+
+    /// `true` if nothing of value is lost when `gone` goes and `data` stays. A later generation
+    /// counts, because the loss of a failover is checked when it happens.
+    pub(super) fn replaces(&self, data: Data, gone: Data) -> bool {
+        // Writes after a rollback don't make up for those that it has undone.
+        let mut shared = data;
+        while let Some(fork) = shared.fork.filter(|_| shared.fork > gone.fork) {
+            shared = self.forks[fork];
+        }
+        !data.is_corrupt
+            && data.origin == gone.origin
+            && (shared.written >= gone.written || shared.generation > gone.generation)
+    }
+
     pub(super) fn open(&mut self, id: VolumeId, data: Data) {
         self.written.insert((id, data.generation), data.written);
     }
@@ -73,6 +103,10 @@ impl History {
         };
         let lost = Millis(before.0.saturating_sub(opened.written.0));
         let reported = volume.handover.and_then(|arrival| arrival.loss).unwrap_or(Millis::ZERO);
+        let at = volume.handover.map(|arrival| arrival.at);
+        if lost > Millis::ZERO && volume.losses.iter().all(|loss| Some(loss.at) != at) {
+            return Err(format!("{lost:?} of writes are lost without an alert"));
+        }
         match lost <= reported && reported <= volume.policy().max_loss {
             true => Ok(()),
             false => Err(format!("{lost:?} of writes are lost, and {reported:?} were reported")),

@@ -1,5 +1,6 @@
 //! Backups and restores on a modelled node.
 
+use types::lineage::Lineage;
 use types::{JobOutcome, NodeId, Volume, VolumeAction, VolumePhase};
 
 use super::Disks;
@@ -32,7 +33,7 @@ impl Disks {
                 let data = data.ok_or("a restore finds only backups of an empty start")?;
                 outcome.is_fetched = volume.phase != VolumePhase::Replacing;
                 if !outcome.is_fetched {
-                    self.install(id, volume, data);
+                    self.install(id, volume, data, Lineage::default());
                 }
             }
             _ => {}

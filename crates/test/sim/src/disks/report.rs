@@ -58,6 +58,7 @@ impl SimNode {
                     report.failure.clone().filter(|_| found == VolumeDirState::Failing);
             }
             report.generation = data.generation;
+            report.lineage.clone_from(&part.lineage);
             report.state = memory.progress.unwrap_or(ReplicaState::Open);
             report.copy_age = memory.synced.map(|(_, at)| since(at));
             let guarded =
@@ -72,6 +73,7 @@ impl SimNode {
             report.copy_age = Some(since(copy.frozen));
             report.synced_at = Some(copy.moment);
             report.primary_silence = memory.heard.map(since);
+            report.writers = memory.writers;
             report.scrub = (!self.is_outdated).then_some(scrub);
         } else if report.outcome.is_none() {
             return None;

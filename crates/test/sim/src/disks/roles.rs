@@ -1,10 +1,22 @@
-//! How a node's data changes its role: copies are promoted, and old data is deleted or retained.
+//! Carries out a node's decisions: copies are promoted, and old data is deleted or retained.
 
 use base::Millis;
-use types::last_copy::{self, Deletion, LastCopyError};
-use types::{HandoverKind, NodeId, ReplicaState, Volume, VolumePhase};
+use interfaces::volumes::volume_data::{
+    self, Disposal, MovedDirectory, Promotion, StoredData, VolumeRole,
+};
+use types::lineage::Lineage;
+use types::{NodeId, ReplicaState, Volume, VolumeId, VolumePhase};
 
-use super::{DaemonMemory, Data, Disks};
+use super::{DaemonMemory, Data, Disks, VolumePart};
+
+impl VolumePart {
+    pub(super) fn stored(&self) -> Option<StoredData> {
+        let stored = |data: Data, state| StoredData { generation: data.generation, state };
+        let copy = self.copy.map(|copy| stored(copy.data, ReplicaState::Complete));
+        let directory = self.directory.map(|data| stored(data, ReplicaState::Open));
+        copy.into_iter().chain(directory).max_by_key(|found| found.generation)
+    }
+}
 
 impl Disks {
     pub(super) fn follow(
@@ -13,105 +25,122 @@ impl Disks {
         volume: &Volume,
         now: Millis,
     ) -> Result<(), String> {
-        let node = self.node(id);
-        let own = node.own_time();
-        let can_open = node.cannot_open_until <= now;
-        let part = node.parts.entry(volume.id).or_default();
+        let own = self.node(id).own_time();
+        let part = self.part(id, volume.id);
         part.name.clone_from(&volume.name);
         part.memory.problem = None;
-        if volume.standby == Some(id) {
-            part.promise(volume.generation, own);
+
+        match volume_data::decide_role(id, volume, part.stored()) {
+            VolumeRole::Wait => {}
+            VolumeRole::Promote => self.promote(id, volume, now)?,
+            VolumeRole::Primary => self.mark_directory(id, volume)?,
+            VolumeRole::RetireDirectory => self.retire_directory(id, volume),
+            VolumeRole::Standby => _ = part.promise(volume.generation, own),
+            VolumeRole::DropCopy => self.drop_copy(id, volume),
         }
-        if volume.primary != Some(id) {
-            self.retire_data(id, volume);
+        Ok(())
+    }
+
+    fn part(&mut self, id: NodeId, volume: VolumeId) -> &mut VolumePart {
+        self.node(id).parts.entry(volume).or_default()
+    }
+
+    fn promote(&mut self, id: NodeId, volume: &Volume, now: Millis) -> Result<(), String> {
+        let own = self.node(id).own_time();
+        let can_open = self.node(id).cannot_open_until <= now;
+        let part = self.part(id, volume.id);
+        let promised = part.promise(volume.generation - 1, own).close();
+
+        let promotion = volume_data::decide_promotion(volume);
+        match promotion {
+            Promotion::Empty => {
+                self.install(id, volume, Data::empty(volume.generation), Lineage::default());
+                return Ok(());
+            }
+            Promotion::AfterPromise if promised > own => return Ok(()),
+            Promotion::AfterPromise | Promotion::Immediate => {}
+        }
+
+        let Some(copy) = part.copy.take_if(|_| can_open) else {
+            part.memory.problem = Some("the directory cannot be built".into());
             return Ok(());
+        };
+        if copy.data.generation + 1 != volume.generation {
+            return Err(format!("{} opens without a current copy", volume.name));
         }
+        let lineage = part.copy_lineage.clone();
+
+        self.history.check_loss(volume, copy.data)?;
+        if promotion == Promotion::Immediate {
+            self.openings.1 += 1;
+        } else {
+            self.history.check_moment(volume, copy.moment)?;
+            self.openings.0 += 1;
+        }
+        self.install(id, volume, copy.data, lineage);
+        Ok(())
+    }
+
+    fn mark_directory(&mut self, id: NodeId, volume: &Volume) -> Result<(), String> {
+        let part = self.part(id, volume.id);
         let is_open = part.directory.is_some_and(|data| data.generation == volume.generation);
         if is_open || volume.phase == VolumePhase::Replacing {
             return Ok(());
         }
-        let opened = match volume.handover.map(|arrival| arrival.kind) {
-            None => Data::empty(volume.generation),
+
+        if volume.handover.is_none() {
+            self.install(id, volume, Data::empty(volume.generation), Lineage::default());
+        } else if let Some(data) = part.directory.take() {
             // The volume has come back from a node that could not open it.
-            Some(_) if volume.phase != VolumePhase::Opening => {
-                let Some(data) = part.directory.take() else { return Ok(()) };
-                self.history.check_loss(volume, data)?;
-                data
-            }
-            Some(HandoverKind::Empty) => Data::empty(volume.generation),
-            Some(HandoverKind::Failover)
-                if part.promise(volume.generation - 1, own).close() > own =>
-            {
-                return Ok(());
-            }
-            Some(_) if !can_open => {
-                part.memory.problem = Some("the directory cannot be built".into());
-                return Ok(());
-            }
-            Some(kind) => {
-                let copy =
-                    part.copy.take().filter(|item| item.data.generation + 1 == volume.generation);
-                let copy =
-                    copy.ok_or_else(|| format!("{} opens without a current copy", volume.name))?;
-                self.history.check_loss(volume, copy.data)?;
-                if kind == HandoverKind::Move {
-                    self.openings.1 += 1;
-                } else {
-                    self.history.check_moment(volume, copy.moment)?;
-                    self.openings.0 += 1;
-                }
-                copy.data
-            }
-        };
-        self.install(id, volume, opened);
+            let lineage = part.lineage.clone();
+            self.history.check_loss(volume, data)?;
+            self.install(id, volume, data, lineage);
+        }
         Ok(())
     }
 
     /// Makes `data` the directory of the record's generation, and retains whatever is in the way.
-    pub(super) fn install(&mut self, id: NodeId, volume: &Volume, data: Data) {
+    pub(super) fn install(&mut self, id: NodeId, volume: &Volume, data: Data, lineage: Lineage) {
         let data = Data { generation: volume.generation, ..data };
-        let part = self.node(id).parts.entry(volume.id).or_default();
+        let part = self.part(id, volume.id);
         let old = part.directory.replace(data);
         part.retained.extend(old.into_iter().chain(part.copy.take().map(|copy| copy.data)));
+        part.lineage = lineage;
         part.memory = DaemonMemory::default();
         self.history.open(volume.id, data);
     }
 
-    /// Deals with the data on a node that is not the primary.
-    fn retire_data(&mut self, id: NodeId, volume: &Volume) {
-        let Some(part) = self.nodes.get_mut(&id).and_then(|node| node.parts.get_mut(&volume.id))
-        else {
-            return;
+    fn retire_directory(&mut self, id: NodeId, volume: &Volume) {
+        let part = self.part(id, volume.id);
+        let Some(data) = part.directory.take() else { return };
+        let memory = std::mem::take(&mut part.memory);
+
+        let examine = || match memory.progress {
+            None => MovedDirectory::Unknown,
+            Some(state) => MovedDirectory::Compared {
+                is_unchanged: matches!(state, ReplicaState::Sealed { .. }),
+                is_verified: memory.is_verified,
+            },
         };
-        if volume.phase == VolumePhase::Opening {
-            return;
+        let disposal = volume_data::decide_former_primary(id, volume, data.generation, examine);
+        self.dispose(id, volume.id, data, &disposal);
+    }
+
+    fn drop_copy(&mut self, id: NodeId, volume: &Volume) {
+        let orders = self.node(id).ends.orders.borrow().clone();
+        let Some(order) = orders.iter().find(|order| order.volume.id == volume.id) else { return };
+        let part = self.part(id, volume.id);
+        let Some(copy) = part.copy.take() else { return };
+
+        let version = copy.data.version(&part.copy_lineage);
+        let disposal = volume_data::decide_former_standby(id, volume, &version, &order.lineage);
+        self.dispose(id, volume.id, copy.data, &disposal);
+    }
+
+    fn dispose(&mut self, id: NodeId, volume: VolumeId, data: Data, disposal: &Disposal) {
+        match disposal {
+            Disposal::Delete(_) => self.destroyed.push((volume, data)),
+            Disposal::Retain(_) => self.part(id, volume).retained.push(data),
         }
-        if let Some(data) = part.directory.take_if(|data| data.generation < volume.generation) {
-            let was_moved = data.generation + 1 == volume.generation
-                && volume
-                    .handover
-                    .is_some_and(|item| item.kind == HandoverKind::Move && item.from == id);
-            let is_sealed = matches!(part.memory.progress, Some(ReplicaState::Sealed { .. }));
-            let deletion = Deletion::FormerPrimary {
-                is_unchanged: was_moved && is_sealed,
-                is_verified: part.memory.is_verified,
-            };
-            match last_copy::check(deletion) {
-                Ok(_) => self.destroyed.push((volume.id, data)),
-                Err(_) => part.retained.push(data),
-            }
-            part.memory = DaemonMemory { promise: part.memory.promise, ..DaemonMemory::default() };
-        }
-        let Some(data) = part.copy.map(|copy| copy.data).filter(|_| volume.standby != Some(id))
-        else {
-            return;
-        };
-        let generation = data.generation;
-        match last_copy::check(Deletion::FormerStandby { volume, node: id, generation }) {
-            Err(LastCopyError::NoOtherStandby) => return,
-            Err(_) => part.retained.push(data),
-            Ok(_) => self.destroyed.push((volume.id, data)),
-        }
-        part.copy = None;
     }
 }

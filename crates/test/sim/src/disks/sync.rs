@@ -2,8 +2,8 @@
 
 use base::{Millis, Timestamp};
 use interfaces::volumes::StandbyAck;
-use types::last_copy::{self, Deletion};
-use types::{NodeId, ReplicaState, Volume, VolumeId, VolumePhase};
+use interfaces::volumes::volume_data::{self, DataVersion, Disposal, Participation, SyncReadiness};
+use types::{NodeId, ReplicaState, Volume, VolumeId, VolumePhase, WriterState};
 
 use super::{Data, Disks, SCRUB_PERIOD, SECOND, SimNode, StandbyCopy};
 
@@ -13,6 +13,7 @@ pub(crate) struct SyncMessage {
     pub from: NodeId,
     pub to: NodeId,
     is_answer: bool,
+    daemon: u64,
     /// By the primary's clock, and by the true one.
     asked: Millis,
     sent: Millis,
@@ -21,10 +22,12 @@ pub(crate) struct SyncMessage {
     is_verified: bool,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct Item {
     id: VolumeId,
     generation: u64,
+    version: DataVersion,
+    writers: WriterState,
     sync: Option<(Data, ReplicaState)>,
 }
 
@@ -67,6 +70,7 @@ impl SimNode {
         for volume in group {
             let memory = &mut self.parts.get_mut(&volume.id)?.memory;
             memory.progress.take_if(|_| volume.phase == VolumePhase::Open);
+            memory.greeted.take_if(|to| Some(*to) != standby);
             memory.synced.take_if(|(to, _)| Some(*to) != standby);
             // Volumes that sync on their own drift apart.
             let drift = if self.is_outdated && volume.name.ends_with('1') { SECOND } else { 0 };
@@ -77,19 +81,29 @@ impl SimNode {
                 || self.stopping_since.is_some();
         }
         let to = standby.filter(|_| is_asking)?;
+
+        // A volume is synced only after the standby has compared its copy with the greeting.
+        let participation = |volume: &&Volume| {
+            let memory = &self.parts[&volume.id].memory;
+            volume_data::decide_participation(match memory.greeted {
+                Some(_) => SyncReadiness::Ready,
+                None => SyncReadiness::Failed { is_essential: volume.standby_is_complete },
+            })
+        };
+        let parts: Vec<Participation> = group.iter().map(participation).collect();
+        is_syncing &= !parts.contains(&Participation::Block);
+
         let mut volumes = Vec::new();
-        for volume in group {
-            let part = self.parts.get_mut(&volume.id)?;
-            part.memory.asked = own;
-            part.memory.sent = if is_syncing { own } else { part.memory.sent };
-            let sync = part.directory.filter(|_| is_syncing).map(|data| (data, state(volume)));
-            volumes.push(Item { id: volume.id, generation: volume.generation, sync });
+        for (volume, participation) in group.iter().zip(parts) {
+            let joins = is_syncing && participation == Participation::Join;
+            volumes.push(self.item_for(volume, joins.then(|| state(volume)))?);
         }
         let from = group[0].primary?;
         Some(SyncMessage {
             from,
             to,
             is_answer: false,
+            daemon: self.daemon,
             asked: own,
             sent: now,
             volumes,
@@ -97,13 +111,41 @@ impl SimNode {
         })
     }
 
+    /// `sync` is the state that a sync leads to, or `None` for a mere lease request.
+    fn item_for(&mut self, volume: &Volume, sync: Option<ReplicaState>) -> Option<Item> {
+        let own = self.own_time();
+        let part = self.parts.get_mut(&volume.id)?;
+        let data = part.directory?;
+        part.memory.asked = own;
+        if sync.is_some() {
+            part.memory.sent = own;
+            part.lineage.advance(data.version(&part.lineage).tenure, volume.standby?);
+        }
+
+        let last_sync = self.stopping_since.zip(part.memory.synced);
+        let is_held = last_sync.is_some_and(|(since, (_, at))| at > since);
+        Some(Item {
+            id: volume.id,
+            generation: volume.generation,
+            version: data.version(&part.lineage),
+            writers: if is_held { WriterState::Held } else { WriterState::Active },
+            sync: sync.map(|state| (data, state)),
+        })
+    }
+
     fn take_answer(&mut self, message: &SyncMessage) {
         let SyncMessage { from: standby, asked: sent_at, .. } = *message;
-        for &Item { id, generation, sync } in &message.volumes {
+        if message.daemon != self.daemon {
+            return;
+        }
+
+        for &Item { id, generation, sync, writers, .. } in &message.volumes {
             let is_current = |data: Data| data.generation == generation;
             let part =
                 self.parts.get_mut(&id).filter(|item| item.directory.is_some_and(is_current));
             let Some(memory) = part.map(|part| &mut part.memory) else { continue };
+            memory.greeted = Some(standby);
+            memory.writers = writers;
             if let Some((_, state)) = sync {
                 memory.progress = Some(state);
                 memory.synced = Some((standby, sent_at));
@@ -129,13 +171,20 @@ impl Disks {
         let records = node.records();
         for item in &message.volumes {
             let volume = records.iter().find(|volume| volume.id == item.id)?;
-            let is_expected = (volume.primary, volume.standby, volume.generation)
-                == (Some(from), Some(to), item.generation);
             let part = node.parts.get_mut(&item.id).filter(|part| part.directory.is_none())?;
+            let is_expected =
+                volume_data::is_standby_of(to, volume, part.stored(), from, item.generation);
             if !is_expected || !part.promise(item.generation, own).renew(own) {
                 return None;
             }
             part.memory.heard = Some(own);
+            part.memory.writers = item.writers;
+
+            let is_retained = |copy: &mut StandbyCopy| {
+                let own = copy.data.version(&part.copy_lineage);
+                matches!(volume_data::decide_overwrite(&own, &item.version), Disposal::Retain(_))
+            };
+            part.retained.extend(part.copy.take_if(is_retained).map(|copy| copy.data));
         }
         for item in &message.volumes {
             let Some((data, state)) = item.sync else { continue };
@@ -151,11 +200,8 @@ impl Disks {
                 moment: Timestamp(message.sent.0),
                 damaged_at,
             };
-            let Some(old) = part.copy.replace(copy).map(|old| old.data) else { continue };
-            match last_copy::check(Deletion::Sync { is_same_volume: old.origin == data.origin }) {
-                Ok(_) => self.destroyed.push((item.id, old)),
-                Err(_) => part.retained.push(old),
-            }
+            part.copy_lineage.clone_from(&item.version.lineage);
+            self.destroyed.extend(part.copy.replace(copy).map(|old| (item.id, old.data)));
         }
         let is_verified = !node.is_outdated;
         Some(SyncMessage { from: to, to: from, is_answer: true, is_verified, ..message })

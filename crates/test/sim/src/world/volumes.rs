@@ -1,6 +1,7 @@
 //! A scenario with a database on replicated volumes. Its faults target the primary, the standby,
 //! the leader and the links between them, and every write of every container is checked.
 
+mod host_events;
 mod operator;
 
 use interfaces::volumes::VolumeDirState;
@@ -33,9 +34,11 @@ impl World {
         while self.clock.monotonic() < end {
             let steps = self.random.random_below(250);
             self.pass(&mut lines, steps).await?;
-            match self.random.random_below(5) {
+            match self.random.random_below(7) {
                 0 => self.operate()?,
                 1 | 2 if self.has_backups_only() => self.recover(),
+                5 if !self.has_backups_only() => self.shut_down_primary(&mut lines).await?,
+                6 if !self.has_backups_only() => self.roll_back_primary(&mut lines).await?,
                 _ => self.inject_volume_fault(&mut lines),
             }
         }

@@ -33,6 +33,10 @@ pub(crate) async fn start(cluster: ClusterRequest, request: ApiRequest) -> ApiRe
     message_response(cluster.start_volume(&request.parameter, accepts_loss).await)
 }
 
+pub(crate) async fn dismiss_loss(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    message_response(cluster.dismiss_volume_loss(&request.parameter).await)
+}
+
 pub(crate) async fn use_retained(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let is_alone = request.query.strict_flag("only")?;
     message_response(cluster.use_volume(&request.parameter, is_alone).await)

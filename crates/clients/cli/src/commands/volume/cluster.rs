@@ -37,6 +37,13 @@ pub(crate) enum Command {
         /// Volume name
         volume: String,
     },
+    /// Stop reporting a volume's lost writes as a problem
+    ///
+    /// Retained volumes are not removed, and a later loss is reported again.
+    DismissLoss {
+        /// Volume name
+        volume: String,
+    },
     /// Replace a volume's data with a retained volume, and retain the current data
     ///
     /// The task's other volumes also switch to the data that was retained at the same time.
@@ -109,6 +116,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Start { volume, accept_loss } => {
             (volume, format!("start?accept-loss={accept_loss}"))
         }
+        Command::DismissLoss { volume } => (volume, "dismiss-loss".into()),
         Command::Use { kept, only } => (kept, format!("use?only={only}")),
         Command::Backup { volume, cancel: true, .. } => (volume, "cancel".into()),
         Command::Backup { volume, new_repository, .. } => {
