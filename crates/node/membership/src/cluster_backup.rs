@@ -212,7 +212,8 @@ async fn is_overtaken(cluster: &ClusterApi, watched: &mut Instant) -> bool {
     let period =
         if backup.secret.is_empty() { DIRECTORY_WATCH_PERIOD } else { BUCKET_WATCH_PERIOD };
     // A failing backup is retried anyway, with growing pauses.
-    if watched.elapsed() < period || backup.attempts.failures > 0 || view.is_rehearsal() {
+    let is_failing = backup.attempts.failures > 0 && backup.done != Some(backup.attempts.last);
+    if watched.elapsed() < period || is_failing || view.is_rehearsal() {
         return false;
     }
 

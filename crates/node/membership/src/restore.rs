@@ -51,6 +51,9 @@ pub(crate) fn parse_key(text: &str) -> Result<DataKey, Fault> {
     Ok(key.to_data_key())
 }
 
+/// If restoring the images takes longer than this, the checks before it are repeated.
+const CHECK_VALIDITY: std::time::Duration = std::time::Duration::from_secs(2);
+
 impl Membership {
     /// Restores a cluster from a backup file, with this node as its only manager. The file's key
     /// replaces the join token.
@@ -77,16 +80,25 @@ impl Membership {
         check_joined_ports(&path.into_iter().chain(cluster.encryption_ports).collect::<Vec<_>>())
             .await?;
 
-        let (mut view, identity) = self
-            .add_self_to_state(view, request.availability, mode)
-            .map_err(|error| internal(&error))?;
-        let tls = NodeTls::new(&identity.key, &identity.chain_pem, &identity.roots_pem)
-            .map_err(|error| internal(&error.into()))?;
-        check_no_leader(&tls, &managers).await?;
+        let prepare = || async {
+            let (view, identity) = self
+                .add_self_to_state(view, request.availability, mode)
+                .map_err(|error| internal(&error))?;
+            let tls = NodeTls::new(&identity.key, &identity.chain_pem, &identity.roots_pem)
+                .map_err(|error| internal(&error.into()))?;
+            check_no_leader(&tls, &managers).await.map(|()| (view, identity, tls))
+        };
+        let mut prepared = prepare().await?;
 
         // The images come first, so that no task starts without its image, and a restore that is
         // interrupted can simply be repeated.
+        let checked = std::time::Instant::now();
         let (images, warning) = self.restore_images(&backup).await;
+        // The old managers may have returned, and the workers' time to reconnect starts only now.
+        if checked.elapsed() > CHECK_VALIDITY {
+            prepared = prepare().await?;
+        }
+        let (mut view, identity, tls) = prepared;
         add_replica(&mut view, NodeId(tls.identity().node), &images)
             .map_err(|error| internal(&error))?;
         let former_nodes = backup

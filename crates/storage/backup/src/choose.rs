@@ -25,6 +25,8 @@ enum Flaw {
 
 /// `--at` is given in whole seconds, and means the end of that second.
 const EXACT_MS: u64 = 1_000;
+/// A test copy of the cluster is rarely this far ahead of the real one.
+const DOUBT_AFTER_MS: u64 = 86_400_000;
 
 /// Chooses the newest sound backup of `own` up to `at_ms`, together with the backups of `others`
 /// from the same moment. A backup whose exact time is given is taken despite a doubtful history.
@@ -47,6 +49,7 @@ pub fn choose_snapshot(
         in_time.map(|item| (item, flaw(item))).collect();
     let best = candidates.iter().enumerate().min_by_key(|(_, (_, flaw))| flaw);
     let Some((position, (snapshot, flaw))) = best else { return Err(none_found(own)) };
+    check_other_copy(&own.volume, snapshot, &candidates[..position])?;
     let mut notes = describe_skipped(&candidates[..position]);
     match flaw {
         Some(Flaw::Incomplete(other)) => {
@@ -74,6 +77,22 @@ pub fn choose_snapshot(
     }
     let others = others.iter().map(|other| same_moment(snapshot, other).cloned()).collect();
     Ok(RestoreChoice { snapshot: (*snapshot).clone(), others, notes })
+}
+
+/// Leaves the choice to the user if another copy of the cluster has much newer data. That copy may
+/// have been the real cluster, restored earlier from the same file.
+fn check_other_copy(
+    volume: &str,
+    chosen: &BackupSnapshot,
+    skipped: &[(&BackupSnapshot, Option<Flaw>)],
+) -> io::Result<()> {
+    let is_rival =
+        |it: &&BackupSnapshot| it.is_foreign && it.time_ms - chosen.time_ms > DOUBT_AFTER_MS;
+    let Some(newer) = skipped.iter().map(|(it, _)| *it).find(is_rival) else { return Ok(()) };
+    Err(invalid_data(format!(
+        "{volume} has backup {chosen}, and the much newer backup {newer} from another copy of this \
+         cluster: pass the time of one to --at"
+    )))
 }
 
 fn same_moment<'a>(snapshot: &BackupSnapshot, other: &'a BackupList) -> Option<&'a BackupSnapshot> {

@@ -66,6 +66,19 @@ mod tests {
     }
 
     #[test]
+    fn the_user_chooses_if_another_copy_is_days_ahead() {
+        let later = 3 * 86_400_000;
+        let other =
+            BackupSnapshot { is_foreign: true, ..BackupSnapshot::example(later, false, &[]) };
+        let all = vec![BackupSnapshot::example(0, false, &[]), other];
+        let list = BackupList { all, ..BackupList::default() };
+        for at in [None, Some(0), Some(later)] {
+            let choice = choose_snapshot(&list, &[], at, later);
+            assert_eq!(choice.ok().map(|choice| choice.snapshot.time_ms), at);
+        }
+    }
+
+    #[test]
     fn the_backup_of_another_copy_is_only_restored_by_its_exact_time() {
         let chosen = [None, Some(5_000), Some(999)].map(|at| choose(&[], &[Some(7)], at));
         assert_eq!(chosen, [None, None, Some(0)]);

@@ -118,7 +118,9 @@ fn is_relevant(event: &StateEvent) -> bool {
 }
 
 fn followers(view: &Snapshot) -> Vec<(&Service, Duration, Lookup)> {
-    let services = view.services().filter(|_| view.format_level() >= limits::WEB_LEVEL);
+    // A new image would start a rehearsal's jobs.
+    let is_on = view.format_level() >= limits::WEB_LEVEL && !view.is_rehearsal();
+    let services = view.services().filter(|_| is_on);
     services.filter_map(|service| follower(service)).collect()
 }
 

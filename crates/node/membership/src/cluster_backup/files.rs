@@ -22,7 +22,7 @@ const PREFIX: &str = "swarm-";
 const SUFFIX: &str = ".shoal";
 /// The number of files of one cluster to try when looking for one that can be decrypted.
 const TRIES_MAX: usize = 50;
-/// A test copy that has outlasted the cluster by this long may have been its replacement after all.
+/// A test copy that has run for this long may be the real cluster after all.
 const DOUBT_AFTER: Millis = Millis::from_secs(86_400);
 
 pub(super) struct Files {
@@ -209,7 +209,7 @@ fn newest_sound(
 ) -> io::Result<Option<(Vec<u8>, String)>> {
     let limit = now + Millis(CLOCK_MARGIN_MS);
     let (real, copies) = split_off_copies(series, limit);
-    let newest_of_copy = copies.iter().flat_map(|series| &series.files).max();
+    let newest_of_copy = copies.iter().filter_map(|it| Some((it.files.last()?, it.began))).max();
     let mut files: Vec<_> = real.into_iter().flat_map(|series| series.files).collect();
 
     let is_future = |time: Timestamp| time > limit;
@@ -232,14 +232,16 @@ fn newest_sound(
             );
         }
 
-        match newest_of_copy {
-            Some((later, other)) if *later > *time + DOUBT_AFTER => {
+        // A test is soon over. A copy that has kept running may be the real cluster, whose lost
+        // manager has come back to life.
+        match newest_of_copy.filter(|((last, _), _)| *last + DOUBT_AFTER >= *time) {
+            Some(((last, other), began)) if *last > began + DOUBT_AFTER => {
                 return Err(io::Error::other(format!(
                     "{} has backups of two copies of the cluster: specify {name} or {other}",
                     target.name()
                 )));
             }
-            Some((later, other)) if later > time => {
+            Some(((_, other), _)) => {
                 message +=
                     &format!("\nSkipped {other}, which is from another copy of the cluster.");
             }
@@ -288,10 +290,13 @@ mod tests {
         assert!(
             !files(&real).is_overtaken(end).unwrap() && !files(&copy).is_overtaken(end).unwrap()
         );
-        write(&copy, 5);
         assert_eq!(chosen(), Some(vec![]));
-        write(&copy, 8);
+        write(&copy, 6);
         assert_eq!(chosen(), None, "the user has to choose");
+        write(&real, 6);
+        assert_eq!(chosen(), None, "both keep running");
+        write(&real, 8);
+        assert_eq!(chosen(), Some(vec![]), "the copy has ended");
     }
 
     #[test]

@@ -16,6 +16,8 @@ use types::last_copy::DeletionPermit;
 use super::catalog::{CATALOG, Catalog};
 use super::seal;
 
+/// Every backup depends on the catalog, so it is stored twice.
+const SPARE_CATALOG: &str = "catalog-spare";
 /// Up to this size, each backup reads all the layers that it reuses.
 const READ_BACK_BYTES: u64 = 256 << 20;
 
@@ -38,6 +40,13 @@ impl ImageDirectory {
 
     /// Fails with `InvalidData` if the part is damaged.
     pub(super) fn read(&self, part: &str) -> io::Result<Vec<u8>> {
+        match self.read_file(part) {
+            Err(error) if part == CATALOG && is_lost(&error) => self.read_file(SPARE_CATALOG),
+            read => read,
+        }
+    }
+
+    fn read_file(&self, part: &str) -> io::Result<Vec<u8>> {
         let path = format!("{}/{part}", self.name);
         open_part(&self.key, part, self.target.get_uncached(&path)?).map_err(|_| {
             let message = format!("{}/{path} is damaged", self.target.name());
@@ -48,7 +57,8 @@ impl ImageDirectory {
     /// Writes a part and reads it back.
     pub(super) fn write(&self, part: &str, plain: &[u8]) -> io::Result<()> {
         self.target.put(&format!("{}/{part}", self.name), seal(&self.key, part, plain)?)?;
-        self.read(part).map(drop)
+        self.read_file(part)?;
+        if part == CATALOG { self.write(SPARE_CATALOG, plain) } else { Ok(()) }
     }
 
     /// Returns the catalog without the layers that have to be written again. `wanted` are the IDs
@@ -85,7 +95,9 @@ impl ImageDirectory {
         let used: BTreeSet<String> =
             catalog.layers.keys().flat_map(|it| catalog.parts_of(it)).collect();
         let listed = self.target.list(&self.name)?;
-        let mut unused = listed.iter().filter(|it| it.name != CATALOG && !used.contains(&it.name));
+        let mut unused = listed.iter().filter(|it| {
+            ![CATALOG, SPARE_CATALOG].contains(&&*it.name) && !used.contains(&it.name)
+        });
         unused.try_for_each(|file| self.target.remove(&format!("{}/{}", self.name, file.name)))
     }
 
@@ -95,10 +107,29 @@ impl ImageDirectory {
 
     /// An outage is an error, because it says nothing about the part.
     fn read_if_intact(&self, part: &str) -> io::Result<Option<Vec<u8>>> {
-        use io::ErrorKind::{InvalidData, NotFound};
         match self.read(part) {
-            Err(error) if matches!(error.kind(), InvalidData | NotFound) => Ok(None),
+            Err(error) if is_lost(&error) => Ok(None),
             read => read.map(Some),
         }
+    }
+}
+
+fn is_lost(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::NotFound)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_catalog_is_read_from_its_spare() {
+        let dir = tempfile::tempdir().unwrap();
+        let target = Arc::new(BackupTarget::Directory(dir.path().into()));
+        let images = ImageDirectory::new(target, "swarm", &DataKey::from_bytes([7; 32]));
+        images.write(CATALOG, b"listing").unwrap();
+
+        std::fs::write(dir.path().join(&images.name).join(CATALOG), "damaged").unwrap();
+        assert_eq!(images.read(CATALOG).unwrap(), b"listing");
     }
 }

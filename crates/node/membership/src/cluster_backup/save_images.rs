@@ -18,7 +18,7 @@ use runtime::ImageOffer;
 use state::Snapshot;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
-use types::Fault;
+use types::{Fault, SharedImage, limits};
 
 use super::catalog::{CATALOG, Catalog, part_name};
 use super::image_directory::ImageDirectory;
@@ -65,11 +65,20 @@ impl Membership {
         let now = cluster.api.now();
         let (view, state) = export_state(&cluster.api, &key, now).await?;
         let mut catalog = Catalog::default();
-        let images = match contents {
-            BackupContents::WithImages => self.gather_images(&view, &mut catalog, now).await,
-            BackupContents::StateOnly => GatheredImages::default(),
-        };
-        let warning = images.missing.describe("the backup lacks");
+        let mut images = GatheredImages::default();
+        let mut warning = None;
+        if contents == BackupContents::WithImages && view.images().next().is_some() {
+            // During an upgrade, the previous release must be able to restore the file.
+            if view.format_level() < limits::RECOVERY_LEVEL {
+                warning = Some("the backup lacks images until all managers are upgraded".into());
+            } else {
+                let deadline = Instant::now() + FETCH_LIMIT;
+                for (record, id) in distinct_images(&view) {
+                    self.gather_image(record, id, deadline, &mut images).await;
+                }
+                warning = images.missing.describe("the backup lacks");
+            }
+        }
         if images.offers.is_empty() {
             return Ok(BackupStream {
                 file: futures::stream::iter([Ok(state.into())]).boxed(),
@@ -83,6 +92,11 @@ impl Membership {
         tokio::spawn(async move {
             let sink = PartSink::Archive(sender.clone(), key);
             let written = this.write_images(&images, &mut catalog, &sink, now).await;
+            let written = async {
+                written?;
+                sink.put_catalog(&catalog).await
+            }
+            .await;
             this.release_images(&images).await;
             if let Err(error) = written {
                 tracing::warn!(%error, "cannot add the images to a cluster backup");
@@ -112,45 +126,39 @@ impl Membership {
         let checked = tokio::task::spawn_blocking(move || directory.check(&ids, is_read_back_due));
         let mut catalog = checked.await??;
 
-        let images = self.gather_images(view, &mut catalog, now).await;
-        let written = self.write_images(&images, &mut catalog, &sink, now).await;
-        if written.is_err() {
-            // The next attempt then continues with the layers that have arrived.
-            let _ = sink.put(CATALOG.into(), serde_json::to_vec(&catalog)?).await;
+        // This node holds only one borrowed image at a time, so that they can't fill its disk.
+        let deadline = Instant::now() + FETCH_LIMIT;
+        let mut missing = MissingImages::default();
+        let mut written = Ok(());
+        for (record, id) in distinct_images(view) {
+            if catalog.reuse(id, now) || written.is_err() {
+                continue;
+            }
+            let mut image = GatheredImages { missing, ..GatheredImages::default() };
+            self.gather_image(record, id, deadline, &mut image).await;
+            written = self.write_images(&image, &mut catalog, &sink, now).await;
+            self.release_images(&image).await;
+            missing = image.missing;
         }
-        self.release_images(&images).await;
-        written.map(|()| images.missing)
+
+        // After a failure, the next attempt continues with the layers that have arrived.
+        let listed = sink.put_catalog(&catalog).await;
+        written.and(listed).map(|()| missing)
     }
 
-    async fn gather_images(
+    async fn gather_image(
         &self,
-        view: &Snapshot,
-        catalog: &mut Catalog,
-        now: Timestamp,
-    ) -> GatheredImages {
-        let deadline = Instant::now() + FETCH_LIMIT;
-        // A worker must not use up the time that the managers' images need.
-        let mut records: Vec<_> = view.images().collect();
-        records.sort_by_key(|record| record.is_from_worker());
-
-        let mut gathered = GatheredImages::default();
-        let mut seen = BTreeSet::new();
-        for record in records {
-            for id in record.image_ids().collect::<Vec<_>>() {
-                if !seen.insert(id) || catalog.reuse(id, now) {
-                    continue;
-                }
-                gathered.borrowed.extend((!self.has_image(id)).then(|| id.to_owned()));
-                match timeout_at(deadline, self.parts.image_sharing.offer_for_backup(record, id))
-                    .await
-                {
-                    Ok(Ok(offer)) => gathered.offers.extend(offer),
-                    Ok(Err(error)) => gathered.missing.add(&record.name, &error),
-                    Err(_) => gathered.missing.add(&record.name, &"fetching took too long"),
-                }
-            }
+        record: &SharedImage,
+        id: &str,
+        deadline: Instant,
+        gathered: &mut GatheredImages,
+    ) {
+        gathered.borrowed.extend((!self.has_image(id)).then(|| id.to_owned()));
+        match timeout_at(deadline, self.parts.image_sharing.offer_for_backup(record, id)).await {
+            Ok(Ok(offer)) => gathered.offers.extend(offer),
+            Ok(Err(error)) => gathered.missing.add(&record.name, &error),
+            Err(_) => gathered.missing.add(&record.name, &"fetching took too long"),
         }
-        gathered
     }
 
     pub(super) fn has_image(&self, id: &str) -> bool {
@@ -175,7 +183,7 @@ impl Membership {
             }
             catalog.add(offer.clone(), now);
         }
-        sink.put(CATALOG.into(), serde_json::to_vec(catalog)?).await
+        Ok(())
     }
 
     /// Pruning keeps an image that has meanwhile become a replica, or that a container uses.
@@ -188,7 +196,22 @@ impl Membership {
     }
 }
 
+/// Each image ID with one of its records. Those of workers come last, so that they can't use up the
+/// time that the managers' images need.
+fn distinct_images(view: &Snapshot) -> Vec<(&SharedImage, &str)> {
+    let mut records: Vec<&SharedImage> = view.images().map(|record| &**record).collect();
+    records.sort_by_key(|record| record.is_from_worker());
+
+    let mut seen = BTreeSet::new();
+    let all = records.into_iter().flat_map(|it| it.image_ids().map(move |id| (it, id)));
+    all.filter(|(_, id)| seen.insert(*id)).collect()
+}
+
 impl PartSink {
+    async fn put_catalog(&self, catalog: &Catalog) -> io::Result<()> {
+        self.put(CATALOG.into(), serde_json::to_vec(catalog)?).await
+    }
+
     /// Returns the number of parts.
     async fn put_layer(
         &self,
