@@ -38,8 +38,8 @@ pub(crate) enum Violation {
     FalseLossReported,
     #[error("the application did not recover, and `status` has no command that helps")]
     NoRecovery,
-    #[error("`status` on {0} says \"No problems\", but the client has failed for {1:.0?}")]
-    SilentOutage(String, Duration),
+    #[error("`status` on {0} says \"No problems\", but the client has failed for 30 s")]
+    SilentOutage(String),
     #[error("a problem stays after the recovery")]
     ProblemStays,
     #[error("a command reported success, but {0}")]
@@ -100,14 +100,15 @@ fn find_overlap<'a>(writers: impl Iterator<Item = &'a str>) -> Option<Violation>
 }
 
 fn find_silent_outage(world: &World) -> Option<Violation> {
-    let outage = Some(world.client.outage()).filter(|it| *it >= SILENT_OUTAGE_MAX)?;
-    let mut managers = world.running_managers();
+    let is_failing = || world.client.has_failed_for(SILENT_OUTAGE_MAX);
+    let mut managers = world.running_managers().filter(|_| is_failing());
     let silent = managers.find(|it| it.problems().is_ok_and(|problems| problems.is_empty()))?;
 
     // `status` may be first to see a recovery, because the client's requests take time.
-    world.note(&format!("{silent} reports no problems after {outage:.0?}"));
+    world.note(&format!("{silent} reports no problems during an outage"));
     world.pause(5).ok()?;
-    (world.client.outage() > outage).then(|| Violation::SilentOutage(silent.to_string(), outage))
+    let is_over = world.client.outage().as_secs() < 5 && world.pause(3).is_ok() && !is_failing();
+    (!is_over).then(|| Violation::SilentOutage(silent.to_string()))
 }
 
 /// Waits for a series of confirmed orders that were all sent after `since`.
@@ -125,7 +126,7 @@ fn steady_orders(world: &World, since: Instant) -> Result<Vec<Order>> {
 pub(crate) fn recover(world: &World) -> Result<()> {
     let since = Instant::now();
     let recovered = world.retry(150, || {
-        if since.elapsed().min(world.client.outage()) >= PATIENCE {
+        if since.elapsed() >= PATIENCE && world.client.has_failed_for(PATIENCE) {
             follow_advice(world)?;
         }
         steady_orders(world, since)
@@ -149,7 +150,8 @@ fn follow_advice(world: &World) -> Result<()> {
 pub(crate) fn expect_service(world: &World, seconds: u64) -> Result<()> {
     for _ in 0..seconds {
         world.pause(1)?;
-        ensure!(world.client.outage().as_secs() < 12, "the application should have kept working");
+        let is_down = world.client.has_failed_for(Duration::from_secs(15));
+        ensure!(!is_down, "the application should have kept working");
     }
     Ok(())
 }

@@ -117,6 +117,17 @@ impl Client {
         last.map_or(Duration::ZERO, |order| order.ended.elapsed())
     }
 
+    /// `true` if more than half of the orders have failed in each five seconds of the last `time`.
+    pub(crate) fn has_failed_for(&self, time: Duration) -> bool {
+        let mut balances = vec![0_i32; (time.as_secs() / 5) as usize];
+        for order in self.0.orders.lock().iter().rev() {
+            let period = (order.ended.elapsed().as_secs() / 5) as usize;
+            let Some(balance) = balances.get_mut(period) else { break };
+            *balance += if order.result.is_ok() { 1 } else { -1 };
+        }
+        self.outage() >= time || balances.iter().all(|balance| *balance < 0)
+    }
+
     pub(crate) fn traffic_since(&self, since: Instant) -> Traffic {
         let orders = self.orders_since(since);
         let confirmed = || orders.iter().filter(|it| it.result.is_ok()).map(|it| it.ended);

@@ -96,7 +96,7 @@ fn write_sources(world: &World) -> Result<()> {
 fn volume_labels(world: &World) -> BTreeMap<&'static str, String> {
     let mut labels = BTreeMap::from([
         ("shoal.backup", world.path("backups/volumes")),
-        ("shoal.backup-schedule", "*/2 * * * *".to_owned()),
+        ("shoal.backup-schedule", EVERY_MINUTE.to_owned()),
     ]);
     if world.plan.shape.has_workers() {
         labels.insert("shoal.copies", "1".to_owned());

@@ -8,7 +8,7 @@ use crate::checks::expect_effect;
 use crate::machine::Machine;
 use crate::plan::Shape;
 use crate::shop::{self, VOLUME};
-use crate::world::World;
+use crate::world::{World, shell};
 
 pub(super) const EVENTS: &[Event] = &[
     Event::new("rehearse-restore", rehearse_restore).exclusive(),
@@ -56,10 +56,19 @@ fn boot_new_host(machine: Machine<'_>) -> Result<()> {
     machine.power_on()
 }
 
+/// Counts the volume's backups from other copies of the cluster, and all series of cluster backups.
+fn backups_of_copies(world: &World) -> Result<(usize, usize)> {
+    let foreign = world.query(&format!("volume backups {VOLUME} --format {{{{.Foreign}}}}"))?;
+    let script = "ls $1 | sed -n 's/-[^-]*[.]shoal$//p' | sort -u";
+    let series = shell(script, &[&world.path("backups/swarm")])?;
+    Ok((foreign.matches("true").count(), series.lines().count()))
+}
+
 fn rehearse_restore(world: &World) -> Result<()> {
     let file = back_up(world)?;
     let spare = world.spare();
     let runs = shop::job_runs(world).len();
+    let copies = backups_of_copies(world)?;
     let alerts = world.webhook.received("/").len();
     boot_new_host(spare)?;
     restore(spare, &format!("--rehearsal {file}"), world.nodes())?;
@@ -71,6 +80,7 @@ fn rehearse_restore(world: &World) -> Result<()> {
     let running: usize = tasks.iter().flatten().map(Vec::len).sum();
     expect_effect(running == 4, "the rehearsal doesn't run the application")?;
     ensure!(!shop::job_runs(world)[runs..].contains(&spare.to_string()), "it has run the job");
+    ensure!(backups_of_copies(world)? == copies, "it has written a backup");
     let sent = world.webhook.received("/").split_off(alerts).concat();
     ensure!(!sent.contains("rehearsal"), "it has sent an alert: {sent}");
     spare.power_off()
