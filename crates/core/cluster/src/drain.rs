@@ -100,10 +100,12 @@ impl<'a> DrainProgress<'a> {
         } else if is_last_copy && volume.policy().is_replicated {
             if primary.is_none_or(|it| it.is_lost()) || volume.phase == VolumePhase::Missing {
                 self.blocked.push(format!("it has the only available copy of volume {name}"));
-            } else if has_other_standby(view, volume) {
-                self.waiting.push(format!("volume {name} is being copied to a new standby"));
-            } else {
+            } else if !has_other_standby(view, volume) {
                 self.warnings.push(format!("no other node can be the standby of volume {name}"));
+            } else if is_standby || volume.standby.is_none() {
+                self.blocked.push(format!("no other node has become the standby of volume {name}"));
+            } else {
+                self.waiting.push(format!("volume {name} is being copied to a new standby"));
             }
         }
     }
@@ -167,7 +169,7 @@ mod tests {
     fn counts(view: &Snapshot, members: &[RaftMember]) -> [usize; 4] {
         let node = view.node(node_id("a")).unwrap();
         let DrainProgress { tasks, waiting, blocked, warnings } =
-            DrainProgress::of(view, node, members, |_| false);
+            DrainProgress::of(view, node, members, |_| true);
         [tasks.len(), waiting.len(), blocked.len(), warnings.len()]
     }
 
@@ -181,7 +183,8 @@ mod tests {
             ("volume unused @a", [0, 0, 0, 1]),
             ("volume data @b for=db", [0, 0, 0, 0]),
             ("volume data @b for=db standby=a shoal.copies=1", [0, 0, 0, 1]),
-            ("node c ready\nvolume data @b for=db standby=a shoal.copies=1", [0, 1, 0, 0]),
+            ("node c ready\nvolume data @b for=db standby=a shoal.copies=1", [0, 0, 1, 0]),
+            ("node c ready\nvolume data @b for=db standby=c shoal.copies=1", [0, 1, 0, 0]),
             ("node c down\nvolume data @c for=db standby=a shoal.copies=1", [0, 0, 1, 0]),
         ] {
             assert_eq!(counts(&cluster(lines), &[]), expected, "{lines}");

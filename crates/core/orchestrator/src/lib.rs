@@ -34,7 +34,7 @@ use state::{Decider, DecisionContext, Plan, Snapshot, StateEvent};
 use types::ServiceId;
 
 pub use drain_and_rebalance::rebalance_moves;
-pub use single_writer::start_first_warnings;
+pub use single_writer::writer_warnings;
 pub use stack_rollback::{StackRollbackError, StackRollbackStep, plan_stack_rollback};
 
 /// The decider for the tasks of each service.

@@ -7,8 +7,8 @@
 use base::Millis;
 use state::Snapshot;
 use types::{
-    Mount, MountKind, NodeId, ServiceSpec, Slot, SlotKey, Task, TaskId, TaskState, UpdateOrder,
-    VolumePolicy,
+    Mount, MountKind, NodeId, ServiceMode, ServiceSpec, Slot, SlotKey, Task, TaskId, TaskState,
+    UpdateOrder, VolumePolicy,
 };
 
 use crate::decision::ServiceDecision;
@@ -24,9 +24,25 @@ struct WritableVolume<'a> {
     is_protected: bool,
 }
 
-/// Explains what start-first means for the volumes of a spec that a user has submitted.
+/// Warns about the ways in which a submitted spec could give a volume two writers.
 #[must_use]
-pub fn start_first_warnings(view: &Snapshot, spec: &ServiceSpec) -> Vec<String> {
+pub fn writer_warnings(view: &Snapshot, spec: &ServiceSpec) -> Vec<String> {
+    let mut warnings = start_first_warnings(view, spec);
+    if matches!(spec.mode, ServiceMode::Replicated(2..)) {
+        let volumes = writable_volumes(view, spec, Slot::Replica(1));
+        let shared = volumes.filter(|it| it.is_protected && !it.mount.source.contains("{{"));
+        warnings.extend(shared.map(|volume| {
+            format!(
+                "volume {} is replicated or backed up, but replicas on its node all write to it, \
+                 and the others get an empty volume: use one replica",
+                volume.name
+            )
+        }));
+    }
+    warnings
+}
+
+fn start_first_warnings(view: &Snapshot, spec: &ServiceSpec) -> Vec<String> {
     let mut configs = spec.update.iter().chain(&spec.rollback);
     if spec.mode.is_job() || !configs.any(|config| config.order == UpdateOrder::StartFirst) {
         return Vec::new();

@@ -168,7 +168,8 @@ impl ServiceCheck<'_> {
         let task =
             self.current_tasks().find(|it| it.status.is_not_listening() && is_current(it))?;
         let message = format!("service {} {}", self.name, task.status.message.as_deref()?);
-        let hint = "check that the target port is the one that the program listens on".to_owned();
+        let hint = "check that the program listens on the target port, and not only on 127.0.0.1"
+            .to_owned();
         Some(self.problem(ProblemKind::PortNotListening, message, hint))
     }
 

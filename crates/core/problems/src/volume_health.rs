@@ -66,13 +66,14 @@ fn add_condition(
 
     match condition {
         VolumeCondition::Unavailable { reason, hint } => {
-            explain_services(
-                view,
-                volume,
-                &format!("its volume {name} is unavailable"),
-                hint,
-                found,
-            );
+            let symptom = format!("its volume {name} is unavailable");
+            let needs_restore =
+                |it: &&Problem| it.kind == ProblemKind::RestoreNeeded && it.subject == subject;
+            if let Some(hint) = found.iter().find(needs_restore).map(|it| it.hint.clone()) {
+                return explain_services(view, volume, &symptom, &hint, found);
+            }
+
+            explain_services(view, volume, &symptom, hint, found);
             let message = format!("volume {name} is unavailable: {reason}");
             let problem =
                 Problem::new(ProblemKind::VolumeUnavailable, subject, message, hint.clone());

@@ -55,7 +55,7 @@ pub use logs::{LogBroker, LogItem, LogRequest, LogStream, TaskLine};
 pub use network_check::{CheckItem, CheckStream, CheckedPath};
 pub use networks::{NetworkPeer, data_path_address, with_prefix};
 pub use nodes::NodeFacts;
-pub use orchestrator::{StackRollbackStep, start_first_warnings};
+pub use orchestrator::{StackRollbackStep, writer_warnings};
 pub use settings::{JoinTokens, cluster_record, new_unlock_key, replace_join_tokens};
 pub use state::{completed, task_counts};
 pub use tokens::TokenSpec;

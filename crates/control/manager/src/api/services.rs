@@ -92,7 +92,7 @@ impl ClusterRequest {
     /// The node reports that keep services from being reached.
     #[must_use]
     pub fn reachability_problems(&self) -> ReachabilityProblems<'_> {
-        ReachabilityProblems::new(&self.view, self.api.dispatcher.bad_paths())
+        self.api.dispatcher.reachability(&self.view)
     }
 }
 

@@ -3,7 +3,7 @@
 use testkit::fixture;
 
 use super::decided;
-use crate::start_first_warnings;
+use crate::writer_warnings;
 
 const PROTECTIONS: [&str; 2] = ["shoal.copies=1", "shoal.backup=/backups"];
 const UPDATE: &str = "service web mount=data update.order=start-first
@@ -65,10 +65,11 @@ fn start_first_is_a_warning_for_each_writable_volume() {
         ("mount=data update.order=start-first", "", Some("at the same time")),
         ("mount=data:ro update.order=start-first", "shoal.copies=1", None),
         ("mount=own-{{.Task.ID}} update.order=start-first", "", None),
+        ("mount=data replicas=2", "shoal.copies=1", Some("use one replica")),
         ("mount=data", "shoal.copies=1", None),
     ] {
         let view = fixture(&cluster(&format!("service web {options}"), label)).view;
-        let warnings = start_first_warnings(&view, &view.service_by_name("web").unwrap().spec);
+        let warnings = writer_warnings(&view, &view.service_by_name("web").unwrap().spec);
         assert_eq!(warnings.len(), usize::from(expected.is_some()), "{options}");
         assert!(warnings.concat().contains(expected.unwrap_or_default()), "{warnings:?}");
     }

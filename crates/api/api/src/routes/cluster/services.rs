@@ -83,7 +83,7 @@ pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> 
     let kept = store_credentials(&cluster, &mut spec, request.headers());
     let source = worker_image_warning(&cluster.view, &spec.task.container.image);
     let notes = source.into_iter().chain(route_warnings(&cluster, None, &spec));
-    let notes = notes.chain(manager::api::start_first_warnings(&cluster.view, &spec));
+    let notes = notes.chain(manager::api::writer_warnings(&cluster.view, &spec));
     let warnings = warnings(&spec, kept, notes.collect());
     let id = cluster.create_service(spec).await?.to_string();
     Ok(docker_api::created(&Created { id, warnings }))
@@ -133,7 +133,7 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     let source = worker_image_warning(&cluster.view, &spec.task.container.image);
     let mut notes = Vec::from_iter(source.filter(|_| !is_same_image));
     notes.extend(route_warnings(&cluster, Some(service.id), &spec));
-    notes.extend(manager::api::start_first_warnings(&cluster.view, &spec));
+    notes.extend(manager::api::writer_warnings(&cluster.view, &spec));
     let mut warnings = warnings(&spec, kept, notes);
     if spec.is_scheduled() && spec.task.force_update != service.spec.task.force_update {
         let name = &spec.name;
