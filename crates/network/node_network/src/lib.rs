@@ -110,6 +110,8 @@ pub struct NodeNetwork {
     plugins: Arc<plugins::PluginResources>,
     encryption: EncryptionKeys,
     site_hints: watch::Sender<sites::SiteHints>,
+    /// Has a file with the tunnel addresses for each far node that this one has had a stream with.
+    far_peers_dir: PathBuf,
     tcp_relays: watch::Sender<Vec<TcpRelay>>,
     /// The names on local networks that were last sent to netd.
     local_dns: Arc<tokio::sync::Mutex<Option<NetworkMapUpdate>>>,
@@ -155,6 +157,7 @@ impl NodeNetwork {
             options.web,
             path.reservations(),
         );
+        let far_peers_dir = options.run_dir.join("far-peers");
         let resolver = netd::NetdOptions::new(options.run_dir, build);
         let netd = netd::NetdClient::connect_or_start(resolver).await.context("DNS")?;
         let db = agent::NetworkDb::open(&options.data_dir.join("networks.db"))?;
@@ -179,6 +182,7 @@ impl NodeNetwork {
             external_endpoints: watch::Sender::default(),
             reserving: Arc::default(),
             site_hints: watch::Sender::default(),
+            far_peers_dir,
             tcp_relays: watch::Sender::default(),
             change_lock: Arc::default(),
         };

@@ -1,6 +1,7 @@
 //! Configures netd's tunnel to other sites, and describes its paths.
 
-use std::net::SocketAddr;
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use base::Millis;
@@ -242,15 +243,40 @@ impl NodeNetwork {
     }
 }
 
+impl NodeNetwork {
+    /// Returns the addresses of this node and of a far one in the tunnel between sites.
+    fn tunnel_addresses(&self, node: NodeId) -> Option<(Ipv4Addr, Ipv4Addr)> {
+        // The tunnel outlives the daemon, but the next daemon has no map until a manager sends one.
+        let file = self.far_peers_dir.join(node.to_string());
+        let stored = fs::read_to_string(&file).unwrap_or_default();
+        if self.parts.lock().is_none() {
+            let (own, peer) = stored.split_once(' ')?;
+            return own.parse().ok().zip(peer.parse().ok());
+        }
+
+        let (own, peer) = self.path.tunnels().borrow().iter().find_map(|tunnel| {
+            let mut peers = tunnel.far.as_ref()?.map.peers.iter();
+            let number = peers.find(|it| it.is_far && it.node == node)?.number;
+            Some((tunnel.address, datapath::tunnel_address(number)))
+        })?;
+
+        let text = format!("{own} {peer}");
+        if text != stored
+            && let Err(error) =
+                fs::create_dir_all(&self.far_peers_dir).and_then(|()| fs::write(file, text))
+        {
+            tracing::debug!(node.id = %node, %error, "cannot record a tunnel address");
+        }
+        Some((own, peer))
+    }
+}
+
 impl SiteTunnel for NodeNetwork {
     fn socket_for(&self, node: NodeId) -> BoxFuture<'_, Option<TunnelSocket>> {
         Box::pin(async move {
-            let (own, number) = self.path.tunnels().borrow().iter().find_map(|tunnel| {
-                let mut peers = tunnel.far.as_ref()?.map.peers.iter();
-                Some((tunnel.address, peers.find(|it| it.is_far && it.node == node)?.number))
-            })?;
+            let (own, peer) = self.tunnel_addresses(node)?;
             let socket = self.path.tunnel_socket().await.ok()?;
-            Some(TunnelSocket { socket, own, peer: datapath::tunnel_address(number) })
+            Some(TunnelSocket { socket, own, peer })
         })
     }
 }

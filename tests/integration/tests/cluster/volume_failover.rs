@@ -294,4 +294,9 @@ fn two_homes_keep_replicating_while_the_only_manager_is_unreachable() {
     sleep(Duration::from_secs(25));
     assert!(is_writing(primary));
     assert!(!primary.log().contains("relaying through the leader"));
+
+    standby.kill().unwrap();
+    standby.start().unwrap();
+    wait_for_sync(primary, standby, "through the tunnel");
+    wait_until("the task", LONG, || Ok(is_writing(primary))).unwrap();
 }
