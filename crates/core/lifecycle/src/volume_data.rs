@@ -225,13 +225,15 @@ pub fn decide_overwrite(copy: &DataVersion, primary: &DataVersion) -> Disposal {
         return Disposal::Retain("was the copy of a volume that has since been recreated".into());
     }
 
-    let ancestry = primary.lineage.compare(Some(primary.tenure), &copy.lineage);
-    let is_same_volume = match ancestry {
-        Ancestry::Descends | Ancestry::Unrecorded => true,
-        Ancestry::RolledBack => false,
-        // A job has replaced the data, and the primary has retained the previous directory.
-        Ancestry::Unrelated => ![0, copy.tenure.replaced_by].contains(&primary.tenure.replaced_by),
+    // A job that replaces the data passes the lineage on, because it retains the old directory.
+    let precedes_job = primary.tenure.generation == copy.tenure.generation
+        && primary.tenure.replaced_by < copy.tenure.replaced_by;
+    let ancestry = match primary.lineage.compare(Some(primary.tenure), &copy.lineage) {
+        Ancestry::Unrelated | Ancestry::Unrecorded if precedes_job => Ancestry::RolledBack,
+        ancestry => ancestry,
     };
+
+    let is_same_volume = matches!(ancestry, Ancestry::Descends | Ancestry::Unrecorded);
     dispose(Deletion::Sync { is_same_volume }, reason_for(ancestry))
 }
 

@@ -56,7 +56,11 @@ fn unavailable(input: VolumeInput<'_>, volume: &Volume) -> Option<VolumeConditio
         None => format!("{start} to continue from the copy"),
     };
 
-    let (cause, lost) = status::stranding(input, volume);
+    let (cause, mut lost) = status::stranding(input, volume);
+    let standby = volume.standby.filter(|_| volume.standby_is_complete);
+    if let Some(node) = standby.and_then(|id| input.view.node(id)).filter(|node| node.is_lost()) {
+        lost = format!("{lost} or the standby {}", node.hostname());
+    }
     Some(VolumeCondition::Unavailable {
         reason: format!("{cause} and {blocker}"),
         hint: format!("bring {lost} back, or {way_out}"),

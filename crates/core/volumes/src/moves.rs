@@ -280,6 +280,8 @@ fn relieving_standby(
     let should_move = (needs_space || is_shutting_down(input, primary))
         && input.is_responsive(primary)
         && group.volumes.iter().all(is_copied)
+        // A move would wait for the job, which can take hours.
+        && group.volumes.iter().all(|volume| volume.job.is_none())
         && group.candidates(input, memory, primary).iter().any(|node| node.id == standby);
     should_move.then_some(standby)
 }

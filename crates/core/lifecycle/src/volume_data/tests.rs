@@ -77,14 +77,28 @@ fn a_copy_goes_only_if_the_primary_includes_its_last_sync() {
 }
 
 #[test]
-fn older_data_overwrites_a_copy_only_after_a_job() {
+fn older_data_overwrites_a_copy_only_after_a_job_has_retained_its_content() {
     let copy = after(&[(1, 2), (1, 2)]);
     let mut primary = after(&[(1, 2)]);
     assert_eq!(outcome(decide_overwrite(&copy, &primary)), "rolled back");
 
     primary.tenure.replaced_by = 7;
+    assert_eq!(outcome(decide_overwrite(&copy, &primary)), "retained");
+
+    primary.lineage.clone_from(&copy.lineage);
     assert_eq!(outcome(decide_overwrite(&copy, &primary)), "deleted");
 
     primary.tenure.created_at_ms = 1;
     assert_eq!(outcome(decide_overwrite(&copy, &primary)), "retained");
+}
+
+#[test]
+fn a_rollback_to_before_a_restore_is_noticed() {
+    for mut snapshot in [after(&[(0, 2)]), after(&[])] {
+        snapshot.tenure.replaced_by = 7;
+        let mut copy = snapshot.clone();
+        copy.tenure.replaced_by = 9;
+        copy.lineage.advance(copy.tenure, node(2));
+        assert_eq!(outcome(decide_overwrite(&copy, &snapshot)), "rolled back");
+    }
 }

@@ -138,6 +138,15 @@ impl RunningJob {
                 volume.created_at_ms = now.0.max(volume.created_at_ms + 1);
             }
             volume.mark = Some(VolumeMark { job: Some(self.job.number), ..mark });
+
+            // The present directory is retained, so the standby may drop what that includes, and
+            // nothing else.
+            let path = worker.host.runtime.volumes().path(member.name());
+            let lineage = replication::read_lineage(&path);
+            if lineage != types::lineage::Lineage::default() {
+                replication::write_lineage(&staged.join(local_volumes::CONTENT_DIR), &lineage)?;
+            }
+
             let reason = format!("was replaced by {source}");
             kept = worker.host.runtime.replace_volume(staged, volume, &reason)?;
             worker.shared.status().promotion_warning = None;

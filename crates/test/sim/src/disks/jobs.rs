@@ -1,6 +1,5 @@
 //! Backups and restores on a modelled node.
 
-use types::lineage::Lineage;
 use types::{JobOutcome, NodeId, Volume, VolumeAction, VolumePhase};
 
 use super::Disks;
@@ -16,6 +15,7 @@ impl Disks {
         let is_done = part.memory.outcome.as_ref().is_some_and(|outcome| !outcome.is_fetched);
         let Some(job) = job.filter(|_| !is_done) else { return Ok(()) };
         let directory = part.directory.filter(|data| data.generation == volume.generation);
+        let lineage = part.lineage.clone();
         let backups = self.backups.entry(volume.id).or_default();
         let mut outcome = JobOutcome::new(job.number, Ok("done".into()));
         match job.action {
@@ -33,7 +33,7 @@ impl Disks {
                 let data = data.ok_or("a restore finds only backups of an empty start")?;
                 outcome.is_fetched = volume.phase != VolumePhase::Replacing;
                 if !outcome.is_fetched {
-                    self.install(id, volume, data, Lineage::default());
+                    self.install(id, volume, data, lineage);
                 }
             }
             _ => {}
