@@ -137,6 +137,8 @@ struct Reconciler<S, C> {
     /// When nodes were first seen down or removed, and since when they are, by their own record.
     silent: BTreeMap<NodeId, (Timestamp, Millis)>,
     next_scan: Millis,
+    /// The dirty keys were dropped while a restored cluster waited for its workers.
+    was_settling: bool,
     retry_at: Option<Millis>,
 }
 
@@ -158,6 +160,7 @@ impl<S: Store, C: Clock> Reconciler<S, C> {
             scheduler: Queue::default(),
             silent: BTreeMap::new(),
             next_scan: Millis::ZERO,
+            was_settling: false,
             retry_at: None,
         }
     }
@@ -266,10 +269,11 @@ impl<S: Store, C: Clock> Reconciler<S, C> {
         self.working_copy = self.store.snapshot();
         if self.working_copy.is_settling(self.clock.now()) {
             self.forget();
+            self.was_settling = true;
             self.next_scan = Millis(monotonic.0 + self.timing.membership_period.0);
             return;
         }
-        if self.next_scan <= monotonic {
+        if std::mem::take(&mut self.was_settling) || self.next_scan <= monotonic {
             let scaled = Millis(self.working_copy.task_count() as u64 / TASKS_PER_SCAN_PAUSE_MS);
             self.next_scan = Millis(monotonic.0 + self.timing.full_scan_period.max(scaled).0);
             let view = self.working_copy.clone();

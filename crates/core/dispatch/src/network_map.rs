@@ -230,7 +230,13 @@ impl NetworkMap {
             self.journals.get(id).is_some_and(|journal| *reported < journal.floor())
         };
         let is_sparse = self.ingress_journal().is_some_and(|journal| journal.is_sparse_for(node));
-        if !received.any || received.is_sparse != is_sparse || received.networks.iter().any(missed)
+        // A node ignores the networks that it gets before its number.
+        let is_newly_numbered =
+            received.own.is_none() && view.node(node).is_some_and(|it| it.number != 0);
+        if !received.any
+            || is_newly_numbered
+            || received.is_sparse != is_sparse
+            || received.networks.iter().any(missed)
         {
             received.reset();
             received.any = true;

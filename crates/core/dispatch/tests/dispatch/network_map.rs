@@ -618,3 +618,20 @@ fn only_a_cluster_with_several_sites_is_sent_far_peers() {
     world.describe("c", |path| path.far_port = 0);
     assert_eq!(far_map(&mut world, "a"), "");
 }
+
+#[test]
+fn a_node_that_gets_a_task_before_its_number_is_sent_its_networks_again() {
+    let mut world = World::new();
+    let network = world.make_network(1, false);
+    world.attach("web", network);
+    let id = node_id("new");
+    let node = types::Node { id, number: 0, ..(**world.view.node(node_id("a")).unwrap()).clone() };
+    world.apply(ChangeAuthor::Api, Change::CreateNode(Box::new(node)));
+    world.start("web", "new", 1);
+    let mut sent = SentNetworkMap::default();
+    assert_eq!(world.network_map.update(&world.view, id, &mut sent).unwrap().own, None);
+
+    world.apply(ChangeAuthor::Allocator, Change::SetNodeNumber { id, number: 9 });
+    let update = world.network_map.update(&world.view, id, &mut sent).unwrap();
+    assert!(update.own.is_some() && update.networks.iter().any(|part| part.id == network));
+}
