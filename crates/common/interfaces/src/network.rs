@@ -56,6 +56,8 @@ pub struct DrainLimits {
     /// Wait at least this long, because clients may have cached DNS records that point to it.
     pub min: Millis,
     pub max: Millis,
+    /// The container mounts a named volume, which its replacement may be waiting for.
+    pub holds_volume: bool,
 }
 
 /// Container networking on one node. Calls may run concurrently, even for the same container, and

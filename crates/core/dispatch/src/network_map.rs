@@ -105,7 +105,6 @@ impl NetworkMap {
             self.refresh_task(view, endpoint.id);
         }
         self.sites.refresh();
-        self.changed_ports.clear();
     }
 
     /// Refreshes the parts that an event affects.

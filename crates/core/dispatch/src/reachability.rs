@@ -13,10 +13,13 @@ use state::{ChangeAuthor, Snapshot};
 use types::web::FailedRequests;
 use types::{
     BadPath, ConditionCode, Network, NetworkId, Node, NodeId, PortBinding, PortProtocol, PortSpec,
-    PublishMode, Service, ServiceId, ServiceReason, Task,
+    PublishMode, Service, ServiceId, ServiceReason, Task, limits,
 };
 
 use crate::network_check::{affects, describe_problem, is_down, members};
+
+/// On a service, `false`: its failing HTTP requests are not reported.
+const REQUEST_ALERTS: &str = "shoal.request-alerts";
 
 /// A port of a node.
 type NodePort<'a> = (&'a Arc<Node>, &'a PortBinding);
@@ -103,7 +106,13 @@ impl<'a> ReachabilityProblems<'a> {
     }
 
     fn silent_port(&self, service: &Service) -> Option<ServiceReason> {
-        let silent = || self.active(service).filter(|task| task.status.is_not_listening());
+        // An older node reports that a port is silent, but not when that ends.
+        let is_current = |task: &Task| {
+            let node = self.view.node_of(task).filter(|node| !node.is_lost());
+            node.is_some_and(|node| node.description.format_level >= limits::MONITORING_LEVEL)
+        };
+        let silent =
+            || self.active(service).filter(|it| it.status.is_not_listening() && is_current(it));
         let message = format!(
             "a task {}: check the route's port, and that the process listens on 0.0.0.0",
             silent().next()?.status.message.as_deref()?
@@ -112,6 +121,10 @@ impl<'a> ReachabilityProblems<'a> {
     }
 
     fn failing_requests(&self, service: &Service) -> Option<ServiceReason> {
+        if service.spec.labels.get(REQUEST_ALERTS).is_some_and(|value| value == "false") {
+            return None;
+        }
+
         let reports = self.failed.get(&service.id)?;
         let total = reports.values().copied().reduce(FailedRequests::merge);
         let outcome = match total.filter(FailedRequests::is_persistent)?.status {

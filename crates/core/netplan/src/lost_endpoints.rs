@@ -34,12 +34,17 @@ impl NetworkPlanner {
         }
     }
 
-    /// Returns `true` if no task of this task's service takes new connections.
+    /// Returns `true` if no task of this task's service takes new connections, and the HTTP proxy
+    /// doesn't use it. The traffic on the proxy's connections doesn't show when a request ends.
     #[must_use]
-    pub fn leaves_no_backend(&self, task: TaskId) -> bool {
+    pub fn allows_short_drain(&self, task: TaskId) -> bool {
         let service = self.tables().find_map(|(_, table)| table.endpoints.get(&task)?.service);
         service.is_some_and(|service| {
-            !self.tables().flat_map(|(_, table)| table.endpoints_of(service)).any(|it| it.serving)
+            let in_mesh = self.ingress.as_ref().and_then(|table| table.services.get(&service));
+            let has_routes =
+                in_mesh.is_some_and(|it| it.ports.iter().any(|port| port.published == 0));
+            let mut endpoints = self.tables().flat_map(|(_, table)| table.endpoints_of(service));
+            !has_routes && !endpoints.any(|it| it.serving)
         })
     }
 

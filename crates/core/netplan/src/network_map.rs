@@ -11,6 +11,8 @@ use types::{
     ServicePart, TaskId,
 };
 
+use crate::probes::PeerTransport;
+
 /// What the managers have reported about one network.
 #[derive(Clone, Debug)]
 pub(crate) struct NetworkTable {
@@ -23,8 +25,8 @@ pub(crate) struct NetworkTable {
     pub(crate) hosts: BTreeMap<u32, usize>,
     /// A node has been added to `hosts` or removed from it since this was last reset.
     pub(crate) hosts_changed: bool,
-    /// Node numbers that get no new connections while other backends are available.
-    pub(crate) suspected: BTreeSet<u32>,
+    /// Peers that get no new connections while other backends are available.
+    pub(crate) suspected: BTreeSet<PeerTransport>,
     /// The numbers of all nodes in other sites.
     pub(crate) far: BTreeSet<u32>,
 }
@@ -53,7 +55,11 @@ impl NetworkTable {
     }
 
     pub(crate) fn is_suspected(&self, part: &EndpointPart) -> bool {
-        self.suspected.contains(&part.number)
+        self.suspected.contains(&self.transport_to(part))
+    }
+
+    pub(crate) fn transport_to(&self, part: &EndpointPart) -> PeerTransport {
+        (part.number, self.part.encrypted)
     }
 
     /// Suspicion is ignored for a service that would otherwise have no task left.

@@ -13,6 +13,7 @@ use crate::local_networks::BridgePolicy;
 use crate::mesh::{HostPlan, MeshPlan, MeshSubnets, is_all_addresses, mesh_endpoint};
 use crate::network_map::NetworkTable;
 use crate::overlay::{LocalEndpoint, NetworkPlan, addresses, drop_stale_deletions};
+use crate::probes::PeerTransport;
 use crate::state::{DesiredState, MacAddress, StateChanges};
 use crate::tunnel::TunnelPlan;
 
@@ -185,8 +186,8 @@ pub struct NetworkPlanner {
     pub(crate) unavailable: BTreeSet<PortBinding>,
     /// Local networks, by bridge name.
     pub(crate) bridges: BTreeMap<String, BridgePolicy>,
-    /// Node numbers that don't respond to probes.
-    pub(crate) suspected: BTreeSet<u32>,
+    /// Peers that don't respond to probes.
+    pub(crate) suspected: BTreeSet<PeerTransport>,
     /// Addresses that no longer get new connections, each with its namespace.
     pub(crate) departed: Vec<(NamespaceId, IpAddr)>,
     /// Addresses on other nodes that will never respond again.

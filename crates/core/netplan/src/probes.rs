@@ -45,6 +45,9 @@ pub struct ProbePeer {
 /// The peers of all of this node's networks that have any.
 pub type AllPeers = BTreeMap<NamespaceId, Arc<NetworkPeers>>;
 
+/// A peer's node number, and whether the path to it is encrypted. Each kind can fail on its own.
+pub type PeerTransport = (u32, bool);
+
 /// One probe to one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Probe {
@@ -316,11 +319,11 @@ impl PathMonitor {
         }
     }
 
-    /// Returns the numbers of the peers that do not reply on a watched path.
+    /// Returns the peers that do not reply on a watched path.
     #[must_use]
-    pub fn silent(&self, now: Millis, period: Millis) -> BTreeSet<u32> {
+    pub fn silent(&self, now: Millis, period: Millis) -> BTreeSet<PeerTransport> {
         let silent = self.watched_paths.iter().filter(|key| self.is_silent(**key, now, period));
-        silent.map(|(_, number)| *number).collect()
+        silent.map(|(scope, number)| (*number, self.all[scope].is_encrypted)).collect()
     }
 
     fn is_silent(&self, key: PathKey, now: Millis, period: Millis) -> bool {
@@ -338,7 +341,8 @@ impl PathMonitor {
     /// out.
     #[must_use]
     pub fn bad_paths(&self, now: Millis) -> Vec<BadPath> {
-        let mut silent = self.silent(now, BAD_PERIOD);
+        let mut silent: BTreeSet<u32> =
+            self.silent(now, BAD_PERIOD).into_iter().map(|(number, _)| number).collect();
         silent.retain(|number| {
             self.watched
                 .get(number)

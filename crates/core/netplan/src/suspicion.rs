@@ -11,19 +11,19 @@ use types::{EndpointPart, NetworkId, NetworkMapUpdate, ServiceId};
 use crate::network_map::NetworkTable;
 use crate::overlay::addresses;
 use crate::planner::{NamespaceChanges, NamespaceId, NetworkPlanner};
-use crate::probes::{AllPeers, NetworkPeers, ProbePeer};
+use crate::probes::{AllPeers, NetworkPeers, PeerTransport, ProbePeer};
 use crate::tunnel::Membership;
 
 impl NetworkPlanner {
-    /// Keeps new connections away from exactly these nodes, by number. The returned update lists
+    /// Keeps new connections away from exactly these paths. The returned update lists
     /// the tasks whose availability changed, for the DNS server.
     pub fn set_suspected(
         &mut self,
-        suspected: BTreeSet<u32>,
+        suspected: BTreeSet<PeerTransport>,
     ) -> (NamespaceChanges, NetworkMapUpdate) {
         let mut all = NamespaceChanges::new();
         let mut update = NetworkMapUpdate::default();
-        let changed: BTreeSet<u32> =
+        let changed: BTreeSet<PeerTransport> =
             self.suspected.symmetric_difference(&suspected).copied().collect();
         if changed.is_empty() {
             return (all, update);
@@ -36,13 +36,14 @@ impl NetworkPlanner {
             let touched: BTreeSet<ServiceId> = table
                 .endpoints
                 .values()
-                .filter(|part| changed.contains(&part.number))
+                .filter(|part| changed.contains(&table.transport_to(part)))
                 .filter_map(|part| part.service)
                 .collect();
             let before: Vec<EndpointPart> =
                 touched.iter().flat_map(|service| table.effective_endpoints(*service)).collect();
             table.suspected.clone_from(&suspected);
-            let affected = table.endpoints.values().filter(|part| changed.contains(&part.number));
+            let affected =
+                table.endpoints.values().filter(|part| changed.contains(&table.transport_to(part)));
             lost.extend(affected.filter(|it| table.is_lost(it)).map(|it| (scope, it.clone())));
             let now = touched.iter().flat_map(|service| table.effective_endpoints(*service));
             for (before, now) in before.into_iter().zip(now).filter(|(before, now)| before != now) {

@@ -32,7 +32,7 @@ pub(crate) type TrackedAddresses = BTreeMap<NamespaceId, BTreeSet<IpAddr>>;
 pub(crate) struct DrainingContainer {
     pub(crate) id: String,
     pub(crate) addresses: TrackedAddresses,
-    /// When draining began, if the service has no other backend. New connections are then refused
+    /// When draining began, if this is a short drain. New connections are then refused
     /// until the container has stopped, so only requests from before this time are waited for.
     pub(crate) outage_start: Option<Instant>,
 }

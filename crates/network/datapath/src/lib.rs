@@ -52,7 +52,7 @@ use crate::instance_names::check_id;
 pub use crate::instance_names::{CANDIDATES, is_own_link};
 pub use crate::kernel::requirements::missing_features;
 pub use crate::local_api::ConnectOptions;
-use crate::lost_connections::ResetQueue;
+use crate::lost_connections::ResetQueues;
 pub use crate::namespace::container::{chosen_ports, extra_hosts};
 use crate::namespace::dns_redirect::ResolverPorts;
 use crate::namespace::persistent::NamespaceDir;
@@ -68,6 +68,7 @@ pub use crate::tunnel::encryption::{
     UserSpaceTunnel,
 };
 pub use local_networks::PluginEndpoint;
+pub use netplan::probes::PeerTransport;
 pub use netplan::tunnel_v4 as tunnel_address;
 pub use netplan::{AttachedBy, HostPortPlan, LinkOptions, LocalContainer, LocalLink, PluginLink};
 
@@ -108,7 +109,7 @@ struct Inner {
     resolver_port: u16,
     subnet: Ipv4Net,
     scans: ScanQueue,
-    resets: Mutex<ResetQueue>,
+    resets: Mutex<ResetQueues>,
     reservations: watch::Sender<BTreeSet<PortBinding>>,
     conditions: watch::Sender<Vec<NodeCondition>>,
     paths: PathState,
@@ -295,16 +296,17 @@ impl NodeNetworking for DataPath {
 
     async fn drain(&self, id: &str, limit: DrainLimits) {
         let started = tokio::time::Instant::now();
-        let is_last = id.parse().is_ok_and(|id| self.inner.node().planner.leaves_no_backend(id));
+        let is_short = limit.holds_volume
+            && id.parse().is_ok_and(|id| self.inner.node().planner.allows_short_drain(id));
         // Without another backend, clients gain nothing if their cached DNS records expire first.
         // A connection that has just been accepted still needs a moment to send its request.
-        let least = started + if is_last { DRAIN_PERIOD } else { limit.min.as_duration() };
+        let least = started + if is_short { DRAIN_PERIOD } else { limit.min.as_duration() };
         let most = started + limit.max.as_duration();
         let most = most.max(least);
         let leaver = DrainingContainer {
             id: id.to_owned(),
             addresses: self.inner.node().tracked_addresses(id),
-            outage_start: is_last.then_some(started),
+            outage_start: is_short.then_some(started),
         };
         let mut looks = tokio::time::interval(DRAIN_PERIOD);
         looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

@@ -21,20 +21,34 @@ use crate::kernel::sock_diag;
 use crate::kernel::tcp_reset::{self, HalfOpenConnections};
 use crate::namespace::persistent::enter;
 
+/// The routing mesh has its own queue, so that slow outside clients don't delay the overlays.
+#[derive(Debug, Default)]
+pub(crate) struct ResetQueues {
+    mesh: ResetQueue,
+    overlays: ResetQueue,
+}
+
 /// The lost addresses whose connections have yet to be reset.
 #[derive(Debug, Default)]
-pub(crate) struct ResetQueue {
+struct ResetQueue {
     lost: TrackedAddresses,
     is_running: bool,
 }
 
-impl ResetQueue {
+impl ResetQueues {
     pub(crate) fn extend(&mut self, lost: Vec<(NamespaceId, IpAddr)>) {
         for (scope, address) in lost {
-            self.lost.entry(scope).or_default().insert(address);
+            let queue = self.queue(scope == NamespaceId::Mesh);
+            queue.lost.entry(scope).or_default().insert(address);
         }
     }
 
+    fn queue(&mut self, is_mesh: bool) -> &mut ResetQueue {
+        if is_mesh { &mut self.mesh } else { &mut self.overlays }
+    }
+}
+
+impl ResetQueue {
     /// Returns `None` if the worker should exit.
     fn take(&mut self) -> Option<TrackedAddresses> {
         self.is_running = !self.lost.is_empty();
@@ -43,20 +57,22 @@ impl ResetQueue {
 }
 
 impl DataPath {
-    /// Works off the queue in the background.
+    /// Works off the queues in the background.
     pub(crate) fn reset_lost_connections(&self) {
-        let mut queue = self.inner.resets.lock();
-        if !queue.lost.is_empty() && !std::mem::replace(&mut queue.is_running, true) {
-            tokio::spawn(self.clone().reset_until_idle());
+        let mut queues = self.inner.resets.lock();
+        for is_mesh in [false, true] {
+            let queue = queues.queue(is_mesh);
+            if !queue.lost.is_empty() && !std::mem::replace(&mut queue.is_running, true) {
+                tokio::spawn(self.clone().reset_until_idle(is_mesh));
+            }
         }
     }
 
-    async fn reset_until_idle(self) {
+    async fn reset_until_idle(self, is_mesh: bool) {
         loop {
-            let Some(lost) = self.inner.resets.lock().take() else { return };
+            let Some(lost) = self.inner.resets.lock().queue(is_mesh).take() else { return };
             tokio::time::sleep(SETTLE_TIME).await;
 
-            // Slow clients of a published port must not delay the resets on other networks.
             let started = Instant::now();
             let mut workers = JoinSet::new();
             for (scope, addresses) in lost {

@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 
 use ipnet::{IpNet, Ipv4Net};
-use netplan::probes::AllPeers;
+use netplan::probes::{AllPeers, PeerTransport};
 use netplan::{MeshSubnets, NamespaceId, NetworkPlanner, StateChanges, SurplusPolicy, link};
 use types::{LocalNetwork, NetworkId, NetworkMapUpdate, PortBinding};
 
@@ -298,7 +298,7 @@ impl DataPathState {
 
     pub(crate) fn set_suspected(
         &mut self,
-        suspected: BTreeSet<u32>,
+        suspected: BTreeSet<PeerTransport>,
     ) -> io::Result<(NetworkMapUpdate, TrackedAddresses)> {
         let (changes, update) = self.planner.set_suspected(suspected);
         self.apply_changes(changes, &BTreeSet::new())?;

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use anyhow::{Context, Result};
+use datapath::PeerTransport;
 use types::EndpointPart;
 
 use super::{NodeNetwork, RETRY_PERIOD};
@@ -14,7 +15,7 @@ use super::{NodeNetwork, RETRY_PERIOD};
 /// The suspicions that are in effect.
 #[derive(Default)]
 struct AppliedSuspicions {
-    suspected: BTreeSet<u32>,
+    suspected: BTreeSet<PeerTransport>,
     /// The changed endpoints that have not been sent to netd yet.
     pending_dns: Vec<EndpointPart>,
 }
@@ -50,7 +51,7 @@ impl NodeNetwork {
 
     async fn apply_suspicions(
         &self,
-        wanted: BTreeSet<u32>,
+        wanted: BTreeSet<PeerTransport>,
         done: &mut AppliedSuspicions,
     ) -> Result<()> {
         if wanted == done.suspected && done.pending_dns.is_empty() {

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, Version, header};
 use http_body_util::Full;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
+use tokio::sync::oneshot;
 use tokio::time::Sleep;
 
 use crate::backend::Lease;
@@ -29,6 +30,7 @@ pub(crate) struct RequestBody {
     is_http2: bool,
     may_pause: bool,
     deadline: Option<Pin<Box<Sleep>>>,
+    on_complete: Option<oneshot::Sender<()>>,
 }
 
 impl RequestBody {
@@ -36,6 +38,24 @@ impl RequestBody {
     pub(crate) fn new(inner: Incoming, version: Version, may_pause: bool) -> Self {
         let inner = Some(inner).filter(|it| !it.is_end_stream());
         Self { inner, is_http2: version == Version::HTTP_2, may_pause, ..Self::default() }
+    }
+
+    /// Resolves to `true` once the whole body has been read, or to `false` if it is dropped first.
+    pub(crate) fn completion(&mut self) -> impl Future<Output = bool> + use<> {
+        let (sender, receiver) = self.inner.is_some().then(oneshot::channel::<()>).unzip();
+        self.on_complete = sender;
+        async move {
+            match receiver {
+                Some(receiver) => receiver.await.is_ok(),
+                None => true,
+            }
+        }
+    }
+
+    fn complete(&mut self) {
+        if let Some(sender) = self.on_complete.take() {
+            let _ = sender.send(());
+        }
     }
 
     /// Undoes the reading of `data`.
@@ -58,6 +78,9 @@ impl Body for RequestBody {
         let Some(inner) = &mut self.inner else { return Poll::Ready(None) };
         match Pin::new(&mut *inner).poll_frame(cx) {
             Poll::Ready(Some(frame)) => {
+                if frame.as_ref().is_ok_and(|it| it.is_trailers() || inner.is_end_stream()) {
+                    self.complete();
+                }
                 self.deadline = None;
                 return Poll::Ready(Some(frame.map_err(Into::into)));
             }
@@ -69,6 +92,7 @@ impl Body for RequestBody {
             }
             Poll::Ready(None) => {
                 self.inner = None;
+                self.complete();
                 return Poll::Ready(None);
             }
             Poll::Pending => {}

@@ -15,7 +15,16 @@ use types::web::FailedRequests;
 #[derive(Default)]
 pub(crate) struct FailureTracker {
     last_success: Option<Instant>,
+    slowest_success: Duration,
+    backlog: Option<Backlog>,
     run: Option<FailureRun>,
+}
+
+/// The complete requests that have arrived since the last success, and are still waiting.
+struct Backlog {
+    /// At least one of them has been waiting ever since.
+    since: Instant,
+    count: usize,
 }
 
 struct FailureRun {
@@ -29,6 +38,7 @@ struct FailureRun {
     period_start: Instant,
     /// Once it is reported, a run stays so until it ends, so that the problem doesn't flap.
     is_confirmed: bool,
+    has_hung: bool,
 }
 
 #[derive(Default)]
@@ -44,6 +54,30 @@ impl Tally {
 }
 
 impl FailureTracker {
+    /// Returns the start of the backlog that the request has joined, which identifies it.
+    fn join_backlog(&mut self, now: Instant) -> Instant {
+        let backlog = self.backlog.get_or_insert(Backlog { since: now, count: 0 });
+        backlog.count += 1;
+        backlog.since
+    }
+
+    fn leave_backlog(&mut self, since: Instant) {
+        if let Some(backlog) = self.backlog.as_mut().filter(|it| it.since == since) {
+            backlog.count -= 1;
+        }
+        self.backlog.take_if(|it| it.count == 0);
+    }
+
+    fn detect_hang(&mut self, now: Instant) {
+        let Some(since) = self.backlog.as_ref().map(|it| it.since) else { return };
+        if now - since >= HANG_TIME.max(self.slowest_success + SLOW_MARGIN) {
+            let run = self.extend_run(since, now);
+            run.first = run.first.min(since);
+            run.has_hung = true;
+            run.is_confirmed = true;
+        }
+    }
+
     fn record_response(&mut self, status: StatusCode, started: Instant, now: Instant) {
         // These two blame the request, not the service.
         let excused = [StatusCode::NOT_IMPLEMENTED, StatusCode::HTTP_VERSION_NOT_SUPPORTED];
@@ -52,6 +86,9 @@ impl FailureTracker {
         }
 
         self.last_success = Some(now);
+        self.slowest_success = self.slowest_success.max(now - started);
+        self.backlog = None;
+        self.run.take_if(|run| run.whole.failed == 0);
         if let Some(run) = &mut self.run {
             run.expires = run.last + QUIET_TIME;
         }
@@ -67,23 +104,28 @@ impl FailureTracker {
     }
 
     fn record_failure(&mut self, status: Option<u16>, started: Instant, now: Instant) {
+        self.extend_run(started, now).status = status;
+        self.count(1, now);
+    }
+
+    fn extend_run(&mut self, started: Instant, now: Instant) -> &mut FailureRun {
         self.run.take_if(|run| run.expires <= now);
         let run = self.run.get_or_insert_with(|| FailureRun {
             first: now,
             last: now,
             expires: now,
-            status,
+            status: None,
             whole: Tally::default(),
             period: Tally::default(),
             period_start: now,
             is_confirmed: false,
+            has_hung: false,
         });
 
         run.last = now;
-        run.status = status;
         // The client's next attempt may take just as long to fail.
         run.expires = now + QUIET_TIME + (now - started).min(ATTEMPT_MAX);
-        self.count(1, now);
+        run
     }
 
     fn count(&mut self, failed: u64, now: Instant) {
@@ -105,10 +147,13 @@ impl FailureTracker {
     /// Without any recent success, even a short run is reported. A client that spreads its
     /// requests over the nodes leaves only a few on each, and the leader adds them up.
     pub(crate) fn report(&mut self, service: ServiceId, now: Instant) -> Option<FailedRequests> {
+        self.detect_hang(now);
+
         let run = self.run.as_mut().filter(|run| now < run.expires)?;
+        let count = run.whole.failed + if run.has_hung { HANG_WEIGHT } else { 0 };
         let failed = FailedRequests {
             service,
-            count: u32::try_from(run.whole.failed).unwrap_or(u32::MAX),
+            count: u32::try_from(count).unwrap_or(u32::MAX),
             first_age: Millis::from_duration(now - run.first),
             last_age: Millis::from_duration(now - run.last),
             status: run.status,
@@ -124,13 +169,21 @@ impl FailureTracker {
 /// A request that is waiting for its response. It is dropped early if the client gives up.
 pub(crate) struct PendingRequest<'a> {
     tracker: &'a Mutex<FailureTracker>,
-    started: Instant,
+    /// When the request's body was complete. Until then, a delay isn't the service's fault.
+    started: Option<Instant>,
+    backlog: Option<Instant>,
     status: Option<StatusCode>,
 }
 
 impl<'a> PendingRequest<'a> {
     pub(crate) fn new(tracker: &'a Mutex<FailureTracker>) -> Self {
-        Self { tracker, started: Instant::now(), status: None }
+        Self { tracker, started: None, backlog: None, status: None }
+    }
+
+    pub(crate) fn start_waiting(&mut self) {
+        let now = Instant::now();
+        self.started = Some(now);
+        self.backlog = Some(self.tracker.lock().join_backlog(now));
     }
 
     pub(crate) fn set_status(&mut self, status: StatusCode) {
@@ -141,9 +194,15 @@ impl<'a> PendingRequest<'a> {
 impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
         let now = Instant::now();
+        let started = self.started.unwrap_or(now);
+        let mut tracker = self.tracker.lock();
+        if let Some(since) = self.backlog {
+            tracker.leave_backlog(since);
+        }
+
         match self.status {
-            Some(status) => self.tracker.lock().record_response(status, self.started, now),
-            None => self.tracker.lock().record_cancellation(self.started, now),
+            Some(status) => tracker.record_response(status, started, now),
+            None => tracker.record_cancellation(started, now),
         }
     }
 }
@@ -160,6 +219,11 @@ const ATTEMPT_MAX: Duration = Duration::from_secs(60);
 const PATIENCE_MIN: Duration = Duration::from_millis(750);
 /// A request that waits this long while others succeed is probably meant to wait.
 const LONG_POLL: Duration = Duration::from_secs(15);
+/// A service hangs if requests wait this long, and `SLOW_MARGIN` longer than any success took.
+const HANG_TIME: Duration = Duration::from_secs(20);
+const SLOW_MARGIN: Duration = Duration::from_secs(5);
+/// A hang counts as enough failures to be persistent, since its only client may never try again.
+const HANG_WEIGHT: u64 = 3;
 
 #[cfg(test)]
 mod tests {
@@ -189,6 +253,43 @@ mod tests {
         assert_eq!(problem(1, |at| Ok(if at <= 40 { 500 } else { 200 })), Some((10, 44)));
         assert_eq!(problem(1, |at| Ok(if at % 2 == 0 { 502 } else { 200 })), Some((10, 114)));
         assert_eq!(problem(5, |at| if at <= 40 { Err(5) } else { Ok(200) }), Some((10, 54)));
+    }
+
+    #[test]
+    fn a_hang_is_reported_unless_the_service_is_known_to_be_slow() {
+        let start = Instant::now();
+        let at = |second: u64| start + Duration::from_secs(second);
+        let fails = |tracker: &mut FailureTracker, second: u64| {
+            tracker.report(ServiceId::MAX, at(second)).is_some_and(|it| it.is_persistent())
+        };
+        let mut tracker = FailureTracker::default();
+
+        let first = tracker.join_backlog(at(0));
+        assert!(!fails(&mut tracker, 19));
+        assert!(fails(&mut tracker, 20));
+        tracker.record_response(StatusCode::OK, at(0), at(30));
+        assert!(!fails(&mut tracker, 30));
+
+        let second = tracker.join_backlog(at(100));
+        tracker.leave_backlog(first);
+        assert!(!fails(&mut tracker, 131));
+        assert!(fails(&mut tracker, 135));
+
+        tracker.leave_backlog(second);
+        tracker.record_cancellation(at(100), at(140));
+        assert!(fails(&mut tracker, 150), "it lasts through the client's next attempt");
+        assert!(!fails(&mut tracker, 200));
+    }
+
+    #[test]
+    fn a_request_waits_only_once_its_body_is_complete() {
+        let tracker = Mutex::new(FailureTracker::default());
+        let later = Instant::now() + Duration::from_secs(60);
+        let mut request = PendingRequest::new(&tracker);
+        assert_eq!(tracker.lock().report(ServiceId::MAX, later), None);
+
+        request.start_waiting();
+        assert!(tracker.lock().report(ServiceId::MAX, later).is_some());
     }
 
     #[test]

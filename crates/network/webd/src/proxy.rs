@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -200,10 +201,20 @@ impl Proxy {
             (options.sticky_cookie.as_str(), format!("Path={path}; HttpOnly; SameSite=Lax{secure}"))
         });
         let dial = Dial { source: routed.table.source, port, is_h2c: options.is_h2c };
-        let body = RequestBody::new(body, routed.head.version, options.is_h2c);
+        let mut body = RequestBody::new(body, routed.head.version, options.is_h2c);
+        let uploaded = body.completion();
 
         let mut pending = PendingRequest::new(&service.failures);
-        let outcome = Forwarding { service, dial, sticky, upgrade }.send(routed.head, body).await;
+        let forwarding = Forwarding { service, dial, sticky, upgrade };
+        let mut response = pin!(forwarding.send(routed.head, body));
+        let outcome = tokio::select! {
+            biased;
+            true = uploaded => {
+                pending.start_waiting();
+                response.await
+            }
+            outcome = &mut response => outcome,
+        };
         pending.set_status(outcome.as_ref().map_or_else(|rejection| rejection.0, Response::status));
         outcome
     }

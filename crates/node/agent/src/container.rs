@@ -8,8 +8,8 @@ use interfaces::network::{ContainerNetwork, DrainLimits, HostPort, NetworkSandbo
 use interfaces::runtime::ContainerConfig;
 use template::TemplateContext;
 use types::{
-    Attachment, ContainerSpec, Fault, Labels, NetworkId, NodeId, Platform, ResourceClaims,
-    ServiceId, Slot, TaskId, TaskNetwork, TaskSpec,
+    Attachment, ContainerSpec, Fault, Labels, MountKind, NetworkId, NodeId, Platform,
+    ResourceClaims, ServiceId, Slot, TaskId, TaskNetwork, TaskSpec,
 };
 use wire::v1;
 
@@ -101,7 +101,10 @@ impl TaskNetworking {
         container.host_ports = ports.collect::<Result<_, Fault>>()?;
         let min = Millis(assigned.drain_min_ms);
         let max = Millis(assigned.drain_max_ms);
-        let drain = (max > Millis::ZERO).then_some(DrainLimits { min: min.min(max), max });
+        let mut mounts = spec.container.mounts.iter();
+        let holds_volume = mounts.any(|it| it.kind == MountKind::Volume && !it.source.is_empty());
+        let drain =
+            (max > Millis::ZERO).then_some(DrainLimits { min: min.min(max), max, holds_volume });
         Ok(Self::of(container, drain))
     }
 

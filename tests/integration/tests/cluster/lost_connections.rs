@@ -25,13 +25,13 @@ fn echo(mut stream: &TcpStream) -> std::io::Result<()> {
 }
 
 /// Starts an echo server on h2, and opens connections to it in every way that leads through h1.
-fn connected(network_options: &str) -> (Lab, Vec<TcpStream>) {
+fn connected(network_options: &str, server_options: &str) -> (Lab, Vec<TcpStream>) {
     let lab = lab_with_client(1, 1);
     let manager = lab.host(1);
     manager.run(&format!("network create -d overlay --ipv6 {network_options} back")).unwrap();
     let create = "service create -d --network back --constraint";
     manager.run(&format!("{create} node.hostname==h1 --name app {IMAGE}")).unwrap();
-    let server = format!("{BUSYBOX} {IMAGE} nc -ll -p 5432 -e /busybox cat");
+    let server = format!("{server_options} {BUSYBOX} {IMAGE} nc -ll -p 5432 -e /busybox cat");
     manager.run(&format!("{create} node.hostname==h2 --name db -p 5432:5432 {server}")).unwrap();
     manager.wait_for_running("db", 1, LONG).unwrap();
     let app = manager.wait_for_running("app", 1, LONG).unwrap().remove(0);
@@ -69,7 +69,7 @@ fn assert_reset(streams: &[TcpStream]) {
 
 #[test]
 fn connections_to_an_abandoned_task_are_reset_once_its_host_is_silent() {
-    let (lab, streams) = connected("--opt encrypted");
+    let (lab, streams) = connected("--opt encrypted", "--replicas 1");
     let manager = lab.host(1);
     manager.run("swarm update --dispatcher-heartbeat 1s").unwrap();
     lab.host(2).kill().unwrap();
@@ -91,7 +91,7 @@ fn connections_to_an_abandoned_task_are_reset_once_its_host_is_silent() {
 
 #[test]
 fn connections_are_reset_when_a_host_returns_without_its_task() {
-    let (lab, streams) = connected("--attachable");
+    let (lab, streams) = connected("--attachable", "--replicas 1");
     let host = lab.host(2);
     let server = lab.host(1).running_tasks("db").unwrap().remove(0);
 
@@ -107,8 +107,8 @@ fn connections_are_reset_when_a_host_returns_without_its_task() {
 }
 
 #[test]
-fn idle_connections_do_not_delay_the_stop_of_the_only_task() {
-    let (lab, streams) = connected("--attachable");
+fn idle_connections_do_not_delay_the_stop_of_the_only_task_with_a_volume() {
+    let (lab, streams) = connected("--attachable", "--mount type=volume,source=data,target=/data");
     lab.host(1).run("service update -d --force db").unwrap();
     let started = Instant::now();
 

@@ -77,6 +77,7 @@ pub(crate) fn assignments(
     view: &Snapshot,
     difference: &AssignmentChanges,
     full: bool,
+    node_level: u32,
 ) -> Vec<Assignments> {
     let epoch = view.cluster().map_or(0, |cluster| cluster.epoch);
     let head = Assignments { epoch, index: view.index(), full, ..Assignments::default() };
@@ -88,7 +89,7 @@ pub(crate) fn assignments(
         let id = id_bytes(id.0);
         filled.with_room(id.len() + FIELD_BYTES).removed.push(id);
     }
-    let tasks = difference.tasks.iter().filter_map(|id| assignment(view, *id));
+    let tasks = difference.tasks.iter().filter_map(|id| assignment(view, *id, node_level));
     filled.push_all(tasks, |to| &mut to.tasks);
     filled.finish(|message| &mut message.more)
 }
@@ -114,7 +115,7 @@ fn without_login(spec: &types::TaskSpec) -> v1::TaskSpec {
     spec
 }
 
-fn assignment(view: &Snapshot, id: TaskId) -> Option<TaskAssignment> {
+fn assignment(view: &Snapshot, id: TaskId, node_level: u32) -> Option<TaskAssignment> {
     let task = view.task(id)?;
     Some(TaskAssignment {
         task: id_bytes(task.id.0),
@@ -122,7 +123,7 @@ fn assignment(view: &Snapshot, id: TaskId) -> Option<TaskAssignment> {
         revision: task.revision,
         slot: task.slot.number(),
         desired: task.desired as i32,
-        network: network(view, task),
+        network: network(view, task, node_level),
         volumes: view
             .volumes_of(task)
             .filter(|volume| view.mounts_volume(task, &volume.name))
@@ -134,7 +135,7 @@ fn assignment(view: &Snapshot, id: TaskId) -> Option<TaskAssignment> {
 
 /// Returns the network settings in a task's assignment; `None`: its container has outgoing access
 /// only.
-fn network(view: &Snapshot, task: &Task) -> Option<AssignedNetwork> {
+fn network(view: &Snapshot, task: &Task, node_level: u32) -> Option<AssignedNetwork> {
     let revision = view.revision(task.service, task.revision)?;
     let given = task.network.as_deref();
     if given.is_none() && revision.host_ports.is_empty() {
@@ -151,18 +152,21 @@ fn network(view: &Snapshot, task: &Task) -> Option<AssignedNetwork> {
         host_ports: forwarded.iter().map(host_port).collect(),
         drain_min_ms: if named { limits::TASK_DNS_TTL.0 } else { 0 },
         drain_max_ms: limits::DRAIN_LIMIT_DEFAULT.0,
-        listens: service.map(|service| served_tcp_ports(view, service)).unwrap_or_default(),
+        listens: service
+            .map(|service| served_tcp_ports(view, service, node_level))
+            .unwrap_or_default(),
     })
 }
 
 /// The TCP ports on which outside clients reach the service's tasks.
-fn served_tcp_ports(view: &Snapshot, service: &Service) -> Vec<u32> {
+fn served_tcp_ports(view: &Snapshot, service: &Service, node_level: u32) -> Vec<u32> {
     let spec = &service.spec;
     let tcp = spec.ports().iter().filter(|port| port.protocol == PortProtocol::Tcp);
     let mut ports: BTreeSet<u16> = tcp.map(|port| port.target).collect();
 
     let dialect = view.label_dialect();
-    if spec.uses_proxy(dialect) {
+    // An older agent would keep waiting for a route's port after it has been corrected.
+    if node_level >= limits::WEB_SAFETY_LEVEL && spec.uses_proxy(dialect) {
         ports.extend(spec.web(dialect).unwrap_or_default().target_ports());
     }
     ports.into_iter().map(u32::from).collect()
@@ -312,7 +316,7 @@ mod tests {
             tasks: view.tasks().map(|task| task.id).collect(),
             removed: vec![TaskId::MAX],
         };
-        let messages = assignments(&view, &difference, true);
+        let messages = assignments(&view, &difference, true, limits::FORMAT_LEVEL);
         let bytes: Vec<usize> = messages.iter().map(Message::encoded_len).collect();
         assert!(bytes.iter().sum::<usize>() > wire::MESSAGE_BYTES_MAX, "{bytes:?}");
         assert!(bytes.iter().all(|bytes| *bytes <= PART_BYTES_MAX), "{bytes:?}");

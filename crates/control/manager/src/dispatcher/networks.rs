@@ -174,9 +174,20 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
 
     /// A route's port can change without new tasks, so the running ones must be checked again.
     pub(super) fn resend_changed_ports(&mut self) {
-        for service in self.networks.network_map.take_changed_ports() {
-            for task in self.view.tasks_of_service(service).filter(|task| task.is_active()) {
-                if let Some(node) = task.node
+        for id in self.networks.network_map.take_changed_ports() {
+            let template = self.view.service(id).and_then(|it| self.view.revision(id, it.revision));
+            let Some(template) = template else { continue };
+
+            for task in self.view.tasks_of_service(id).filter(|task| task.is_active()) {
+                // The new ports aren't meant for a task that an update is about to replace.
+                let host = self.view.node_of(task).map(|node| &**node);
+                let is_current = task.revision == template.number
+                    || self
+                        .view
+                        .revision(id, task.revision)
+                        .is_some_and(|it| it.satisfies(template, host));
+                if is_current
+                    && let Some(node) = task.node
                     && let Some(session) = self.sessions.get_mut(&node)
                 {
                     session.resend_task(task.id);
@@ -235,6 +246,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         networks.network_map.rebuild(&networks.view);
         networks.draining = DrainingTasks::default();
         self.sessions.values_mut().for_each(Session::reset_network_map);
+        self.resend_changed_ports();
     }
 
     pub(super) fn release_drained_tasks(&mut self) {

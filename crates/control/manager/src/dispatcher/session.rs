@@ -209,7 +209,7 @@ impl Session {
             return true;
         }
         self.has_sent_assignments = true;
-        let messages = messages::assignments(view, &difference, full);
+        let messages = messages::assignments(view, &difference, full, self.format_level);
         messages.into_iter().all(|message| self.send(Out::Assignments(message)))
     }
 }

@@ -109,7 +109,7 @@ fn a_peer_that_does_not_answer_is_silent_after_a_few_seconds_and_no_longer_once_
     run(&mut watch, 5_000, 7_900, |probe| probe.number != 2);
     assert!(watch.silent(Millis(7_900), period).is_empty());
     run(&mut watch, 7_900, 9_500, |probe| probe.number != 2);
-    assert_eq!(watch.silent(Millis(9_500), period), BTreeSet::from([2]));
+    assert_eq!(watch.silent(Millis(9_500), period), BTreeSet::from([(2, false)]));
     run(&mut watch, 9_500, 90_000, |probe| probe.number != 2);
     let bad = watch.bad_paths(Millis(90_000));
     assert_eq!(bad.len(), 1, "one path says it all: {bad:?}");
@@ -173,7 +173,7 @@ fn a_peer_is_watched_from_its_first_task_and_is_then_silent_within_five_seconds(
     watch.set_peers(&idle_mesh(98, &[7]));
     assert_eq!(watch.watched(), 1);
     run_paced(&mut watch, 10_000, 14_500, 7);
-    assert_eq!(watch.silent(Millis(14_500), Millis::from_secs(3)), BTreeSet::from([7]));
+    assert_eq!(watch.silent(Millis(14_500), Millis::from_secs(3)), BTreeSet::from([(7, false)]));
 }
 
 #[test]
@@ -239,7 +239,7 @@ fn a_blocked_tunnel_is_noticed_although_plain_networks_work() {
     watch.set_peers(&[(NamespaceId::Mesh, peers(1..=3)), (scope(1), Arc::new(encrypted))].into());
 
     run(&mut watch, 0, 4_500, |probe| probe.scope == NamespaceId::Mesh);
-    assert_eq!(watch.silent(Millis(4_500), Millis::from_secs(3)), BTreeSet::from([2]));
+    assert_eq!(watch.silent(Millis(4_500), Millis::from_secs(3)), BTreeSet::from([(2, true)]));
     let bad = watch.bad_paths(Millis(7_000));
     assert_eq!(bad.iter().map(|it| it.network).collect::<Vec<_>>(), [network_id(1)]);
 }

@@ -132,7 +132,7 @@ fn a_suspected_node_gets_no_new_connections_and_no_service_is_emptied() {
     let overlay = NamespaceId::Overlay(id(1));
     let whole = (planner.desired(overlay).cloned(), planner.desired(NamespaceId::Mesh).cloned());
     assert_eq!(backends(&planner, overlay, set::BACKEND4), 3);
-    let (changes, update) = planner.set_suspected(BTreeSet::from([2]));
+    let (changes, update) = planner.set_suspected(BTreeSet::from([(2, false)]));
     assert!(changes.contains_key(&overlay) && changes.contains_key(&NamespaceId::Mesh));
     // One backend of the first service remains. The second keeps its only one, though suspected.
     assert_eq!(backends(&planner, overlay, set::BACKEND4), 2);
@@ -167,6 +167,30 @@ fn a_suspected_node_gets_no_new_connections_and_no_service_is_emptied() {
 }
 
 #[test]
+fn a_blocked_tunnel_leaves_plain_networks_alone() {
+    let mut planner = planner();
+    let (_, update) = planner.set_suspected([(2, true)].into());
+
+    assert!(update.is_empty());
+    assert_eq!(backends(&planner, NamespaceId::Overlay(id(1)), set::BACKEND4), 3);
+}
+
+#[test]
+fn only_the_last_task_of_a_service_without_routes_may_drain_briefly() {
+    let mut planner = planner();
+    let stopping = [endpoint(1, 10, 1, 2), endpoint(1, 12, 2, 2)];
+    let endpoints = stopping.map(|part| EndpointPart { serving: false, ..part }).to_vec();
+    planner.update(&NetworkMapUpdate { endpoints, ..NetworkMapUpdate::default() });
+    assert!(!planner.allows_short_drain(id(10)));
+    assert!(planner.allows_short_drain(id(12)));
+
+    let mut routed = service(9, 2);
+    routed.ports[0].published = 0;
+    planner.update(&NetworkMapUpdate { services: vec![routed], ..NetworkMapUpdate::default() });
+    assert!(!planner.allows_short_drain(id(12)));
+}
+
+#[test]
 fn peers_are_listed_with_their_mtu() {
     let mut planner = planner();
     let all = planner.peers(&AllPeers::new(), |_| true);
@@ -189,7 +213,7 @@ fn a_task_is_lost_only_if_it_is_both_abandoned_and_silent_or_is_removed() {
     let abandon = NetworkMapUpdate { endpoints: vec![part], ..NetworkMapUpdate::default() };
     let mut planner = planner();
 
-    planner.set_suspected([2].into());
+    planner.set_suspected([(2, false)].into());
     assert_eq!(planner.take_lost_addresses(), []);
     planner.update(&abandon);
     assert_eq!(planner.take_lost_addresses(), [(scope, address)]);
@@ -200,7 +224,7 @@ fn a_task_is_lost_only_if_it_is_both_abandoned_and_silent_or_is_removed() {
     let mut queued = [address].into();
     planner.retain_lost(scope, &mut queued);
     assert!(queued.is_empty());
-    planner.set_suspected([2].into());
+    planner.set_suspected([(2, false)].into());
     assert_eq!(planner.take_lost_addresses(), [(scope, address)]);
 
     planner.set_suspected([].into());

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use base::Millis;
 use interfaces::runtime::RuntimeError;
-use netplan::probes::{AllPeers, MEASURE_TICK, PathMeasurement, PathMonitor, Probe};
+use netplan::probes::{AllPeers, MEASURE_TICK, PathMeasurement, PathMonitor, PeerTransport, Probe};
 use netplan::{NamespaceId, link};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
@@ -26,8 +26,7 @@ use crate::{DataPath, failed};
 /// The peers that currently do not reply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SilentPeers {
-    /// Their node numbers.
-    pub silent: BTreeSet<u32>,
+    pub silent: BTreeSet<PeerTransport>,
     /// How many peers are watched.
     pub watched: usize,
 }
@@ -86,7 +85,7 @@ impl DataPath {
     /// the tasks whose availability changed.
     pub async fn set_suspected(
         &self,
-        suspected: BTreeSet<u32>,
+        suspected: BTreeSet<PeerTransport>,
     ) -> Result<NetworkMapUpdate, RuntimeError> {
         let step = "cannot mark peers as unreachable";
         let (update, departed) =

@@ -89,7 +89,8 @@ fn drains(balanced: bool) {
         let address = v4(1, if balanced { 201 } else { 20 });
         let (stream, _) = connect(&namespace_of(&client.netns), (address, 80)).unwrap();
         let path = lab.hosts[1].path.clone();
-        let limit = |min, max| DrainLimits { min: Millis(min), max: Millis(max) };
+        let limit =
+            |min, max| DrainLimits { min: Millis(min), max: Millis(max), holds_volume: false };
         let started = Instant::now();
         path.drain("server", limit(0, 400)).await;
         assert!(started.elapsed() >= Duration::from_millis(400), "it was open to the limit");

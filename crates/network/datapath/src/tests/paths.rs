@@ -97,7 +97,7 @@ fn a_silent_peer_is_noticed_and_gets_no_connections_until_it_answers() {
         assert!(silence.borrow().silent.is_empty());
         lab.unplug(1);
         let begin = Instant::now();
-        let silent = BTreeSet::from([lab.hosts[1].number]);
+        let silent = BTreeSet::from([(lab.hosts[1].number, false)]);
         eventually("it is silent", || silence.borrow().silent == silent).await;
         assert!(begin.elapsed() < Duration::from_secs(6), "{:?}", begin.elapsed());
         let update = path.set_suspected(silent).await.unwrap();
@@ -130,7 +130,7 @@ fn probes_continue_after_the_device_was_removed() {
         eventually("it is watched", || silence.borrow().watched == 1).await;
         let mesh = namespace_of(&lab.hosts[0].dir.path().join("sandboxes/mesh"));
         run_in(&mesh, "ip link del vx");
-        let silent = BTreeSet::from([lab.hosts[1].number]);
+        let silent = BTreeSet::from([(lab.hosts[1].number, false)]);
         eventually("nothing comes back", || silence.borrow().silent == silent).await;
         path.repair().await.unwrap();
         eventually("it answers", || silence.borrow().silent.is_empty()).await;
