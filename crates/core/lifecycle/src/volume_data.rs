@@ -226,10 +226,14 @@ pub fn decide_overwrite(copy: &DataVersion, primary: &DataVersion) -> Disposal {
     }
 
     // A job that replaces the data passes the lineage on, because it retains the old directory.
-    let precedes_job = primary.tenure.generation == copy.tenure.generation
-        && primary.tenure.replaced_by < copy.tenure.replaced_by;
+    let is_same_generation = primary.tenure.generation == copy.tenure.generation;
+    let precedes_job = is_same_generation && primary.tenure.replaced_by < copy.tenure.replaced_by;
+    let follows_job = is_same_generation && primary.tenure.replaced_by > copy.tenure.replaced_by;
     let ancestry = match primary.lineage.compare(Some(primary.tenure), &copy.lineage) {
         Ancestry::Unrelated | Ancestry::Unrecorded if precedes_job => Ancestry::RolledBack,
+        Ancestry::Unrecorded if follows_job && copy.lineage != Lineage::default() => {
+            Ancestry::Unrelated
+        }
         ancestry => ancestry,
     };
 

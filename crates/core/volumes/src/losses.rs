@@ -38,7 +38,9 @@ pub(crate) fn decide(input: VolumeInput<'_>, volume: &mut Volume) {
     };
 
     // A rollback rests on one node's word, which must not push the other losses out of the record.
-    if let Some(new) = loss.as_ref().filter(|_| volume.losses.len() == HISTORY_MAX) {
+    if let Some(new) = loss.as_ref().filter(|it| it.cause == LossCause::Rollback)
+        && volume.losses.len() == HISTORY_MAX
+    {
         let is_same_report =
             |old: &WriteLoss| old.cause == LossCause::Rollback && old.node == new.node;
         if let Some(index) = volume.losses.iter().position(is_same_report) {

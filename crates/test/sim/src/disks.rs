@@ -1,9 +1,9 @@
 //! A model of the nodes' disks: directories, standbys' copies, and the faults that strike them.
 //!
 //! The decisions are the product's own: the managers' deciders, the agent's leases, the standby's
-//! promise, what counts as missing data, and all that a node decides about its data
-//! (`lifecycle::volume_data`). Only files and streams are modelled. A daemon that starts has
-//! forgotten everything but its disk.
+//! promise, what counts as missing data, and when a node promotes, overwrites, retains or deletes
+//! its data (`lifecycle::volume_data`). Files, streams and the checks on them are modelled. A
+//! daemon that starts has forgotten everything but its disk.
 
 mod data;
 mod jobs;

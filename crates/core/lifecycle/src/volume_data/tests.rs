@@ -85,6 +85,9 @@ fn older_data_overwrites_a_copy_only_after_a_job_has_retained_its_content() {
     primary.tenure.replaced_by = 7;
     assert_eq!(outcome(decide_overwrite(&copy, &primary)), "retained");
 
+    primary.lineage = Lineage::default();
+    assert_eq!(outcome(decide_overwrite(&copy, &primary)), "retained");
+
     primary.lineage.clone_from(&copy.lineage);
     assert_eq!(outcome(decide_overwrite(&copy, &primary)), "deleted");
 

@@ -13,6 +13,8 @@ pub(super) struct Data {
     pub generation: u64,
     /// The generation in which this data set started empty.
     pub origin: u64,
+    /// The restore that last replaced it in this generation.
+    pub replaced_by: u64,
     /// For how long a task has written to it.
     pub written: Millis,
     pub is_corrupt: bool,
@@ -25,6 +27,7 @@ impl Data {
         Self {
             generation,
             origin: generation,
+            replaced_by: 0,
             written: Millis::ZERO,
             is_corrupt: false,
             fork: None,
@@ -32,8 +35,11 @@ impl Data {
     }
 
     pub(super) fn version(self, lineage: &Lineage) -> DataVersion {
-        let tenure =
-            Tenure { generation: self.generation, replaced_by: 0, created_at_ms: self.origin };
+        let tenure = Tenure {
+            generation: self.generation,
+            replaced_by: self.replaced_by,
+            created_at_ms: self.origin,
+        };
         DataVersion { tenure, lineage: lineage.clone() }
     }
 }

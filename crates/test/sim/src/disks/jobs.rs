@@ -3,6 +3,7 @@
 use types::{JobOutcome, NodeId, Volume, VolumeAction, VolumePhase};
 
 use super::Disks;
+use super::data::Data;
 
 /// The retention policy of the modelled repository.
 const BACKUPS_KEPT: usize = 2;
@@ -33,7 +34,7 @@ impl Disks {
                 let data = data.ok_or("a restore finds only backups of an empty start")?;
                 outcome.is_fetched = volume.phase != VolumePhase::Replacing;
                 if !outcome.is_fetched {
-                    self.install(id, volume, data, lineage);
+                    self.install(id, volume, Data { replaced_by: job.number, ..data }, lineage);
                 }
             }
             _ => {}

@@ -77,7 +77,7 @@ impl Disks {
             self.history.check_moment(volume, copy.moment)?;
             self.openings.0 += 1;
         }
-        self.install(id, volume, copy.data, lineage);
+        self.install(id, volume, Data { replaced_by: 0, ..copy.data }, lineage);
         Ok(())
     }
 
