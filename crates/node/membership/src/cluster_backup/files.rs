@@ -209,7 +209,6 @@ fn newest_sound(
 ) -> io::Result<Option<(Vec<u8>, String)>> {
     let limit = now + Millis(CLOCK_MARGIN_MS);
     let (real, copies) = split_off_copies(series, limit);
-    let newest_of_copy = copies.iter().filter_map(|it| Some((it.files.last()?, it.began))).max();
     let mut files: Vec<_> = real.into_iter().flat_map(|series| series.files).collect();
 
     let is_future = |time: Timestamp| time > limit;
@@ -234,18 +233,20 @@ fn newest_sound(
 
         // A test is soon over. A copy that has kept running may be the real cluster, whose lost
         // manager has come back to life.
-        match newest_of_copy.filter(|((last, _), _)| *last + DOUBT_AFTER >= *time) {
-            Some(((last, other), began)) if *last > began + DOUBT_AFTER => {
+        for copy in &copies {
+            let Some((last, other)) = copy.files.last() else { continue };
+            let is_recent = *last + DOUBT_AFTER >= *time;
+            let has_lasted = *last > copy.began + DOUBT_AFTER;
+            if is_recent && has_lasted {
                 return Err(io::Error::other(format!(
                     "{} has backups of two copies of the cluster: specify {name} or {other}",
                     target.name()
                 )));
             }
-            Some(((_, other), _)) => {
+            if is_recent || has_lasted {
                 message +=
                     &format!("\nSkipped {other}, which is from another copy of the cluster.");
             }
-            _ => {}
         }
         return Ok(Some((file, message)));
     }

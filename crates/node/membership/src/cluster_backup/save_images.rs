@@ -127,7 +127,7 @@ impl Membership {
         let mut catalog = checked.await??;
 
         // This node holds only one borrowed image at a time, so that they can't fill its disk.
-        let deadline = Instant::now() + FETCH_LIMIT;
+        let mut deadline = Instant::now() + FETCH_LIMIT;
         let mut missing = MissingImages::default();
         let mut written = Ok(());
         for (record, id) in distinct_images(view) {
@@ -136,7 +136,9 @@ impl Membership {
             }
             let mut image = GatheredImages { missing, ..GatheredImages::default() };
             self.gather_image(record, id, deadline, &mut image).await;
+            let fetched = Instant::now();
             written = self.write_images(&image, &mut catalog, &sink, now).await;
+            deadline += fetched.elapsed();
             self.release_images(&image).await;
             missing = image.missing;
         }
