@@ -15,7 +15,8 @@ use types::web::FailedRequests;
 #[derive(Default)]
 pub(crate) struct FailureTracker {
     last_success: Option<Instant>,
-    slowest_success: Duration,
+    /// The duration and the end of the slowest recent success.
+    slowest_success: Option<(Duration, Instant)>,
     backlog: Option<Backlog>,
     run: Option<FailureRun>,
 }
@@ -68,9 +69,15 @@ impl FailureTracker {
         self.backlog.take_if(|it| it.count == 0);
     }
 
+    /// Long polls keep this high, while a single stall is soon forgotten.
+    fn usual_wait(&self, at: Instant) -> Duration {
+        let recent = self.slowest_success.filter(|(_, end)| at < *end + SLOW_MEMORY);
+        recent.map_or(Duration::ZERO, |(wait, _)| wait)
+    }
+
     fn detect_hang(&mut self, now: Instant) {
         let Some(since) = self.backlog.as_ref().map(|it| it.since) else { return };
-        if now - since >= HANG_TIME.max(self.slowest_success + SLOW_MARGIN) {
+        if now - since >= HANG_TIME.max(self.usual_wait(since) + SLOW_MARGIN) {
             let run = self.extend_run(since, now);
             run.first = run.first.min(since);
             run.has_hung = true;
@@ -86,7 +93,9 @@ impl FailureTracker {
         }
 
         self.last_success = Some(now);
-        self.slowest_success = self.slowest_success.max(now - started);
+        if now - started + SLOW_MARGIN >= self.usual_wait(now) {
+            self.slowest_success = Some((now - started, now));
+        }
         self.backlog = None;
         self.run.take_if(|run| run.whole.failed == 0);
         if let Some(run) = &mut self.run {
@@ -210,6 +219,7 @@ impl Drop for PendingRequest<'_> {
 /// Below half, because an application whose database is gone often still serves its other pages.
 const FAILING_PERCENT: u64 = 40;
 const RECOVERED_PERCENT: u64 = 20;
+const SLOW_MEMORY: Duration = Duration::from_secs(120);
 const PERIOD: Duration = Duration::from_secs(5);
 const PERIOD_REQUESTS_MIN: u64 = 5;
 /// A run ends after this long without a failure.
@@ -279,6 +289,9 @@ mod tests {
         tracker.record_cancellation(at(100), at(140));
         assert!(fails(&mut tracker, 150), "it lasts through the client's next attempt");
         assert!(!fails(&mut tracker, 200));
+
+        tracker.join_backlog(at(300));
+        assert!(fails(&mut tracker, 320), "the slow response is forgotten");
     }
 
     #[test]
