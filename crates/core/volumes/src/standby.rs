@@ -14,6 +14,8 @@ use crate::{VolumeInput, VolumeTimers};
 
 /// A standby that has reported a problem is not chosen again for this long.
 const AVOID_PERIOD: Millis = Millis::from_secs(600);
+/// The same for a full disk. The free space in its reports shows when that is over.
+const FULL_AVOID_PERIOD: Millis = Millis::from_secs(30);
 /// A better standby has to stay better for this long, because changing costs a full sync. Updates
 /// of other services take a node's resources and ports for a few seconds.
 const BETTER_STANDBY_DELAY: Millis = Millis::from_secs(10);
@@ -62,9 +64,9 @@ fn wanted_standby(
     };
     let has_failed = input.problem(volume, volume.standby).is_some();
     if has_failed {
-        memory
-            .avoided_nodes
-            .insert((volume.id, standby.id), Millis(input.monotonic.0 + AVOID_PERIOD.0));
+        let is_full = !crate::moves::has_spare_space(input, standby.id);
+        let period = if is_full { FULL_AVOID_PERIOD } else { AVOID_PERIOD };
+        memory.avoided_nodes.insert((volume.id, standby.id), Millis(input.monotonic.0 + period.0));
     }
     let is_gone = is_gone(input, memory, volume, standby);
     let is_apart =

@@ -120,3 +120,19 @@ fn a_volume_that_needs_a_user_says_what_to_run() {
     scene.has("c", ReplicaState::Complete).primary_silence = Some(Millis(500));
     assert_eq!(scene.condition(), Some(VolumeCondition::Isolated));
 }
+
+#[test]
+fn a_standby_whose_disk_was_full_is_soon_a_candidate_again() {
+    for (free_bytes, expected) in [(0, "c"), (1 << 30, "b")] {
+        let mut scene = Scene::copied();
+        let mut memory = VolumeTimers::default();
+        let all = ["a", "b", "c"];
+        scene.report("c").volumes.free_bytes = free_bytes;
+        scene.report("c").volumes.replicas[0].problem = Some("cannot write".into());
+        assert_eq!(scene.pass(&mut memory, 40, &all).standby, Some(node_id("b")));
+
+        scene.report("c").volumes.replicas[0].problem = None;
+        scene.has("b", ReplicaState::Partial).problem = Some("cannot write".into());
+        assert_eq!(scene.pass(&mut memory, 2, &all).standby, Some(node_id(expected)));
+    }
+}
