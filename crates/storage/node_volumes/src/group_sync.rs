@@ -272,6 +272,15 @@ impl SyncParticipant {
         status.backoff_ticks = 0;
         status.read_failed_at = None;
         drop(status);
+
+        // The tasks' deadline has to follow at once. If the standby failed before its next
+        // response, they would be paused for a copy that the managers don't yet consider late.
+        let roles = (self.volume.standby, self.volume.generation);
+        self.member.worker.host.standby_answers.send_if_modified(|all| {
+            let ack = all.get_mut(&slot.id).filter(|it| (Some(it.standby), it.generation) == roles);
+            ack.map(|ack| ack.synced = Some(stats.frozen_at)).is_some()
+        });
+
         self.stream.has_synced = true;
         if std::mem::take(&mut self.stream.syncs_alone) {
             slot.sync_now.send_replace(());

@@ -300,3 +300,24 @@ fn two_homes_keep_replicating_while_the_only_manager_is_unreachable() {
     wait_for_sync(primary, standby, "through the tunnel");
     wait_until("the task", LONG, || Ok(is_writing(primary))).unwrap();
 }
+
+#[test]
+fn a_task_keeps_writing_if_its_standby_fails_right_after_a_sync() {
+    if std::env::var_os("SHOAL_LONG_TESTS").is_none() {
+        return testkit::skip("set SHOAL_LONG_TESTS=1 to wait out max-loss");
+    }
+    let lab = joined(1, 2).unwrap();
+    let [manager, primary, standby] = [1, 2, 3].map(|number| lab.host(number));
+    run(primary, "volume create data");
+    create(&lab, primary, &["shoal.copies=1"], &[]);
+    wait_for_copy(manager, standby);
+
+    let syncs = || primary.log().matches("sync confirmed").count();
+    let before = syncs();
+    wait_until("two more syncs", LONG, || Ok(syncs() > before + 1)).unwrap();
+    standby.cut().unwrap();
+
+    // The deadline of the sync before the last one has passed by then.
+    sleep(Duration::from_secs(20));
+    assert!(is_writing(primary));
+}

@@ -58,7 +58,15 @@ fn dispensable_standby(world: &World) -> Result<Machine<'_>> {
 }
 
 fn standby_loses_power(world: &World) -> Result<()> {
-    lose(dispensable_standby(world)?)
+    let standby = dispensable_standby(world)?;
+    let web = world.manager()?.host().running_tasks("shop_web")?;
+    if web.iter().all(|task| task.node == standby.host().name()) {
+        return lose(standby);
+    }
+
+    standby.power_off()?;
+    expect_service(world, 30)?;
+    standby.power_on()
 }
 
 fn leader_loses_power(world: &World) -> Result<()> {
