@@ -11,7 +11,7 @@ use base::Millis;
 use interfaces::volumes::VolumeOrder;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
-use types::{NodeId, NodeVolumes, Volume, WriterState};
+use types::{LossGuard, NodeId, NodeVolumes, Volume, WriterState};
 
 use crate::shared_state::SharedVolume;
 use crate::{VolumeHost, now};
@@ -25,6 +25,8 @@ const SILENCE_LIMIT: Millis = Millis::from_secs(10);
 const POLL_PERIOD: Duration = Duration::from_millis(10);
 /// If no move has begun by then, the standby cannot take the task or the leader is too old.
 const MOVE_START_TIMEOUT: Duration = Duration::from_secs(3);
+/// A new standby is ready a moment before the managers can tell that a failover loses nothing.
+const GUARD_TIMEOUT: Duration = Duration::from_secs(3);
 /// Without the standby's confirmation, a failover reports a loss although there is none.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -68,6 +70,8 @@ pub(crate) async fn sync_before_stop(
 ) {
     let Some(_done) = requests.recv().await else { return };
     let mut slots: Vec<Arc<SharedVolume>> = node.volumes.lock().values().cloned().collect();
+    wait(GUARD_TIMEOUT, || !slots.iter().any(|slot| node.awaits_loss_guard(slot))).await;
+
     slots.retain(|slot| node.can_sync(slot));
     for slot in &slots {
         node.runtime.hold_writers(&slot.name).await;
@@ -102,6 +106,15 @@ async fn wait(limit: Duration, is_done: impl Fn() -> bool) {
 }
 
 impl VolumeHost {
+    /// `true` if this node's volume has a standby, but the record doesn't bound its loss yet.
+    fn awaits_loss_guard(&self, slot: &SharedVolume) -> bool {
+        slot.orders.borrow().as_ref().is_some_and(|VolumeOrder { volume, .. }| {
+            volume.primary == Some(self.id)
+                && volume.is_leased()
+                && volume.loss_guard != LossGuard::Enforced
+        })
+    }
+
     /// `true` if this node is the volume's primary, and its standby has a copy and is answering.
     fn can_sync(&self, slot: &SharedVolume) -> bool {
         let is_primary =
