@@ -69,6 +69,19 @@ fn volume_backup(view: &Snapshot, volume: &Volume, now: Timestamp) -> Option<Pro
     let policy = volume.policy().backup.filter(|_| !view.is_rehearsal())?;
     let name = &volume.name;
     let state = &volume.backups;
+    if let Some(start) = state.empty_start.filter(|start| start.resumed.is_none()) {
+        let message =
+            format!("the backups of volume {name} are paused: it lost its data at {}", start.at);
+        let hint = format!(
+            "run `shoal volume restore {name}`, or `shoal volume backup {name}` to continue with \
+             the new data"
+        );
+        let subject = Subject::named("volume", name);
+        return Some(
+            Problem::new(ProblemKind::BackupOverdue, subject, message, hint).about(BACKUP),
+        );
+    }
+
     let (kind, message) = match (&state.backup.error, &state.verify.error) {
         (Some(error), _) => {
             (ProblemKind::BackupFailed, format!("the backup of volume {name} failed: {error}"))

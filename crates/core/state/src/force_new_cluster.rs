@@ -57,6 +57,16 @@ impl Snapshot {
             restored.is_rehearsal = true;
             restored.awaited.clear();
         }
+
+        // The test data stays on its hosts. Under a real volume's ID, it would pass for the newest
+        // generation once such a host joins or restores the real cluster.
+        let incarnation = self.restore_info().map_or(0, |restored| restored.incarnation);
+        let mut ids = base::IdGenerator::new(incarnation.into());
+        for mut volume in self.volumes().map(|it| types::Volume::clone(it)).collect::<Vec<_>>() {
+            volume.id = types::VolumeId(ids.generate());
+            volume.job = None;
+            self.volumes.insert(volume.name.clone(), Arc::new(volume));
+        }
     }
 
     fn set_node_states(&mut self, state: NodeState, message: &str) {

@@ -75,6 +75,8 @@ fn a_cluster_that_has_lost_every_host_comes_back_with_its_images_and_newest_data
     assert!(shoal(new, "status").out.contains("`shoal volume restore data`"));
     run(new, "volume restore data");
     assert_eq!(fs::read_to_string(orders(new)).unwrap(), "newest");
+    assert!(shoal(new, "status").out.contains("was restored from a backup, and lost"));
+    run(new, "volume dismiss-loss data");
     wait_until("no problem but the test machine's own", LONG, || {
         let kinds = shoal(new, "status --format {{.Kind}}");
         Ok(kinds.err.is_empty() && kinds.out.lines().all(|kind| kind == "disk-nearly-full"))
@@ -124,6 +126,17 @@ fn a_rehearsal_runs_the_services_and_leaves_the_real_cluster_alone() {
     let rejected = shoal(worker, &format!("swarm rejoin {}", test.address())).failure().unwrap();
     assert!(rejected.contains("no manager of this swarm"), "{rejected}");
     assert_eq!(files(), before);
+
+    // A real recovery on the same host must not start on the test data.
+    fs::write(orders(test), "test").unwrap();
+    run(test, "swarm leave --force");
+    restore(&lab, test, "file").ok().unwrap();
+    run(test, "node rm h1 h2");
+    wait_for_output(test, "volume ls --cluster --format {{.Node}}", "h3");
+    wait_for_output(test, "service ps --no-trunc db", "which was removed");
+    assert!(shoal(test, "status").out.contains("`shoal volume restore data`"));
+    run(test, "volume restore data");
+    assert_eq!(fs::read_to_string(orders(test)).unwrap(), "real");
 }
 
 #[test]
