@@ -3,11 +3,12 @@
 //! It can once its containers have exited, and other nodes have everything that they are going to
 //! take over. Anything that no node will take over is a warning, unless a service depends on it.
 
+use std::collections::BTreeSet;
+
 use state::{RaftMember, Snapshot};
 use types::{Node, SharedImage, Task, Volume, VolumePhase};
 
 use crate::down_nodes::{reports_image, sole_volumes};
-use crate::keeps_quorum_without;
 
 /// What a drained node still holds.
 #[derive(Debug, Default)]
@@ -46,7 +47,8 @@ impl<'a> DrainProgress<'a> {
         for image in view.images() {
             progress.check_image(view, node, image);
         }
-        progress.check_quorum(node, members);
+        progress.check_services(view, node);
+        progress.check_quorum(view, node, members);
 
         let mut staying = sole_volumes(view, node);
         staying.retain(|name| {
@@ -81,7 +83,9 @@ impl<'a> DrainProgress<'a> {
             }
             (None, Some(failure)) => self.blocked.push(format!("volume {name} was {failure}")),
             // The volume decider picks a target within a second if there is one.
-            (None, None) => self.blocked.push(format!("no other node has taken volume {name}")),
+            (None, None) => self.blocked.push(format!(
+                "no other node has taken volume {name} (`shoal volume move {name} NODE` says why)"
+            )),
         }
     }
 
@@ -127,13 +131,39 @@ impl<'a> DrainProgress<'a> {
         }
     }
 
-    fn check_quorum(&mut self, node: &Node, members: &[RaftMember]) {
-        let Some(manager) = &node.manager else { return };
-        if keeps_quorum_without(members, manager.raft_id) {
-            return;
+    fn check_services(&mut self, view: &Snapshot, node: &Node) {
+        if node.is_lost() && view.tasks_on_node(node.id).any(|task| task.holds_resources()) {
+            self.warnings.push("it is down, so its containers may still be running".to_owned());
         }
 
-        if members.iter().filter(|member| member.voter).count() < 3 {
+        let ids: BTreeSet<_> = view.tasks_on_node(node.id).map(|task| task.service).collect();
+        for service in ids.into_iter().filter_map(|id| view.service(id)) {
+            if service.reasons.iter().any(|reason| reason.code == "no-suitable-node") {
+                let name = &service.spec.name;
+                self.warnings.push(format!("no other node can run a task of service {name}"));
+            }
+        }
+    }
+
+    fn check_quorum(&mut self, view: &Snapshot, node: &Node, members: &[RaftMember]) {
+        let Some(manager) = &node.manager else { return };
+        // A manager that is off still counts toward the size of the quorum.
+        let voters = || members.iter().filter(|member| member.voter);
+        let has_quorum_without = |off: &[u64]| {
+            let staying = voters().filter(|it| it.reachable && !off.contains(&it.raft_id));
+            staying.count() > voters().count() / 2
+        };
+
+        if has_quorum_without(&[manager.raft_id]) {
+            // Managers are often drained for good, so another drained one may well stay on.
+            let drained = view.nodes().filter(|it| it.is_drained());
+            let drained: Vec<u64> =
+                drained.filter_map(|it| Some(it.manager.as_ref()?.raft_id)).collect();
+            if !has_quorum_without(&drained) {
+                let text = "other managers are drained too: switch them off one at a time";
+                self.warnings.push(text.to_owned());
+            }
+        } else if voters().count() < 3 {
             self.warnings.push("the cluster has no leader while this manager is off".to_owned());
         } else {
             self.blocked.push("the quorum needs this manager until the others are back".to_owned());
@@ -193,7 +223,7 @@ mod tests {
 
     #[test]
     fn a_manager_that_the_quorum_needs_must_stay_on() {
-        let mut view = cluster("");
+        let mut view = cluster("node c ready drain");
         let manager = Some(ManagerStatus { raft_id: 1, address: "a:2377".into() });
         let change = Change::SetNodeManager { id: node_id("a"), manager };
         apply(&mut view, ChangeAuthor::Cluster, change);
@@ -205,5 +235,21 @@ mod tests {
             let members = [member(1, true), member(2, true), member(3, is_up)];
             assert_eq!(counts(&view, &members), expected);
         }
+        assert_eq!(counts(&view, &[member(1, true), member(2, true)]), [0, 0, 0, 1]);
+
+        let manager = Some(ManagerStatus { raft_id: 2, address: "c:2377".into() });
+        let change = Change::SetNodeManager { id: node_id("c"), manager };
+        apply(&mut view, ChangeAuthor::Cluster, change);
+        assert_eq!(counts(&view, &[1, 2, 3].map(|id| member(id, true))), [0, 0, 0, 1]);
+    }
+
+    #[test]
+    fn tasks_that_may_still_run_or_that_fit_nowhere_else_are_warnings() {
+        let down = "node a down drain\nservice web\ntask web.1 @a running desired=shutdown";
+        assert_eq!(counts(&fixture(down).view, &[]), [0, 0, 0, 1]);
+
+        let pinned = "task db.1 @a shutdown desired=shutdown
+             reason db scheduler no-suitable-node since=00:00:00 count=1 no suitable node";
+        assert_eq!(counts(&cluster(pinned), &[]), [0, 0, 0, 1]);
     }
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use base::Millis;
-use docker_api::object::DrainStatus;
+use docker_api::object::{DrainStatus, Node};
 use serde::Deserialize;
 use types::{Availability, ErrorCode, parse_duration};
 
@@ -13,6 +13,8 @@ use crate::error::CliError;
 use crate::output::status::{StatusLine, WithoutTerminal};
 
 const POLL_PERIOD: Duration = Duration::from_millis(250);
+/// The leader takes up to this long to notice that a script has just switched another manager off.
+const DETECTION_TIME: Duration = Duration::from_secs(3);
 /// How long a step may be blocked, or the leader missing. It covers an election, a failover, and
 /// the managers' second attempt at a move.
 const BLOCKED_MAX: Duration = Duration::from_secs(40);
@@ -37,11 +39,15 @@ struct Explanation {
 }
 
 pub(super) async fn run(daemon: &mut Daemon, args: &Drain) -> Result<(), CliError> {
-    let id = node::find(daemon, &args.node).await?.id;
+    let Node { id, manager_status, .. } = node::find(daemon, &args.node).await?;
     node::change(daemon, &id, |spec| {
         Ok(std::mem::replace(&mut spec.availability, Availability::Drain) != Availability::Drain)
     })
     .await?;
+
+    if manager_status.is_some() {
+        tokio::time::sleep(DETECTION_TIME).await;
+    }
 
     let mut screen = StatusLine::new(WithoutTerminal::Lines);
     let drained = wait(daemon, args, &id, &mut screen).await;
