@@ -76,6 +76,9 @@ pub(crate) fn decide_job(decision: &mut ServiceDecision<'_>, slots: &Slots<'_>) 
         ServiceMode::GlobalJob => {
             let nodes = decision.view.nodes().filter(|node| is_eligible(decision.revision, node));
             let nodes: Vec<SlotKey> = nodes.map(|node| SlotKey::Node(node.id)).collect();
+            if nodes.is_empty() && !has_begun && decision.service.spec.is_scheduled() {
+                decision.waits_for = Some("waiting for a node that can run it".to_owned());
+            }
             decide_slots(decision, slots, &run, nodes.into_iter(), u64::MAX);
         }
         _ => {}

@@ -135,3 +135,14 @@ fn a_job_on_a_drained_node_may_finish_until_the_deadline() {
     check(&text.replace("AGE", "60s"), "wake 12:09:00");
     check(&text.replace("AGE", "600s"), "create web.1 ready\nshutdown web.1");
 }
+
+#[test]
+fn a_scheduled_global_job_without_a_node_says_so() {
+    let plan = super::decided(
+        "now 12:00:00
+         node a ready drain
+         service web global-job label.shoal.schedule=@daily
+         run web since=11:00:00",
+    );
+    assert!(plan.contains("waiting for a node that can run it"), "{plan}");
+}
