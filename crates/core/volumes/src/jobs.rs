@@ -66,7 +66,7 @@ fn is_in_job(volume: &Volume, job: &VolumeJob) -> bool {
 }
 
 /// `true` for routine work that gives way to moves and to users' commands.
-fn can_wait(job: &VolumeJob) -> bool {
+pub(crate) fn can_wait(job: &VolumeJob) -> bool {
     job.is_scheduled && matches!(job.action, VolumeAction::Verify | VolumeAction::Prune)
 }
 

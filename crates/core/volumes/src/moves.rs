@@ -281,7 +281,7 @@ fn relieving_standby(
         && input.is_responsive(primary)
         && group.volumes.iter().all(is_copied)
         // A move would wait for the job, which can take hours.
-        && group.volumes.iter().all(|volume| volume.job.is_none())
+        && group.volumes.iter().all(|volume| volume.job.as_ref().is_none_or(crate::jobs::can_wait))
         && group.candidates(input, memory, primary).iter().any(|node| node.id == standby);
     should_move.then_some(standby)
 }
