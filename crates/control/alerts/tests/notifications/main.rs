@@ -73,6 +73,16 @@ fn a_job_is_overdue_if_its_run_does_not_end_or_does_not_start() {
 }
 
 #[test]
+fn paused_backups_are_a_problem_at_once() {
+    let Scene { view, facts } = Scene::of("node a ready\nnode b ready").with_volume(|volume| {
+        let at = volume.backup_tried;
+        volume.backups.empty_start = Some(types::EmptyStart { at, resumed: None });
+    });
+    let found = problems::find_problems(&view, &facts, view.time());
+    assert!(found.len() == 1 && found[0].message.contains("are paused"), "{found:?}");
+}
+
+#[test]
 fn a_token_is_a_problem_for_two_weeks_before_and_after_its_expiry() {
     let time = |day: u64| base::Timestamp(day * 86_400_000);
     let Scene { view, facts } = scenes::with_token(time(0), time(90));

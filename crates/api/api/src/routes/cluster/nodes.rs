@@ -80,6 +80,11 @@ pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiR
     let node = find::node(&cluster.view, &request.parameter)?;
     cluster.remove_node(node, force).await?;
 
+    // A rehearsal's nodes belong to the real cluster, which has lost nothing.
+    if cluster.view.is_rehearsal() {
+        return Ok(docker_api::empty());
+    }
+
     let host = node.hostname();
     let mut warnings = Vec::new();
     let volumes = sole_volumes(&cluster.view, node).join(", ");
@@ -89,7 +94,9 @@ pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiR
              swarm leave` and `shoal swarm join` on that host."
         ));
     }
-    if let Some(images) = sole_images(&cluster.view, node) {
+    // A restore names the images that it lacks, and its node takes a moment to report the others.
+    let has_connected = node.status.state != types::NodeState::Unknown;
+    if let Some(images) = sole_images(&cluster.view, node).filter(|_| has_connected) {
         warnings.push(format!(
             "WARNING: {host} had the only available copy of {images}. Run `shoal image save` on \
              that host and `shoal image load` on a manager, or build again."
