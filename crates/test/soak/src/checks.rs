@@ -20,7 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(45);
 /// This many confirmed orders in a row have used every node, web task and pooled connection.
 const STEADY_ORDERS: usize = 20;
 /// The commands that the administrator runs during an outage, if `status` prints them.
-const REMEDIES: [&str; 4] = ["volume start", "volume restore", "volume move", "node rm"];
+const REMEDIES: [&str; 3] = ["volume start", "volume restore", "volume move"];
 const WRITES_LOST: &str = "writes-lost";
 
 /// A broken promise, as opposed to a command that has reported its own failure.
