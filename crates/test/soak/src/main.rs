@@ -47,7 +47,7 @@ struct Args {
     #[arg(long, value_name = "PROGRAM")]
     upgrade_from: Option<PathBuf>,
     /// Where to save the logs
-    #[arg(long, value_name = "DIR", default_value = "target/test-logs/soak")]
+    #[arg(long, value_name = "DIR", default_value = "target/test-logs/soak-runs")]
     logs: PathBuf,
     /// List the events and exit
     #[arg(long)]
