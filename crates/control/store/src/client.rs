@@ -19,8 +19,8 @@ use openraft::errors::{
 use openraft::metrics::RaftServerMetrics;
 use openraft::network::{Backoff, RPCOption, RPCTypes};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use pki::{ExpectedPeer, NodeTls};
@@ -163,22 +163,12 @@ impl RaftNetworkV2<Types> for Client {
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RpcError> {
-        let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
+    ) -> Result<AppendResult<Types>, RpcError> {
         let request = convert::append_request(self.route(), rpc);
         let mut client = self.client()?;
         let call = client.heartbeat(request);
         let response = self.unary(RPCTypes::AppendEntries, option.hard_ttl(), call).await?;
-        match convert::stream_result(response).map_err(|error| malformed(&error))? {
-            Ok(stored) if stored == last => Ok(AppendEntriesResponse::Success),
-            Ok(stored) => Ok(AppendEntriesResponse::PartialSuccess(stored)),
-            Err(openraft::raft::StreamAppendError::Conflict(_)) => {
-                Ok(AppendEntriesResponse::Conflict)
-            }
-            Err(openraft::raft::StreamAppendError::HigherVote(ballot)) => {
-                Ok(AppendEntriesResponse::HigherVote(ballot))
-            }
-        }
+        convert::stream_result(response).map_err(|error| malformed(&error))
     }
 
     /// Pipelined: requests are sent without waiting, and responses arrive in order.
@@ -189,7 +179,7 @@ impl RaftNetworkV2<Types> for Client {
         &'s mut self,
         mut input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<Types>, RpcError>>, RpcError>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {

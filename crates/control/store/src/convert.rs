@@ -2,9 +2,7 @@
 //! a default.
 
 use bytes::Bytes;
-use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest, VoteResponse};
 use wire::raft_v1 as pb;
 
 use crate::codec::{self, CodecError};
@@ -68,26 +66,26 @@ pub(crate) fn to_append_request(
     })
 }
 
-pub(crate) fn append_response(result: StreamAppendResult<Types>) -> pb::AppendResponse {
+pub(crate) fn append_response(result: AppendResult<Types>) -> pb::AppendResponse {
     use pb::append_response::Outcome;
     let outcome = match result {
         Ok(last) => Outcome::Stored(pb::Stored { last: last.as_ref().map(log_id) }),
-        Err(StreamAppendError::Conflict(id)) => Outcome::Conflict(log_id(&id)),
-        Err(StreamAppendError::HigherVote(higher)) => Outcome::Higher(ballot(&higher)),
+        Err(AppendError::Conflict { log_id: id, hint: _ }) => Outcome::Conflict(log_id(&id)),
+        Err(AppendError::HigherVote(higher)) => Outcome::Higher(ballot(&higher)),
     };
     pb::AppendResponse { outcome: Some(outcome) }
 }
 
 pub(crate) fn stream_result(
     message: pb::AppendResponse,
-) -> Result<StreamAppendResult<Types>, ConvertError> {
+) -> Result<AppendResult<Types>, ConvertError> {
     use pb::append_response::Outcome;
     match message.outcome.ok_or(ConvertError::Missing("outcome"))? {
         Outcome::Stored(stored) => Ok(Ok(stored.last.map(to_log_id))),
-        Outcome::Conflict(id) => Ok(Err(StreamAppendError::Conflict(to_log_id(id)))),
-        Outcome::Higher(higher) => {
-            Ok(Err(StreamAppendError::HigherVote(required_ballot(Some(higher))?)))
+        Outcome::Conflict(id) => {
+            Ok(Err(AppendError::Conflict { log_id: to_log_id(id), hint: None }))
         }
+        Outcome::Higher(higher) => Ok(Err(AppendError::HigherVote(required_ballot(Some(higher))?))),
     }
 }
 
@@ -101,16 +99,22 @@ pub(crate) fn vote_request(
         ballot: Some(ballot(&rpc.vote)),
         last: rpc.last_log_id.as_ref().map(log_id),
         pre,
-        transfer: rpc.leadership_transfer,
+        transfer: rpc.leadership_transfer_from.is_some(),
     }
 }
 
+/// `followed` is the ballot of the leader that this member follows.
 pub(crate) fn to_vote_request(
     message: &pb::VoteRequest,
+    followed: Ballot,
 ) -> Result<VoteRequest<Types>, ConvertError> {
     let ballot = required_ballot(message.ballot)?;
     let mut request = VoteRequest::new(ballot, message.last.map(to_log_id));
-    request.leadership_transfer = message.transfer;
+
+    // The message doesn't say which leader handed over, but its successor always campaigns in the
+    // next term. A handover from any other term must not unseat the current leader.
+    let is_successor = ballot.leader_id.term.checked_sub(1) == Some(followed.leader_id.term);
+    request.leadership_transfer_from = (message.transfer && is_successor).then_some(followed);
     Ok(request)
 }
 
@@ -127,4 +131,23 @@ pub(crate) fn vote_response(
 ) -> Result<VoteResponse<Types>, ConvertError> {
     let ballot = required_ballot(message.ballot)?;
     Ok(VoteResponse::new(ballot, message.last.map(to_log_id), message.granted))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_handover_from_the_current_leader_overrides_its_lease() {
+        let followed = Ballot::new_committed(7, 1);
+        let authorized_by = |term, transfer| {
+            let ballot = Some(ballot(&Ballot::new(term, 2)));
+            let message = pb::VoteRequest { ballot, transfer, ..Default::default() };
+            to_vote_request(&message, followed).unwrap().leadership_transfer_from
+        };
+
+        assert_eq!(authorized_by(8, true), Some(followed));
+        assert_eq!(authorized_by(8, false), None);
+        assert_eq!(authorized_by(7, true), None);
+    }
 }

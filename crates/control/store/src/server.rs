@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use futures::{Stream, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{StreamAppendError, StreamAppendResult, TransferLeaderRequest};
+use openraft::raft::{AppendError, AppendResult, TransferLeaderRequest};
 use openraft::{Instant as _, Raft, RaftMetrics, ServerState};
 use parking_lot::Mutex;
 use pki::{AllowedRoles, NodeIdentity};
@@ -154,11 +154,8 @@ impl<M: Machine> raft_server::Raft for RaftService<M> {
         self.authorize(caller, request.get_ref().route)?;
         let connection = connection_of(&request);
         let request = convert::to_append_request(request.into_inner()).map_err(malformed)?;
-        let previous = request.prev_log_id;
-        let last = request.entries.last().map(|entry| entry.log_id);
         let response = self.raft.append_entries(request).await;
-        let response = response.map_err(|error| Status::unavailable(error.to_string()))?;
-        let result = response.into_stream_result(previous, last.or(previous));
+        let result = response.map_err(|error| Status::unavailable(error.to_string()))?;
         record_heartbeat(&self.last_heartbeat, &connection, &result);
         Ok(Response::new(convert::append_response(result)))
     }
@@ -170,7 +167,8 @@ impl<M: Machine> raft_server::Raft for RaftService<M> {
         let caller = manager(&request)?;
         let message = request.get_ref();
         self.authorize(caller, message.route)?;
-        let vote = convert::to_vote_request(message).map_err(malformed)?;
+        let followed = self.raft.server_metrics().borrow_watched().vote;
+        let vote = convert::to_vote_request(message, followed).map_err(malformed)?;
         let response =
             if message.pre { self.raft.pre_vote(vote).await } else { self.raft.vote(vote).await };
         let response = response.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -217,9 +215,9 @@ impl<M: Machine> raft_server::Raft for RaftService<M> {
 fn record_heartbeat(
     last: &Mutex<Option<LeaderCall>>,
     connection: &Weak<NodeIdentity>,
-    result: &StreamAppendResult<Types>,
+    result: &AppendResult<Types>,
 ) {
-    if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
+    if !matches!(result, Err(AppendError::HigherVote(_))) {
         let at = tokio::time::Instant::now();
         *last.lock() = Some(LeaderCall { at, connection: Weak::clone(connection) });
     }

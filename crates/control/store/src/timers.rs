@@ -1,7 +1,5 @@
-//! Drives Raft's heartbeats, and starts an election early if the leader's process has exited.
-//!
-//! openraft checks its timers about five times per heartbeat, which is most of an idle manager's
-//! CPU time. That check only runs here while a leader's heartbeat is overdue.
+//! Starts an election early if the leader's process has exited, and turns off the heartbeat timer
+//! while a manager is alone.
 
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -51,17 +49,14 @@ impl<M: Machine> RaftTimers<M> {
         }
     }
 
-    /// Sends or awaits heartbeats. The caller restarts it when the role, vote or members change.
+    /// The caller restarts this when the role, vote or members change.
     async fn drive(&self, server: &RaftServerMetrics<Types>) {
-        if server.state != ServerState::Leader {
-            return self.watch_leader(server).await;
-        }
-        self.raft.runtime_config().tick(false);
-        if server.membership_config.nodes().all(|(id, _)| *id == server.id) {
-            return std::future::pending().await;
-        }
-        while self.raft.trigger().heartbeat().await.is_ok() {
-            sleep(self.timing.heartbeat()).await;
+        let is_alone = server.membership_config.nodes().all(|(id, _)| *id == server.id);
+        self.raft.runtime_config().tick(!is_alone);
+
+        match server.state {
+            ServerState::Leader => std::future::pending().await,
+            _ => self.watch_leader(server).await,
         }
     }
 
@@ -71,7 +66,6 @@ impl<M: Machine> RaftTimers<M> {
         loop {
             let overdue_at = self.last_heartbeat.lock().as_ref().map(|it| it.at + period * 5 / 4);
             let waits_until = overdue_at.filter(|at| *at > Instant::now());
-            self.raft.runtime_config().tick(waits_until.is_none());
             if let Some(at) = waits_until {
                 sleep_until(at).await;
                 continue;
