@@ -20,11 +20,6 @@ pub(crate) fn build(root: &Path, binaries: &[&str]) -> Result<PathBuf> {
     cargo.args(binaries.iter().flat_map(|name| ["--bin", name]));
     // This variable takes precedence over `RUSTFLAGS` and Cargo's configuration.
     cargo.env("CARGO_ENCODED_RUSTFLAGS", "-Ctarget-feature=+crt-static");
-    // `shoal version` shows the commit. Sources outside git have none.
-    let mut git = Command::new("git");
-    if let Ok(commit) = output_of(git.args(["rev-parse", "--short", "HEAD"]).current_dir(root)) {
-        cargo.env("SHOAL_COMMIT", commit.trim());
-    }
     let status = cargo.status().context("cannot start cargo")?;
     ensure!(status.success(), "the release build failed: {status}");
     Ok(crate::target(root).join(triple).join("release"))
