@@ -7,13 +7,32 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
 
-/// The quick checks come first, because they catch most mutants.
-const CHECKS: &[&[&str]] = &[
-    &["test", "--package", "orchestrator", "--package", "scheduler", "--package", "dispatch"],
-    &["test", "--package", "sim", "--test", "fixpoint"],
-    &["run", "--bin", "sim", "--", "--seed", "1", "--count", "200"],
-];
-const VOLUME_CHECKS: &[&[&str]] = &[&["run", "--bin", "sim", "--", "--volumes", "--count", "100"]];
+/// A list of mutants, and the checks that should catch them. The quick checks come first, because
+/// they catch most mutants.
+struct Suite {
+    list: &'static str,
+    checks: &'static [Check],
+}
+
+enum Check {
+    /// Options for `cargo test`.
+    Tests(&'static str),
+    /// Options for the simulation.
+    Simulation(&'static str),
+}
+
+const DECIDERS: Suite = Suite {
+    list: "tests/mutants/list.txt",
+    checks: &[
+        Check::Tests("--package orchestrator --package scheduler --package dispatch --tests"),
+        Check::Tests("--package sim --test fixpoint"),
+        Check::Simulation("--seed 1 --count 200"),
+    ],
+};
+const VOLUMES: Suite = Suite {
+    list: "tests/mutants/volumes.txt",
+    checks: &[Check::Simulation("--volumes --count 100")],
+};
 /// Some mutations cause endless loops.
 const TIMEOUT_SECONDS: &str = "600";
 const CAUGHT_PERCENT_MIN: usize = 95;
@@ -24,46 +43,71 @@ struct Mutant {
     new: String,
 }
 
+impl Mutant {
+    /// Returns the text of the file with the fault in it.
+    fn apply(&self, root: &Path) -> Result<String> {
+        let file = self.file.display();
+        let text = fs::read_to_string(root.join(&self.file)).with_context(|| file.to_string())?;
+        let count = text.matches(&self.old).count();
+        ensure!(count == 1, "{file} must contain this once, not {count} times: {}", self.old);
+        Ok(text.replace(&self.old, &self.new))
+    }
+}
+
+/// Finds the entries that no longer match the source. Returns the list and the problem for each.
+pub(crate) fn stale_entries(root: &Path) -> Result<Vec<(&'static str, String)>> {
+    let mut stale = Vec::new();
+    for Suite { list, .. } in [DECIDERS, VOLUMES] {
+        for mutant in load(root, list)? {
+            stale.extend(mutant.apply(root).err().map(|error| (list, format!("{error:#}"))));
+        }
+    }
+    Ok(stale)
+}
+
 pub(crate) fn run(root: &Path, only: &str, of_volumes: bool) -> Result<()> {
-    let (list, checks) =
-        if of_volumes { ("volumes.txt", VOLUME_CHECKS) } else { ("list.txt", CHECKS) };
-    let list = root.join("tests/mutants").join(list);
-    let text = fs::read_to_string(&list).with_context(|| list.display().to_string())?;
-    let mutants = parse(&text)?;
-    let has = |m: &&Mutant| m.file.to_string_lossy().contains(only) || m.old.contains(only);
-    let chosen: Vec<&Mutant> = mutants.iter().filter(has).collect();
-    let tree = root.join("target/mutants");
+    let Suite { list, checks } = if of_volumes { VOLUMES } else { DECIDERS };
+    let mut mutants = load(root, list)?;
+    mutants.retain(|it| it.file.to_string_lossy().contains(only) || it.old.contains(only));
+    ensure!(!mutants.is_empty(), "no entry in {list} contains `{only}`");
+
+    let tree = crate::target(root).join("mutants/source");
     copy_sources(root, &tree)?;
+    ensure!(failing_check(&tree, checks)?.is_none(), "the tests fail without any fault");
+
     let mut survivors = 0;
-    for mutant in &chosen {
+    let mut invalid = 0;
+    for mutant in &mutants {
         let path = tree.join(&mutant.file);
-        let good = fs::read_to_string(&path)?;
-        ensure!(
-            good.matches(&mutant.old).count() == 1,
-            "{}: must occur exactly once: {}",
-            mutant.file.display(),
-            mutant.old
-        );
-        fs::write(&path, good.replace(&mutant.old, &mutant.new))?;
-        let found = failing_check(root, &tree, checks);
-        fs::write(&path, good)?;
-        let file = mutant.file.display();
-        let new = &mutant.new;
-        match found? {
-            Some(check) => println!("found by {check}: {file}: {new}"),
-            None => {
+        let original = fs::read(&path)?;
+        fs::write(&path, mutant.apply(&tree)?)?;
+        let found = failing_check(&tree, checks);
+        fs::write(&path, original)?;
+
+        let fault = format!("{}: {}", mutant.file.display(), mutant.new);
+        match found {
+            Ok(Some(check)) => println!("found by {check}: {fault}"),
+            Ok(None) => {
                 survivors += 1;
-                println!("NOT FOUND: {file}: {new}");
+                println!("NOT FOUND: {fault}");
+            }
+            Err(error) => {
+                invalid += 1;
+                println!("NOT TESTED: {fault}\n{error:#}");
             }
         }
     }
-    // Run this last, so that the shared build directory doesn't keep a mutant.
-    ensure!(failing_check(root, &tree, checks)?.is_none(), "the tests fail without any fault");
-    println!("{} faults, {survivors} not found", chosen.len());
-    if survivors * 100 > chosen.len() * (100 - CAUGHT_PERCENT_MIN) {
+
+    println!("{} faults, {survivors} not found", mutants.len());
+    ensure!(invalid == 0, "{invalid} mutants don't compile; update them in {list}");
+    if survivors * 100 > mutants.len() * (100 - CAUGHT_PERCENT_MIN) {
         bail!("the tests find less than {CAUGHT_PERCENT_MIN} % of them");
     }
     Ok(())
+}
+
+fn load(root: &Path, list: &str) -> Result<Vec<Mutant>> {
+    parse(&fs::read_to_string(root.join(list)).with_context(|| list.to_owned())?)
 }
 
 fn parse(text: &str) -> Result<Vec<Mutant>> {
@@ -84,28 +128,47 @@ fn parse(text: &str) -> Result<Vec<Mutant>> {
     Ok(mutants)
 }
 
-/// Returns the name of the first check that fails.
-fn failing_check(root: &Path, tree: &Path, checks: &[&[&str]]) -> Result<Option<String>> {
+/// Returns the name of the first check that fails. Code that doesn't compile is an error, because
+/// no test has caught anything then.
+fn failing_check(tree: &Path, checks: &[Check]) -> Result<Option<&'static str>> {
     for check in checks {
-        let status = Command::new("timeout")
-            .arg(TIMEOUT_SECONDS)
-            .arg(env!("CARGO"))
-            .args(*check)
-            .current_dir(tree)
-            .env("CARGO_TARGET_DIR", root.join("target"))
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .status()
-            .context("starting cargo")?;
-        if !status.success() {
-            return Ok(Some(check[2].to_owned()));
+        let (name, build, run) = match check {
+            Check::Tests(options) => {
+                ("the tests", format!("test -q --no-run {options}"), format!("test {options}"))
+            }
+            Check::Simulation(options) => (
+                "the simulation",
+                "build -q --package sim --bin sim".to_owned(),
+                format!("run --package sim --bin sim -- {options}"),
+            ),
+        };
+        crate::output_of(in_tree(&mut crate::cargo(), tree).args(build.split(' ')))?;
+
+        let mut limited = crate::without_package_variables(Command::new("timeout"));
+        in_tree(&mut limited, tree).args([TIMEOUT_SECONDS, env!("CARGO")]).args(run.split(' '));
+        let status = limited.stdout(Stdio::null()).stderr(Stdio::null()).status();
+        if !status.context("starting cargo")?.success() {
+            return Ok(Some(name));
         }
     }
     Ok(None)
 }
 
+/// The copy has its own build directory, so that no mutant can end up in a real binary.
+fn in_tree<'a>(cargo: &'a mut Command, tree: &Path) -> &'a mut Command {
+    cargo
+        .current_dir(tree)
+        .env("CARGO_TARGET_DIR", tree.with_file_name("build"))
+        .env("CARGO_INCREMENTAL", "1")
+        .env_remove("RUSTC_WORKSPACE_WRAPPER")
+}
+
 /// Copies the files that cargo needs from the working copy.
 fn copy_sources(root: &Path, tree: &Path) -> Result<()> {
+    if tree.exists() {
+        safefs::remove(tree).context("cannot remove the last copy")?;
+    }
+
     let listed = Command::new("git")
         .args(["ls-files", "--cached", "--others", "--exclude-standard"])
         .current_dir(root)
@@ -115,7 +178,7 @@ fn copy_sources(root: &Path, tree: &Path) -> Result<()> {
     for name in String::from_utf8(listed.stdout)?.lines() {
         let from = root.join(name);
         let to = tree.join(name);
-        if !from.is_file() || fs::read(&from).ok() == fs::read(&to).ok() {
+        if !from.is_file() {
             continue;
         }
         fs::create_dir_all(to.parent().context("a file has a folder")?)?;
