@@ -9,6 +9,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use cargo_metadata::{DependencyKind, Metadata, Package};
 
+use super::layers::Layers;
 use super::{Finding, package_dir, relative};
 
 pub(crate) fn check(root: &Path, metadata: &Metadata) -> Result<Vec<Finding>> {
@@ -16,6 +17,7 @@ pub(crate) fn check(root: &Path, metadata: &Metadata) -> Result<Vec<Finding>> {
     let text = std::fs::read_to_string(&path)
         .with_context(|| format!("cannot read {}", path.display()))?;
     let rules = Rules::parse(&text)?;
+    let layers = Layers::parse(&text)?;
     let packages = metadata.workspace_packages();
     let mut places = BTreeMap::new();
     for package in &packages {
@@ -32,7 +34,8 @@ pub(crate) fn check(root: &Path, metadata: &Metadata) -> Result<Vec<Finding>> {
                 to: places.get(&dependency.name).map(String::as_str),
                 is_dev: dependency.kind == DependencyKind::Development,
             };
-            findings.extend(rules.violation(&edge).map(|text| Finding::whole(manifest, text)));
+            let violation = rules.violation(&edge).or_else(|| layers.violation(&place, edge.to?));
+            findings.extend(violation.map(|text| Finding::whole(manifest, text)));
         }
     }
     Ok(findings)

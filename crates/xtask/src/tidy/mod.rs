@@ -3,6 +3,7 @@
 
 mod api_reference;
 mod dependencies;
+mod layers;
 mod lexer;
 mod links;
 mod lints;
@@ -49,6 +50,9 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     findings.extend(links::check(root)?);
     findings.extend(test_names::check(root)?);
     findings.extend(api_reference::check(root)?);
+    for (list, problem) in crate::mutants::stale_entries(root)? {
+        findings.push(Finding::whole(Path::new(list), problem));
+    }
     let mut files = 0;
     for package in metadata.workspace_packages() {
         let dir = package_dir(package);
