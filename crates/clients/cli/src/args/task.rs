@@ -45,7 +45,7 @@ pub(crate) struct Container {
     /// OOM score adjustment, from -1000 to 1000; a higher score is killed first
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     pub(crate) oom_score_adj: Option<i64>,
-    /// Log driver: json-file, local, none, journald, syslog, gelf or fluentd
+    /// Log driver: json-file, local, none, journald, syslog, gelf, fluentd or a log plugin
     #[arg(long, value_name = "DRIVER")]
     pub(crate) log_driver: Option<String>,
     /// Log driver option, such as max-size=10m

@@ -45,7 +45,7 @@ pub(super) struct Storage {
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_pair)]
     #[serde(serialize_with = "as_map")]
     storage_opt: Vec<(String, String)>,
-    /// Log driver: json-file, local, none, journald, syslog, gelf or fluentd
+    /// Log driver: json-file, local, none, journald, syslog, gelf, fluentd or a log plugin
     #[arg(long, value_name = "DRIVER")]
     #[serde(skip)]
     log_driver: Option<String>,
