@@ -5,6 +5,7 @@
 # shellcheck shell=sh
 
 here=$PWD
+PATH=$here/target/tools/servers/usr/bin:$PATH
 run=/run/$name
 export DOCKER_HOST="unix://$run/shoal.sock"
 program=${SHOAL_BIN:-${CARGO_TARGET_DIR:-$here/target}/debug/shoal}

@@ -6,10 +6,9 @@
 mod codegen;
 mod docs;
 mod mutants;
+mod nextest;
 mod package;
-mod pass_cache;
 mod static_build;
-mod test_runner;
 mod tidy;
 
 use std::os::unix::process::CommandExt;
@@ -42,8 +41,8 @@ enum Chore {
         #[arg(long)]
         check: bool,
     },
-    /// Build all tests and run the test programs in parallel
-    Test(test_runner::TestOptions),
+    /// Build the daemon and the tests, and run the tests with cargo-nextest
+    Test(nextest::TestOptions),
     /// Inject known bugs into the decision logic, one at a time, and report which ones the tests
     /// catch
     Mutants {
@@ -87,7 +86,7 @@ fn run(chore: &Chore) -> Result<()> {
         Chore::Tidy => tidy::run(&root),
         Chore::Codegen { check } => codegen::run(&root, Mode::of(*check)),
         Chore::Docs { check } => docs::run(&root, Mode::of(*check)),
-        Chore::Test(options) => test_runner::run(&root, options),
+        Chore::Test(options) => nextest::run(&root, options),
         Chore::Mutants { only, volumes } => {
             mutants::run(&root, only.as_deref().unwrap_or_default(), *volumes)
         }
@@ -171,19 +170,21 @@ fn output_of(command: &mut Command) -> Result<String> {
 }
 
 /// Returns a command for the cargo that started this process.
-///
-/// The outer cargo's package variables are removed. Otherwise build scripts that read
-/// `CARGO_PKG_NAME`, such as ring's, would rerun and rebuild most of the workspace.
 fn cargo() -> Command {
     let program = std::env::var_os("CARGO").map_or_else(|| "cargo".into(), PathBuf::from);
-    let mut cargo = Command::new(program);
+    without_package_variables(Command::new(program))
+}
+
+/// Removes the outer cargo's package variables. Otherwise build scripts that read
+/// `CARGO_PKG_NAME`, such as ring's, would rerun and rebuild most of the workspace.
+fn without_package_variables(mut command: Command) -> Command {
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
-            cargo.env_remove(&name);
+            command.env_remove(&name);
         }
     }
-    cargo
+    command
 }
 
 /// The directory that cargo builds into.

@@ -12,7 +12,6 @@ use tempfile::TempDir;
 
 use crate::cleanup;
 use crate::command::tool;
-use crate::exclusive::{SharedGuard, shared};
 use crate::host::Host;
 
 /// A set of hosts on one network.
@@ -22,8 +21,6 @@ pub struct Lab {
     /// A host on the same network that never has a daemon.
     client: Option<Host>,
     folder: TempDir,
-    /// Released last.
-    _place: SharedGuard,
 }
 
 impl Lab {
@@ -35,13 +32,12 @@ impl Lab {
         if !nix::unistd::geteuid().is_root() {
             bail!("integration tests need root: they make network namespaces");
         }
-        let place = shared();
         let number = COUNTER.fetch_add(1, Ordering::Relaxed);
         let name = format!("shoal-it-{}-{number}", std::process::id());
         let dir = tempfile::Builder::new().prefix(&format!("{name}-")).tempdir()?;
         let switch = format!("{name}-switch");
         tool("ip", &["netns", "add", &switch])?;
-        let mut lab = Self { switch, hosts: Vec::new(), client: None, folder: dir, _place: place };
+        let mut lab = Self { switch, hosts: Vec::new(), client: None, folder: dir };
         tool("ip", &["-n", &lab.switch, "link", "add", "br0", "type", "bridge"])?;
         tool("ip", &["-n", &lab.switch, "link", "set", "br0", "up"])?;
         for index in 1..=count {

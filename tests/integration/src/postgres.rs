@@ -1,4 +1,4 @@
-//! Runs this machine's PostgreSQL as the service `db`, with its data in the volume `data`, and
+//! Runs the distribution's PostgreSQL as the service `db`, with its data in the volume `data`, and
 //! provides a minimal client for it.
 //!
 //! The image is a shell around the machine's `/usr`. A client connects to one host only.
@@ -29,20 +29,25 @@ pub fn import_machine(lab: &Lab) -> Result<()> {
     lab.hosts().iter().try_for_each(|host| host.shoal(&import)?.ok().map(drop))
 }
 
+/// The directory of the unpacked servers, to mount into a container of [`MACHINE_IMAGE`].
+///
+/// # Errors
+/// Fails if they haven't been unpacked.
+pub fn servers_dir() -> Result<String> {
+    let dir = fs::canonicalize(testkit::servers::ROOT).context(testkit::servers::MISSING)?;
+    Ok(dir.display().to_string())
+}
+
 /// Creates the service; `labels` are the volume's.
 pub(crate) fn create(lab: &Lab, labels: &[&str]) -> Result<()> {
     import_machine(lab)?;
-    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    let bin = versions.map(|item| item.path().join("bin")).find(|bin| bin.join("initdb").exists());
-    let script = format!(
-        "cd {}; [ -d /data/pg ] || ./initdb -N -A trust /data/pg; \
-         exec ./postgres -D /data/pg -k '' -h 127.0.0.1",
-        bin.context("PostgreSQL is needed: run tests/integration/servers")?.display()
-    );
+    let servers = format!("--mount=type=bind,source={},target=/servers,readonly", servers_dir()?);
+    let script = "cd /servers/postgresql; [ -d /data/pg ] || ./initdb -N -A trust /data/pg; \
+                  exec ./postgres -D /data/pg -k '' -h 127.0.0.1";
     let mount = format!("--mount={}", mount(labels));
     let words = "service create -d --name db --network host --user 70:70 --stop-signal SIGINT \
         --no-resolve-image";
-    let rest = [&mount, MACHINE_MOUNT, MACHINE_IMAGE, "/bin/sh", "-c", &script];
+    let rest = [&mount, &servers, MACHINE_MOUNT, MACHINE_IMAGE, "/bin/sh", "-c", script];
     lab.host(1).shoal(&words.split(' ').chain(rest).collect::<Vec<_>>())?.ok().map(drop)
 }
 

@@ -15,7 +15,7 @@ use crate::wait::{SHORT, wait_until};
 
 /// The port on which the lab's hosts reach the registry.
 const PORT: u16 = 5000;
-const PROGRAM: &str = "/usr/bin/docker-registry";
+const PROGRAM: &str = testkit::servers::REGISTRY;
 
 #[derive(Debug)]
 pub struct Registry {
@@ -81,7 +81,7 @@ impl Registry {
     fn start(&mut self, command: &mut Command) -> Result<()> {
         command.arg("serve").arg(self.folder.join("config.yml"));
         command.stdout(Stdio::null()).stderr(Stdio::null());
-        self.processes.push(command.spawn().context("the package docker-registry is needed")?);
+        self.processes.push(command.spawn().context(testkit::servers::MISSING)?);
         Ok(())
     }
 

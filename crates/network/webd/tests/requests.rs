@@ -138,11 +138,11 @@ fn nginx_rejects_the_same_requests() {
          http {{ access_log off; {temporary} server {{ {server} }} }}"
     );
     std::fs::write(dir.path().join("nginx.conf"), config).unwrap();
-    let started = Command::new("nginx")
+    let started = Command::new(testkit::servers::NGINX)
         .args(["-e", "error.log", "-c", "nginx.conf", "-p"])
         .arg(dir.path())
         .spawn();
-    let Ok(mut nginx) = started else { return testkit::skip("nginx is not installed") };
+    let Ok(mut nginx) = started else { return testkit::skip(testkit::servers::MISSING) };
     for _ in (0..1_000).take_while(|_| TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err()) {
         std::thread::sleep(Duration::from_millis(20));
     }

@@ -37,9 +37,8 @@ CMD ["/busybox", "sh", "/script"]
 fn main() -> ExitCode {
     shim::run_if_shim();
     netd::run_if_netd();
-    let args: Vec<String> = std::env::args().skip(1).collect();
     let tests: [testkit::Test; 1] = [("a_built_image_runs_without_a_node", in_namespaces)];
-    testkit::run_tests(&args, &tests, || (), || ())
+    testkit::run_tests(&tests, || (), || ())
 }
 
 fn in_namespaces() {

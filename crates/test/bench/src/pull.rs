@@ -25,7 +25,7 @@ const FILE_BYTES_MAX: u64 = 8_000_000;
 /// Medians of the time, and the most memory of a process that only pulls.
 ///
 /// # Errors
-/// Without root or the packages docker-registry, skopeo and umoci.
+/// Without root or the test servers, skopeo and umoci.
 pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     let dir = tempfile::tempdir()?;
     let layout = dir.path().join("layout");

@@ -23,7 +23,7 @@ const ROUNDS: usize = 3;
 pub fn measure() -> Result<Vec<Figure>> {
     let lab = joined(1, 0)?;
     let host = lab.host(1);
-    let secret = serve_s3(&lab, host)?.context("run tests/integration/servers to get SeaweedFS")?;
+    let secret = serve_s3(&lab, host)?.context("run `./test packages` to get SeaweedFS")?;
     let secret_file = lab.folder().join("key");
     fs::write(&secret_file, secret)?;
     let shoal = |line: &str| host.shoal(&line.split(' ').collect::<Vec<_>>())?.ok();

@@ -73,12 +73,14 @@ fn start_service(lab: &Lab) -> Result<()> {
     );
     let path = lab.folder().join("nginx.conf");
     std::fs::write(&path, config)?;
+    let servers = integration::servers_dir()?;
     let manager = lab.host(1);
     manager.run(&format!("config create nginx {}", path.display()))?;
     manager.run(&format!(
         "service create --name shop --http {NAME}:8080 --config nginx --user postgres \
          --constraint node.role==worker --publish mode=host,published=8080,target=8080 \
-         {MACHINE_MOUNT} {MACHINE_IMAGE} /usr/sbin/nginx -e stderr -c /nginx"
+         --mount type=bind,source={servers},target=/servers,readonly \
+         {MACHINE_MOUNT} {MACHINE_IMAGE} /servers/usr/sbin/nginx -e stderr -c /nginx"
     ))?;
     wait_until_served(lab, 443)
 }

@@ -7,8 +7,7 @@ set -eu
 exec 3<> <(:)
 while echo "$NODE $HOSTNAME" >>/witness/writers; do read -r -t 0.2 -u 3 || true; done &
 
-versions=(/usr/lib/postgresql/*/bin)
-cd "${versions[-1]}"
+cd /servers/postgresql
 if ! [ -d /data/pg ]; then
     rm -rf /data/new
     ./initdb --no-sync --wal-segsize=1 --auth=md5 --pwfile=/run/secrets/password /data/new

@@ -35,8 +35,8 @@ impl Release {
 }
 
 pub(crate) fn install(world: &World) -> Result<()> {
-    shell("/usr/bin/python3 -c 'import psycopg2'; test -d /usr/lib/postgresql", &[])
-        .context("PostgreSQL and psycopg2 are needed: run tests/integration/servers")?;
+    shell("/usr/bin/python3 -c 'import psycopg2'", &[])
+        .context("psycopg2 is missing: run `tests/tools/install soak`")?;
     write_sources(world)?;
 
     world.run(&format!("alert add ops --after 10s --url {}", world.webhook.url("/")))?;
@@ -75,8 +75,9 @@ pub(crate) fn update_dns(world: &World) -> Result<()> {
 pub(crate) fn deploy(world: &World) -> Result<()> {
     let release = world.release.lock().clone();
     let file = world.path("shop/compose.yaml");
+    let servers = format!("{}:/servers:ro", integration::servers_dir()?);
     fs::write(world.path("shop/version"), release.version.to_string())?;
-    fs::write(&file, format!("{:#}", stack_file(world, &release)))?;
+    fs::write(&file, format!("{:#}", stack_file(world, &release, &servers)))?;
     world.run(&format!("stack deploy -q --build --wait-timeout 150s -c {file} shop")).map(drop)
 }
 
@@ -105,7 +106,7 @@ fn volume_labels(world: &World) -> BTreeMap<&'static str, String> {
     labels
 }
 
-fn stack_file(world: &World, release: &Release) -> Json {
+fn stack_file(world: &World, release: &Release, servers: &str) -> Json {
     let plan = world.plan;
     let programs = "/usr:/usr:ro";
     let witness = format!("{}:/witness", world.path("witness"));
@@ -125,7 +126,7 @@ fn stack_file(world: &World, release: &Release) -> Json {
     let database = json!({
         "image": "shop/base", "command": ["/bin/bash", "/database.sh"], "user": "70:70",
         "environment": { "NODE": "{{.Node.Hostname}}", "SETTING": release.database_setting },
-        "volumes": [programs, witness, format!("{VOLUME}:/data")],
+        "volumes": [programs, servers, witness, format!("{VOLUME}:/data")],
         "secrets": ["password"], "stop_signal": "SIGINT", "healthcheck": health_check(5432),
         "deploy": {
             "endpoint_mode": plan.database_endpoint_mode,

@@ -1,57 +1,32 @@
-//! A minimal test harness for test programs that need their own `main`. It selects tests by name as
-//! libtest does. A test that panics fails, and the others still run.
+//! Runs the tests of a program that needs its own `main`, through libtest-mimic.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
-use std::time::Instant;
+
+use libtest_mimic::{Arguments, Completion, Trial};
 
 use crate::skip;
 
 /// A name and what it runs.
 pub type Test = (&'static str, fn());
 
-/// Runs the tests that `args` select by a part of their name, or lists them with `--list`.
-/// `before` and `after` are called once around them.
-pub fn run_tests(args: &[String], tests: &[Test], before: fn(), after: fn()) -> ExitCode {
-    if args.iter().any(|arg| arg == "--list") {
-        for (name, _) in tests {
-            println!("{name}: test");
-        }
-        return ExitCode::SUCCESS;
+/// Runs or lists the tests that the command line selects. `before` and `after` are called once
+/// around a run.
+pub fn run_tests(tests: &[Test], before: fn(), after: fn()) -> ExitCode {
+    // These tests fork and change namespaces, so they run one by one on the main thread.
+    let arguments = Arguments { test_threads: Some(1), ..Arguments::from_args() };
+    let trials = tests.iter().copied().map(trial).collect();
+    if arguments.list {
+        return libtest_mimic::run(&arguments, trials).exit_code();
     }
+
     before();
-    let wanted: Vec<&String> = args.iter().filter(|arg| !arg.starts_with('-')).collect();
-    let selected = tests
-        .iter()
-        .filter(|(name, _)| wanted.is_empty() || wanted.iter().any(|w| name.contains(*w)));
-    let mut passed = 0;
-    let mut failed = Vec::new();
-    let mut skipped = 0;
-    for (name, test) in selected {
-        skip::begin_test(name);
-        let begin = Instant::now();
-        let result = catch_unwind(AssertUnwindSafe(test));
-        let words = match result {
-            Ok(()) if skip::is_skipped() => {
-                skipped += 1;
-                "skipped"
-            }
-            Ok(()) => {
-                passed += 1;
-                "ok"
-            }
-            Err(_) => {
-                failed.push(*name);
-                "FAILED"
-            }
-        };
-        println!("test {name} ... {words} ({} ms)", begin.elapsed().as_millis());
-    }
+    let conclusion = libtest_mimic::run(&arguments, trials);
     after();
-    let words = if failed.is_empty() { "ok" } else { "FAILED" };
-    for name in &failed {
-        println!("failed: {name}");
-    }
-    println!("test result: {words}. {passed} passed; {} failed; {skipped} skipped", failed.len());
-    if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    conclusion.exit_code()
+}
+
+fn trial((name, test): Test) -> Trial {
+    Trial::ignorable_test(name, move || {
+        Ok(skip::reason_given_by(test).map_or(Completion::Completed, Completion::ignored_with))
+    })
 }

@@ -11,12 +11,13 @@ pub mod fake;
 mod fixture;
 mod harness;
 mod print;
+pub mod servers;
 mod skip;
 
 pub use fixture::{Fixture, apply, fixture, node_id, service_id};
 pub use harness::{Test, run_tests};
 pub use print::print_plan;
-pub use skip::skip;
+pub use skip::{is_long_run, skip};
 
 /// Compares two texts line by line, ignoring trailing spaces and `#` comments.
 ///

@@ -1,37 +1,32 @@
-//! Reports tests that cannot run on this machine.
+//! Reports tests that cannot run on this machine, or that only run on request.
 //!
-//! Rust's test harness counts every test that returns as passed. A skipped test therefore prints a
-//! line that `cargo xtask test` and [`crate::run_tests`] count separately.
+//! Rust's test harness and nextest count every test that returns as passed. A skipped test
+//! therefore prints a line that `cargo xtask test` counts separately.
 
-use std::cell::Cell;
 use std::fmt::Display;
 use std::io::Write;
-use std::panic::Location;
 
-thread_local! {
-    /// The running test of [`crate::run_tests`], which has no thread of its own.
-    static CURRENT: Cell<Option<&'static str>> = const { Cell::new(None) };
-    static IS_SKIPPED: Cell<bool> = const { Cell::new(false) };
-}
+use parking_lot::Mutex;
 
 /// Reports the running test as skipped. Call it before a test returns early or leaves out a part.
-#[track_caller]
 pub fn skip(reason: impl Display) {
-    let thread = std::thread::current();
-    let caller = Location::caller();
-    let name = CURRENT.get().or(thread.name().filter(|name| *name != "main"));
-    let name = name.map_or_else(|| caller.to_string(), str::to_owned);
-    IS_SKIPPED.set(true);
+    let reason = reason.to_string().replace('\n', " ");
     // The harness captures `eprintln!` and drops it when the test returns, but not a direct write.
-    let line = format!("\nSKIPPED {name}: {}\n", reason.to_string().replace('\n', " "));
-    let _ = std::io::stderr().write_all(line.as_bytes());
+    let _ = std::io::stderr().write_all(format!("\nSKIPPED: {reason}\n").as_bytes());
+    *LAST_REASON.lock() = Some(reason);
 }
 
-pub(crate) fn begin_test(name: &'static str) {
-    CURRENT.set(Some(name));
-    IS_SKIPPED.set(false);
+/// Whether to run the long tests, and the long versions of others. `./test --release` does.
+#[must_use]
+pub fn is_long_run() -> bool {
+    std::env::var_os("SHOAL_LONG_TESTS").is_some()
 }
 
-pub(crate) fn is_skipped() -> bool {
-    IS_SKIPPED.get()
+/// Runs a test, and returns its reason if it was skipped. No other test may run meanwhile.
+pub(crate) fn reason_given_by(test: fn()) -> Option<String> {
+    *LAST_REASON.lock() = None;
+    test();
+    LAST_REASON.lock().take()
 }
+
+static LAST_REASON: Mutex<Option<String>> = Mutex::new(None);

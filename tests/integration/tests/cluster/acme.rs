@@ -164,7 +164,7 @@ fn a_certificate_is_renewed_when_due_although_the_leader_is_killed() {
     door.run(&format!("service create -d --name shop --http shop.example.com {IMAGE}")).unwrap();
     let served = |host| curl(&lab, host, "-o /dev/null -w %{certs} https://shop.example.com/");
     wait_for_status(&lab, door, "https://shop.example.com/", "200");
-    let is_long_run = std::env::var_os("SHOAL_LONG_TESTS").is_some();
+    let is_long_run = testkit::is_long_run();
     for step in ORDER_STEPS.into_iter().filter(|it| is_long_run || *it == "/finalize-order/") {
         let leader = leader(&lab);
         let before = served(door).unwrap();

@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use integration::{
-    Capture, DatagramStream, Host, IMAGE, LONG, Lab, SHORT, Task, alone, booted, in_namespace,
-    joined, load_image, wait_until, whoami_with_marker,
+    Capture, DatagramStream, Host, IMAGE, LONG, Lab, SHORT, Task, booted, in_namespace, joined,
+    load_image, wait_until, whoami_with_marker,
 };
 
 /// The marker that is sent on the encrypted network. `PLAIN` is sent on the unencrypted one.
@@ -374,8 +374,7 @@ fn encryption_status(manager: &Host, node: &str) -> serde_json::Value {
 
 #[test]
 fn keys_rotate_under_load_without_packet_loss() {
-    // A tunnel in user space on busy cores loses packets, whatever its keys.
-    let _alone = alone();
+    // nextest runs this test alone, because a tunnel in user space loses packets on busy cores.
     let nets = Nets::new();
     let manager = nets.lab.host(1);
     let third = nets.lab.host(3);

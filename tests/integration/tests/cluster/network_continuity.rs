@@ -8,8 +8,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use integration::{
-    Host, IMAGE, LONG, Lab, SHORT, Task, alone, booted, in_namespace, joined, load_image,
-    wait_until, whoami_tcp,
+    Host, IMAGE, LONG, Lab, SHORT, Task, booted, in_namespace, joined, load_image, wait_until,
+    whoami_tcp,
 };
 use nix::sys::signal::{Signal, kill};
 
@@ -97,7 +97,6 @@ fn look_up() -> anyhow::Result<()> {
 
 #[test]
 fn another_build_of_the_daemon_takes_over_without_a_gap() {
-    let _alone = alone();
     let (lab, tasks) = cluster();
     let manager = lab.host(1);
     let third = lab.host(3);
@@ -120,7 +119,6 @@ fn another_build_of_the_daemon_takes_over_without_a_gap() {
 
 #[test]
 fn netd_that_is_killed_is_back_within_a_second() {
-    let _alone = alone();
     let (lab, tasks) = cluster();
     let third = lab.host(3);
     let task = task_on(&tasks, third);

@@ -3,12 +3,11 @@
 //! Each host has its own `/usr/local`, `/etc` and `/run`, and processes. It has no systemd, so a
 //! script stands in for `systemctl`.
 
-use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use integration::{CommandOutput, Host, Lab, SHORT, program, wait_until};
 
-const SERVER: &str = "/usr/sbin/sshd";
+const SERVER: &str = testkit::servers::SSHD;
 const SYSTEMCTL: &str = r#"#!/bin/sh
 pid=$(cat /run/daemon.pid 2>/dev/null)
 is_running() { [ -n "$pid" ] && [ -e "/proc/$pid/exe" ]; }
@@ -38,7 +37,7 @@ impl FreshHost {
              hostname {name}
              install {dir}/systemctl {dir}/local/sbin; mount --bind {dir}/local /usr/local
              mount -t overlay -o lowerdir=/etc,upperdir={dir}/etc,workdir={dir}/work etc /etc
-             mount -t tmpfs run /run; mkdir -p /run/sshd /run/systemd/system; echo {dir} >/run/dir
+             mount -t tmpfs run /run; mkdir -p /run/systemd/system; echo {dir} >/run/dir
              mkdir -p /etc/shoal; echo 'data_dir = \"{dir}/data\"' >/etc/shoal/shoal.toml
              {SERVER} -D -f /dev/null -h {keys}/key -o AuthorizedKeysFile={keys}/key.pub \
                  -o SetEnv=TMPDIR={dir}/tmp \
@@ -97,8 +96,8 @@ fn check_interruptions(lab: &Lab, token: &str, add: impl Fn() -> CommandOutput) 
 
 #[test]
 fn two_commands_make_a_cluster_and_running_them_again_repairs_it() {
-    if !Path::new(SERVER).exists() {
-        return testkit::skip(format!("{SERVER} is not there (package openssh-server)"));
+    if !testkit::servers::are_unpacked() {
+        return testkit::skip(testkit::servers::MISSING);
     }
     let mut lab = Lab::new(2).unwrap();
     lab.add_client().unwrap();

@@ -17,7 +17,7 @@ use integration::{
 const MARKER: &str = "words-between-sites";
 
 pub(crate) fn is_long_run() -> bool {
-    let is_wanted = std::env::var_os("SHOAL_LONG_TESTS").is_some();
+    let is_wanted = testkit::is_long_run();
     if !is_wanted {
         testkit::skip("SHOAL_LONG_TESTS is not set");
     }

@@ -6,18 +6,18 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use integration::{CommandOutput, Host, IMAGE, LONG, Lab, SHORT, booted, program, wait_until};
 
-const SERVER: &str = "/usr/sbin/sshd";
+const SERVER: &str = testkit::servers::SSHD;
 const PORT: u16 = 2222;
 
 #[test]
 fn a_daemon_on_another_host_is_reached_through_ssh() {
-    if !Path::new(SERVER).exists() {
-        testkit::skip(format!("{SERVER} is not there (package openssh-server)"));
+    if !testkit::servers::are_unpacked() {
+        testkit::skip(testkit::servers::MISSING);
         return;
     }
     let lab = booted(2).unwrap();
@@ -81,8 +81,6 @@ impl Ssh {
     fn start(lab: &Lab, far: &Host) -> Self {
         let directory = lab.folder().join("ssh");
         fs::create_dir_all(&directory).unwrap();
-        // sshd needs this directory for privilege separation. Its systemd unit normally creates it.
-        fs::create_dir_all("/run/sshd").unwrap();
         for name in ["host", "user"] {
             let key = directory.join(name);
             let args = ["-q", "-t", "ed25519", "-N", "", "-f"];

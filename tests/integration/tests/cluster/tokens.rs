@@ -187,7 +187,7 @@ fn a_token_that_is_revoked_or_expires_loses_its_open_streams() {
 
 #[test]
 fn a_manager_that_is_cut_off_stops_serving_tokens() {
-    if std::env::var_os("SHOAL_LONG_TESTS").is_none() {
+    if !testkit::is_long_run() {
         return testkit::skip("it waits for 15 s: set SHOAL_LONG_TESTS=1");
     }
 

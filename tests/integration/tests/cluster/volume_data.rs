@@ -203,7 +203,7 @@ fn a_full_standby_says_so_and_catches_up_later() {
 /// Starts an S3 server on the host, and creates the secret `key` for it.
 pub(crate) fn serve_s3(lab: &Lab, host: &Host) -> bool {
     let Some(credentials) = integration::serve_s3(lab, host).unwrap() else {
-        testkit::skip("S3 is replaced by a directory: tests/integration/servers gets SeaweedFS");
+        testkit::skip("S3 is replaced by a directory: `./test packages` gets SeaweedFS");
         return false;
     };
     let secret = lab.folder().join("credentials");

@@ -303,7 +303,7 @@ fn two_homes_keep_replicating_while_the_only_manager_is_unreachable() {
 
 #[test]
 fn a_task_keeps_writing_if_its_standby_fails_right_after_a_sync() {
-    if std::env::var_os("SHOAL_LONG_TESTS").is_none() {
+    if !testkit::is_long_run() {
         return testkit::skip("set SHOAL_LONG_TESTS=1 to wait out max-loss");
     }
     let lab = joined(1, 2).unwrap();

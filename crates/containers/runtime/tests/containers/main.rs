@@ -56,5 +56,5 @@ fn main() -> ExitCode {
         standalone_files::TESTS,
     ]
     .concat();
-    run_tests(&args, &tests, || (), support::remove_template)
+    run_tests(&tests, || (), || ())
 }

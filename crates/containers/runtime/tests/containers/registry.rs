@@ -64,9 +64,9 @@ fn with_private_registry<F: Future<Output = ()>>(test: fn(Registry) -> F) {
 }
 
 fn serve<F: Future<Output = ()>>(is_private: bool, test: fn(Registry) -> F) {
-    let program = Path::new("/usr/bin/docker-registry");
+    let program = Path::new(testkit::servers::REGISTRY);
     if !program.exists() {
-        testkit::skip("package docker-registry is not installed");
+        testkit::skip(testkit::servers::MISSING);
         return;
     }
     let dir = tempfile::tempdir().unwrap();

@@ -3,7 +3,6 @@
 use std::future::Future;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use base::Millis;
@@ -171,30 +170,36 @@ async fn load(
     collect_images(runtime.load_image(Box::pin(futures::stream::iter(chunks)))).await
 }
 
-/// A data directory with the test image. It is built once, as copying is faster than loading.
-fn template() -> &'static Path {
-    static TEMPLATE: OnceLock<PathBuf> = OnceLock::new();
-    TEMPLATE.get_or_init(|| {
-        let dir = std::env::temp_dir().join(format!("shoal-template-{}", std::process::id()));
-        let options = options(&dir, "template");
-        std::thread::spawn(move || {
-            block_on(async move {
-                let runtime = ContainerRuntime::open(options).await.unwrap();
-                let archive =
-                    image_archive(&[&base_layer(), &probe_layer()], &[IMAGE], config_json());
-                load(&runtime, archive).await.unwrap();
-            });
-        })
-        .join()
-        .unwrap();
-        dir
-    })
-}
+/// A data directory with the test image. Copying is faster than loading, so the first test creates
+/// it for all others, which nextest runs in processes of their own.
+fn template() -> PathBuf {
+    let cache = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    std::fs::create_dir_all(cache).unwrap();
+    let lock = std::fs::File::create(cache.join("runtime-template.lock")).unwrap();
+    lock.lock().unwrap();
 
-/// Called after all tests.
-pub(crate) fn remove_template() {
-    let name = format!("shoal-template-{}", std::process::id());
-    let _ = safefs::remove(&std::env::temp_dir().join(name));
+    // The image contains this program, so it is only valid for this build.
+    let program = std::env::current_exe().unwrap().metadata().unwrap();
+    let build = format!("{:?}", program.modified().unwrap());
+    let dir = cache.join("runtime-template");
+    if std::fs::read_to_string(dir.join("build")).is_ok_and(|stored| stored == build) {
+        return dir;
+    }
+
+    let _ = safefs::remove(&dir);
+    // A socket's path can't be as long as that of a checkout.
+    let run_dir = tempfile::tempdir().unwrap();
+    let options = RuntimeOptions { run_dir: run_dir.path().into(), ..options(&dir, "template") };
+    let create = move || {
+        block_on(async move {
+            let runtime = ContainerRuntime::open(options).await.unwrap();
+            let archive = image_archive(&[&base_layer(), &probe_layer()], &[IMAGE], config_json());
+            load(&runtime, archive).await.unwrap();
+        });
+    };
+    std::thread::spawn(create).join().unwrap();
+    std::fs::write(dir.join("build"), build).unwrap();
+    dir
 }
 
 fn copy(from: &Path, into: &Path) {

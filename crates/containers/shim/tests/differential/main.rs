@@ -46,8 +46,11 @@ fn main() -> ExitCode {
         Some(bundle::JOIN) => return bundle::join_ours(&args[1..]),
         _ => {}
     }
-    bundle::isolate();
-    run_tests(&args, TESTS, bundle::prepare, bundle::remove)
+    let prepare = || {
+        bundle::isolate();
+        bundle::prepare();
+    };
+    run_tests(TESTS, prepare, bundle::remove)
 }
 
 fn compare(name: &str, config: &shim::oci::OciConfig) -> Result<(), String> {

@@ -30,8 +30,7 @@ const TESTS: &[Test] = &[
 
 fn main() -> ExitCode {
     shim::run_if_shim();
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    run_tests(&args, TESTS, support::prepare, support::remove)
+    run_tests(TESTS, support::prepare, support::remove)
 }
 
 /// Hooks inspect the container's process before its exec: first while it is still privileged, then

@@ -18,9 +18,8 @@ use testkit::{Test, run_tests};
 
 fn main() -> ExitCode {
     netd::run_if_netd();
-    let args: Vec<String> = std::env::args().skip(1).collect();
     let tests: Vec<Test> =
         [names::TESTS, life::TESTS, ports::TESTS, forwarding::TESTS, tunnels::TESTS].concat();
     // Each test has its own network namespace, so all ports are free.
-    run_tests(&args, &tests, support::enter_new_namespace, || ())
+    run_tests(&tests, support::enter_new_namespace, || ())
 }

@@ -6,7 +6,6 @@
 use anyhow::{Context, Result};
 use integration::{Bank, Host, joined};
 
-use crate::docker::find_program;
 use crate::figure::{Figure, median};
 
 /// Two periods of syncs.
@@ -17,7 +16,6 @@ const RUN_SECONDS: &str = "20";
 /// # Errors
 /// Fails if pgbench is not installed or fails.
 pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
-    find_program("pgbench").context("pgbench is needed: run tests/integration/servers")?;
     let lab = joined(1, 1)?;
     let bank = Bank::without_load(&lab, &[])?;
     pgbench(bank.primary()?, &["--initialize", "--scale=10"])?;
@@ -56,7 +54,7 @@ fn transactions_per_second(host: &Host) -> Result<f64> {
 
 fn pgbench(host: &Host, options: &[&str]) -> Result<String> {
     host.inside(
-        "pgbench",
+        &format!("{}/postgresql/pgbench", integration::servers_dir()?),
         &[&["--host=127.0.0.1", "--username=postgres"], options, &["postgres"]].concat(),
     )?
     .ok()

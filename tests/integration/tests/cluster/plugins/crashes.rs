@@ -3,7 +3,7 @@
 use integration::{Host, IMAGE, SHORT, wait_until};
 use serde_json::{Value, json};
 
-use super::mock::{SocketPlugin, is_full_run};
+use super::mock::SocketPlugin;
 use crate::bridge_ports::{idle, script};
 use crate::docker_habits::{BUSYBOX, workstation};
 
@@ -45,7 +45,7 @@ fn a_crash_at_any_call_leaves_nothing_behind_and_takes_nothing_away() {
     let points = (0..CALLS).flat_map(|call| [(call, "before"), (call, "after")]);
     // The short run kills the daemon after RequestPool, RequestAddress and Mount, and before Leave.
     let short = [(1, "after"), (4, "after"), (8, "after"), (12, "before")];
-    for (call, moment) in points.filter(|point| is_full_run() || short.contains(point)) {
+    for (call, moment) in points.filter(|point| testkit::is_long_run() || short.contains(point)) {
         let kill = json!({ "pid": host.pid().unwrap(), "moment": moment, "after_calls": call });
         mock.configure(json!({ "kill": kill }));
         let _ = use_every_kind(host);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use integration::{IMAGE, LONG, SHORT, wait_until};
 use serde_json::json;
 
-use super::mock::{SocketPlugin, assert_has, failure, is_full_run};
+use super::mock::{SocketPlugin, assert_has, failure};
 use crate::docker_habits::{BUSYBOX, workstation};
 
 fn lines_of(mock: &SocketPlugin, container: &str) -> Vec<String> {
@@ -32,7 +32,7 @@ fn a_log_plugin_that_stalls_or_dies_blocks_nothing_and_loses_nothing() {
     );
     assert_eq!(host.run("logs --tail 1 kept").unwrap(), "20000\n");
     host.run(&run("--name removed --rm", 20_000)).unwrap();
-    if is_full_run() {
+    if testkit::is_long_run() {
         std::thread::sleep(Duration::from_secs(60));
     }
     assert!(lines_of(&mock, "kept").is_empty());

@@ -126,8 +126,3 @@ pub(super) fn failure(host: &Host, command: &str) -> String {
 pub(super) fn assert_has(text: &str, part: &str) {
     assert!(text.contains(part), "{part:?} is not in:\n{text}");
 }
-
-/// `SHOAL_FULL=1` selects the long versions of the plugin tests.
-pub(super) fn is_full_run() -> bool {
-    std::env::var_os("SHOAL_FULL").is_some()
-}

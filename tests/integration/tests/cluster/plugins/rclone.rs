@@ -6,7 +6,7 @@ use std::path::Path;
 use integration::{Host, IMAGE, LONG, wait_until};
 use serde_json::json;
 
-use super::mock::{SocketPlugin, is_full_run, write_plugin};
+use super::mock::{SocketPlugin, write_plugin};
 use crate::docker_habits::{BUSYBOX, workstation};
 
 const RCLONE: &str = "/usr/bin/rclone";
@@ -67,7 +67,7 @@ fn rclone_volumes_keep_working_while_the_daemon_restarts() {
         host.shoal(&[line.split(' ').collect(), vec![WRITER]].concat()).unwrap().ok().unwrap();
     }
 
-    for round in 0..if is_full_run() { 20 } else { 2 } {
+    for round in 0..if testkit::is_long_run() { 20 } else { 2 } {
         if round % 2 == 0 { host.kill() } else { host.stop() }.unwrap();
         host.start().unwrap();
         writers.iter().for_each(|writer| wait_for_more_writes(host, writer));

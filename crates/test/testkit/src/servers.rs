@@ -1,0 +1,22 @@
+//! The servers that tests start for themselves. `./test packages` unpacks them below `target`,
+//! because installing their packages would also start them as system services.
+
+macro_rules! in_checkout {
+    ($path:literal) => {
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../../../", $path)
+    };
+}
+
+/// The unpacked packages. Its entry `postgresql` is the directory with that server's programs.
+pub const ROOT: &str = in_checkout!("target/tools/servers");
+pub const NGINX: &str = in_checkout!("target/tools/servers/usr/sbin/nginx");
+pub const REGISTRY: &str = in_checkout!("target/tools/servers/usr/bin/docker-registry");
+pub const SSHD: &str = in_checkout!("tests/tools/sshd");
+
+/// The reason to give if they aren't there.
+pub const MISSING: &str = "the test servers are missing: run `./test packages`";
+
+#[must_use]
+pub fn are_unpacked() -> bool {
+    std::path::Path::new(ROOT).exists()
+}
