@@ -1,4 +1,4 @@
-//! Builds the TLS configuration for connections to registries and log receivers.
+//! Builds the TLS configuration for connections to servers outside the cluster.
 //!
 //! It combines the system's CA certificates with those that an administrator has put where Docker
 //! looks for them, and adds a client certificate if there is one. An unverified certificate is

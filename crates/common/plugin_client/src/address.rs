@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use docker_api::HttpConnection;
+use http_client::TlsSettings;
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
-use registry::tls::TlsSettings;
 use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpStream, UnixStream};

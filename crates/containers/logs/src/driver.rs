@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use http_client::TlsSettings;
 use interfaces::runtime::LogLine;
-use registry::tls::TlsSettings;
 use rustls::ClientConfig;
 
 use shim::files;

@@ -66,7 +66,7 @@ use local_volumes::{PluginVolumes, VolumeStore};
 pub use local_volumes::{Volume, VolumeDirError, VolumeMark};
 use parking_lot::{Mutex, RwLock};
 use registry::RegistryClient;
-pub use registry::{LAYERS_MAX, RemoteImage, SearchResult, http_client, is_missing_download};
+pub use registry::{LAYERS_MAX, RemoteImage, SearchResult, is_missing_download};
 use shim::cgroup::Cgroups;
 pub use shim::proto::{AttachOptions, HealthReport};
 use tokio::sync::OwnedMutexGuard;

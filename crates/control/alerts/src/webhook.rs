@@ -75,7 +75,7 @@ pub(crate) async fn send(
         |reason: String| DeliveryError::Unreachable { origin: origin.clone(), reason };
     let parse = |url: &str| Url::parse(url).map_err(|error| unreachable(error.to_string()));
     let mut url = parse(&target.url.0)?;
-    let client = registry::http_client(&parse(&origin)?);
+    let client = http_client::for_server(&parse(&origin)?);
     let client = client.map_err(|error| unreachable(error.to_string()))?;
     let request = match message.and_then(|message| payload(target.format, cluster, message)) {
         None => client.get(url),

@@ -30,7 +30,7 @@ impl AcmeHttp {
         let mut clients = self.0.lock().await;
         let client = match clients.get(url.authority()) {
             Some(client) => client.clone(),
-            None => registry::http_client(&url)?,
+            None => http_client::for_server(&url)?,
         };
         clients.insert(url.authority().to_owned(), client.clone());
         drop(clients);

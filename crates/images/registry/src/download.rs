@@ -18,14 +18,6 @@ use crate::transport::{Connection, Transport};
 
 type Body = BoxStream<io::Result<Bytes>>;
 
-/// Returns an HTTP client for `server` that uses this node's CA certificates and proxies. It does
-/// not follow redirects, and the caller must set a timeout on each request.
-pub fn http_client(server: &Url) -> Result<reqwest::Client, RuntimeError> {
-    let transport =
-        if server.scheme() == "http" { Transport::Plain } else { Transport::VerifiedTls };
-    Ok(Connection::new(server.authority(), transport)?.upload_client)
-}
-
 fn status_problem(status: reqwest::StatusCode) -> String {
     format!("the server returned {status}")
 }

@@ -16,7 +16,6 @@ mod proof;
 mod redirect;
 mod retry;
 mod search;
-pub mod tls;
 mod transport;
 
 use interfaces::runtime::{RegistryAuth, RuntimeError};
@@ -27,7 +26,7 @@ pub use crate::client::upload::{BlobContent, PUSH_STEP};
 pub use crate::client::{CHUNKS_MAX, DownloadError, RegistrySession, check_descriptor};
 pub use crate::config::{ExecutionConfig, ImageConfig, LAYERS_MAX, RootFs};
 pub use crate::digest::{digest_of, format_digest, is_digest};
-pub use crate::download::{http_client, is_missing_download};
+pub use crate::download::is_missing_download;
 pub use crate::lookup::RemoteImage;
 pub use crate::proof::ManifestChain;
 pub use crate::search::SearchResult;

@@ -1,29 +1,19 @@
-//! Decides how a registry is reached, with or without TLS and through which proxy, and builds the
-//! HTTP client.
+//! Decides how a registry is reached, with or without TLS, and holds its HTTP clients.
 //!
-//! Unless a registry is on loopback or listed as insecure, only verified TLS is used. Loopback
-//! addresses never go through a proxy.
+//! Unless a registry is on loopback or listed as insecure, only verified TLS is used.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::Path;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
+pub(crate) use http_client::Transport;
+use http_client::{ClientSettings, without_port};
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::refused;
 use ipnet::IpNet;
-use reqwest::redirect::Policy;
-use reqwest::{Client, NoProxy, Proxy, RequestBuilder, Response, StatusCode, Url};
+use reqwest::{Client, RequestBuilder, Response, StatusCode, Url};
 
 use crate::auth::ClientAuth;
 use crate::redirect::{self, RedirectPolicy, SendError};
-use crate::tls::TlsSettings;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Transport {
-    VerifiedTls,
-    UnverifiedTls,
-    Plain,
-}
 
 /// How to reach a registry.
 #[derive(Debug, PartialEq, Eq)]
@@ -71,13 +61,6 @@ fn route_by_address(mut addresses: Vec<IpAddr>, insecure: &[IpNet]) -> Route {
     Route { transports: INSECURE_TRANSPORTS.into(), pinned: addresses }
 }
 
-fn without_port(host: &str) -> &str {
-    match host.strip_prefix('[') {
-        Some(rest) => rest.split(']').next().unwrap_or_default(),
-        None => host.split(':').next().unwrap_or_default(),
-    }
-}
-
 /// `localhost`, 127.0.0.0/8 and ::1, with or without a port.
 pub(crate) fn is_loopback(host: &str) -> bool {
     let name = without_port(host);
@@ -108,48 +91,17 @@ impl Connection {
         transport: Transport,
         addresses: &[IpAddr],
     ) -> Result<Self, RuntimeError> {
-        let dir = &Path::new(CERTS_DIR).join(host);
-        let addresses = Vec::from_iter(addresses.iter().map(|ip| SocketAddr::new(*ip, 0)));
-        let failed =
-            |words: String| refused("cannot reach the registry", format!("{host}: {words}"));
-        let trust = match transport {
-            Transport::Plain => TlsSettings::default(),
-            _ => TlsSettings::from_dir(dir).map_err(|error| failed(error.to_string()))?,
-        };
-        if transport == Transport::VerifiedTls && trust.has_no_cas() {
-            let words =
-                "no trusted CA certificates found; is the ca-certificates package installed?";
-            return Err(failed(words.to_owned()));
-        }
-        let tls = if transport == Transport::VerifiedTls {
-            trust.verifying_config()
-        } else {
-            trust.insecure_config()
-        };
-        let mut tls = tls.map_err(|error| failed(error.to_string()))?;
-        tls.alpn_protocols = vec![b"http/1.1".to_vec()];
-        let client = |limit: Duration| -> Result<Client, RuntimeError> {
-            let mut builder = Client::builder()
-                .tls_backend_preconfigured(tls.clone())
-                .http1_only()
-                .redirect(Policy::none())
-                .connect_timeout(CONNECT_TIMEOUT)
-                .read_timeout(limit)
-                .user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")));
-            if !addresses.is_empty() {
-                builder = builder.resolve_to_addrs(without_port(host), &addresses);
-            }
-            for proxy in proxies(|name| std::env::var(name).ok()).map_err(failed)? {
-                builder = builder.proxy(proxy);
-            }
-            builder.build().map_err(|error| failed(base::chain(&error).to_string()))
-        };
+        let failed = |problem: String| refused("cannot reach the registry", problem);
+        let settings = ClientSettings::new(host, transport, addresses)
+            .map_err(|error| failed(error.to_string()))?;
+        let client = |limit| settings.build(limit).map_err(|error| failed(error.to_string()));
+
         let scheme = if transport == Transport::Plain { "http" } else { "https" };
         let root = Url::parse(&format!("{scheme}://{host}/"));
         Ok(Self {
             host: host.to_owned(),
             transport,
-            root: root.map_err(|error| failed(error.to_string()))?,
+            root: root.map_err(|error| failed(format!("{host}: {error}")))?,
             client: client(STALL_TIMEOUT)?,
             upload_client: client(UPLOAD_TIMEOUT)?,
         })
@@ -216,41 +168,7 @@ pub(crate) fn is_wrong_transport(transport: Transport, response: &Response) -> b
     transport == Transport::Plain && response.status() == StatusCode::BAD_REQUEST
 }
 
-/// Reads the proxy variables as Go, and therefore Docker, does (`golang.org/x/net/http/httpproxy`).
-/// Loopback is always reached directly, whatever `NO_PROXY` says.
-fn proxies(variable: impl Fn(&str) -> Option<String>) -> Result<Vec<Proxy>, String> {
-    let first = |name: &str| {
-        let found = variable(name).filter(|value| !value.is_empty());
-        let value = found.or_else(|| variable(&name.to_ascii_lowercase()))?;
-        (!value.is_empty()).then_some((name.to_owned(), value))
-    };
-    let except = first("NO_PROXY").map(|(_, hosts)| hosts).unwrap_or_default();
-    let except = NoProxy::from_string(&format!("{except},{LOOPBACK_HOSTS}"));
-    let mut found = Vec::new();
-    for (name, make) in [
-        ("HTTP_PROXY", Proxy::http as fn(String) -> reqwest::Result<Proxy>),
-        ("HTTPS_PROXY", Proxy::https),
-        ("ALL_PROXY", Proxy::all),
-    ] {
-        if let Some((name, address)) = first(name) {
-            // Leave out the address, as it may contain a password.
-            let proxy =
-                make(address).map_err(|_| format!("{name} is not a valid proxy address"))?;
-            found.push(proxy.no_proxy(except.clone()));
-        }
-    }
-    Ok(found)
-}
-
 const INSECURE_TRANSPORTS: [Transport; 2] = [Transport::UnverifiedTls, Transport::Plain];
-
-/// The hosts that never use a proxy.
-const LOOPBACK_HOSTS: &str = "localhost,127.0.0.0/8,::1";
-
-/// Docker's certificate directory, with a subdirectory for each `HOST[:PORT]`.
-const CERTS_DIR: &str = "/etc/docker/certs.d";
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a transfer may go without a single byte.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -315,23 +233,5 @@ mod tests {
         let plain = |pinned| Route { pinned, ..Transport::Plain.into() };
         assert!(connect(&host, &plain(route.pinned)).await.is_err());
         assert!(connect(&host, &plain(vec![outside])).await.is_ok());
-    }
-
-    #[tokio::test]
-    async fn loopback_bypasses_the_proxy() {
-        use super::super::auth::tests::{http, serve};
-        let (address, server) = serve(vec![http("200 OK", "", "{}")]);
-        // Nothing listens on this port.
-        let set = |name: &str| (name == "HTTP_PROXY").then(|| "http://127.0.0.1:1".to_owned());
-        let tls = TlsSettings::default().insecure_config().unwrap();
-        let mut client = Client::builder().tls_backend_preconfigured(tls);
-        for proxy in proxies(set).unwrap() {
-            client = client.proxy(proxy);
-        }
-        let client = client.build().unwrap();
-        client.get(format!("http://{address}/v2/")).send().await.unwrap();
-        server.join().unwrap();
-        let wrong = |name: &str| (name == "https_proxy").then(|| "http://[".to_owned());
-        assert_eq!(proxies(wrong).unwrap_err(), "HTTPS_PROXY is not a valid proxy address");
     }
 }

@@ -2,15 +2,15 @@
 
 use std::net::{TcpListener, TcpStream as Peer};
 
-use registry::tls::TlsSettings;
+use http_client::TlsSettings;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use super::*;
 
-const CERTIFICATE: &str = include_str!("../../../../images/registry/tests/data/server.crt");
-const KEY: &str = include_str!("../../../../images/registry/tests/data/server.key");
+const CERTIFICATE: &str = include_str!("../../../../common/http_client/tests/data/server.crt");
+const KEY: &str = include_str!("../../../../common/http_client/tests/data/server.key");
 
 fn server_config() -> Arc<ServerConfig> {
     let chain = vec![CertificateDer::from_pem_slice(CERTIFICATE.as_bytes()).unwrap()];

@@ -170,7 +170,7 @@ impl Registry {
     }
 
     async fn send(&self, method: Method, url: Url, media_type: &str, body: Vec<u8>) -> Response {
-        let client = runtime::http_client(&url).unwrap();
+        let client = http_client::for_server(&url).unwrap();
         let mut request = client.request(method, url).header("content-type", media_type).body(body);
         if self.is_private {
             request = request.basic_auth(USER, Some(PASSWORD));

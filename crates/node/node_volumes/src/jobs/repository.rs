@@ -33,7 +33,7 @@ pub fn open_target(target: &str, secret: Option<&str>) -> io::Result<BackupTarge
     };
     let absent = || io::Error::other(format!("{BACKUP_SECRET}: no such secret"));
     let access = S3Credentials::parse(secret.ok_or_else(absent)?)?;
-    let client = runtime::http_client(&access.endpoint).map_err(io::Error::other)?;
+    let client = http_client::for_server(&access.endpoint).map_err(io::Error::other)?;
     Ok(BackupTarget::S3(Box::new(S3Bucket::new(
         place,
         access,
