@@ -9,6 +9,7 @@ pub mod changes;
 pub mod clock;
 mod erased;
 mod ids;
+pub mod images;
 mod keyed_locks;
 pub mod latencies;
 pub mod link;

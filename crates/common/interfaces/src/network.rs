@@ -8,8 +8,9 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use base::Millis;
+use tokio::sync::watch;
 pub use types::HostPort;
-use types::{Attachment, DnsConfig, NetworkCheck, NetworkId, NetworkMapUpdate};
+use types::{Attachment, BadPath, DnsConfig, NetworkCheck, NetworkId, NetworkMapUpdate};
 
 use crate::runtime::RuntimeError;
 
@@ -58,6 +59,17 @@ pub struct DrainLimits {
     pub max: Millis,
     /// The container mounts a named volume, which its replacement may be waiting for.
     pub holds_volume: bool,
+}
+
+/// Channels between an agent and the network of its node.
+#[derive(Clone, Debug)]
+pub struct PathLinks {
+    /// Faulty paths to peers, which are reported to the managers.
+    pub bad: watch::Receiver<Vec<BadPath>>,
+    /// The requests that fail in the HTTP proxy, which are reported too.
+    pub failed_requests: watch::Receiver<Vec<types::web::FailedRequests>>,
+    /// `true` while a manager is reachable.
+    pub contact: watch::Sender<bool>,
 }
 
 /// Container networking on one node. Calls may run concurrently, even for the same container, and

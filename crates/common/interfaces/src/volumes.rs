@@ -82,3 +82,11 @@ pub struct VolumeWorkerChannels {
     /// Asks for a last sync before the daemon stops. The sender inside is dropped when it is done.
     pub stop: mpsc::Receiver<oneshot::Sender<()>>,
 }
+
+/// The channels of [`VolumeWorkerChannels`] that lead to the agent.
+#[derive(Clone, Debug)]
+pub struct VolumeChannels {
+    pub orders: watch::Receiver<Vec<VolumeOrder>>,
+    pub report: watch::Sender<Option<NodeVolumes>>,
+    pub answers: watch::Sender<BTreeMap<VolumeId, StandbyAck>>,
+}

@@ -10,6 +10,31 @@ use std::path::{Path, PathBuf};
 
 use redb::{Database, Error};
 
+/// Failure to read or write a database.
+#[derive(Debug, thiserror::Error)]
+pub enum DbError {
+    /// Another daemon has it open, the disk is full, or the file is damaged.
+    #[error("database {path}")]
+    Database {
+        path: PathBuf,
+        #[source]
+        source: Box<Error>,
+    },
+    /// Another version wrote the file. Run that version.
+    #[error("database {path} has format {found}, but this version reads {supported}")]
+    Format { path: PathBuf, found: u32, supported: u32 },
+    /// The file is damaged. Leave the cluster and join again.
+    #[error("database {path} is damaged")]
+    Damaged {
+        path: PathBuf,
+        #[source]
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+    /// This version cannot interpret the content. Remove the file, which loses its records.
+    #[error("database {path} has invalid content: {fault}")]
+    Invalid { path: PathBuf, fault: types::Fault },
+}
+
 /// Opens or creates a database after verifying the checksums of all its pages. A damaged file is
 /// renamed to `NAME.damaged`, or `NAME.damaged-N` if that exists, and an empty one takes its place.
 ///

@@ -4,18 +4,20 @@
 
 use std::path::{Path, PathBuf};
 
+use localdb::DbError;
 use prost::Message;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use types::{LocalNetwork, NetworkId};
 use wire::agent_v1::StoredNetwork;
 
-use super::{DbError, FORMAT};
+/// Format of the records that this version writes and reads.
+const FORMAT: u32 = 1;
 
 const NETWORKS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("networks");
 
 /// The database of this node's local networks.
 #[derive(Debug)]
-pub struct NetworkDb {
+pub(crate) struct NetworkDb {
     db: Database,
     path: PathBuf,
 }
@@ -25,7 +27,7 @@ impl NetworkDb {
     ///
     /// # Errors
     /// When the file cannot be opened or another daemon has it.
-    pub fn open(path: &Path) -> Result<Self, DbError> {
+    pub(crate) fn open(path: &Path) -> Result<Self, DbError> {
         let failed = |error: redb::Error| DbError::Database {
             path: path.to_owned(),
             source: Box::new(error),
@@ -46,7 +48,7 @@ impl NetworkDb {
     ///
     /// # Errors
     /// When the file cannot be read, or another version wrote it.
-    pub fn load(&self) -> Result<Vec<LocalNetwork>, DbError> {
+    pub(crate) fn load(&self) -> Result<Vec<LocalNetwork>, DbError> {
         let read = || -> Result<Vec<Vec<u8>>, redb::Error> {
             let read = self.db.begin_read()?;
             let mut all = Vec::new();
@@ -62,9 +64,9 @@ impl NetworkDb {
     fn decode(&self, bytes: &[u8]) -> Result<LocalNetwork, DbError> {
         let path = || self.path.clone();
         let stored = StoredNetwork::decode(bytes)
-            .map_err(|source| DbError::Damaged { path: path(), source })?;
+            .map_err(|source| DbError::Damaged { path: path(), source: source.into() })?;
         if stored.format != FORMAT {
-            return Err(DbError::Format { path: path(), found: stored.format });
+            return Err(DbError::Format { path: path(), found: stored.format, supported: FORMAT });
         }
         let network = stored.network.unwrap_or_default();
         network.try_into().map_err(|fault| DbError::Invalid { path: path(), fault })
@@ -74,7 +76,7 @@ impl NetworkDb {
     ///
     /// # Errors
     /// When the disk is full or the file damaged.
-    pub fn put(&self, network: &LocalNetwork) -> Result<(), DbError> {
+    pub(crate) fn put(&self, network: &LocalNetwork) -> Result<(), DbError> {
         let stored = StoredNetwork { format: FORMAT, network: Some(network.into()) };
         self.write(network.id, Some(&stored.encode_to_vec()))
     }
@@ -83,7 +85,7 @@ impl NetworkDb {
     ///
     /// # Errors
     /// As [`NetworkDb::put`].
-    pub fn remove(&self, id: NetworkId) -> Result<(), DbError> {
+    pub(crate) fn remove(&self, id: NetworkId) -> Result<(), DbError> {
         self.write(id, None)
     }
 

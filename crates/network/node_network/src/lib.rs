@@ -7,6 +7,7 @@
 
 mod attach;
 mod connect;
+mod db;
 mod defaults;
 mod dns;
 mod encryption;
@@ -30,11 +31,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use agent::PathLinks;
 use anyhow::{Context, Result};
 use base::chain;
 use datapath::{DataPath, EncryptionMode, LocalContainer, LocalLink};
-use interfaces::network::{ContainerNetwork, DrainLimits, NetworkSandbox, NodeNetworking};
+use interfaces::network::{
+    ContainerNetwork, DrainLimits, NetworkSandbox, NodeNetworking, PathLinks,
+};
 use interfaces::runtime::RuntimeError;
 use netd::Forwarding;
 use parking_lot::{Mutex, MutexGuard};
@@ -160,7 +162,7 @@ impl NodeNetwork {
         let far_peers_dir = options.run_dir.join("far-peers");
         let resolver = netd::NetdOptions::new(options.run_dir, build);
         let netd = netd::NetdClient::connect_or_start(resolver).await.context("DNS")?;
-        let db = agent::NetworkDb::open(&options.data_dir.join("networks.db"))?;
+        let db = db::NetworkDb::open(&options.data_dir.join("networks.db"))?;
         let this = Self {
             path,
             netd,

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use agent::NetworkDb;
 use base::{Timestamp, chain};
 use clock::SystemClock;
 use interfaces::{Clock, KeyedLocks};
@@ -17,6 +16,7 @@ use types::{
 };
 
 use super::NodeNetwork;
+use crate::db::NetworkDb;
 
 /// The node's local networks. Clones share the same state.
 #[derive(Clone, Debug)]
@@ -30,7 +30,7 @@ pub(crate) struct LocalNetworks {
 }
 
 impl LocalNetworks {
-    pub(super) fn open(db: NetworkDb) -> Result<Self, agent::DbError> {
+    pub(super) fn open(db: NetworkDb) -> Result<Self, localdb::DbError> {
         let all = db.load()?.into_iter().map(|network| (network.id, network)).collect();
         Ok(Self {
             db: Arc::new(db),

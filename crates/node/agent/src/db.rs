@@ -2,12 +2,11 @@
 //!
 //! A transaction is on disk before the call returns, unless the disk is full.
 
-pub(crate) mod networks;
-
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use base::Millis;
+pub use localdb::DbError;
 use parking_lot::Mutex;
 use prost::Message;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
@@ -32,31 +31,6 @@ struct OpenFile {
     /// `None` after the disk was full. The file must be reopened before the next write.
     db: Option<Database>,
     late: Batch,
-}
-
-/// Failure to read or write the database.
-#[derive(Debug, thiserror::Error)]
-pub enum DbError {
-    /// Another daemon has it open, the disk is full, or the file is damaged.
-    #[error("database {path}")]
-    Database {
-        path: PathBuf,
-        #[source]
-        source: Box<redb::Error>,
-    },
-    /// Another version wrote the file. Run that version.
-    #[error("database {path} has format {found}, but this version reads {FORMAT}")]
-    Format { path: PathBuf, found: u32 },
-    /// The file is damaged. Leave the cluster and join again.
-    #[error("database {path} is damaged")]
-    Damaged {
-        path: PathBuf,
-        #[source]
-        source: prost::DecodeError,
-    },
-    /// This version cannot interpret the content. Remove the file, which loses its networks.
-    #[error("database {path} has invalid content: {fault}")]
-    Invalid { path: PathBuf, fault: types::Fault },
 }
 
 /// Everything that is written in one transaction.
@@ -186,13 +160,14 @@ impl TaskDb {
     }
 
     fn decode<M: Message + Default>(&self, bytes: &[u8]) -> Result<M, DbError> {
-        M::decode(bytes).map_err(|source| DbError::Damaged { path: self.path.clone(), source })
+        M::decode(bytes)
+            .map_err(|source| DbError::Damaged { path: self.path.clone(), source: source.into() })
     }
 
     fn check(&self, found: u32) -> Result<(), DbError> {
         match found == FORMAT {
             true => Ok(()),
-            false => Err(DbError::Format { path: self.path.clone(), found }),
+            false => Err(DbError::Format { path: self.path.clone(), found, supported: FORMAT }),
         }
     }
 

@@ -17,12 +17,9 @@ mod secrets;
 mod task;
 mod volumes;
 
-pub use db::networks::NetworkDb;
 pub use db::{DbError, TaskDb};
 pub use dial::GrpcDialer;
 pub use heartbeat_schedule::HeartbeatSchedule;
-pub use images::{ImageLinks, ImageProvider, SharedImages, pull};
 pub use logs::LogUplink;
 pub use manager_choice::ManagerChoice;
-pub use run::{Agent, AgentHandle, AgentOptions, ManagerCall, NodeDirectives, PathLinks};
-pub use volumes::VolumeChannels;
+pub use run::{Agent, AgentHandle, AgentOptions, ManagerCall, NodeDirectives};

@@ -39,7 +39,6 @@ use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
 use self::contact::ManagerContact;
-pub use self::contact::PathLinks;
 use self::leader_check::NamedLeader;
 use self::network_check::{CheckResult, Checks};
 use self::network_map::{Queue, apply_queued};

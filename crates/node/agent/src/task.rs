@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use base::{Millis, Timestamp, chain};
 use interfaces::Clock;
+use interfaces::images::{self, ImageLinks};
 use interfaces::network::{NetworkSandbox, NodeNetworking};
 use interfaces::runtime::{ContainerBackend, ContainerState, HealthCounts, RuntimeError};
 use lifecycle::{DesiredTask, Health, TaskObservation, TaskStep, decide_failure, decide_step};
@@ -46,7 +47,7 @@ pub(crate) struct TaskContext<R, N, C> {
     pub network: N,
     pub clock: C,
     pub updates: mpsc::Sender<TaskUpdate>,
-    pub images: Option<crate::ImageLinks>,
+    pub images: Option<ImageLinks>,
 }
 
 /// State of the loop that drives one task.
@@ -326,7 +327,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         match &self.node.images {
             Some(links) => (links.provider)(reference, login).await,
             None if self.node.runtime.find_image(&reference).await?.is_some() => Ok(reference),
-            None => crate::pull(&self.node.runtime, &reference, login).await.map(|()| reference),
+            None => images::pull(&self.node.runtime, &reference, login).await.map(|()| reference),
         }
     }
 

@@ -6,18 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::Millis;
-use interfaces::volumes::{StandbyAck, VolumeLease, VolumeOrder};
+use interfaces::volumes::{StandbyAck, VolumeLease};
 use tokio::sync::watch;
 use types::volume_policy::LEASE;
-use types::{LossGuard, NodeId, NodeVolumes, ServiceId, Volume, VolumeId, loss_bound};
-
-/// The channels of [`interfaces::volumes::VolumeWorkerChannels`] that lead to the agent.
-#[derive(Clone, Debug)]
-pub struct VolumeChannels {
-    pub orders: watch::Receiver<Vec<VolumeOrder>>,
-    pub report: watch::Sender<Option<NodeVolumes>>,
-    pub answers: watch::Sender<BTreeMap<VolumeId, StandbyAck>>,
-}
+use types::{LossGuard, NodeId, ServiceId, Volume, loss_bound};
 
 /// Volume state that is shared with the task loops.
 #[derive(Debug, Default, PartialEq)]

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use agent::SharedImages;
+use interfaces::images::SharedImages;
 use interfaces::runtime::RuntimeError;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};

@@ -20,8 +20,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use agent::{ImageLinks, SharedImages};
 use futures::future::BoxFuture;
+use interfaces::images::{ImageLinks, SharedImages};
 use interfaces::membership::{MembershipView, NoCluster};
 use interfaces::runtime::{ContainerBackend, ImageRecord, RegistryAuth, RuntimeError};
 use peers::Peers;
@@ -316,10 +316,10 @@ impl ImageSharing {
                 && !is_from_registry(&local)
                 && self.ledger.read().received.contains(&(name.clone(), local.id));
             return match is_stale && self.registry_has(reference, login.clone()).await {
-                true => agent::pull(&self.runtime, reference, login).await,
+                true => interfaces::images::pull(&self.runtime, reference, login).await,
                 false if is_foreign => {
                     // If the registry has nothing better, the node may be able to run it anyway.
-                    let _ = agent::pull(&self.runtime, reference, login).await;
+                    let _ = interfaces::images::pull(&self.runtime, reference, login).await;
                     Ok(())
                 }
                 false => Ok(()),
@@ -332,7 +332,7 @@ impl ImageSharing {
         {
             return Ok(());
         }
-        match agent::pull(&self.runtime, reference, login).await {
+        match interfaces::images::pull(&self.runtime, reference, login).await {
             Err(error) if self.peer_has(&name).await => {
                 self.fetch_image(&name).await.or(Err(error))
             }

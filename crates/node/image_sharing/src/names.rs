@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use agent::SharedImages;
+use interfaces::images::SharedImages;
 use interfaces::runtime::{ContainerBackend, RuntimeError};
 use tokio::sync::MutexGuard;
 use tokio::time::timeout;

@@ -114,7 +114,7 @@ impl ImageSharing {
         }
         let replaced = match image.digests.iter().find(|pinned| !pinned.ends_with(&image.id)) {
             Some(pinned) if self.registry_has(pinned, login.clone()).await => {
-                agent::pull(&self.runtime, pinned, login).await
+                interfaces::images::pull(&self.runtime, pinned, login).await
             }
             pinned => self.fetch_image(pinned.unwrap_or(&image.id)).await,
         };
@@ -144,7 +144,7 @@ impl ImageSharing {
                     id,
                     "the digest refers to a different image; pulling it"
                 );
-                agent::pull(&self.runtime, pinned, login).await.is_ok()
+                interfaces::images::pull(&self.runtime, pinned, login).await.is_ok()
             }
             Ok(Err(_)) | Err(_) => false,
         }

@@ -5,11 +5,10 @@
 
 use std::sync::Arc;
 
-use agent::VolumeChannels;
 use backup::BackupList;
 use futures::future::BoxFuture;
 use interfaces::peers::PeerStream;
-use interfaces::volumes::{OpenPeer, VolumeOrder, VolumeWorkerChannels};
+use interfaces::volumes::{OpenPeer, VolumeChannels, VolumeOrder, VolumeWorkerChannels};
 use tokio::sync::{mpsc, oneshot, watch};
 use types::{ErrorCode, Fault, NodeId, NodeVolumes};
 use wire::v1::PeerRequest;

@@ -13,9 +13,8 @@ mod sync;
 
 use std::collections::BTreeMap;
 
-use agent::VolumeChannels;
 use base::{Millis, Timestamp};
-use interfaces::volumes::{LeasePromise, VolumeDirState};
+use interfaces::volumes::{LeasePromise, VolumeChannels, VolumeDirState};
 use testkit::fake::SimClock;
 use types::last_copy::{self, Deletion};
 use types::lineage::Lineage;

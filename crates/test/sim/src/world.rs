@@ -261,7 +261,7 @@ impl World {
             declines_web: false,
             description,
             conditions,
-            paths: agent::PathLinks {
+            paths: interfaces::network::PathLinks {
                 bad: watch::channel(Vec::new()).1,
                 failed_requests: watch::channel(Vec::new()).1,
                 contact: watch::Sender::new(true),

@@ -5,20 +5,8 @@
 //! is still open.
 
 use base::Millis;
-use tokio::sync::watch;
-use types::BadPath;
+use interfaces::network::PathLinks;
 use types::limits::SUSPICION_PERIOD;
-
-/// Channels between an agent and the network of its node.
-#[derive(Clone, Debug)]
-pub struct PathLinks {
-    /// Faulty paths to peers, which are reported to the managers.
-    pub bad: watch::Receiver<Vec<BadPath>>,
-    /// The requests that fail in the HTTP proxy, which are reported too.
-    pub failed_requests: watch::Receiver<Vec<types::web::FailedRequests>>,
-    /// `true` while a manager is reachable.
-    pub contact: watch::Sender<bool>,
-}
 
 /// Publishes whether a manager is reachable.
 pub(super) struct ManagerContact {
@@ -62,6 +50,8 @@ impl Drop for ManagerContact {
 
 #[cfg(test)]
 mod tests {
+    use tokio::sync::watch;
+
     use super::*;
 
     #[test]

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use base::{IdGenerator, Millis};
+use interfaces::images::ImageLinks;
+use interfaces::network::PathLinks;
+use interfaces::volumes::VolumeChannels;
 use tokio::sync::{mpsc, watch};
 use types::{NodeCondition, NodeDescription, NodeId, NodeRole};
 
-use super::PathLinks;
 use crate::db::TaskDb;
 
 /// Components and settings that an agent is built from.
@@ -34,7 +36,7 @@ pub struct AgentOptions<R, N, C, D> {
     /// Receives connection requests from managers. Requests that are not accepted get no reply.
     pub calls: mpsc::Sender<ManagerCall>,
     /// If `None`, images come only from registries.
-    pub images: Option<crate::ImageLinks>,
+    pub images: Option<ImageLinks>,
 }
 
 /// A manager's request for a connection, which it uses to reach this node's containers.
@@ -78,7 +80,7 @@ pub struct NodeDirectives {
 #[derive(Clone, Debug)]
 pub struct AgentHandle {
     pub directives: watch::Receiver<NodeDirectives>,
-    pub volumes: crate::VolumeChannels,
+    pub volumes: VolumeChannels,
     /// Set it to stop all tasks for a shutdown of the host. The agent starts none afterwards.
     pub halt: watch::Sender<bool>,
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use base::Millis;
 use interfaces::network::NodeNetworking;
 use interfaces::runtime::ContainerBackend;
-use interfaces::volumes::{BackupKeys, StandbyAck, VolumeOrder};
+use interfaces::volumes::{BackupKeys, StandbyAck, VolumeChannels, VolumeOrder};
 use interfaces::{Clock, SessionDialer};
 use tokio::sync::watch;
 use types::lineage::Lineage;
@@ -20,7 +20,7 @@ use wire::v1::{self, ManagerMessage, NodeMessage};
 use super::Agent;
 use crate::db::{Batch, DbError};
 use crate::logs::LogUplink;
-use crate::volumes::{TaskVolumes, VolumeChannels, VolumeStatus, VolumeStatuses};
+use crate::volumes::{TaskVolumes, VolumeStatus, VolumeStatuses};
 
 /// Free disk space is rounded to this many leading bits, so that an idle node sends nothing.
 const FREE_BITS: u32 = 5;
