@@ -55,8 +55,8 @@ pub fn sole_images(view: &Snapshot, node: &Node) -> Option<String> {
     let others = || view.nodes().filter(|other| other.id != node.id && !other.is_lost());
     let sole = view.images().filter(|image| {
         // The node may have built the image after its last report.
-        let has_it = image.node == node.id || reports_image(node, image);
-        has_it && !others().any(|other| reports_image(other, image))
+        let has_it = image.node == node.id || node.reports_all_variants(image);
+        has_it && !others().any(|other| other.reports_all_variants(image))
     });
 
     let names: BTreeSet<&str> = sole.map(|image| image.name.as_str()).collect();
@@ -67,12 +67,6 @@ pub fn sole_images(view: &Snapshot, node: &Node) -> Option<String> {
         2..=IMAGES_NAMED_MAX => Some(format!("images {shown}")),
         count => Some(format!("{count} images, including {shown}")),
     }
-}
-
-/// `true` if the node has reported every variant of the image.
-pub(crate) fn reports_image(node: &Node, image: &SharedImage) -> bool {
-    let reported = &node.description.images;
-    image.image_ids().all(|id| reported.binary_search_by(|known| known.as_str().cmp(id)).is_ok())
 }
 
 /// The named volumes whose newest data may exist only on this node.

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use state::{RaftMember, Snapshot};
 use types::{Node, SharedImage, Task, Volume, VolumePhase};
 
-use crate::down_nodes::{reports_image, sole_volumes};
+use crate::down_nodes::sole_volumes;
 
 /// What a drained node still holds.
 #[derive(Debug, Default)]
@@ -118,8 +118,8 @@ impl<'a> DrainProgress<'a> {
         // A node reports an image a few seconds after it has built it.
         let is_origin = image.node == node.id && image.replicas.contains(&node.id);
         let successors = || view.nodes().filter(|other| other.is_peer() && !other.is_drained());
-        if !(is_origin || reports_image(node, image))
-            || successors().any(|other| reports_image(other, image))
+        if !(is_origin || node.reports_all_variants(image))
+            || successors().any(|other| other.reports_all_variants(image))
         {
             return;
         }

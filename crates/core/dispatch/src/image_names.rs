@@ -9,8 +9,6 @@ use types::{
     ErrorCode, Fault, ImageKey, ImageName, ImageOrigin, Node, NodeId, NodeRole, SharedImage, limits,
 };
 
-use crate::images::reports_image;
-
 /// A user has given a name to an image on `node`. Only name, ID, origin and platforms are read
 /// from the report.
 ///
@@ -222,7 +220,7 @@ fn has_pulled(node: &Node, name: &str) -> bool {
     let Ok(parsed) = ImageName::parse(name) else { return false };
     let prefix = format!("{}@", parsed.repository());
     let mut digests = node.description.images.iter().filter_map(|item| item.strip_prefix(&prefix));
-    reports_image(node, name) && digests.any(|digest| !reports_image(node, digest))
+    node.reports_image(name) && digests.any(|digest| !node.reports_image(digest))
 }
 
 fn held_by(view: &Snapshot, holder: NodeId) -> Fault {

@@ -69,7 +69,7 @@ fn wanted_replicas(
         }
     }
 
-    let is_complete = |node: &Node| image.image_ids().all(|id| reports_image(node, id));
+    let is_complete = |node: &Node| node.reports_all_variants(image);
     let successors = replicas.iter().filter(|node| !node.is_drained() && is_complete(node));
     if successors.count() >= IMAGE_REPLICAS {
         replicas.retain(|node| !node.is_drained());
@@ -103,14 +103,10 @@ fn replica_rank(
     node: &Node,
     kept: Option<&BTreeSet<&str>>,
 ) -> (bool, bool, usize) {
-    let has_it = image.image_ids().any(|id| reports_image(node, id))
+    let has_it = image.image_ids().any(|id| node.reports_image(id))
         || kept.is_some_and(|kept| kept.contains(&*image.id));
     let may_run = node.is_schedulable() && image.runs_on(&node.description.platform.architecture);
     (!has_it, !may_run, kept.map_or(0, BTreeSet::len))
-}
-
-pub(crate) fn reports_image(node: &Node, image: &str) -> bool {
-    node.description.images.binary_search_by(|known| known.as_str().cmp(image)).is_ok()
 }
 
 /// `true` if the node may fetch the image. A registry image may have needed credentials, so it only
@@ -149,7 +145,7 @@ impl ImageTransfers {
     /// `true` if the node has reported that it has the image.
     #[must_use]
     pub fn has_copy(&self, node: &Node, image: &str) -> bool {
-        reports_image(node, image) || self.fetched.contains_key(&(image.to_owned(), node.id))
+        node.reports_image(image) || self.fetched.contains_key(&(image.to_owned(), node.id))
     }
 
     /// Chooses among the nodes for which `is_usable` holds, for a receiver that has `waited`.

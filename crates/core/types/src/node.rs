@@ -344,6 +344,18 @@ pub struct Node {
 }
 
 impl Node {
+    /// Returns `true` if the node has reported that it has the image with this ID.
+    #[must_use]
+    pub fn reports_image(&self, id: &str) -> bool {
+        self.description.images.binary_search_by(|known| known.as_str().cmp(id)).is_ok()
+    }
+
+    /// Returns `true` if the node has reported every variant of the image.
+    #[must_use]
+    pub fn reports_all_variants(&self, image: &crate::SharedImage) -> bool {
+        image.image_ids().all(|id| self.reports_image(id))
+    }
+
     /// A node that has just joined and has not sent its description yet.
     #[must_use]
     pub fn new(id: NodeId, role: NodeRole, certificate_expires: Timestamp) -> Self {
