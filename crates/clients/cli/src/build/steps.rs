@@ -8,7 +8,7 @@ use buildkit::ProgressEvent;
 use buildkit::proto::{Timestamp, Vertex, VertexStatus};
 use console::{Alignment, Style, pad_str, strip_ansi_codes};
 
-use crate::output::human;
+use crate::output::{human, printable};
 
 #[derive(Default)]
 pub(super) struct Steps {
@@ -172,7 +172,7 @@ impl Step {
 
     fn rows(&self, width: usize) -> Vec<String> {
         let row = |text: &str, end: &str, style: Style| {
-            let text = format!(" => {}", strip_ansi_codes(text).replace(char::is_control, " "));
+            let text = format!(" => {}", printable(&strip_ansi_codes(text)));
             let text = pad_str(&text, width.saturating_sub(end.len()), Alignment::Left, Some(""));
             style.for_stderr().apply_to(format!("{text}{end}")).to_string()
         };

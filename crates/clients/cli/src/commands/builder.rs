@@ -7,7 +7,7 @@ use super::{confirm, now, print_line};
 use crate::args::{ListFormat, Pruning};
 use crate::client::{Daemon, ListFilters};
 use crate::error::CliError;
-use crate::output::{ListLayout, Row, human, row_of};
+use crate::output::{ListLayout, Row, human, printable, row_of};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum Command {
@@ -60,7 +60,7 @@ pub(super) fn row(record: &Json) -> Row {
         "ID": text("ID"), "Type": text("Type"), "Size": human::size(size(record)),
         "Shared": record["Shared"] == true, "InUse": record["InUse"] == true,
         "LastUsedAt": used.unwrap_or_default(),
-        "Description": human::truncate(&text("Description").replace(char::is_control, " "), 50),
+        "Description": human::truncate(&printable(text("Description")), 50),
     }))
 }
 

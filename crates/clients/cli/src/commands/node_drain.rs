@@ -10,6 +10,7 @@ use types::{Availability, ErrorCode, parse_duration};
 use super::{node, print_line};
 use crate::client::Daemon;
 use crate::error::CliError;
+use crate::output::printable;
 use crate::output::status::{StatusLine, WithoutTerminal};
 
 const POLL_PERIOD: Duration = Duration::from_millis(250);
@@ -54,7 +55,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Drain) -> Result<(), CliErro
     screen.end();
 
     for warning in drained?.warnings {
-        eprintln!("WARNING: {}", plain(&warning));
+        eprintln!("WARNING: {}", printable(&warning));
     }
     print_line(format!("{} is drained and can be switched off.", args.node))
 }
@@ -76,14 +77,14 @@ async fn wait(
 
         if !args.quiet {
             let step = status.waiting.first().or(status.blocked.first());
-            let step = plain(step.map_or("", String::as_str));
+            let step = printable(step.map_or("", String::as_str));
             screen.show(&format!("tasks left: {}; {step}", status.tasks_left));
         }
 
         if status.blocked.is_empty() {
             last_unblocked = Instant::now();
         }
-        let reasons = plain(&[status.blocked, status.waiting].concat().join("; "));
+        let reasons = printable(&[status.blocked, status.waiting].concat().join("; "));
         let message = format!("{name} cannot be switched off yet: {reasons}");
         let hint = format!(
             "the drain continues: see `shoal explain node {name}`, or cancel it with `shoal node \
@@ -117,9 +118,4 @@ async fn observe(daemon: &mut Daemon, name: &str, id: &str) -> Result<DrainStatu
         }
         Err(error) => Err(error),
     }
-}
-
-/// The text quotes workers, which must not be able to control the terminal.
-fn plain(text: &str) -> String {
-    text.replace(char::is_control, " ")
 }

@@ -16,7 +16,7 @@ use super::{Failures, batch, image, list_filters, print_line};
 use crate::args::{Filters, InspectFormat, ListFormat};
 use crate::client::{Daemon, query};
 use crate::error::CliError;
-use crate::output::{ListLayout, Row, human, row_of};
+use crate::output::{ListLayout, Row, human, printable, row_of};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum Command {
@@ -188,7 +188,7 @@ async fn ls(daemon: &mut Daemon, args: &Ls) -> Result<(), CliError> {
         daemon.get(&list_filters(&args.filters).append_to("/plugins")).await?;
     let row = |plugin: &ManagedPlugin| -> Row {
         let mut id = plugin.id.clone();
-        let mut description = plugin.config.description.replace(char::is_control, " ");
+        let mut description = printable(&plugin.config.description);
         if !args.no_trunc {
             id = id.chars().take(ID_CHARS).collect();
             description = human::truncate(&description, DESCRIPTION_CHARS);

@@ -7,7 +7,7 @@ use super::{print_line, terminal};
 use crate::args::ListFormat;
 use crate::client::Daemon;
 use crate::error::CliError;
-use crate::output::{ListLayout, Row, row_of};
+use crate::output::{ListLayout, Row, printable, row_of};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Status {
@@ -50,9 +50,8 @@ fn describe(problems: &[Problem]) -> String {
         1 => "1 problem:".to_owned(),
         count => format!("{count} problems:"),
     };
-    // Messages quote containers and workers, which must not be able to control the terminal.
-    let plain = |text: &str| text.replace(char::is_control, " ");
-    let lines =
-        problems.iter().map(|it| format!("- {}\n  {}", plain(&it.message), plain(&it.hint)));
+    let lines = problems
+        .iter()
+        .map(|it| format!("- {}\n  {}", printable(&it.message), printable(&it.hint)));
     std::iter::once(heading).chain(lines).collect::<Vec<_>>().join("\n")
 }

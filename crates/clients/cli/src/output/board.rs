@@ -10,6 +10,7 @@ use console::style;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
 use crate::error::CliError;
+use crate::output::printable;
 
 #[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
@@ -81,9 +82,16 @@ impl ProgressBoard {
         self.screen.as_ref().map_or_else(print, |screen| screen.suspend(print));
     }
 
+    /// Shows the `Warning` of the daemon's response about the object `name`, if it has one.
+    pub(crate) fn warn_from_response(&self, name: &str, response: &serde_json::Value) {
+        if let Some(text) = response["Warning"].as_str().filter(|text| !text.is_empty()) {
+            self.warn(&format!("{name}: {text}"));
+        }
+    }
+
     fn show(&self, name: &str, mark: &str, text: &str) {
         // Reasons quote the output of programs.
-        let text = text.replace(char::is_control, " ");
+        let text = printable(text);
         let mut lines = self.lines.borrow_mut();
         let width = lines.keys().map(String::len).fold(name.len(), usize::max);
         let line = lines.entry(name.to_owned()).or_insert_with(|| self.new_line());

@@ -13,3 +13,9 @@ mod template;
 pub(crate) use list::{ListLayout, Row, row_of};
 pub(crate) use table::align;
 pub(crate) use template::Template;
+
+/// Replaces control characters with spaces. Text that quotes a worker, a container or a registry
+/// must not be able to control the terminal.
+pub(crate) fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}

@@ -185,9 +185,7 @@ impl ComposeContext<'_> {
         }
         let path = format!("/{kind}/create");
         let created = self.board.step(&line, ("Creating", "Created"), self.post(&path, &body));
-        if let Some(text) = created.await?["Warning"].as_str().filter(|text| !text.is_empty()) {
-            self.board.warn(&format!("{line}: {text}"));
-        }
+        self.board.warn_from_response(&line, &created.await?);
         Ok(())
     }
 }

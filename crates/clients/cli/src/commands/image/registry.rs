@@ -10,7 +10,7 @@ use crate::args::{Filters, ListFormat};
 use crate::client::{Daemon, JsonLines, ListFilters, REGISTRY_LOGIN, query, request};
 use crate::commands::print_line;
 use crate::error::CliError;
-use crate::output::{ListLayout, Row, human, row_of};
+use crate::output::{ListLayout, Row, human, printable, row_of};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Push {
@@ -111,7 +111,7 @@ pub(crate) async fn search(daemon: &mut Daemon, args: &Search) -> Result<(), Cli
     let name = format!("{}/any", host.unwrap_or("docker.io"));
     let mut response = JsonLines::new(send_with_login(daemon, Method::GET, &path, &name).await?);
     let row = |item: &Value| {
-        let words = item["description"].as_str().unwrap_or_default().replace(char::is_control, " ");
+        let words = printable(item["description"].as_str().unwrap_or_default());
         row_of(json!({
             "Name": item["name"], "StarCount": item["star_count"].to_string(),
             "Description": if args.no_trunc {

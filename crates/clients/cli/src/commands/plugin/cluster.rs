@@ -16,7 +16,7 @@ use super::{install, path};
 use crate::args::ListFormat;
 use crate::client::Daemon;
 use crate::error::CliError;
-use crate::output::{ListLayout, row_of};
+use crate::output::{ListLayout, printable, row_of};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Scope {
@@ -138,7 +138,7 @@ async fn states_of(
 }
 
 fn one_line(text: &str) -> String {
-    text.replace(char::is_control, " ").split_whitespace().collect::<Vec<_>>().join(" ")
+    printable(text).split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 const POLL_PERIOD: Duration = Duration::from_millis(250);

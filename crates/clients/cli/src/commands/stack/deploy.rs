@@ -140,9 +140,7 @@ pub(super) async fn deploy(host: &Host, args: &Deploy) -> Result<(), CliError> {
         let path = update.clone().unwrap_or_else(|| format!("/{kind}/create"));
         let words = if update.is_some() { UPDATE } else { CREATE };
         let created: Json = board.step(&change.line(), words, daemon.post(&path, body)).await?;
-        if let Some(text) = created["Warning"].as_str().filter(|text| !text.is_empty()) {
-            board.warn(&format!("{}: {text}", change.line()));
-        }
+        board.warn_from_response(&change.line(), &created);
         plan.ids
             .entry((kind, name_of(body).to_owned()))
             .or_insert_with(|| id_of(&created).to_owned());
