@@ -63,10 +63,8 @@ impl Host {
     /// # Errors
     /// Fails if the daemon is not running.
     pub fn pull_plug(&self) -> Result<()> {
-        self.cut()?;
-        self.kill()?;
-        cleanup::remove_all_below(self.folder());
-        Ok(())
+        anyhow::ensure!(self.exit_status()?.is_none(), "the daemon does not run");
+        self.power_off()
     }
 
     /// Like [`Self::pull_plug`], whether or not the daemon is running.
