@@ -36,9 +36,7 @@ impl ClusterRequest {
         })
     }
 
-    pub(super) fn explain_drain(&self, node: &Node) -> Vec<String> {
-        let Some(status) = self.drain_status(node) else { return Vec::new() };
-
+    pub(super) fn explain_drain(&self, node: &Node, status: &DrainStatus) -> Vec<String> {
         // Scripts wait for the first of these lines before they switch the host off.
         let due = node.available_since + node.spec.drain_deadline();
         let summary = match status.tasks_left {
@@ -49,7 +47,7 @@ impl ClusterRequest {
             }
             count => format!("it is drained: {count} tasks are left"),
         };
-        [vec![summary], status.waiting, status.blocked, status.warnings].concat()
+        [&[summary][..], &status.waiting, &status.blocked, &status.warnings].concat()
     }
 }
 

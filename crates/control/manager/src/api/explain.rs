@@ -6,6 +6,7 @@
 use std::future::ready;
 
 use base::{Millis, Timestamp};
+use docker_api::object::DrainStatus;
 use futures::StreamExt;
 use interfaces::Clock;
 use state::Snapshot;
@@ -52,10 +53,11 @@ impl ClusterRequest {
         task_lines(&self.view, task)
     }
 
+    /// `drain` is the result of [`Self::drain_status`].
     #[must_use]
-    pub fn explain_node(&self, node: &Node) -> Vec<String> {
+    pub fn explain_node(&self, node: &Node, drain: Option<&DrainStatus>) -> Vec<String> {
         let mut lines = node_lines(&self.view, node);
-        lines.extend(self.explain_drain(node));
+        lines.extend(drain.into_iter().flat_map(|status| self.explain_drain(node, status)));
         lines.extend(self.explain_volumes(|volume| volume.primary == Some(node.id)));
         if self.view.awaited_workers().contains(&node.id) {
             lines.push(

@@ -47,8 +47,9 @@ pub(crate) async fn task(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
 
 pub(crate) async fn node(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let node = find::node(&cluster.view, &request.parameter)?;
-    let mut explanation = json!({ "Lines": cluster.explain_node(node) });
-    if let Some(drain) = cluster.drain_status(node) {
+    let drain = cluster.drain_status(node);
+    let mut explanation = json!({ "Lines": cluster.explain_node(node, drain.as_ref()) });
+    if let Some(drain) = drain {
         explanation["Drain"] = json!(drain);
     }
     Ok(docker_api::json(&explanation))
