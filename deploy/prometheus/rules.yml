@@ -120,12 +120,6 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The backup of {{ $labels.object }} is overdue"
-      - alert: ShoalRestoreNeeded
-        expr: max by (job, object) (shoal_problem{kind="restore-needed"}) > 0
-        for: 30s
-        labels: {severity: critical}
-        annotations:
-          summary: "Volume {{ $labels.object }} has to be restored from its backup"
       - alert: ShoalRehearsal
         expr: max by (job, object) (shoal_problem{kind="rehearsal"}) > 0
         for: 30s

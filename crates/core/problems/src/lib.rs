@@ -32,7 +32,6 @@ pub enum ProblemKind {
     Rehearsal,
     NodeDown,
     QuorumAtRisk,
-    RestoreNeeded,
     VolumeUnavailable,
     WritesLost,
     UpdatePaused,
@@ -57,12 +56,11 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 25] = [
         Self::NoLeader,
         Self::Rehearsal,
         Self::NodeDown,
         Self::QuorumAtRisk,
-        Self::RestoreNeeded,
         Self::VolumeUnavailable,
         Self::WritesLost,
         Self::UpdatePaused,
@@ -94,7 +92,6 @@ impl ProblemKind {
             Self::Rehearsal => "rehearsal",
             Self::NodeDown => "node-down",
             Self::QuorumAtRisk => "quorum-at-risk",
-            Self::RestoreNeeded => "restore-needed",
             Self::VolumeUnavailable => "volume-unavailable",
             Self::WritesLost => "writes-lost",
             Self::UpdatePaused => "update-paused",

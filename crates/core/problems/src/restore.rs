@@ -22,7 +22,7 @@ fn needs_restore(view: &Snapshot, volume: &Volume) -> Option<Problem> {
     (has_no_copy && !volume.services.is_empty() && volume.policy().backup.is_some()).then(|| {
         let name = &volume.name;
         Problem::new(
-            ProblemKind::RestoreNeeded,
+            ProblemKind::VolumeUnavailable,
             Subject::named("volume", name),
             format!("the nodes that had volume {name} are gone"),
             format!("run `shoal volume restore {name}`"),

@@ -67,8 +67,9 @@ fn add_condition(
     match condition {
         VolumeCondition::Unavailable { reason, hint } => {
             let symptom = format!("its volume {name} is unavailable");
+            // If only a backup can bring it back, it has already been reported with that hint.
             let needs_restore =
-                |it: &&Problem| it.kind == ProblemKind::RestoreNeeded && it.subject == subject;
+                |it: &&Problem| it.kind == ProblemKind::VolumeUnavailable && it.subject == subject;
             if let Some(hint) = found.iter().find(needs_restore).map(|it| it.hint.clone()) {
                 return explain_services(view, volume, &symptom, &hint, found);
             }

@@ -37,6 +37,22 @@ async fn each_kind_of_problem_gives_one_alert_and_one_all_clear() {
 }
 
 #[tokio::test]
+async fn a_volume_whose_nodes_were_removed_is_unavailable_until_it_is_restored() {
+    let Scene { view, facts } = scenes::without_volume_nodes();
+    let found = problems::find_problems(&view, &facts, view.time());
+    assert!(found[0].hint.contains("shoal volume restore"), "{found:?}");
+
+    let mut cluster = Cluster::start().await;
+    cluster.show(Scene { view, facts });
+    cluster.pass(149).await;
+    assert_eq!(cluster.delivered().await, ["firing volume-unavailable"]);
+
+    cluster.show(healthy());
+    cluster.pass(120).await;
+    assert_eq!(cluster.delivered().await, ["resolved volume-unavailable"]);
+}
+
+#[tokio::test]
 async fn a_rehearsal_sends_no_alerts() {
     let mut cluster = Cluster::start().await;
     cluster.show(scene(ProblemKind::Rehearsal));

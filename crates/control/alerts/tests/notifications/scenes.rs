@@ -102,6 +102,16 @@ pub(crate) fn healthy() -> Scene {
     Scene::of(&format!("{NODES}{WEB}{text}")).with_managers().with_volume(|_| {})
 }
 
+/// A backed-up volume whose only node has been removed.
+pub(crate) fn without_volume_nodes() -> Scene {
+    Scene::of(&format!("{NODES}{WEB}")).with_volume(|volume| {
+        volume.primary = Some(node_id("removed"));
+        volume.standby = None;
+        volume.services = vec![service_id("web")];
+        volume.labels.remove("shoal.copies");
+    })
+}
+
 pub(crate) fn scene(kind: ProblemKind) -> Scene {
     let nodes_and = |text: &str| Scene::of(&format!("{NODES}{text}"));
     let now = healthy().view.time();
@@ -112,12 +122,6 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
             view.begin_rehearsal();
             Scene { view, facts: LiveFacts::default() }
         }
-        ProblemKind::RestoreNeeded => nodes_and(WEB).with_volume(|volume| {
-            volume.primary = Some(node_id("removed"));
-            volume.standby = None;
-            volume.services = vec![service_id("web")];
-            volume.labels.remove("shoal.copies");
-        }),
         ProblemKind::NodeDown => nodes_and("node d down"),
         ProblemKind::QuorumAtRisk => {
             healthy().knowing(|facts| facts.unreachable_managers.extend([node_id("b")]))
