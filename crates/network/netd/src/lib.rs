@@ -34,7 +34,6 @@ mod resolver;
 mod search;
 mod server;
 mod supervisor;
-mod ticks;
 mod tunnels;
 mod zones;
 

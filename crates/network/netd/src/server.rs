@@ -77,8 +77,9 @@ async fn serve(dir: &Path, build: String) -> io::Result<()> {
     netd.replay(dir).await?;
     let (listener, own) = listen(dir)?;
     announce()?;
+    netd.state.lock().await.retry(&netd.shared, true).await;
+
     let mut connections = JoinSet::new();
-    let mut tick = crate::ticks::shared();
     let mut alone_since = None;
     loop {
         tokio::select! {
@@ -91,7 +92,8 @@ async fn serve(dir: &Path, build: String) -> io::Result<()> {
                     connections.spawn_local(netd.clone().serve_connection(stream));
                 }
             }
-            now = tick.tick() => {
+            () = clock::next_tick(CHECK_PERIOD) => {
+                let now = tokio::time::Instant::now();
                 while connections.try_join_next().is_some() {}
                 let is_reachable = namespace_id(&dir.join(SOCKET)).is_ok_and(|id| id == own);
                 if is_reachable || !connections.is_empty() {
@@ -563,6 +565,9 @@ const PARTS_MAX: usize = 2_000_000;
 const CHANGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Every port of every protocol, and as many again on single addresses.
 const BINDINGS_ALL_MAX: usize = 400_000;
+
+/// All of netd's periodic checks use this period, so that they share their wake-ups.
+pub(crate) const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

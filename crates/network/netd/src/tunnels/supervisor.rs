@@ -10,12 +10,13 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_local};
-use tokio::time::{Instant, Interval, timeout};
+use tokio::time::{Instant, timeout};
 use tunnel::DeviceLifetime;
 
 use super::running::{ChangeResult, RunningTunnel, TunnelObserver};
 use super::{TunnelConfig, TunnelStatus};
 use crate::resolver::Shared;
+use crate::server::CHECK_PERIOD;
 
 /// All tunnels of this netd.
 #[derive(Debug, Default)]
@@ -228,14 +229,13 @@ impl TunnelSupervisor {
     /// Runs the tunnel until it fails or has to be replaced, and then releases everything.
     async fn serve(&mut self, mut running: RunningTunnel) -> StopReason {
         self.observation.borrow_mut().starts += 1;
-        let mut checks = crate::ticks::shared();
         let (ended, device) = loop {
             {
                 let mut seen = self.observation.borrow_mut();
                 seen.failure = None;
                 seen.observer = Some(running.observer());
             }
-            if let Some(end) = self.wait(&mut running, &mut checks).await {
+            if let Some(end) = self.wait(&mut running).await {
                 break end;
             }
         };
@@ -245,15 +245,11 @@ impl TunnelSupervisor {
     }
 
     /// Waits for the next event, and handles it.
-    async fn wait(
-        &mut self,
-        running: &mut RunningTunnel,
-        checks: &mut Interval,
-    ) -> Option<(StopReason, DeviceLifetime)> {
+    async fn wait(&mut self, running: &mut RunningTunnel) -> Option<(StopReason, DeviceLifetime)> {
         let ordered = tokio::select! {
             biased;
             changed = self.orders.changed() => changed,
-            _ = checks.tick() => {
+            () = clock::next_tick(CHECK_PERIOD) => {
                 return Some((StopReason::Failed(running.failure()?), DeviceLifetime::Persistent));
             }
         };
