@@ -68,7 +68,10 @@ impl Membership {
         let Some(moved) = address::follow(&settings, &self.followed_interfaces(&settings)) else {
             return Ok(settings);
         };
-        let from = settings.advertise;
+        self.save_new_address(settings.advertise, moved)
+    }
+
+    fn save_new_address(&self, from: SocketAddr, moved: MemberSettings) -> Result<MemberSettings> {
         tracing::warn!(%from, to = %moved.advertise, "this node has a new address");
         self.dir.save(&moved)?;
         Ok(moved)
@@ -93,11 +96,7 @@ impl Membership {
         let Some(settings) = active.member.as_ref().map(|member| member.settings.clone()) else {
             return false;
         };
-        let restarted = async { self.restart(&mut active, self.follow_host(settings)?).await };
-        if let Err(error) = restarted.await {
-            tracing::error!(error = format!("{error:#}"), "cannot change this node's address");
-        }
-        active.member.is_none()
+        self.restart_or_log(&mut active, self.follow_host(settings)).await
     }
 
     /// Restarts a running membership if its advertised name has a new address. Returns `true` if
@@ -118,12 +117,16 @@ impl Membership {
             return false;
         }
 
-        let from = known.advertise;
-        tracing::warn!(%from, to = %moved.advertise, "this node has a new address");
-        let restarted = async {
-            self.dir.save(&moved)?;
-            self.restart(&mut active, moved).await
-        };
+        self.restart_or_log(&mut active, self.save_new_address(known.advertise, moved)).await
+    }
+
+    /// Restarts the membership if its settings could be saved. Returns `true` if it is now stopped.
+    async fn restart_or_log(
+        self: &Arc<Self>,
+        active: &mut MembershipChange<'_>,
+        saved: Result<MemberSettings>,
+    ) -> bool {
+        let restarted = async { self.restart(active, saved?).await };
         if let Err(error) = restarted.await {
             tracing::error!(error = format!("{error:#}"), "cannot change this node's address");
         }

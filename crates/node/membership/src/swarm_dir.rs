@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use pki::{DiskLock, IdentityFiles};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use types::last_copy::{self, Deletion, DeletionPermit};
 use wiring::ManagerKeys;
@@ -135,13 +136,7 @@ impl SwarmDir {
     /// Returns `None` if this node is not in a cluster.
     pub(crate) fn load(&self) -> Result<Option<MemberSettings>> {
         let path = self.settings();
-        let text = match fs::read_to_string(&path) {
-            Ok(text) => text,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error).with_context(|| path.display().to_string()),
-        };
-        let mut settings: MemberSettings = serde_json::from_str(&text)
-            .with_context(|| format!("{} is damaged", path.display()))?;
+        let Some(mut settings) = read_json::<MemberSettings>(&path)? else { return Ok(None) };
         if settings.format != FORMAT {
             bail!(
                 "{}: format {} is not supported, only {FORMAT} is",
@@ -157,13 +152,7 @@ impl SwarmDir {
     }
 
     fn load_names(&self) -> Result<Option<Names>> {
-        let path = self.path.join(NAMES_FILE);
-        match fs::read(&path) {
-            Ok(bytes) => serde_json::from_slice(&bytes)
-                .with_context(|| format!("{} is damaged", path.display())),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error).with_context(|| path.display().to_string()),
-        }
+        read_json(&self.path.join(NAMES_FILE))
     }
 
     /// Makes this node a member.
@@ -254,6 +243,17 @@ impl SwarmDir {
             }
             _ => Ok(()),
         }
+    }
+}
+
+/// Returns `None` if the file doesn't exist.
+fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
+    match fs::read(path) {
+        Ok(bytes) => serde_json::from_slice(&bytes)
+            .map(Some)
+            .with_context(|| format!("{} is damaged", path.display())),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error).with_context(|| path.display().to_string()),
     }
 }
 
