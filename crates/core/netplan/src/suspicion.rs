@@ -86,19 +86,22 @@ impl NetworkPlanner {
                 all.insert(scope, Arc::clone(known));
                 continue;
             }
-            let peer = |part: &types::PeerPart| ProbePeer {
-                node: part.node,
-                mtu: match Membership::of(table, part).mtu(table.part.mtu, part) {
-                    0 => table.part.mtu,
-                    mtu => mtu.min(table.part.mtu),
-                },
-                uses_far_device: Membership::of(table, part).uses_far_device(),
-                is_far: Membership::of(table, part).is_far,
-                // Every node is on the routing mesh, but only its tasks bring it onto an overlay.
-                // A tunnel needs traffic to keep its keys fresh.
-                is_in_use: scope != NamespaceId::Mesh
-                    || table.part.encrypted
-                    || table.hosts.contains_key(&part.number),
+            let peer = |part: &types::PeerPart| {
+                let membership = Membership::of(table, part);
+                ProbePeer {
+                    node: part.node,
+                    mtu: match membership.mtu(table.part.mtu, part) {
+                        0 => table.part.mtu,
+                        mtu => mtu.min(table.part.mtu),
+                    },
+                    uses_far_device: membership.uses_far_device(),
+                    is_far: membership.is_far,
+                    // Every node is on the routing mesh, but only its tasks bring it onto an
+                    // overlay. A tunnel needs traffic to keep its keys fresh.
+                    is_in_use: scope != NamespaceId::Mesh
+                        || table.part.encrypted
+                        || table.hosts.contains_key(&part.number),
+                }
             };
             let peers = NetworkPeers {
                 network: table.part.id,
