@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use types::Platform;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ImagePlatform {
     pub os: String,
@@ -28,14 +30,17 @@ impl ImagePlatform {
             [os, architecture, variant] => (os, architecture, variant),
             _ => return Err(malformed(text)),
         };
-        let (architecture, variant) = match (architecture, variant) {
-            ("amd64" | "x86_64" | "x86-64", "" | "v1") => ("amd64", ""),
-            ("arm64" | "aarch64", "" | "v8") => ("arm64", ""),
-            ("arm" | "armhf" | "armv7l" | "armv8l", "") => ("arm", "v7"),
-            ("armv6l", "") => ("arm", "v6"),
-            ("i386" | "i486" | "i586" | "i686", _) => ("386", ""),
-            other => other,
-        };
+
+        let (architecture, variant) =
+            match (Platform::normalize_architecture(architecture), variant) {
+                ("amd64" | "x86-64", "" | "v1") => ("amd64", ""),
+                ("arm64", "" | "v8") => ("arm64", ""),
+                ("arm", "") if architecture.starts_with("armv5") => ("arm", "v5"),
+                ("arm", "") if architecture.starts_with("armv6") => ("arm", "v6"),
+                ("arm" | "armhf", "") => ("arm", "v7"),
+                ("386", _) => ("386", ""),
+                _ => (architecture, variant),
+            };
         Ok(Self { os: os.into(), architecture: architecture.into(), variant: variant.into() })
     }
 
