@@ -21,6 +21,15 @@ const LOCAL_DRIVERS: [&str; 4] = ["", "json-file", "local", "none"];
 const MISSING_DRIVERS: [&str; 5] = ["awslogs", "etwlogs", "gcplogs", "logentries", "splunk"];
 
 impl LogDriver {
+    /// Returns the names of the drivers that are built into Shoal, in alphabetical order.
+    #[must_use]
+    pub fn built_in_names() -> Vec<&'static str> {
+        let mut names = [LOCAL_DRIVERS, REMOTE_DRIVERS].concat();
+        names.retain(|name| !name.is_empty());
+        names.sort_unstable();
+        names
+    }
+
     /// Returns the name of the plugin, unless the driver is one of Docker's built-in ones.
     #[must_use]
     pub fn plugin(&self) -> Option<&str> {

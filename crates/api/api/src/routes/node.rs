@@ -49,11 +49,13 @@ fn bare_fault(error: RuntimeError) -> Fault {
 }
 
 /// Runs a change on its own task, so that it completes even if the client disconnects.
-pub(crate) async fn run_to_completion<T: Send + 'static>(
+/// It starts at once, without being awaited.
+pub(crate) fn run_to_completion<T: Send + 'static>(
     work: impl Future<Output = Result<T, Fault>> + Send + 'static,
-) -> Result<T, Fault> {
+) -> impl Future<Output = Result<T, Fault>> {
     // Boxed, so that tokio's task machinery is compiled per result type, not per caller.
     let work: BoxFuture<'static, Result<T, Fault>> = Box::pin(work);
     let broken = |_| Fault::new(ErrorCode::Internal, "the operation was interrupted");
-    tokio::spawn(work.in_current_span()).await.map_err(broken)?
+    let task = tokio::spawn(work.in_current_span());
+    async move { task.await.map_err(broken)? }
 }

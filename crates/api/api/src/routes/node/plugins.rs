@@ -8,16 +8,17 @@ use std::time::Duration;
 
 use docker_api::object::ProgressLine;
 use docker_api::object::plugin::{ClusterPluginRequest, ManagedPlugin};
-use docker_api::{ApiRequest, ApiResult, BodyError, StdStream};
+use docker_api::{ApiRequest, ApiResult, BodyError};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use http_body_util::BodyExt;
-use interfaces::runtime::{LogOptions, LogStream};
+use interfaces::runtime::LogOptions;
 use managed_plugins::{Progress, PullRequest};
 use node::Node;
 use tokio::sync::mpsc;
 use types::Fault;
 
+use super::containers::logs::frame_line;
 use super::images::registry_credentials;
 use super::{run_to_completion, set_object_name};
 
@@ -140,14 +141,9 @@ pub(crate) async fn logs(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         tail: request.query.number("tail")?,
         ..LogOptions::default()
     };
-    let frames = node.plugins.logs(&request.parameter, options)?.map_ok(|line| {
-        let stream = match line.stream {
-            LogStream::Stdout => StdStream::Stdout,
-            LogStream::Stderr => StdStream::Stderr,
-        };
-        docker_api::frame(stream, &[&line.data])
-    });
-    Ok(docker_api::stream("application/vnd.docker.multiplexed-stream", frames))
+    let lines = node.plugins.logs(&request.parameter, options)?;
+    let frames = lines.map_ok(|line| frame_line(false, "", &line));
+    Ok(docker_api::stream(docker_api::output_content_type(false), frames))
 }
 
 pub(crate) async fn cluster_status(node: Arc<Node>, _: ApiRequest) -> ApiResult {
@@ -167,25 +163,13 @@ async fn with_progress(
     transfer: impl FnOnce(Progress) -> BoxFuture<'static, Result<(), Fault>>,
 ) -> ApiResult {
     let (sender, mut lines) = mpsc::channel(PROGRESS_LINES_MAX);
-    let result = run_to_completion_now(transfer(Progress(Some(sender))));
+    let result = run_to_completion(transfer(Progress(Some(sender))));
     let Some(first) = lines.recv().await else { return result.await.map(|()| docker_api::empty()) };
     let rest = futures::stream::poll_fn(move |context| lines.poll_recv(context));
     let failure = futures::stream::once(result).filter_map(|result| async move {
         result.err().map(|fault| ProgressLine::failed(fault.to_string()))
     });
     Ok(docker_api::json_lines(futures::stream::iter([first]).chain(rest).chain(failure)))
-}
-
-/// Like [`run_to_completion`], but starts without being awaited.
-fn run_to_completion_now(
-    work: BoxFuture<'static, Result<(), Fault>>,
-) -> impl Future<Output = Result<(), Fault>> {
-    let task = tokio::spawn(work);
-    async {
-        task.await.unwrap_or_else(|_| {
-            Err(Fault::new(types::ErrorCode::Internal, "the transfer was interrupted"))
-        })
-    }
 }
 
 const PROGRESS_LINES_MAX: usize = 256;

@@ -12,7 +12,7 @@ use interfaces::runtime::{ContainerState, RegistryAuth};
 use membership::MembershipStatus;
 use node::Node;
 use serde_json::json;
-use types::{ErrorCode, Fault, NetworkDriver, PluginKind};
+use types::{ErrorCode, Fault, LogDriver, NetworkDriver, PluginKind};
 
 use super::images;
 use crate::routes::cluster::settings;
@@ -265,11 +265,10 @@ fn drivers(node: &Node) -> Plugins {
         let plugins = available.iter().filter(|it| it.kind == kind).map(|it| it.name.as_str());
         built_in.iter().copied().chain(plugins).map(str::to_owned).collect()
     };
-    let log = ["fluentd", "gelf", "journald", "json-file", "local", "none", "syslog"];
     Plugins {
         volume: with_plugins(&["local"], PluginKind::Volume),
         network: with_plugins(&NetworkDriver::ALL.map(NetworkDriver::name), PluginKind::Network),
         authorization: None,
-        log: with_plugins(&log, PluginKind::Log),
+        log: with_plugins(&LogDriver::built_in_names(), PluginKind::Log),
     }
 }

@@ -17,6 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use types::Fault;
 
 use super::find;
+use super::logs::frame_line;
 use super::{find_running, refuse_paused};
 use crate::attach::{self, DetachKeys, OnDisconnect};
 use crate::routes::node::system::is_running;
@@ -123,11 +124,11 @@ fn replay(
     let options = LogOptions { until: Some(node.now() + base::Millis(1)), ..LogOptions::default() };
     let lines = node.runtime.logs(&facts.id, options).filter_map(move |line| async move {
         let line = line.ok()?;
-        let (stream, is_wanted) = match line.stream {
-            LogStream::Stdout => (StdStream::Stdout, wanted.stdout),
-            LogStream::Stderr => (StdStream::Stderr, wanted.stderr),
+        let is_wanted = match line.stream {
+            LogStream::Stdout => wanted.stdout,
+            LogStream::Stderr => wanted.stderr,
         };
-        is_wanted.then(|| docker_api::output(is_raw, stream, &[&line.data]))
+        is_wanted.then(|| frame_line(is_raw, "", &line))
     });
     lines.boxed()
 }

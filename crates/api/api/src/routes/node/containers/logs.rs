@@ -4,10 +4,11 @@ use std::future::ready;
 use std::sync::Arc;
 
 use base::Timestamp;
+use bytes::Bytes;
 use docker_api::object::{log_attributes, log_details};
 use docker_api::{ApiRequest, ApiResult, StdStream};
 use futures::StreamExt;
-use interfaces::runtime::{ContainerBackend, LogOptions, LogStream};
+use interfaces::runtime::{ContainerBackend, LogLine, LogOptions, LogStream};
 use node::Node;
 use runtime::ContainerInfo;
 use standalone::ContainerSettings;
@@ -56,11 +57,9 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
             Ok(line) => line,
             Err(error) => return ready(Some(Err(error))),
         };
-        let (stream, wanted) = match line.stream {
-            LogStream::Stdout => (StdStream::Stdout, stdout),
-            LogStream::Stderr => (StdStream::Stderr, stderr),
-        };
-        let begin = &mut begins[usize::from(stream == StdStream::Stderr)];
+        let is_stderr = line.stream == LogStream::Stderr;
+        let wanted = if is_stderr { stderr } else { stdout };
+        let begin = &mut begins[usize::from(is_stderr)];
         let mut head = String::new();
         if timestamps && *begin {
             head = base::time::format_rfc3339_ns(line.at_ns) + " ";
@@ -69,10 +68,19 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
             head += &details;
         }
         *begin = line.data.last() == Some(&b'\n');
-        let written = docker_api::output(tty, stream, &[head.as_bytes(), &line.data]);
+        let written = frame_line(tty, &head, &line);
         ready(wanted.then_some(Ok(written)))
     });
     Ok(docker_api::stream(docker_api::output_content_type(tty), lines))
+}
+
+/// Encodes a line for a client, with `head` before its text.
+pub(crate) fn frame_line(is_raw: bool, head: &str, line: &LogLine) -> Bytes {
+    let stream = match line.stream {
+        LogStream::Stdout => StdStream::Stdout,
+        LogStream::Stderr => StdStream::Stderr,
+    };
+    docker_api::output(is_raw, stream, &[head.as_bytes(), &line.data])
 }
 
 /// The details that the log options select for each line. Only managers know a task's.
