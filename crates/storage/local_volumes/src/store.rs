@@ -105,6 +105,8 @@ pub enum VolumeEvent {
 pub struct VolumeStore {
     pub(crate) dir: PathBuf,
     turn: Mutex<()>,
+    /// The cache of [`Self::driver_of`]. A volume keeps its driver until it is removed.
+    drivers: Mutex<BTreeMap<String, String>>,
     /// Shared by all volumes on the file system of `dir`. It runs only while one is watched.
     tracker: Mutex<Weak<WriteTracker>>,
     /// Notified when a named volume is created or removed.
@@ -134,6 +136,7 @@ impl VolumeStore {
         Ok(Self {
             dir,
             turn: Mutex::new(()),
+            drivers: Mutex::default(),
             tracker: Mutex::default(),
             changed: Default::default(),
             listener,
@@ -174,6 +177,20 @@ impl VolumeStore {
     /// Returns `true` if this node has a record of the volume, and a plugin provides it.
     pub fn is_from_plugin(&self, name: &str) -> bool {
         self.find(name).is_ok_and(|found| found.is_some_and(|volume| volume.is_from_plugin()))
+    }
+
+    /// Returns the name of a volume's plugin, or `local`. It reads the record only the first time,
+    /// because each listing of containers asks for all of their volumes.
+    pub fn driver_of(&self, name: &str) -> String {
+        // Holding the lock during the read keeps a concurrent removal from leaving a stale entry.
+        let mut drivers = self.drivers.lock();
+        if let Some(driver) = drivers.get(name) {
+            return driver.clone();
+        }
+
+        let Ok(Some(volume)) = self.find(name) else { return "local".to_owned() };
+        drivers.insert(name.to_owned(), volume.driver_name().to_owned());
+        volume.driver_name().to_owned()
     }
 
     pub fn list(&self) -> Result<Vec<Volume>, RuntimeError> {
@@ -240,6 +257,7 @@ impl VolumeStore {
             safefs::write_record(&dir.join(RECORD_FILE), &volume)
         };
         created().map_err(io_failed("cannot create the volume", &dir))?;
+        self.drivers.lock().remove(&volume.name);
         drop(guard);
         self.changed.send_if_modified(|()| !volume.anonymous);
         (self.listener)(VolumeEvent::Created(volume.name.clone(), volume.driver_name().to_owned()));
@@ -337,6 +355,7 @@ impl VolumeStore {
         // Remove the record first, so that leftovers from a crash don't count as a volume.
         let failed = io_failed("cannot remove the volume", &dir);
         fs::remove_file(dir.join(RECORD_FILE)).map_err(&failed)?;
+        self.drivers.lock().remove(name);
         // A failover must not wait while a large directory is deleted. This can fail on a full
         // disk.
         let aside = self.dir.join(format!("{REMOVED_PREFIX}{}", random_name()));
@@ -433,5 +452,19 @@ mod tests {
         let text = r#"{"format":1,"name":"d","labels":{"a":"b"},"options":{},"created_at_ms":5}"#;
         let volume: Volume = serde_json::from_str(text).unwrap();
         assert_eq!((volume.name.as_str(), volume.created_at_ms), ("d", 5));
+    }
+
+    #[test]
+    fn a_recreated_volume_shows_its_new_driver() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = VolumeStore::open(dir.path(), Box::new(drop)).unwrap();
+        for (driver, shown) in [("rclone", "rclone"), ("", "local"), ("sshfs", "sshfs")] {
+            let volume = Volume { driver: driver.to_owned(), ..Volume::default() };
+            store.get_or_create(&volume.named("data")).unwrap();
+            assert_eq!(store.driver_of("data"), shown);
+
+            store.remove_directory("data").unwrap();
+            assert_eq!(store.driver_of("data"), "local");
+        }
     }
 }

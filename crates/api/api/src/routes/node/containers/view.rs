@@ -250,14 +250,12 @@ fn mount_facts(node: &Node, MountPoint { mount, .. }: &MountPoint) -> MountInfo 
 
 fn mount(node: &Node, mount: &MountInfo, mode: &str) -> Value {
     let is_volume = mount.kind == "volume";
-    let volume = is_volume
-        .then(|| node.runtime.volumes().find(&mount.name).ok().flatten().unwrap_or_default());
     let mut shown = json!({
         "Type": mount.kind,
         "Name": (!mount.name.is_empty()).then_some(&mount.name),
         "Source": mount.source,
         "Destination": mount.target,
-        "Driver": volume.as_ref().map(runtime::Volume::driver_name),
+        "Driver": is_volume.then(|| node.runtime.volumes().driver_of(&mount.name)),
         "Mode": mode,
         "RW": mount.writable,
         "Propagation": if is_volume { "" } else { &mount.propagation },
