@@ -8,7 +8,7 @@ use std::io;
 use bytes::Bytes;
 use docker_api::object::plugin::{ManagedPlugin, PluginConfig, ResolvedPlugin};
 use interfaces::runtime::{BoxStream, ContainerBackend as _, RegistryAuth};
-use local_volumes::random_name;
+use random::random_name;
 use types::limits::PLUGINS_MAX;
 use types::{Fault, ImageName, PluginPrivilege};
 

@@ -9,9 +9,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use docker_api::object::plugin::ManagedPlugin;
-use local_volumes::random_name;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use plugin_client::SharedPaths;
+use random::random_name;
 use runtime::RuntimeOptions;
 use safefs::mount::{is_mounted, mount_table};
 use serde::{Deserialize, Serialize};

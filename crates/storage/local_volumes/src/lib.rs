@@ -16,5 +16,5 @@ mod tracker;
 pub use crate::identity::{DirectoryIdentity, VolumeDirError};
 pub use crate::plugin::{PluginVolumes, VolumeUse};
 pub use crate::replace::IdleCheck;
-pub use crate::store::{CONTENT_DIR, Volume, VolumeEvent, VolumeMark, VolumeStore, random_name};
+pub use crate::store::{CONTENT_DIR, Volume, VolumeEvent, VolumeMark, VolumeStore};
 pub use crate::tracker::{WriteWatch, mapped_files};

@@ -15,6 +15,7 @@ use futures::future::BoxFuture;
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
 use parking_lot::{Mutex, MutexGuard};
+use random::random_name;
 use safefs::mount::is_mounted;
 use serde::{Deserialize, Serialize};
 use types::Labels;
@@ -366,15 +367,6 @@ impl VolumeStore {
         (self.listener)(VolumeEvent::Removed(name.to_owned(), driver));
         Ok(())
     }
-}
-
-/// Returns 64 random hexadecimal digits, like the name of an anonymous volume in Docker.
-#[must_use]
-pub fn random_name() -> String {
-    let mut bytes = [0; 32];
-    // The kernel's random source never fails after boot.
-    let _ = ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes);
-    hex::encode(bytes)
 }
 
 /// Treats a damaged record as missing, so that it affects only its own volume. The files stay, and

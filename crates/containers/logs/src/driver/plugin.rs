@@ -159,7 +159,7 @@ impl PluginForwarder {
         if let Some(fifo) = &position.fifo {
             plugin_session::stop(&plugin, &self.fifo_dir, fifo).await?;
         }
-        let fifo = plugin_session::new_fifo_name();
+        let fifo = random::random_name();
         position.fifo = Some(fifo.clone());
         position.save(&*self.container);
         let started = PluginSession::start(&plugin, &self.fifo_dir, &fifo, self.info()).await;

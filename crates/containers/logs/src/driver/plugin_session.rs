@@ -109,7 +109,7 @@ impl PluginSession {
                 Some(PartialMetadata { last, ordinal: before.ordinal.saturating_add(1), ..before })
             }
             None if last => None,
-            None => Some(PartialMetadata { last, id: new_fifo_name(), ordinal: 1 }),
+            None => Some(PartialMetadata { last, id: random::random_name(), ordinal: 1 }),
         };
         *partial = metadata.clone().filter(|_| !last);
         let entry = LogEntry {
@@ -169,13 +169,6 @@ pub(super) async fn stop(plugin: &Plugin, fifo_dir: &Path, name: &str) -> Result
     let stopped = plugin.call::<Value>("LogDriver.StopLogging", &request).await;
     let _ = std::fs::remove_file(on_host.join(name));
     stopped.map(drop).or_else(|error| if error.is_rejection() { Ok(()) } else { Err(error) })
-}
-
-pub(super) fn new_fifo_name() -> String {
-    let mut bytes = [0; 32];
-    // The kernel's random source never fails after boot.
-    let _ = ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes);
-    hex::encode(bytes)
 }
 
 /// Returns the directory of a plugin's FIFOs as the host sees it, and as the plugin does.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use interfaces::runtime::{ContainerConfig, RuntimeError};
-use local_volumes::random_name;
+use random::random_name;
 use registry::ImageConfig;
 use tokio::sync::mpsc;
 

@@ -14,6 +14,7 @@ use futures::future::BoxFuture;
 use interfaces::runtime_errors::{blocking, io_failed};
 use lifecycle::plugin_mount::{LiveMount, MountRecord, MountStep};
 use plugin_client::{CALL_TIMEOUT, Plugin, PluginError};
+use random::random_name;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -21,7 +22,7 @@ use types::{ErrorCode, Fault, PluginKind};
 
 use super::bind::{self, BindState};
 use super::{LOCK_TIMEOUT, PluginVolumes, SLOW_CALL_TIMEOUT, busy, ensure_exists, get, internal};
-use crate::{Volume, random_name};
+use crate::Volume;
 
 /// Keeps a plugin's volume mounted. When the last one is dropped, the volume is unmounted.
 #[derive(Debug)]
