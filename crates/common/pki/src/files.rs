@@ -4,9 +4,9 @@
 //! certificate. To ensure that, the key file holds both the old and the new key while the
 //! certificate is being replaced.
 
-use std::fs::{DirBuilder, File};
+use std::fs::File;
 use std::io::{self, Read};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use zeroize::Zeroizing;
@@ -163,7 +163,7 @@ impl IdentityFilesError {
 /// # Errors
 /// When it cannot be made.
 pub fn create_private_dir(path: &Path) -> Result<(), IdentityFilesError> {
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
+    let created = safefs::create_private_dir(path);
     created.map_err(|source| IdentityFilesError::write(path, source))
 }
 

@@ -29,6 +29,7 @@ mod walk;
 
 use std::io;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 pub use crate::atomic::{read_record, write_atomic, write_atomic_with_mode, write_record};
@@ -72,6 +73,12 @@ impl From<TreeError> for io::Error {
         };
         Self::new(kind, error)
     }
+}
+
+/// Creates a directory that only its owner can enter, and its parents. An existing one is left
+/// alone. It follows symlinks, so use it only where no container can write.
+pub fn create_private_dir(path: &Path) -> io::Result<()> {
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
 /// Refuses a path longer than [`PATH_BYTES_MAX`].

@@ -5,7 +5,6 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use docker_api::object::plugin::ManagedPlugin;
@@ -13,6 +12,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use plugin_client::SharedPaths;
 use random::random_name;
 use runtime::RuntimeOptions;
+use safefs::create_private_dir;
 use safefs::mount::{is_mounted, mount_table};
 use serde::{Deserialize, Serialize};
 
@@ -216,10 +216,6 @@ fn has_only_directories(dir: &Path, depth: usize) -> bool {
 
 fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
-}
-
-fn create_private_dir(dir: &Path) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
 pub(crate) const FORMAT: u32 = 1;

@@ -8,7 +8,6 @@
 use std::cell::RefCell;
 use std::fs;
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -319,7 +318,7 @@ fn write_directories(
     spec: &OciConfig,
 ) -> Result<(), RuntimeError> {
     let run_dir = &launch.run_dir;
-    create_dir(run_dir)
+    safefs::create_private_dir(run_dir)
         .map_err(io_failed("cannot create the container's run directory", run_dir))?;
     let dir = inner.container_dir(&config.id);
     let staging = inner.images.ingest_path()?;
@@ -393,10 +392,6 @@ fn write_files(
     etc_files::write_all(dir, config, "")?;
     fs::write(dir.join(files::LAUNCH), serde_json::to_vec(launch)?)?;
     fs::write(dir.join(RECORD_FILE), serde_json::to_vec(record)?)
-}
-
-pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
 const EMPTY_LAYER: &str = "empty";

@@ -46,7 +46,6 @@ mod volume;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -261,10 +260,7 @@ impl Inner {
             options.run_dir.join(CONTAINERS_DIR),
             options.run_dir.join(FILTERS_DIR),
         ] {
-            fs::DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(&dir)
+            safefs::create_private_dir(&dir)
                 .map_err(io_failed("cannot create the runtime's directories", &dir))?;
         }
         let step = io_failed("cannot prepare the shim's binary", &options.binary);

@@ -8,7 +8,6 @@ mod directories;
 mod prune;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -143,10 +142,7 @@ impl BuildCache {
         config: BuilderConfig,
     ) -> Result<Arc<Self>> {
         let dir = data_dir.join("build");
-        std::fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(dir.join(directories::DIR))?;
+        safefs::create_private_dir(&dir.join(directories::DIR))?;
         let disk = nix::sys::statvfs::statvfs(&dir).map_err(BuildError::new)?;
         let bytes_max = config.cache_bytes_max.unwrap_or(disk.blocks() * disk.fragment_size() / 10);
         let mut index = CacheIndex::default();

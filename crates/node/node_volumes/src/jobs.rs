@@ -204,9 +204,8 @@ impl RunningJob {
 
 impl ScratchDir {
     fn create(&self) -> io::Result<()> {
-        use std::os::unix::fs::DirBuilderExt;
         safefs::remove(&self.0)?;
-        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.0)
+        safefs::create_private_dir(&self.0)
     }
 }
 

@@ -335,10 +335,9 @@ impl VolumeWorker {
 
     /// Creates an empty directory on the same file system as the volumes.
     pub(crate) fn create_scratch_dir(&self, purpose: &str) -> io::Result<PathBuf> {
-        use std::os::unix::fs::DirBuilderExt;
         let dir = self.host.scratch_dir().join(format!("{}-{purpose}", self.shared.id));
         remove(&dir)?;
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir).map(|()| dir)
+        safefs::create_private_dir(&dir).map(|()| dir)
     }
 
     /// Fails when the daemon stops.

@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use nix::errno::Errno;
@@ -188,5 +187,5 @@ pub(crate) fn adopt(state: &CopyState, source: &Path, dest: &Path) -> io::Result
 
 pub(crate) fn create_objects_dir(copy: &Path) -> io::Result<std::path::PathBuf> {
     let objects = copy.join(OBJECTS);
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(&objects).map(|()| objects)
+    safefs::create_private_dir(&objects).map(|()| objects)
 }

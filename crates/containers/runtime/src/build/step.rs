@@ -21,7 +21,7 @@ use types::VolumeOptions;
 
 use super::{LayerStack, ScratchDir};
 use crate::container::{Container, Phase};
-use crate::create::{build, create_dir, create_writable_layer, with_hostname};
+use crate::create::{build, create_writable_layer, with_hostname};
 use crate::record::ContainerRecord;
 use crate::spec::{MountPlan, MountSources, clean_path, resolve_process};
 use crate::standalone::INIT_LAYER;
@@ -161,8 +161,8 @@ fn prepare(inner: &Arc<Inner>, step: &BuildStepConfig) -> Result<Container, Runt
         ..<_>::default()
     };
     let failed = io_failed(STEP, &dir);
-    create_dir(&inner.container_run_dir(&record.id))
-        .and_then(|()| create_dir(&dir))
+    safefs::create_private_dir(&inner.container_run_dir(&record.id))
+        .and_then(|()| safefs::create_private_dir(&dir))
         .map_err(&failed)?;
     create_writable_layer(&dir, &config, &record)?;
     etc_files::write_all(&dir, &config, "").map_err(&failed)?;

@@ -19,7 +19,7 @@ use types::container_id_for_name;
 
 use super::{INIT_LAYER, RecordedSources, StandaloneConfig, program};
 use crate::container::Container;
-use crate::create::{build, create_dir};
+use crate::create::build;
 use crate::lifecycle::SHIM_EXIT_TIMEOUT;
 use crate::record::{ContainerRecord, Owner, StandaloneRecord};
 use crate::spec::{MountPlan, MountSources};
@@ -112,7 +112,7 @@ fn remove_shim_files(last: &Container, run: u64) -> Result<(), RuntimeError> {
         }
         traces.iter().try_for_each(|path| remove_if_exists(path)).map_err(&step)?;
     }
-    create_dir(&last.run_dir).map_err(step)
+    safefs::create_private_dir(&last.run_dir).map_err(step)
 }
 
 fn remove_if_exists(path: &Path) -> io::Result<()> {
