@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use events::{Attributes, EventLog};
 use interfaces::SharedIds;
-use node_network::NetworkAttacher;
+use node_network::{NetworkAttacher, PluginRelease};
 use parking_lot::Mutex;
 use runtime::ContainerRuntime;
 use tokio::task::JoinSet;
@@ -70,12 +70,13 @@ impl Supervisor {
             names: Mutex::default(),
             loops: Mutex::default(),
         }));
-        supervisor.networks().release_endpoints_in_background(true);
+
+        let release = PluginRelease::InBackground;
         for (id, bytes) in stored {
             supervisor.adopt(&id, &bytes, attached.contains(&id)).await;
         }
         for id in attached.iter().filter(|id| supervisor.runtime().inspect(id).is_none()) {
-            if let Err(fault) = supervisor.networks().detach_standalone(id).await {
+            if let Err(fault) = supervisor.networks().detach_standalone(id, release).await {
                 tracing::warn!(
                     container.id = id,
                     %fault,
@@ -85,8 +86,8 @@ impl Supervisor {
         }
         // Load all goals before the first start, which may have to wait for another container.
         let all = supervisor.all();
-        futures::future::join_all(all.iter().map(|item| supervisor.catch_up(item))).await;
-        supervisor.networks().release_endpoints_in_background(false);
+        futures::future::join_all(all.iter().map(|item| supervisor.catch_up_with(item, release)))
+            .await;
         all.into_iter().for_each(|item| supervisor.spawn_loop(item));
         Ok(supervisor)
     }

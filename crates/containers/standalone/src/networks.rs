@@ -5,7 +5,7 @@
 
 use docker_api::object::create::EndpointSettings;
 use interfaces::network::NetworkSandbox;
-use node_network::{EndpointInfo, KnownNetwork, NamespaceReset, StandaloneNetwork};
+use node_network::{EndpointInfo, KnownNetwork, NamespaceReset, PluginRelease, StandaloneNetwork};
 use types::{ErrorCode, Fault, container_id_for_name};
 
 use crate::errors::{self, check_rules, failed};
@@ -166,11 +166,15 @@ impl Supervisor {
         if is_shared { NamespaceReset::Keep } else { NamespaceReset::Replace }
     }
 
-    pub(crate) async fn release_network(&self, container: &StandaloneContainer) {
+    pub(crate) async fn release_network(
+        &self,
+        container: &StandaloneContainer,
+        release: PluginRelease,
+    ) {
         if !container.snapshot().attached {
             return;
         }
-        if let Err(fault) = self.networks().detach_standalone(&container.id).await {
+        if let Err(fault) = self.networks().detach_standalone(&container.id, release).await {
             tracing::warn!(
                 container.id = container.id,
                 %fault,

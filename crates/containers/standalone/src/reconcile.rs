@@ -13,6 +13,7 @@ use lifecycle::standalone::{
     ContainerGoal, HostContext, RunExit, RunObservation, StandaloneStep, decide_standalone,
 };
 use nix::libc::SIGKILL;
+use node_network::PluginRelease;
 use tokio::time::{Instant, sleep_until};
 use types::Fault;
 use types::last_copy::DeletionPermit;
@@ -65,7 +66,7 @@ impl Supervisor {
                 }
                 StandaloneStep::Wait if container.snapshot().running => return None,
                 StandaloneStep::Wait => {
-                    self.release_network(container).await;
+                    self.release_network(container, PluginRelease::Wait).await;
                     return None;
                 }
                 StandaloneStep::Sleep(length) => {
@@ -91,11 +92,20 @@ impl Supervisor {
         &self,
         container: &'a StandaloneContainer,
     ) -> tokio::sync::MutexGuard<'a, PendingRequests> {
+        self.catch_up_with(container, PluginRelease::Wait).await
+    }
+
+    /// Like [`Self::catch_up`]. `release` applies to the network of a container that has exited.
+    pub(crate) async fn catch_up_with<'a>(
+        &self,
+        container: &'a StandaloneContainer,
+        release: PluginRelease,
+    ) -> tokio::sync::MutexGuard<'a, PendingRequests> {
         let mut guard = container.pending.lock().await;
         loop {
             match self.decide(container, &guard) {
                 StandaloneStep::Finish(record) => {
-                    self.finish_run(container, &mut guard, record).await
+                    self.finish_run(container, &mut guard, record, release).await
                 }
                 StandaloneStep::Store(record) => {
                     self.store_best_effort(
@@ -190,7 +200,7 @@ impl Supervisor {
 
     async fn perform_removal(&self, container: &StandaloneContainer) -> Result<(), Fault> {
         let settings = container.settings();
-        self.release_network(container).await;
+        self.release_network(container, PluginRelease::Wait).await;
         self.runtime().remove(&container.id).await.map_err(errors::from_runtime)?;
         if settings.host.auto_remove || settings.record.goal == ContainerGoal::RemovedWithVolumes {
             self.remove_anonymous_volumes(&settings).await;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use interfaces::runtime::ContainerState;
 use lifecycle::standalone::{ContainerGoal, ExitPolicy, RunExit, RunRecord};
+use node_network::PluginRelease;
 use runtime::{AttachOptions, InputWriter, OutputReader, StandaloneConfig};
 use types::{Fault, container_id_for_name};
 
@@ -142,7 +143,7 @@ impl Supervisor {
         settings.record = settings.record.finished(settings.record.run, &exit, policy);
         self.emit_endpoints(container, "disconnect");
         if settings.record.goal != ContainerGoal::Running {
-            self.release_network(container).await;
+            self.release_network(container, PluginRelease::Wait).await;
         }
         self.store_best_effort(container, settings).await;
     }
@@ -152,6 +153,7 @@ impl Supervisor {
         container: &StandaloneContainer,
         guard: &mut PendingRequests,
         record: RunRecord,
+        release: PluginRelease,
     ) {
         let code = record.exit.code.to_string();
         let seconds = record.exit.span.map_or(0, |(start, end)| end.since(start).0 / 1_000);
@@ -161,7 +163,7 @@ impl Supervisor {
         let released = async {
             // A restart keeps the addresses and ports, and the containers that share the namespace.
             if settings.record.goal != ContainerGoal::Running {
-                self.release_network(container).await;
+                self.release_network(container, release).await;
             }
         };
         tokio::join!(released, self.try_save(container, &settings));

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use types::{Attachment, ErrorCode, Fault, LocalNetwork, NetworkId};
 
 use super::NodeNetwork;
+use crate::PluginRelease;
 
 /// The addresses and aliases in a request to connect a container to a network.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -164,7 +165,7 @@ impl NodeNetwork {
         let connected = self
             .try_connect_local(id, ConnectOptions { attachment, aliases: options.aliases })
             .await;
-        self.release_plugin_endpoints(id).await;
+        self.release_plugin_endpoints(id, PluginRelease::Wait).await;
         connected
     }
 
@@ -184,7 +185,7 @@ impl NodeNetwork {
     pub async fn disconnect_local(&self, id: &str, network: &LocalNetwork) -> Result<(), Fault> {
         self.path.disconnect_container(id, network.id).await?;
         self.sync_dns().await;
-        self.release_plugin_endpoints(id).await;
+        self.release_plugin_endpoints(id, PluginRelease::Wait).await;
         self.update_resolver(id).await.map_err(|error| internal(&error))
     }
 }

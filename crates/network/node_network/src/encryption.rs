@@ -143,16 +143,16 @@ impl NodeNetwork {
             let is_idle = pause == IDLE_PERIOD && has_far;
             let needs_polling = count > 0 || untold || unsettled;
             let cause = tokio::select! {
-                            biased;
-                            () = &mut shutdown => Wakeup::Shutdown,
-                            Ok(()) = tunnels.changed() => Wakeup::Tunnels,
-                            Ok(()) = informed.changed() => Wakeup::Tunnels,
-                            Ok(()) = hints.changed(), if has_far => Wakeup::Tunnels,
-                            Ok(()) = rotation.changed() => Wakeup::Rotation,
-                            () = self.encryption.unsettled.notified() => Wakeup::Rotation,
-                            Ok(()) = in_use.changed(), if is_idle => Wakeup::Time,
-            () = clock::next_tick(pause), if needs_polling => Wakeup::Time,
-                        };
+                biased;
+                () = &mut shutdown => Wakeup::Shutdown,
+                Ok(()) = tunnels.changed() => Wakeup::Tunnels,
+                Ok(()) = informed.changed() => Wakeup::Tunnels,
+                Ok(()) = hints.changed(), if has_far => Wakeup::Tunnels,
+                Ok(()) = rotation.changed() => Wakeup::Rotation,
+                () = self.encryption.unsettled.notified() => Wakeup::Rotation,
+                Ok(()) = in_use.changed(), if is_idle => Wakeup::Time,
+                () = clock::next_tick(pause), if needs_polling => Wakeup::Time,
+            };
             match cause {
                 Wakeup::Shutdown => return,
                 Wakeup::Tunnels => untold = true,

@@ -54,6 +54,7 @@ pub use endpoint::{EndpointConfig, TargetNetwork};
 pub use inspect::{ContainerNetworkInfo, EndpointInfo};
 pub use inventory::{KnownNetwork, NetworkContainer, NetworkFilter, NetworkView};
 pub use local_networks::name_taken;
+pub use plugins::PluginRelease;
 pub use standalone::StandaloneNetwork;
 pub use webd::{
     LATENCY_BOUNDS_MS, NameStats, WebOptions, WebSupervisor, api_socket as web_api_socket,
@@ -522,7 +523,7 @@ impl NodeNetworking for NodeNetwork {
 
     async fn attach(&self, wanted: &ContainerNetwork) -> Result<NetworkSandbox, RuntimeError> {
         let attached = self.try_attach(wanted).await;
-        self.release_plugin_endpoints(&wanted.id).await;
+        self.release_plugin_endpoints(&wanted.id, PluginRelease::Wait).await;
         self.attach_results.record(&wanted.id, attached.as_ref().err());
         attached
     }
@@ -539,7 +540,7 @@ impl NodeNetworking for NodeNetwork {
         self.attach_results.forget(id);
         let on_own = self.is_on_local_network(id);
         self.path.detach(id).await?;
-        self.release_plugin_endpoints(id).await;
+        self.release_plugin_endpoints(id, PluginRelease::Wait).await;
         if on_own {
             self.sync_dns().await;
             self.release_node_scoped().await;

@@ -17,6 +17,7 @@ use types::{
 
 use super::NodeNetwork;
 use crate::db::NetworkDb;
+use crate::plugins::create_to_completion;
 
 /// The node's local networks. Clones share the same state.
 #[derive(Clone, Debug)]
@@ -122,14 +123,10 @@ impl NodeNetwork {
         }
         validate_local_network_spec(&spec)?;
         self.check_room_for(&spec)?;
-        self.plan_and_create(LocalNetwork {
-            id,
-            created: now,
-            spec,
-            subnets: Vec::new(),
-            swarm: false,
-        })
-        .await
+
+        let network = LocalNetwork { id, created: now, spec, subnets: Vec::new(), swarm: false };
+        let this = self.clone();
+        create_to_completion("network", async move { this.plan_and_create(network).await }).await
     }
 
     /// Fails if the name is taken, or the node has too many networks.
@@ -174,13 +171,11 @@ impl NodeNetwork {
         let network = LocalNetwork { id: part.id, created, spec, subnets: Vec::new(), swarm: true };
         let this = self.clone();
         // The creation outlives a cancelled caller, so the lock has to as well.
-        let creation = tokio::spawn(Box::pin(async move {
+        let creation = async move {
             let _turn = turn;
             this.plan_and_create(network).await
-        }));
-        let interrupted =
-            |_| Fault::new(ErrorCode::Internal, "creating the network was interrupted");
-        creation.await.map_err(interrupted)?
+        };
+        create_to_completion("network", creation).await
     }
 
     /// Removes this node's instances of networks that it has left, unless a container is still on

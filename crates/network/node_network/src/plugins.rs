@@ -14,16 +14,24 @@ mod responses;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use interfaces::KeyedLocks;
 use interfaces::runtime::RuntimeError;
 use parking_lot::Mutex;
 use plugin_client::PluginRegistry;
+use types::{ErrorCode, Fault};
 
 pub(crate) use self::endpoints::EndpointRequest;
 use self::ledger::{Owner, ResourceRecord};
 use crate::NodeNetwork;
+
+/// Whether disconnecting a container waits for its network plugins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PluginRelease {
+    Wait,
+    /// For the daemon's start, when a plugin may hang, or call an API that isn't served yet.
+    InBackground,
+}
 
 /// Everything that plugins hold for this node's networks.
 pub(crate) struct PluginResources {
@@ -37,8 +45,6 @@ pub(crate) struct PluginResources {
     container_locks: KeyedLocks,
     /// The records that are being retried in the background.
     retry_locks: KeyedLocks,
-    /// While this is set, releasing an endpoint doesn't wait for its plugins.
-    is_in_background: AtomicBool,
 }
 
 impl PluginResources {
@@ -51,7 +57,6 @@ impl PluginResources {
             record_locks: KeyedLocks::default(),
             container_locks: KeyedLocks::default(),
             retry_locks: KeyedLocks::default(),
-            is_in_background: AtomicBool::new(false),
         })
     }
 }
@@ -75,12 +80,6 @@ impl NodeNetwork {
         let mut endpoints =
             records.values().filter(|it| it.is_ready && it.owner.container.is_some());
         endpoints.any(|record| record.involves(plugin))
-    }
-
-    /// Sets whether endpoints are released in the background. That is needed while the daemon
-    /// starts, because a plugin may hang, or call an API that isn't served yet.
-    pub fn release_endpoints_in_background(&self, is_on: bool) {
-        self.plugins.is_in_background.store(is_on, Ordering::Relaxed);
     }
 
     /// Returns `true` if plugins are still connecting a container to the network, or disconnecting
@@ -115,4 +114,15 @@ impl NodeNetwork {
             None => self.local_networks.get(owner.network).is_some(),
         }
     }
+}
+
+/// Creates a network or an endpoint on its own task, so that a cancelled caller doesn't leave it
+/// half created at a plugin.
+pub(crate) async fn create_to_completion<T: Send + 'static>(
+    object: &str,
+    work: impl Future<Output = Result<T, Fault>> + Send + 'static,
+) -> Result<T, Fault> {
+    let interrupted =
+        |_| Fault::new(ErrorCode::Internal, format!("creating the {object} was interrupted"));
+    tokio::spawn(Box::pin(work)).await.map_err(interrupted)?
 }

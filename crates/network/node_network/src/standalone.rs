@@ -18,7 +18,7 @@ use types::{DnsConfig, ErrorCode, Fault, NetworkId, is_valid_endpoint_name};
 
 use crate::inspect::format_mac;
 use crate::plugins::EndpointRequest;
-use crate::{EndpointConfig, NodeNetwork, TargetNetwork, networks_of};
+use crate::{EndpointConfig, NodeNetwork, PluginRelease, TargetNetwork, networks_of};
 
 /// The network settings of a standalone container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -96,10 +96,10 @@ impl NodeNetwork {
             && self.standalone(&wanted.id).is_some_and(has_plugin_link)
         {
             // A plugin may have set up the old namespace, so it has to join the container again.
-            self.detach_standalone(&wanted.id).await?;
+            self.detach_standalone(&wanted.id, PluginRelease::Wait).await?;
         }
         let attached = self.try_attach_standalone(wanted, plan).await;
-        self.release_plugin_endpoints(&wanted.id).await;
+        self.release_plugin_endpoints(&wanted.id, PluginRelease::Wait).await;
         attached
     }
 
@@ -220,7 +220,9 @@ impl NodeNetwork {
         wanted: &StandaloneNetwork,
         before: Option<LocalContainer>,
     ) -> Result<(), Fault> {
-        let Some(mut container) = before else { return self.detach_standalone(&wanted.id).await };
+        let Some(mut container) = before else {
+            return self.detach_standalone(&wanted.id, PluginRelease::Wait).await;
+        };
         container.links.retain(|end| end.network.is_some());
         let ports = match container.host_ports.is_empty() {
             true => Vec::new(),
@@ -234,7 +236,7 @@ impl NodeNetwork {
     }
 
     /// Removes the container's namespace, which frees its names, addresses and ports.
-    pub async fn detach_standalone(&self, id: &str) -> Result<(), Fault> {
+    pub async fn detach_standalone(&self, id: &str, release: PluginRelease) -> Result<(), Fault> {
         let Some(container) = self.standalone(id) else { return Ok(()) };
         // Do this first: after a crash in between, nothing would record that netd holds the
         // namespace.
@@ -244,7 +246,7 @@ impl NodeNetwork {
         if !container.host_ports.is_empty() {
             self.reserve().await;
         }
-        self.release_plugin_endpoints(id).await;
+        self.release_plugin_endpoints(id, release).await;
         released.map_err(internal)
     }
 
@@ -262,7 +264,7 @@ impl NodeNetwork {
             return Ok(());
         }
         self.path.disconnect_standalone(id, leaves).await?;
-        self.release_plugin_endpoints(id).await;
+        self.release_plugin_endpoints(id, PluginRelease::Wait).await;
         self.release_node_scoped().await;
         self.update_resolver(id).await.map_err(internal)
     }

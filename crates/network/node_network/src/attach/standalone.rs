@@ -12,7 +12,10 @@ use types::{ErrorCode, Fault, NetworkDriver, NetworkId};
 use super::NetworkAttacher;
 use super::external_endpoints::{connections, deadline_exceeded};
 use super::tasks::{CONNECT_TIMEOUT, attach_failed, is_final};
-use crate::{ContainerNetworkInfo, EndpointConfig, PortRequest, StandaloneNetwork, TargetNetwork};
+use crate::{
+    ContainerNetworkInfo, EndpointConfig, PluginRelease, PortRequest, StandaloneNetwork,
+    TargetNetwork,
+};
 
 impl NetworkAttacher {
     /// Creates the container's network namespace, or brings the existing one to this state.
@@ -46,19 +49,14 @@ impl NetworkAttacher {
     }
 
     /// Removes the container's namespace. If the managers do not respond soon, they are told later.
-    pub async fn detach_standalone(&self, id: &str) -> Result<(), Fault> {
+    pub async fn detach_standalone(&self, id: &str, release: PluginRelease) -> Result<(), Fault> {
         let _guard = self.locks.lock(id).await;
         let known = self.network.standalone(id).unwrap_or_default();
-        self.network.detach_standalone(id).await?;
+        self.network.detach_standalone(id, release).await?;
         if !connections(&known).is_empty() {
             self.report_endpoint(id).await;
         }
         Ok(())
-    }
-
-    /// See [`crate::NodeNetwork::release_endpoints_in_background`].
-    pub fn release_endpoints_in_background(&self, is_on: bool) {
-        self.network.release_endpoints_in_background(is_on);
     }
 
     /// Returns the IDs of the standalone containers that have a namespace.

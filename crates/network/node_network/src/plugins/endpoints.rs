@@ -19,6 +19,7 @@ use super::ledger::{Owner, RecordGuard, ResourceRecord, UndoCall};
 use super::responses::{
     BadValue, EndpointInterface, EndpointResponse, JoinResponse, parse_address, parse_mac,
 };
+use super::{PluginRelease, create_to_completion};
 use crate::inspect::format_mac;
 use crate::{EndpointConfig, NodeNetwork};
 
@@ -132,18 +133,15 @@ impl NodeNetwork {
             let this = self.clone();
             let id = id.to_owned();
             // The task keeps the lock, so a cancelled caller cannot overtake a call in progress.
-            let created = tokio::spawn(Box::pin(async move {
-                this.ensure_endpoint(&id, &network, &request).await.map(|()| held)
-            }));
-            let interrupted =
-                |_| Fault::new(ErrorCode::Internal, "creating the endpoint was interrupted");
-            turn = Some(created.await.map_err(interrupted)??);
+            let creation =
+                async move { this.ensure_endpoint(&id, &network, &request).await.map(|()| held) };
+            turn = Some(create_to_completion("endpoint", creation).await?);
         }
         Ok(turn)
     }
 
     /// Releases the container's endpoints on the networks that it is not connected to.
-    pub(crate) async fn release_plugin_endpoints(&self, id: &str) {
+    pub(crate) async fn release_plugin_endpoints(&self, id: &str, mode: PluginRelease) {
         let _turn = self.plugins.container_locks.lock(id).await;
         let mut owners: Vec<(String, Owner)> = {
             let records = self.plugins.records.lock();
@@ -155,7 +153,7 @@ impl NodeNetwork {
         owners.retain(|(_, owner)| !self.is_in_place(owner));
         let release = |(key, owner): (String, Owner)| async move {
             let (released, _) = tokio::join!(
-                self.plugins.release(key),
+                self.plugins.release(key, mode),
                 self.path.set_plugin_endpoint(id, owner.network, None)
             );
             if let Err(error) = released {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use interfaces::runtime_errors::{blocking, io_failed};
@@ -16,10 +15,10 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::{sleep, timeout};
 use types::{ErrorCode, Fault, NetworkId, PluginKind};
 
-use super::PluginResources;
 use super::endpoints::{Endpoint, has_address};
 use super::ipam::Pools;
 use super::responses::{AddressResponse, PoolResponse};
+use super::{PluginRelease, PluginResources};
 
 /// The stored state of one network or endpoint.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -99,13 +98,17 @@ impl PluginResources {
         Ok(guard)
     }
 
-    /// Undoes a record, and waits for the result. If a plugin is down or slow, it keeps trying in
-    /// the background. Fails in that case, and if a plugin has rejected a step.
-    pub(super) async fn release(self: &Arc<Self>, key: String) -> Result<(), Fault> {
+    /// Undoes a record, and waits for the result if `mode` says so. If a plugin is down or slow,
+    /// it keeps trying in the background. The wait then fails, as it does after a rejected step.
+    pub(super) async fn release(
+        self: &Arc<Self>,
+        key: String,
+        mode: PluginRelease,
+    ) -> Result<(), Fault> {
         if !self.mark_unready(&key) {
             return Ok(());
         }
-        if self.is_in_background.load(Ordering::Relaxed) {
+        if mode == PluginRelease::InBackground {
             self.abandon(key);
             return Ok(());
         }
@@ -218,7 +221,7 @@ impl RecordGuard {
             drop(self);
             // The first error is the one that the user needs, and it should not wait for a plugin
             // that hangs.
-            let _ = timeout(ROLLBACK_TIMEOUT, resources.release(key)).await;
+            let _ = timeout(ROLLBACK_TIMEOUT, resources.release(key, PluginRelease::Wait)).await;
         }
         result
     }

@@ -5,34 +5,28 @@ use std::net::IpAddr;
 
 use plugin_client::{Plugin, PluginError};
 use serde_json::{Value, json};
-use types::{ErrorCode, Fault, IpFamily, LocalNetwork, NetworkId, NetworkPlugins, PluginKind};
+use types::{Fault, IpFamily, LocalNetwork, NetworkId, NetworkPlugins, PluginKind};
 
+use super::PluginRelease;
 use super::ipam::request_pools;
 use super::ledger::{Owner, RecordGuard, UndoCall};
 use super::responses::DriverCapabilities;
 use crate::NodeNetwork;
 
 impl NodeNetwork {
-    /// Creates and lists a network that has no subnets yet.
+    /// Creates and lists a network that has no subnets yet. It must not be cancelled.
     pub(crate) async fn create_with_plugins(&self, network: LocalNetwork) -> Result<(), Fault> {
-        let this = self.clone();
-        // A cancelled caller must not leave the network half created.
-        let created = tokio::spawn(Box::pin(async move {
-            let id = network.id;
-            let created = this.try_create_with_plugins(network).await;
-            if created.is_err() {
-                let _ = this.path.remove_local(id).await;
-            }
-            created
-        }));
+        let id = network.id;
+        let created = self.try_create_with_plugins(network).await;
+        if created.is_err() {
+            let _ = self.path.remove_local(id).await;
+        }
         created
-            .await
-            .map_err(|_| Fault::new(ErrorCode::Internal, "creating the network was interrupted"))?
     }
 
     /// Has the plugins release a network that is no longer listed.
     pub(crate) async fn release_plugin_network(&self, id: NetworkId) -> Result<(), Fault> {
-        self.plugins.release(id.for_clients()).await
+        self.plugins.release(id.for_clients(), PluginRelease::Wait).await
     }
 
     pub(crate) fn release_plugin_network_later(&self, id: NetworkId) {

@@ -11,7 +11,7 @@ use dockerfile::plan::Run;
 use interfaces::SharedIds;
 use interfaces::network::NetworkSandbox;
 use interfaces::runtime::ContainerState;
-use node_network::{EndpointConfig, NetworkAttacher, StandaloneNetwork};
+use node_network::{EndpointConfig, NetworkAttacher, PluginRelease, StandaloneNetwork};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
@@ -108,7 +108,7 @@ impl Namespace {
     fn remove(&mut self) -> Option<JoinHandle<()>> {
         let (attacher, id) = self.owner.take()?;
         Some(tokio::runtime::Handle::try_current().ok()?.spawn(async move {
-            if let Err(fault) = attacher.detach_standalone(&id).await {
+            if let Err(fault) = attacher.detach_standalone(&id, PluginRelease::Wait).await {
                 tracing::warn!(%fault, "cannot remove the network of a build");
             }
         }))
