@@ -5,10 +5,11 @@
 use std::io;
 use std::net::Ipv6Addr;
 
-use interfaces::runtime::RuntimeError;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use netplan::MeshSubnets;
 use types::limits::MESH_PREFIX;
+
+use crate::DataPathError;
 
 /// The names that are derived from the instance ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -126,11 +127,10 @@ fn fnv(text: &str) -> u64 {
     })
 }
 
-pub(crate) fn check_id(id: &str) -> Result<(), RuntimeError> {
+pub(crate) fn check_id(id: &str) -> Result<(), DataPathError> {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
     if id.is_empty() || id.len() > 64 || !id.bytes().all(allowed) {
-        let problem = format!("{id:?} must be 1 to 64 letters, digits, - and _");
-        return Err(RuntimeError::Invalid { field: "id", problem });
+        return Err(DataPathError::InvalidId(id.to_owned()));
     }
     Ok(())
 }

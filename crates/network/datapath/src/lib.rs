@@ -15,6 +15,7 @@
 
 mod bulk_load;
 mod drain;
+mod error;
 mod firewall;
 mod instance_names;
 mod kernel;
@@ -37,7 +38,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::chain;
 use interfaces::network::{ContainerNetwork, DrainLimits, NetworkSandbox, NodeNetworking};
 use interfaces::runtime::RuntimeError;
 use ipnet::Ipv4Net;
@@ -47,6 +47,7 @@ use tokio::sync::{oneshot, watch};
 use types::{NetworkCheck, NetworkId, NetworkMapUpdate, NodeCondition, PortBinding};
 
 use crate::drain::{DrainingContainer, ScanQueue, TrackedAddresses};
+pub use crate::error::DataPathError;
 pub use crate::firewall::forwarding::UnrelatedTraffic;
 use crate::instance_names::check_id;
 pub use crate::instance_names::{CANDIDATES, is_own_link};
@@ -121,9 +122,9 @@ struct Inner {
 impl DataPath {
     /// Sets up the node in the calling thread's network namespace, and adopts what an earlier
     /// daemon of this instance left. Running containers keep their networking.
-    pub async fn open(options: DataPathOptions) -> Result<Self, RuntimeError> {
+    pub async fn open(options: DataPathOptions) -> Result<Self, DataPathError> {
         let namespace = namespace::persistent::own_namespace()
-            .map_err(|error| failed("cannot find the network namespace", &chain(&error)))?;
+            .map_err(DataPathError::io("cannot find the network namespace"))?;
         let resolver_port = options.resolver_port;
         let (node, namespace) = blocking("cannot prepare the network", move || {
             let spares = NamespacePool::start(namespace.try_clone()?, resolver_port)?;
@@ -181,14 +182,14 @@ impl DataPath {
     }
 
     /// Sets the ports that another process holds, which are therefore not published.
-    pub async fn set_unavailable(&self, ports: BTreeSet<PortBinding>) -> Result<(), RuntimeError> {
+    pub async fn set_unavailable(&self, ports: BTreeSet<PortBinding>) -> Result<(), DataPathError> {
         self.with_node("cannot set the published ports", move |node| node.set_unavailable(ports))
             .await
     }
 
     /// Sets where the managers listen. Containers cannot reach these ports, or the VXLAN port, on
     /// any node.
-    pub async fn set_managers(&self, managers: BTreeSet<SocketAddr>) -> Result<(), RuntimeError> {
+    pub async fn set_managers(&self, managers: BTreeSet<SocketAddr>) -> Result<(), DataPathError> {
         self.with_node("cannot protect the managers' ports", move |node| {
             node.set_managers(&managers)
         })
@@ -196,7 +197,7 @@ impl DataPath {
     }
 
     /// Sets the source address of this node's VXLAN packets.
-    pub async fn set_address(&self, address: Option<IpAddr>) -> Result<(), RuntimeError> {
+    pub async fn set_address(&self, address: Option<IpAddr>) -> Result<(), DataPathError> {
         self.with_node("cannot set the data path address", move |node| node.set_address(address))
             .await
     }
@@ -208,7 +209,7 @@ impl DataPath {
         &self,
         wanted: &ContainerNetwork,
         started: oneshot::Sender<LocalContainer>,
-    ) -> Result<NetworkSandbox, RuntimeError> {
+    ) -> Result<NetworkSandbox, DataPathError> {
         check_id(&wanted.id)?;
         let step = "cannot attach the task to the network";
         let inner = Arc::clone(&self.inner);
@@ -221,12 +222,15 @@ impl DataPath {
             let _ = done.send(inner.run_and_publish(|node| node.attach(&wanted, tell)));
             inner.node().after_attach(&wanted);
         }));
-        let attached = attached.await.map_err(|_| failed(step, &"it stopped unexpectedly"))?;
-        attached.map_err(|error| failed(step, &chain(&error)))
+        let attached = attached.await.map_err(|_| DataPathError::Interrupted {
+            step,
+            reason: "it stopped unexpectedly".into(),
+        })?;
+        attached.map_err(DataPathError::io(step))
     }
 
     /// Sets the port on 127.0.0.11 at which a container's resolver listens.
-    pub async fn set_resolver(&self, id: &str, port: u16) -> Result<(), RuntimeError> {
+    pub async fn set_resolver(&self, id: &str, port: u16) -> Result<(), DataPathError> {
         check_id(id)?;
         if self.inner.resolvers.port_of(id) == Some(port) {
             return Ok(());
@@ -239,18 +243,18 @@ impl DataPath {
     }
 
     /// Describes this node's data path, which ends at `address`, for the managers.
-    pub async fn survey(&self, address: Option<IpAddr>) -> Result<types::DataPath, RuntimeError> {
+    pub async fn survey(&self, address: Option<IpAddr>) -> Result<types::DataPath, DataPathError> {
         self.with_node("cannot list the node's interfaces", move |node| node.survey(address)).await
     }
 
     /// Describes how the kernel differs from the desired state of one network, without repairing
     /// it.
-    pub async fn check(&self, network: NetworkId) -> Result<Vec<String>, RuntimeError> {
+    pub async fn check(&self, network: NetworkId) -> Result<Vec<String>, DataPathError> {
         self.with_node("cannot check the network", move |node| node.check(network)).await
     }
 
     /// Removes every trace of this instance: the containers' networks, the rules and the mounts.
-    pub async fn remove_all(&self) -> Result<(), RuntimeError> {
+    pub async fn remove_all(&self) -> Result<(), DataPathError> {
         self.with_node("cannot remove the network", DataPathState::remove_all).await
     }
 
@@ -259,7 +263,7 @@ impl DataPath {
         &self,
         step: &'static str,
         work: impl FnOnce(&mut DataPathState) -> io::Result<T> + Send + 'static,
-    ) -> Result<T, RuntimeError> {
+    ) -> Result<T, DataPathError> {
         let inner = Arc::clone(&self.inner);
         let _gate = self.inner.lock.lock().await;
         blocking(step, move || inner.run_and_publish(work)).await
@@ -268,7 +272,7 @@ impl DataPath {
     /// Applies an update from the managers ahead of all other waiting work. A small one runs on
     /// this thread if the runtime has others, because it takes little longer than handing it to
     /// another thread.
-    async fn program(&self, update: NetworkMapUpdate) -> Result<TrackedAddresses, RuntimeError> {
+    async fn program(&self, update: NetworkMapUpdate) -> Result<TrackedAddresses, DataPathError> {
         let step = "cannot configure the network";
         let is_here =
             is_small(&update) && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
@@ -276,7 +280,7 @@ impl DataPath {
         let work = move || inner.run_and_publish(|node| node.update(&update));
         let _gate = self.inner.lock.lock_urgent().await;
         match is_here {
-            true => tokio::task::block_in_place(work).map_err(|error| failed(step, &chain(&error))),
+            true => tokio::task::block_in_place(work).map_err(DataPathError::io(step)),
             false => blocking(step, work).await,
         }
     }
@@ -291,7 +295,7 @@ impl NodeNetworking for DataPath {
     }
 
     async fn attach(&self, wanted: &ContainerNetwork) -> Result<NetworkSandbox, RuntimeError> {
-        self.attach_with_progress(wanted, oneshot::channel().0).await
+        Ok(self.attach_with_progress(wanted, oneshot::channel().0).await?)
     }
 
     async fn drain(&self, id: &str, limit: DrainLimits) {
@@ -326,8 +330,9 @@ impl NodeNetworking for DataPath {
     async fn detach(&self, id: &str) -> Result<(), RuntimeError> {
         check_id(id)?;
         let id = id.to_owned();
-        self.with_node("cannot detach the task from the network", move |node| node.detach(&id))
-            .await
+        Ok(self
+            .with_node("cannot detach the task from the network", move |node| node.detach(&id))
+            .await?)
     }
 
     async fn connections(&self, id: &str) -> Vec<NetworkId> {
@@ -337,11 +342,11 @@ impl NodeNetworking for DataPath {
     }
 
     async fn diagnose(&self, network: NetworkId) -> Result<NetworkCheck, RuntimeError> {
-        self.run_diagnosis(network).await
+        Ok(self.run_diagnosis(network).await?)
     }
 
     async fn list_attached(&self) -> Result<Vec<String>, RuntimeError> {
-        self.with_node("cannot inspect the network", DataPathState::observe).await
+        Ok(self.with_node("cannot inspect the network", DataPathState::observe).await?)
     }
 }
 
@@ -386,17 +391,13 @@ impl Inner {
     }
 }
 
-fn failed(step: &'static str, error: &dyn std::fmt::Display) -> RuntimeError {
-    RuntimeError::Failed { step, problem: error.to_string() }
-}
-
 async fn blocking<T: Send + 'static>(
     step: &'static str,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> Result<T, RuntimeError> {
+) -> Result<T, DataPathError> {
     match interfaces::run_blocking(work).await {
-        Ok(result) => result.map_err(|error| failed(step, &chain(&error))),
-        Err(error) => Err(failed(step, &error)),
+        Ok(result) => result.map_err(DataPathError::io(step)),
+        Err(error) => Err(DataPathError::Interrupted { step, reason: error.to_string() }),
     }
 }
 

@@ -7,16 +7,15 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
-use interfaces::runtime::RuntimeError;
 use netplan::{AttachedBy, LocalContainer};
 use types::limits::NETWORKS_PER_CONTAINER_MAX;
 use types::{
     Attachment, ErrorCode, Fault, LocalNetwork, NetworkId, NetworkPart, NetworkSpec, Subnet,
 };
 
-use crate::DataPath;
 use crate::namespace::attach::{RouteRestore, missing_links};
 use crate::state::DataPathState;
+use crate::{DataPath, DataPathError};
 
 /// How to connect a container to a network.
 #[derive(Clone, Debug)]
@@ -29,7 +28,7 @@ pub struct ConnectOptions {
 
 impl DataPath {
     /// Sets the node's local networks at startup.
-    pub async fn set_local(&self, networks: Vec<LocalNetwork>) -> Result<(), RuntimeError> {
+    pub async fn set_local(&self, networks: Vec<LocalNetwork>) -> Result<(), DataPathError> {
         self.with_node("cannot create the node's local networks", move |node| {
             node.set_local(networks)
         })
@@ -122,10 +121,7 @@ impl DataPath {
         step: &'static str,
         work: impl FnOnce(&mut DataPathState) -> io::Result<Result<T, Fault>> + Send + 'static,
     ) -> Result<T, Fault> {
-        match self.with_node(step, work).await {
-            Ok(result) => result,
-            Err(error) => Err(Fault::new(ErrorCode::Internal, base::chain(&error).to_string())),
-        }
+        self.with_node(step, work).await?
     }
 }
 

@@ -4,16 +4,15 @@
 
 use std::time::Duration;
 
-use interfaces::runtime::RuntimeError;
 use tokio::time::{Instant, sleep};
 
-use crate::DataPath;
 use crate::probe::paths::send_if_changed;
 use crate::state::DataPathState;
+use crate::{DataPath, DataPathError};
 
 impl DataPath {
     /// Compares everything with the kernel, repairs it, and returns the number of differences.
-    pub async fn repair(&self) -> Result<usize, RuntimeError> {
+    pub async fn repair(&self) -> Result<usize, DataPathError> {
         self.reconcile(true).await
     }
 
@@ -62,7 +61,7 @@ impl DataPath {
         self.inner.node.try_lock().is_none_or(|mut node| node.may_have_changed())
     }
 
-    async fn reconcile(&self, thoroughly: bool) -> Result<usize, RuntimeError> {
+    async fn reconcile(&self, thoroughly: bool) -> Result<usize, DataPathError> {
         self.with_node("cannot repair the network", move |node| node.repair(thoroughly)).await
     }
 

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 use netplan::{LocalContainer, LocalLink, NamespaceId};
-use types::{ErrorCode, Fault, NetworkId, PortProtocol};
+use types::{Fault, NetworkId, PortProtocol};
 
 pub use self::ports::PortRequest;
 pub(crate) use self::released::ReleasedAddresses;
@@ -53,7 +53,7 @@ impl DataPath {
         &self,
         wanted: StandaloneNetworking,
     ) -> Result<LocalContainer, Fault> {
-        check_id(&wanted.id).map_err(internal)?;
+        check_id(&wanted.id)?;
         let mut created = None;
         if wanted.container.linkless != Some(NetworkId::HOST)
             && (wanted.reset == NamespaceReset::Replace
@@ -62,8 +62,7 @@ impl DataPath {
             let inner = self.clone().inner;
             let make =
                 move || enter(&inner.namespace, || PooledNamespace::create(inner.resolver_port));
-            created =
-                Some(blocking("cannot create a network namespace", make).await.map_err(internal)?);
+            created = Some(blocking("cannot create a network namespace", make).await?);
         }
         let attach = move |node: &mut DataPathState| {
             let plan = match node.plan_standalone(&wanted) {
@@ -97,7 +96,7 @@ impl DataPath {
             node.plan_outbound(&mut after, &before)?;
             node.reshape(&id, &after)
         };
-        self.with_node("cannot disconnect the container", part).await.map_err(internal)
+        self.with_node("cannot disconnect the container", part).await.map_err(Fault::from)
     }
 
     /// Removes the namespace and everything that leads to it. It is not an error if it is missing.
@@ -118,9 +117,9 @@ impl DataPath {
         let id = id.to_owned();
         let namespaces = self.inner.containers.clone();
         let name = id.clone();
-        blocking(step, move || namespaces.remove(&name)).await.map_err(internal)?;
+        blocking(step, move || namespaces.remove(&name)).await?;
         let flows = self.with_node(step, move |node| node.remove_standalone(&id, &container)).await;
-        self.flush_flows_soon(flows.map_err(internal)?);
+        self.flush_flows_soon(flows?);
         Ok(())
     }
 }
@@ -220,8 +219,4 @@ impl DataPathState {
         self.release_addresses(container)?;
         Ok(flows)
     }
-}
-
-fn internal(error: impl std::error::Error + 'static) -> Fault {
-    Fault::new(ErrorCode::Internal, base::chain(&error).to_string())
 }

@@ -218,18 +218,18 @@ impl NodeNetwork {
 
     pub async fn set_address(&self, address: Option<IpAddr>) -> Result<(), RuntimeError> {
         self.address.send_replace(address);
-        self.path.set_address(address).await
+        Ok(self.path.set_address(address).await?)
     }
 
     /// Blocks containers from the managers' ports.
     pub async fn set_managers(&self, managers: BTreeSet<SocketAddr>) -> Result<(), RuntimeError> {
-        self.path.set_managers(managers).await
+        Ok(self.path.set_managers(managers).await?)
     }
 
     /// Describes the data path for the managers.
     pub async fn survey(&self) -> Result<types::DataPath, RuntimeError> {
         let address = *self.address.borrow();
-        self.path.survey(address).await
+        Ok(self.path.survey(address).await?)
     }
 
     /// Removes every trace of the node's networking, once no container needs it.
@@ -238,7 +238,7 @@ impl NodeNetwork {
         if let Err(error) = self.netd.stop().await {
             tracing::warn!(error = %chain(&error), "cannot stop netd");
         }
-        self.path.remove_all().await
+        Ok(self.path.remove_all().await?)
     }
 
     /// Passes resolver ports and port reservations between the data path and netd until shutdown.
@@ -432,7 +432,7 @@ impl NodeNetwork {
             return Err(RuntimeError::NoContainer { id: id.to_owned() });
         };
         let port = self.start_resolver(id, &container, &self.host_resolvers().await).await?;
-        self.path.set_resolver(id, port).await
+        Ok(self.path.set_resolver(id, port).await?)
     }
 
     async fn stop_resolver(&self, id: &str) -> Result<(), RuntimeError> {

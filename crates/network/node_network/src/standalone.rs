@@ -196,7 +196,7 @@ impl NodeNetwork {
             self.reserve_for(container).await?;
         }
         let (port, ()) = tokio::join!(self.start_resolver(id, container, host), self.sync_dns());
-        self.path.set_resolver(id, port.map_err(internal)?).await.map_err(internal)
+        self.path.set_resolver(id, port.map_err(internal)?).await.map_err(Fault::from)
     }
 
     async fn reserve_for(&self, container: &LocalContainer) -> Result<(), Fault> {

@@ -5,8 +5,6 @@
 
 use std::io;
 
-use interfaces::runtime::RuntimeError;
-
 use super::host_firewall::tables_of;
 use super::iptables_legacy::{Chain, LegacyTable};
 use crate::kernel::nft::evaluate::Packet;
@@ -15,7 +13,7 @@ use crate::kernel::nft::trace::{TraceResult, Tracer};
 use crate::kernel::nft::{INET, hook};
 use crate::namespace::persistent::enter;
 use crate::state::DataPathState;
-use crate::{DataPath, PortRequest};
+use crate::{DataPath, DataPathError, PortRequest};
 
 /// How many ports get a warning. For a range of thousands, the first few say enough.
 const WARNINGS_MAX: usize = 8;
@@ -27,7 +25,7 @@ impl DataPath {
     pub async fn firewall_warnings(
         &self,
         ports: &[PortRequest],
-    ) -> Result<Vec<String>, RuntimeError> {
+    ) -> Result<Vec<String>, DataPathError> {
         let mut ports = ports.to_vec();
         ports.retain(|port| !port.host.is_some_and(|host| host.is_loopback()));
         if ports.is_empty() {

@@ -7,17 +7,16 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::OwnedFd;
 
-use interfaces::runtime::RuntimeError;
 use netplan::{LocalLink, MacAddress, PluginLink, task_mac};
 use types::{Fault, LocalNetwork, NetworkId};
 
-use crate::DataPath;
 use crate::kernel::devices;
 use crate::kernel::route::{ABSENT, Link};
 use crate::namespace::handle::{NamespaceHandle, Ownership};
 use crate::namespace::inside::FarEnd;
 use crate::namespace::persistent::enter;
 use crate::state::DataPathState;
+use crate::{DataPath, DataPathError};
 
 /// What plugins have provided for one container on one network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,7 +35,7 @@ impl DataPath {
         id: &str,
         network: NetworkId,
         endpoint: Option<PluginEndpoint>,
-    ) -> Result<(), RuntimeError> {
+    ) -> Result<(), DataPathError> {
         let key = (id.to_owned(), network);
         self.with_node("cannot record a plugin's endpoint", move |node| {
             match endpoint {

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::Millis;
-use interfaces::runtime::RuntimeError;
 use netplan::probes::{AllPeers, MEASURE_TICK, PathMeasurement, PathMonitor, PeerTransport, Probe};
 use netplan::{NamespaceId, link};
 use parking_lot::{Mutex, MutexGuard};
@@ -21,7 +20,7 @@ use types::{BadPath, NetworkCheck, NetworkId, NetworkMapUpdate, NodeId, PathChec
 
 use crate::probe::echo::{AsyncProbeSocket, ProbeSocket};
 use crate::state::DataPathState;
-use crate::{DataPath, failed};
+use crate::{DataPath, DataPathError};
 
 /// The peers that currently do not reply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -86,7 +85,7 @@ impl DataPath {
     pub async fn set_suspected(
         &self,
         suspected: BTreeSet<PeerTransport>,
-    ) -> Result<NetworkMapUpdate, RuntimeError> {
+    ) -> Result<NetworkMapUpdate, DataPathError> {
         let step = "cannot mark peers as unreachable";
         let (update, departed) =
             self.with_node(step, move |node| node.set_suspected(suspected)).await?;
@@ -99,7 +98,7 @@ impl DataPath {
     pub async fn apply_suspicions(
         &self,
         update: &mut NetworkMapUpdate,
-    ) -> Result<(), RuntimeError> {
+    ) -> Result<(), DataPathError> {
         let step = "cannot list the unreachable peers";
         let judged = self.with_node(step, |node| Ok(node.planner.suspected_endpoints())).await?;
         let keys: BTreeSet<_> = judged.iter().map(|part| (part.network, part.task)).collect();
@@ -150,14 +149,14 @@ impl DataPath {
     pub(crate) async fn run_diagnosis(
         &self,
         network: NetworkId,
-    ) -> Result<NetworkCheck, RuntimeError> {
+    ) -> Result<NetworkCheck, DataPathError> {
         let problems = self.check(network).await?;
         let unknown_senders = self
             .with_node("cannot check for unknown senders", move |n| n.unknown_senders(network))
             .await?;
         let paths = match tokio::time::timeout(MEASURE_TIMEOUT, self.measure(network)).await {
             Ok(paths) => paths?,
-            Err(_) => return Err(failed("cannot measure the paths", &"timed out")),
+            Err(_) => return Err(DataPathError::TimedOut { step: "cannot measure the paths" }),
         };
         let step = "cannot inspect the tunnels";
         let paths = self.with_node(step, move |node| node.check_tunnels(network, paths)).await?;
@@ -171,14 +170,14 @@ impl DataPath {
         peers.into_iter().flat_map(|of| of.peers.values()).map(|peer| peer.node).collect()
     }
 
-    async fn measure(&self, network: NetworkId) -> Result<Vec<PathCheck>, RuntimeError> {
+    async fn measure(&self, network: NetworkId) -> Result<Vec<PathCheck>, DataPathError> {
         let peers = self.inner.paths.peers.borrow().clone();
         let peers = peers.into_iter().find(|(_, peers)| peers.network == network);
         let Some((scope, peers)) = peers else { return Ok(Vec::new()) };
         let socket =
             self.with_node("cannot open a socket for probes", move |n| n.open_probe(scope)).await?;
         let asker = socket.map(AsyncProbeSocket::new).transpose();
-        let asker = asker.map_err(|error| failed("cannot open a socket for probes", &error))?;
+        let asker = asker.map_err(DataPathError::io("cannot open a socket for probes"))?;
         let mut measure = PathMeasurement::new(&peers);
         let started = Instant::now();
         let mut ticks = tokio::time::interval(MEASURE_TICK.as_duration());
@@ -202,7 +201,12 @@ impl DataPath {
                         measure.record_reply(echo.number, echo.size, echo.round_us);
                     }
                 }
-                Some(Err(error)) => return Err(failed("cannot receive probe responses", &error)),
+                Some(Err(error)) => {
+                    return Err(DataPathError::Io {
+                        step: "cannot receive probe responses",
+                        error,
+                    });
+                }
                 None => {
                     let now = Millis::from_duration(started.elapsed());
                     let Some(all) = measure.next(now) else { return Ok(measure.results()) };

@@ -8,14 +8,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use interfaces::runtime::RuntimeError;
 use netplan::NamespaceId;
 use tokio::net::TcpSocket;
 use tokio::sync::watch;
 use types::{EncryptionBackend, NetworkId, NetworkKey, NodeId, TunnelCheck};
 
-use crate::DataPath;
 use crate::state::DataPathState;
+use crate::{DataPath, DataPathError};
 
 /// Selects the WireGuard implementation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -169,7 +168,7 @@ impl DataPath {
     }
 
     /// Creates a TCP socket in the tunnel's namespace, where it only reaches nodes in other sites.
-    pub async fn tunnel_socket(&self) -> Result<TcpSocket, RuntimeError> {
+    pub async fn tunnel_socket(&self) -> Result<TcpSocket, DataPathError> {
         self.with_node("cannot open a socket in the tunnel", |node| {
             node.sandboxes
                 .enter(&DataPathState::sandbox_name(NamespaceId::Tunnel), TcpSocket::new_v4)
@@ -184,14 +183,14 @@ impl DataPath {
     }
 
     /// Sets all of this node's keys, by generation.
-    pub async fn set_keys(&self, keys: BTreeMap<u32, TunnelKey>) -> Result<(), RuntimeError> {
+    pub async fn set_keys(&self, keys: BTreeMap<u32, TunnelKey>) -> Result<(), DataPathError> {
         self.with_node("cannot apply the network encryption keys", move |node| node.set_keys(keys))
             .await
     }
 
     /// Reports the state of netd's tunnels. Call this about once a second, and whenever the tunnels
     /// have changed. It has no effect if the kernel encrypts.
-    pub async fn report_tunnels(&self, seen: Vec<TunnelObservation>) -> Result<(), RuntimeError> {
+    pub async fn report_tunnels(&self, seen: Vec<TunnelObservation>) -> Result<(), DataPathError> {
         self.with_node("cannot inspect the tunnels", move |node| node.report_tunnels(seen)).await
     }
 
@@ -202,7 +201,7 @@ impl DataPath {
     }
 
     /// Returns the last known state of all tunnels, without querying the kernel.
-    pub async fn encryption_status(&self) -> Result<EncryptionStatus, RuntimeError> {
+    pub async fn encryption_status(&self) -> Result<EncryptionStatus, DataPathError> {
         self.with_node("cannot inspect the tunnels", |node| Ok(node.encryption_status())).await
     }
 
@@ -210,7 +209,7 @@ impl DataPath {
     pub async fn tunnels_to(
         &self,
         network: NetworkId,
-    ) -> Result<Vec<TunnelCheckResult>, RuntimeError> {
+    ) -> Result<Vec<TunnelCheckResult>, DataPathError> {
         let peers = self.peers_of(network);
         self.with_node("cannot inspect the tunnels", move |node| node.tunnels_to(network, peers))
             .await

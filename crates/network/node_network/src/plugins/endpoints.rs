@@ -193,7 +193,7 @@ impl NodeNetwork {
             }
             let endpoint = Some(guard.record.endpoint.for_data_path());
             let offered = self.path.set_plugin_endpoint(id, network.id, endpoint).await;
-            offered.map_err(|error| Fault::new(ErrorCode::Internal, error.to_string()))
+            offered.map_err(Fault::from)
         };
         let created = created.await.map_err(|fault| Fault {
             message: format!("network {name}: {}", fault.message),
