@@ -131,12 +131,10 @@ impl DataPathState {
 
     /// Returns the addresses to which UDP flows lead, if the container's ports leave their link.
     fn flows_to_former_link(&self, id: &str, plan: &LocalContainer) -> TrackedAddresses {
-        let has_flows = plan.host_ports.iter().any(|port| port.protocol == PortProtocol::Udp);
         let former = self.planner.containers().get(id).and_then(LocalContainer::port_link);
         let stays =
             |end: &LocalLink| plan.port_link().is_some_and(|now| plan::is_same_link(end, now));
-        let former = former.filter(|end| has_flows && !stays(end));
-        former.map(|end| (NamespaceId::Host, end.addresses().collect())).into_iter().collect()
+        former.filter(|end| publishes_udp(plan) && !stays(end)).map(flows_to).unwrap_or_default()
     }
 
     /// Removes a container's namespace, and with it whatever its last run did to its network.
@@ -209,14 +207,22 @@ impl DataPathState {
         id: &str,
         container: &LocalContainer,
     ) -> io::Result<TrackedAddresses> {
-        let has_flows = container.host_ports.iter().any(|port| port.protocol == PortProtocol::Udp);
         let flows = match container.port_link() {
-            _ if !has_flows => TrackedAddresses::new(),
-            Some(end) => TrackedAddresses::from([(NamespaceId::Host, end.addresses().collect())]),
+            _ if !publishes_udp(container) => TrackedAddresses::new(),
+            Some(end) => flows_to(end),
             None => self.tracked_addresses(id),
         };
         self.detach(id)?;
         self.release_addresses(container)?;
         Ok(flows)
     }
+}
+
+fn publishes_udp(container: &LocalContainer) -> bool {
+    container.host_ports.iter().any(|port| port.protocol == PortProtocol::Udp)
+}
+
+/// The host translates the ports that are published on a link, so it tracks their flows.
+fn flows_to(end: &LocalLink) -> TrackedAddresses {
+    TrackedAddresses::from([(NamespaceId::Host, end.addresses().collect())])
 }
