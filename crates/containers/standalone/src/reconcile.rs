@@ -14,6 +14,7 @@ use lifecycle::standalone::{
 };
 use nix::libc::SIGKILL;
 use node_network::PluginRelease;
+use runtime::Volume;
 use tokio::time::{Instant, sleep_until};
 use types::Fault;
 use types::last_copy::DeletionPermit;
@@ -215,11 +216,16 @@ impl Supervisor {
         let runtime = self.runtime();
         for point in settings.volumes().filter(|point| point.anonymous) {
             let volume = &point.mount.source;
-            if !volume.is_empty()
-                && !runtime.is_volume_used(volume)
-                && let Err(error) =
-                    runtime.remove_volume(volume, DeletionPermit::named_by_user()).await
-            {
+            if volume.is_empty() || runtime.is_volume_used(volume) {
+                continue;
+            }
+
+            // A volume whose record is damaged is removed as a local one.
+            let record = runtime.volumes().find(volume).ok().flatten();
+            let record =
+                record.unwrap_or_else(|| Volume { name: volume.clone(), ..Volume::default() });
+            let permit = DeletionPermit::named_by_user();
+            if let Err(error) = runtime.remove_volume(&record, false, permit).await {
                 tracing::warn!(volume, %error, "cannot remove an anonymous volume");
             }
         }

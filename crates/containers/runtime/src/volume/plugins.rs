@@ -41,15 +41,19 @@ impl ContainerRuntime {
     }
 
     /// Removes a volume of any driver. The caller must make sure that no container uses it.
+    /// `force` applies only to a plugin's volume: see [`PluginVolumes::remove`].
     pub fn remove_volume<'a>(
         &'a self,
-        name: &'a str,
+        volume: &'a Volume,
+        force: bool,
         permit: DeletionPermit,
     ) -> BoxFuture<'a, Result<(), Fault>> {
         Box::pin(async move {
-            match self.inner.volumes.find(name).ok().flatten().filter(Volume::is_from_plugin) {
-                Some(volume) => self.inner.plugin_volumes.remove(&volume, false, permit).await,
-                None => self.inner.volumes.remove(name, permit).await.map_err(volume_fault),
+            match volume.is_from_plugin() {
+                true => self.inner.plugin_volumes.remove(volume, force, permit).await,
+                false => {
+                    self.inner.volumes.remove(&volume.name, permit).await.map_err(volume_fault)
+                }
             }
         })
     }

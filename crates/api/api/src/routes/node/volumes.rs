@@ -149,13 +149,8 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         return Err(Fault::new(ErrorCode::Conflict, message));
     }
     let permit = DeletionPermit::named_by_user();
-    run_to_completion(async move {
-        match volume.is_from_plugin() {
-            true => node.runtime.plugin_volumes().remove(&volume, force, permit).await,
-            false => node.runtime.remove_volume(&volume.name, permit).await,
-        }
-    })
-    .await?;
+    run_to_completion(async move { node.runtime.remove_volume(&volume, force, permit).await })
+        .await?;
     Ok(docker_api::no_content())
 }
 
