@@ -8,12 +8,12 @@ use std::io;
 use std::mem::take;
 use std::sync::mpsc::{Receiver, sync_channel};
 
+use linux_net::nexthops::NextHops;
 use netplan::{
     NamespaceId, PendingUpdate, ROUTES_AT_ONCE, RouteKey, RouteTarget, StateChanges, link,
 };
 use types::{NetworkId, NetworkMapUpdate};
 
-use crate::kernel::nexthops::NextHops;
 use crate::namespace::handle::{Filter, NamespaceHandle};
 use crate::state::DataPathState;
 

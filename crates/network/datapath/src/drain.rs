@@ -13,15 +13,15 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use base::chain;
+use linux_net::netlink::NetlinkSocket;
+use linux_net::netns::enter;
+use linux_net::{conntrack, sock_diag};
 use netplan::NamespaceId;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::DataPath;
-use crate::kernel::netlink::NetlinkSocket;
-use crate::kernel::{conntrack, sock_diag};
-use crate::namespace::persistent::enter;
 use crate::state::DataPathState;
 
 /// Addresses, grouped by the namespace that tracks connections to them.

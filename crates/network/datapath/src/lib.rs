@@ -18,7 +18,6 @@ mod drain;
 mod error;
 mod firewall;
 mod instance_names;
-mod kernel;
 mod local_api;
 mod local_networks;
 mod lost_connections;
@@ -26,9 +25,11 @@ mod namespace;
 mod priority_lock;
 mod probe;
 mod repair;
+mod requirements;
 mod standalone;
 mod state;
 mod tunnel;
+mod uplink;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -41,6 +42,7 @@ use std::time::Duration;
 use interfaces::network::{ContainerNetwork, DrainLimits, NetworkSandbox, NodeNetworking};
 use interfaces::runtime::RuntimeError;
 use ipnet::Ipv4Net;
+use linux_net::netns::NamespaceDir;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{oneshot, watch};
@@ -51,16 +53,15 @@ pub use crate::error::DataPathError;
 pub use crate::firewall::forwarding::UnrelatedTraffic;
 use crate::instance_names::check_id;
 pub use crate::instance_names::{CANDIDATES, is_own_link};
-pub use crate::kernel::requirements::missing_features;
 pub use crate::local_api::ConnectOptions;
 use crate::lost_connections::ResetQueues;
 pub use crate::namespace::container::{chosen_ports, extra_hosts};
 use crate::namespace::dns_redirect::ResolverPorts;
-use crate::namespace::persistent::NamespaceDir;
 use crate::namespace::pool::NamespacePool;
 use crate::priority_lock::PriorityLock;
 pub use crate::probe::paths::SilentPeers;
 use crate::probe::paths::{PathState, send_if_changed};
+pub use crate::requirements::missing_features;
 pub use crate::standalone::{NamespaceReset, PortRequest, StandaloneNetworking};
 use crate::state::DataPathState;
 pub use crate::tunnel::encryption::{
@@ -123,7 +124,7 @@ impl DataPath {
     /// Sets up the node in the calling thread's network namespace, and adopts what an earlier
     /// daemon of this instance left. Running containers keep their networking.
     pub async fn open(options: DataPathOptions) -> Result<Self, DataPathError> {
-        let namespace = namespace::persistent::own_namespace()
+        let namespace = linux_net::netns::own_namespace()
             .map_err(DataPathError::io("cannot find the network namespace"))?;
         let resolver_port = options.resolver_port;
         let (node, namespace) = blocking("cannot prepare the network", move || {

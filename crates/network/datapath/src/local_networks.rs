@@ -7,12 +7,17 @@ mod addresses;
 mod advertisements;
 mod links;
 mod plugins;
+mod released;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use linux_net::devices::{self, ChildLink, Device};
+use linux_net::netns::enter;
+use linux_net::route::{self, ABSENT, Link, V4, V6};
+use linux_net::sysctl;
 use netplan::{
     BridgePolicy, GATEWAY_MAC, LocalLink, MacAddress, NamespaceId, UsedSubnets, task_mac,
 };
@@ -20,10 +25,6 @@ use types::daemon::AddressPool;
 use types::{ErrorCode, Fault, LocalNetwork, NetworkDriver, NetworkId, NetworkSpec, Subnet};
 
 pub use self::plugins::PluginEndpoint;
-use crate::kernel::devices::{self, ChildLink, Device};
-use crate::kernel::route::{self, ABSENT, Link, V4, V6};
-use crate::kernel::sysctl;
-use crate::namespace::persistent::enter;
 use crate::state::DataPathState;
 
 /// A snapshot of the host's links and their addresses.

@@ -10,16 +10,16 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use base::chain;
+use linux_net::conntrack::{self, Connection};
+use linux_net::netlink::NetlinkSocket;
+use linux_net::netns::enter;
+use linux_net::sock_diag;
+use linux_net::tcp_reset::{self, HalfOpenConnections};
 use netplan::NamespaceId;
 use tokio::task::JoinSet;
 
 use crate::DataPath;
 use crate::drain::TrackedAddresses;
-use crate::kernel::conntrack::{self, Connection};
-use crate::kernel::netlink::NetlinkSocket;
-use crate::kernel::sock_diag;
-use crate::kernel::tcp_reset::{self, HalfOpenConnections};
-use crate::namespace::persistent::enter;
 
 /// The routing mesh has its own queue, so that slow outside clients don't delay the overlays.
 #[derive(Debug, Default)]

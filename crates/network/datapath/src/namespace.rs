@@ -9,7 +9,6 @@ pub(crate) mod container;
 pub(crate) mod dns_redirect;
 pub(crate) mod handle;
 pub(crate) mod inside;
-pub(crate) mod persistent;
 pub(crate) mod pool;
 pub(crate) mod record;
 pub(crate) mod sandbox;

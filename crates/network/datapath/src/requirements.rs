@@ -5,16 +5,16 @@
 
 use std::io;
 
+use linux_net::devices::{Device, add_device};
+use linux_net::netns::{in_new, own_namespace};
+use linux_net::nft::expression::{Family, NEW, Rule};
+use linux_net::nft::table::{Chain, NftSocket, Table};
+use linux_net::nft::{INET, hook, priority};
+use linux_net::route::{RouteSocket, TargetDevice, Vxlan, add_vxlan};
 use netplan::link;
 
 use crate::firewall::egress;
-use crate::kernel::devices::{Device, add_device};
-use crate::kernel::nft::expression::{Family, NEW, Rule};
-use crate::kernel::nft::table::{Chain, NftSocket, Table};
-use crate::kernel::nft::{INET, hook, priority};
-use crate::kernel::route::{RouteSocket, TargetDevice, Vxlan, add_vxlan};
 use crate::namespace::handle::{NamespaceHandle, Ownership};
-use crate::namespace::persistent::{in_new, own_namespace};
 use crate::namespace::veth::{VethEnd, add_pair};
 
 /// Returns the features that this kernel lacks, each with its usual module and the error. Blocks

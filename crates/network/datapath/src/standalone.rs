@@ -7,20 +7,18 @@
 mod inbound;
 mod plan;
 mod ports;
-mod released;
 
 use std::collections::BTreeSet;
 use std::io;
 
+use linux_net::netns::enter;
 use netplan::{LocalContainer, LocalLink, NamespaceId};
 use types::{Fault, NetworkId, PortProtocol};
 
 pub use self::ports::PortRequest;
-pub(crate) use self::released::ReleasedAddresses;
 use crate::drain::TrackedAddresses;
 use crate::instance_names::check_id;
 use crate::namespace::attach::RouteRestore;
-use crate::namespace::persistent::enter;
 use crate::namespace::pool::PooledNamespace;
 use crate::state::DataPathState;
 use crate::{DataPath, blocking};

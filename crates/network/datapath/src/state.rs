@@ -10,6 +10,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 
 use ipnet::{IpNet, Ipv4Net};
+use linux_net::netns::{NamespaceDir, enter};
+use linux_net::nft::evaluate::Link;
+use linux_net::route::{V4, V6};
+use linux_net::sysctl;
 use netplan::probes::{AllPeers, PeerTransport};
 use netplan::{MeshSubnets, NamespaceId, NetworkPlanner, StateChanges, SurplusPolicy, link};
 use types::{LocalNetwork, NetworkId, NetworkMapUpdate, PortBinding};
@@ -19,18 +23,14 @@ use crate::drain::TrackedAddresses;
 use crate::firewall::egress;
 use crate::firewall::forwarding::Forwarding;
 use crate::instance_names::{InstanceNames, choose_mesh_subnets};
-use crate::kernel::nft::evaluate::Link;
-use crate::kernel::route::{V4, V6};
-use crate::kernel::sysctl;
-use crate::kernel::uplink::{Uplink, find_link_with_address, find_uplink};
 use crate::namespace::dns_redirect::ResolverPorts;
 use crate::namespace::handle::{NamespaceHandle, Ownership};
 use crate::namespace::inside::InsidePlan;
-use crate::namespace::persistent::{NamespaceDir, enter};
 use crate::namespace::pool::NamespacePool;
 use crate::namespace::record::AttachmentRecords;
 use crate::standalone::ReleasedAddresses;
 use crate::tunnel::controller::EncryptionState;
+use crate::uplink::{Uplink, find_link_with_address, find_uplink};
 
 /// The plan, the namespaces, and what is known about the host.
 #[derive(Debug)]
@@ -531,7 +531,7 @@ impl DataPathState {
         self.handles.clear();
         self.delete_local_devices()?;
         for table in [&self.names.table, &self.names.guard_table] {
-            self.host.remove_table(crate::kernel::nft::INET, table)?;
+            self.host.remove_table(linux_net::nft::INET, table)?;
         }
         self.remove_firewall_rules()?;
         if let Some(index) = self.host_link()? {

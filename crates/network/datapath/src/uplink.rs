@@ -5,9 +5,9 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use linux_net::nft::evaluate;
+use linux_net::route::{Link, Route};
 
-use crate::kernel::nft::evaluate;
-use crate::kernel::route::{Link, Route};
 use crate::state::DataPathState;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,19 +6,19 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-use crate::kernel::netlink::{Message, NetlinkSocket, attribute};
-use crate::kernel::route::{family_of, octets, parse_ip};
-use crate::kernel::tcp_reset::{HalfOpen, Tuple};
+use crate::netlink::{Message, NetlinkSocket, attribute};
+use crate::route::{family_of, octets, parse_ip};
+use crate::tcp_reset::{HalfOpen, Tuple};
 
 /// One tracked connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Connection {
+pub struct Connection {
     /// The source of the replies, which is the backend that it was balanced to.
-    pub(crate) server: IpAddr,
+    pub server: IpAddr,
     /// The kernel's number for the TCP state.
-    pub(crate) state: Option<u8>,
+    pub state: Option<u8>,
     /// The time until it expires.
-    pub(crate) seconds: u32,
+    pub seconds: u32,
     /// The tuple of its original direction, as the kernel encodes it.
     original: Vec<u8>,
     reply: Option<Tuple>,
@@ -28,12 +28,12 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Returns `true` if either side may still send.
-    pub(crate) fn is_open(&self) -> bool {
+    pub fn is_open(&self) -> bool {
         !matches!(self.state, Some(LAST_ACK | TIME_WAIT | CLOSE) | None)
     }
 
     /// Describes the connection for a reset, unless the client already knows that it has ended.
-    pub(crate) fn half_open(&self) -> Option<(Tuple, HalfOpen)> {
+    pub fn half_open(&self) -> Option<(Tuple, HalfOpen)> {
         let reply = self.reply.filter(|_| self.is_open() && !self.has_server_closed)?;
         let is_connecting = self.state == Some(SYN_SENT);
         Some((parse_tuple(&self.original)?, HalfOpen { reply, is_connecting }))
@@ -48,14 +48,14 @@ impl Connection {
 
 /// Returns `true` if no connection is tracked here. This is cheap, while every listing walks the
 /// whole conntrack table.
-pub(crate) fn is_empty(socket: &mut NetlinkSocket) -> io::Result<bool> {
+pub fn is_empty(socket: &mut NetlinkSocket) -> io::Result<bool> {
     let response = socket.query(message(GET_STATISTICS, 0))?;
     let entries = response.get(4..).and_then(|rest| attribute(rest, GLOBAL_ENTRIES));
     Ok(entries.is_some_and(|entries| entries == [0; 4]))
 }
 
 /// Lists the TCP connections that were balanced to these addresses.
-pub(crate) fn tcp_to(
+pub fn tcp_to(
     socket: &mut NetlinkSocket,
     addresses: &BTreeSet<IpAddr>,
 ) -> io::Result<Vec<Connection>> {
@@ -64,7 +64,7 @@ pub(crate) fn tcp_to(
 
 /// Deletes the UDP flows to these addresses, so that their next datagram is balanced again. They
 /// are listed and deleted one by one, because kernels before 6.9 cannot delete by filter.
-pub(crate) fn delete_udp_flows(
+pub fn delete_udp_flows(
     socket: &mut NetlinkSocket,
     addresses: &BTreeSet<IpAddr>,
 ) -> io::Result<()> {
@@ -73,7 +73,7 @@ pub(crate) fn delete_udp_flows(
 }
 
 /// Deletes the UDP flows that were sent to one of `ports` and ended at one of these addresses.
-pub(crate) fn delete_udp_flows_on(
+pub fn delete_udp_flows_on(
     socket: &mut NetlinkSocket,
     addresses: &BTreeSet<IpAddr>,
     ports: &BTreeSet<u16>,
@@ -83,7 +83,7 @@ pub(crate) fn delete_udp_flows_on(
     delete(socket, flows)
 }
 
-pub(crate) fn delete(socket: &mut NetlinkSocket, flows: Vec<Connection>) -> io::Result<()> {
+pub fn delete(socket: &mut NetlinkSocket, flows: Vec<Connection>) -> io::Result<()> {
     for flow in flows {
         let item = message(DELETE, family_of(flow.server))
             .nested(TUPLE_ORIGINAL, |tuple| tuple.raw(&flow.original));

@@ -9,18 +9,18 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use netplan::MacAddress;
 use types::{LocalNetwork, NetworkDriver};
 
-use crate::kernel::netlink::{CREATE, EXCLUSIVE, Message};
-use crate::kernel::route::{self, link_header};
+use crate::netlink::{CREATE, EXCLUSIVE, Message};
+use crate::route::{self, link_header};
 
 /// A link on the host that other links are ports or children of.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Device {
+pub enum Device {
     Bridge(MacAddress),
     Dummy,
     Vlan { parent: u32, tag: u16 },
 }
 
-pub(crate) fn add_device(name: &str, device: Device) -> Message {
+pub fn add_device(name: &str, device: Device) -> Message {
     let message = new_link().text(libc::IFLA_IFNAME, name);
     let (message, kind) = match device {
         Device::Bridge(hardware) => (message.bytes(libc::IFLA_ADDRESS, &hardware), "bridge"),
@@ -39,38 +39,38 @@ pub(crate) fn add_device(name: &str, device: Device) -> Message {
 }
 
 /// Marks a link as Shoal's. The kernel ignores an alias in the message that creates the link.
-pub(crate) fn set_alias(link: u32, alias: &str) -> Message {
+pub fn set_alias(link: u32, alias: &str) -> Message {
     Message::new(libc::RTM_NEWLINK, 0, &link_header(link, 0)).text(libc::IFLA_IFALIAS, alias)
 }
 
 /// Renames a link that is down.
-pub(crate) fn rename(link: u32, name: &str) -> Message {
+pub fn rename(link: u32, name: &str) -> Message {
     Message::new(libc::RTM_NEWLINK, 0, &link_header(link, 0)).text(libc::IFLA_IFNAME, name)
 }
 
 /// Moves a link to another namespace, where it is down and has this name.
-pub(crate) fn move_link(link: u32, namespace: &OwnedFd, name: &str) -> Message {
+pub fn move_link(link: u32, namespace: &OwnedFd, name: &str) -> Message {
     rename(link, name).number(libc::IFLA_NET_NS_FD, namespace.as_raw_fd() as u32)
 }
 
 /// Renames a link that is up, which kernels before 6.2 reject.
-pub(crate) fn rename_up(link: u32, name: &str) -> [Message; 2] {
+pub fn rename_up(link: u32, name: &str) -> [Message; 2] {
     [route::set_down(link), route::set_up(link).text(libc::IFLA_IFNAME, name)]
 }
 
 /// Makes a link a port of a bridge.
-pub(crate) fn set_master(link: u32, bridge: u32) -> Message {
+pub fn set_master(link: u32, bridge: u32) -> Message {
     Message::new(libc::RTM_NEWLINK, 0, &link_header(link, 0)).number(libc::IFLA_MASTER, bridge)
 }
 
 /// Turns the isolation of a bridge port on or off. An isolated port reaches only ports that are not
 /// isolated.
-pub(crate) fn isolate(link: u32, isolated: bool) -> Message {
+pub fn isolate(link: u32, isolated: bool) -> Message {
     set_port_flag(link, PORT_ISOLATED, isolated)
 }
 
 /// Lets a bridge send a frame back through the port that it came from.
-pub(crate) fn enable_hairpin(link: u32) -> Message {
+pub fn enable_hairpin(link: u32) -> Message {
     set_port_flag(link, PORT_HAIRPIN, true)
 }
 
@@ -84,19 +84,19 @@ fn set_port_flag(link: u32, flag: u16, value: bool) -> Message {
 
 /// A macvlan or ipvlan child of a host's link, in a container's namespace.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ChildLink<'a> {
-    pub(crate) name: &'a str,
-    pub(crate) parent: u32,
+pub struct ChildLink<'a> {
+    pub name: &'a str,
+    pub parent: u32,
     /// If it is zero, the kernel chooses.
-    pub(crate) mac: MacAddress,
+    pub mac: MacAddress,
     /// If it is zero, the parent's MTU applies.
-    pub(crate) mtu: u32,
+    pub mtu: u32,
     /// `None` means the namespace of the request.
-    pub(crate) namespace: Option<&'a OwnedFd>,
+    pub namespace: Option<&'a OwnedFd>,
 }
 
 /// Creates a child link in the network's mode.
-pub(crate) fn add_child_link(network: &LocalNetwork, part: &ChildLink<'_>) -> Message {
+pub fn add_child_link(network: &LocalNetwork, part: &ChildLink<'_>) -> Message {
     let mut message =
         new_link().text(libc::IFLA_IFNAME, part.name).number(libc::IFLA_LINK, part.parent);
     if part.mac != [0; 6] && has_own_macs(network) {
@@ -120,7 +120,7 @@ pub(crate) fn add_child_link(network: &LocalNetwork, part: &ChildLink<'_>) -> Me
 }
 
 /// Returns `true` if the network's containers have their own MAC addresses on the parent's network.
-pub(crate) fn has_own_macs(network: &LocalNetwork) -> bool {
+pub fn has_own_macs(network: &LocalNetwork) -> bool {
     match network.spec.driver {
         NetworkDriver::Bridge => true,
         NetworkDriver::Macvlan => network.mode() != "passthru",

@@ -1,18 +1,19 @@
 //! Talks to the kernel: netlink, nftables, routes, links, sysctls and sockets.
 //!
-//! These modules know nothing about networks, containers or nodes. Each call acts on the namespace
-//! of the calling thread or of its socket.
+//! The `datapath` crate decides what to ask for. Each call blocks, and acts on the namespace of
+//! the calling thread or of its socket.
 
-pub(crate) mod conntrack;
-pub(crate) mod devices;
-pub(crate) mod netlink;
-pub(crate) mod nexthops;
-pub(crate) mod nft;
-pub(crate) mod requirements;
-pub(crate) mod route;
-pub(crate) mod sock_diag;
-pub(crate) mod source_rule;
-pub(crate) mod sysctl;
-pub(crate) mod sysctl_files;
-pub(crate) mod tcp_reset;
-pub(crate) mod uplink;
+#![allow(unsafe_code)]
+
+pub mod conntrack;
+pub mod devices;
+pub mod netlink;
+pub mod netns;
+pub mod nexthops;
+pub mod nft;
+pub mod route;
+pub mod sock_diag;
+pub mod source_rule;
+pub mod sysctl;
+pub mod sysctl_files;
+pub mod tcp_reset;

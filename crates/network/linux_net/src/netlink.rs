@@ -7,13 +7,13 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
 /// A request that is being built. Numbers are in native byte order unless stated otherwise.
 #[derive(Clone, Debug)]
-pub(crate) struct Message {
+pub struct Message {
     bytes: Vec<u8>,
 }
 
 impl Message {
     /// `header` is the family's fixed header, such as `ifinfomsg`.
-    pub(crate) fn new(kind: u16, flags: u16, header: &[u8]) -> Self {
+    pub fn new(kind: u16, flags: u16, header: &[u8]) -> Self {
         let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
         bytes.resize(HEADER_BYTES, 0);
         bytes[4..6].copy_from_slice(&kind.to_ne_bytes());
@@ -24,44 +24,44 @@ impl Message {
     }
 
     /// Starts a list of attributes without a header, to be added with [`Message::raw`].
-    pub(crate) fn fragment() -> Self {
+    pub fn fragment() -> Self {
         Self { bytes: Vec::new() }
     }
 
     /// The bytes of a fragment.
-    pub(crate) fn as_bytes(&self) -> &[u8] {
+    pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    pub(crate) fn bytes(mut self, kind: u16, value: &[u8]) -> Self {
+    pub fn bytes(mut self, kind: u16, value: &[u8]) -> Self {
         self.push_attribute(kind, value);
         self
     }
 
     /// Reserves space for this many more bytes.
-    pub(crate) fn reserve(mut self, bytes: usize) -> Self {
+    pub fn reserve(mut self, bytes: usize) -> Self {
         self.bytes.reserve(bytes);
         self
     }
 
-    pub(crate) fn text(mut self, kind: u16, value: &str) -> Self {
+    pub fn text(mut self, kind: u16, value: &str) -> Self {
         self.push_head(kind, value.len() + 1);
         self.bytes.extend_from_slice(value.as_bytes());
         self.bytes.push(0);
         self
     }
 
-    pub(crate) fn number(self, kind: u16, value: u32) -> Self {
+    pub fn number(self, kind: u16, value: u32) -> Self {
         self.bytes(kind, &value.to_ne_bytes())
     }
 
     /// Adds a big-endian number, as nftables expects.
-    pub(crate) fn number_be(self, kind: u16, value: u32) -> Self {
+    pub fn number_be(self, kind: u16, value: u32) -> Self {
         self.bytes(kind, &value.to_be_bytes())
     }
 
     /// Adds nested attributes.
-    pub(crate) fn nested(mut self, kind: u16, fill: impl FnOnce(Self) -> Self) -> Self {
+    pub fn nested(mut self, kind: u16, fill: impl FnOnce(Self) -> Self) -> Self {
         self.pad();
         let start = self.bytes.len();
         self.push_head(kind | NESTED, 0);
@@ -72,7 +72,7 @@ impl Message {
     }
 
     /// Adds a fixed structure between attributes.
-    pub(crate) fn raw(mut self, bytes: &[u8]) -> Self {
+    pub fn raw(mut self, bytes: &[u8]) -> Self {
         self.pad_and_push(bytes);
         self
     }
@@ -113,11 +113,11 @@ impl Message {
 }
 
 /// One message of a response, without its header.
-pub(crate) type Response = Vec<u8>;
+pub type Response = Vec<u8>;
 
 /// A netlink socket in the namespace in which it was opened.
 #[derive(Debug)]
-pub(crate) struct NetlinkSocket {
+pub struct NetlinkSocket {
     fd: OwnedFd,
     sequence: u32,
     buffer: Vec<u8>,
@@ -135,7 +135,7 @@ struct Outcome {
 
 impl NetlinkSocket {
     /// `protocol` is NETLINK_ROUTE or NETLINK_NETFILTER.
-    pub(crate) fn open(protocol: libc::c_int) -> io::Result<Self> {
+    pub fn open(protocol: libc::c_int) -> io::Result<Self> {
         let kind = libc::SOCK_RAW | libc::SOCK_CLOEXEC;
         // SAFETY: the call takes no pointers, and returns a new descriptor that we own.
         let fd = unsafe { libc::socket(libc::AF_NETLINK, kind, protocol) };
@@ -160,7 +160,7 @@ impl NetlinkSocket {
     }
 
     /// Opens a socket that receives the notifications of these multicast groups.
-    pub(crate) fn listen(protocol: libc::c_int, groups: &[libc::c_int]) -> io::Result<Self> {
+    pub fn listen(protocol: libc::c_int, groups: &[libc::c_int]) -> io::Result<Self> {
         let socket = Self::open(protocol)?;
         // We only need to know that something changed, and unread messages use kernel memory.
         set_option(&socket.fd, libc::SOL_SOCKET, libc::SO_RCVBUF, &NOTIFICATION_BUFFER_BYTES)?;
@@ -184,7 +184,7 @@ impl NetlinkSocket {
 
     /// Stops the notifications about the kernel's own progress with ARP and neighbour discovery,
     /// which any traffic causes. Removals, and changes that a process has asked for, still arrive.
-    pub(crate) fn ignore_neighbor_discovery(&self) -> io::Result<()> {
+    pub fn ignore_neighbor_discovery(&self) -> io::Result<()> {
         let step = |code: u32, k: u32, jt, jf| libc::sock_filter { code: code as u16, jt, jf, k };
         let load = |size, offset| step(libc::BPF_LD | size | libc::BPF_ABS, offset, 0, 0);
         let unless =
@@ -209,11 +209,11 @@ impl NetlinkSocket {
         set_option(&self.fd, libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, &filter)
     }
 
-    pub(crate) fn join(&self, groups: &[libc::c_int]) -> io::Result<()> {
+    pub fn join(&self, groups: &[libc::c_int]) -> io::Result<()> {
         self.change_groups(libc::NETLINK_ADD_MEMBERSHIP, groups)
     }
 
-    pub(crate) fn leave(&self, groups: &[libc::c_int]) -> io::Result<()> {
+    pub fn leave(&self, groups: &[libc::c_int]) -> io::Result<()> {
         self.change_groups(libc::NETLINK_DROP_MEMBERSHIP, groups)
     }
 
@@ -222,7 +222,7 @@ impl NetlinkSocket {
     }
 
     /// Returns `true` if any message has arrived or was lost since the last call. It never blocks.
-    pub(crate) fn has_notifications(&mut self) -> bool {
+    pub fn has_notifications(&mut self) -> bool {
         let mut received = false;
         loop {
             match self.receive(libc::MSG_DONTWAIT) {
@@ -235,12 +235,12 @@ impl NetlinkSocket {
     }
 
     /// Sends a request and waits for its acknowledgement.
-    pub(crate) fn request(&mut self, message: Message) -> io::Result<()> {
+    pub fn request(&mut self, message: Message) -> io::Result<()> {
         self.batch(vec![message])
     }
 
     /// Sends requests in one packet, and returns the first error.
-    pub(crate) fn batch(&mut self, messages: Vec<Message>) -> io::Result<()> {
+    pub fn batch(&mut self, messages: Vec<Message>) -> io::Result<()> {
         match self.batch_each(messages)?.into_iter().next() {
             Some((_, error)) => Err(error),
             None => Ok(()),
@@ -248,16 +248,13 @@ impl NetlinkSocket {
     }
 
     /// Sends requests in one packet, and returns the errors by position.
-    pub(crate) fn batch_each(
-        &mut self,
-        messages: Vec<Message>,
-    ) -> io::Result<Vec<(usize, io::Error)>> {
+    pub fn batch_each(&mut self, messages: Vec<Message>) -> io::Result<Vec<(usize, io::Error)>> {
         self.transact(messages, None)
     }
 
     /// Sends `begin`, the requests and `end` in one packet. The acknowledgement is requested for
     /// the last request, because `end` itself is acknowledged only from Linux 6.10 on.
-    pub(crate) fn transaction(
+    pub fn transaction(
         &mut self,
         begin: Message,
         messages: Vec<Message>,
@@ -296,7 +293,7 @@ impl NetlinkSocket {
     }
 
     /// Returns all responses to a dump request.
-    pub(crate) fn dump(&mut self, message: Message) -> io::Result<Vec<Response>> {
+    pub fn dump(&mut self, message: Message) -> io::Result<Vec<Response>> {
         for _ in 0..DUMP_ATTEMPTS {
             let outcome = self.exchange(with_flags(message.clone(), DUMP))?;
             if let Some((_, error)) = outcome.errors.into_iter().next() {
@@ -310,7 +307,7 @@ impl NetlinkSocket {
     }
 
     /// Returns the single response to a request.
-    pub(crate) fn query(&mut self, message: Message) -> io::Result<Response> {
+    pub fn query(&mut self, message: Message) -> io::Result<Response> {
         let outcome = self.exchange(with_flags(message, ACKNOWLEDGE))?;
         match outcome.errors.into_iter().next() {
             Some((_, error)) => Err(error),
@@ -408,7 +405,7 @@ fn with_kernel_message(code: i32, payload: &[u8]) -> io::Error {
 }
 
 /// Iterates over the attributes in `bytes`, as their type without flags and their value.
-pub(crate) fn attributes(mut bytes: &[u8]) -> Vec<(u16, &[u8])> {
+pub fn attributes(mut bytes: &[u8]) -> Vec<(u16, &[u8])> {
     let mut all = Vec::new();
     while let Some(head) = bytes.first_chunk::<4>() {
         let length = usize::from(u16::from_ne_bytes([head[0], head[1]]));
@@ -421,7 +418,7 @@ pub(crate) fn attributes(mut bytes: &[u8]) -> Vec<(u16, &[u8])> {
 }
 
 /// Returns the value of the first attribute of this type.
-pub(crate) fn attribute(bytes: &[u8], kind: u16) -> Option<&[u8]> {
+pub fn attribute(bytes: &[u8], kind: u16) -> Option<&[u8]> {
     attributes(bytes).into_iter().find(|(found, _)| *found == kind).map(|(_, value)| value)
 }
 
@@ -444,7 +441,7 @@ fn with_flags(mut message: Message, flags: u16) -> Message {
     message
 }
 
-pub(crate) fn set_option<T>(fd: &OwnedFd, level: i32, name: i32, value: &T) -> io::Result<()> {
+pub fn set_option<T>(fd: &OwnedFd, level: i32, name: i32, value: &T) -> io::Result<()> {
     // SAFETY: `value` is live and its size is given.
     let result = unsafe {
         libc::setsockopt(
@@ -458,13 +455,13 @@ pub(crate) fn set_option<T>(fd: &OwnedFd, level: i32, name: i32, value: &T) -> i
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-pub(crate) const REQUEST: u16 = 0x1;
-pub(crate) const ACKNOWLEDGE: u16 = 0x4;
+pub const REQUEST: u16 = 0x1;
+pub const ACKNOWLEDGE: u16 = 0x4;
 const DUMP: u16 = 0x300;
-pub(crate) const EXCLUSIVE: u16 = 0x200;
-pub(crate) const REPLACE: u16 = 0x100;
-pub(crate) const CREATE: u16 = 0x400;
-pub(crate) const APPEND: u16 = 0x800;
+pub const EXCLUSIVE: u16 = 0x200;
+pub const REPLACE: u16 = 0x100;
+pub const CREATE: u16 = 0x400;
+pub const APPEND: u16 = 0x800;
 
 const ERROR: u16 = 2;
 const DONE: u16 = 3;

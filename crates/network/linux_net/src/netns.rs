@@ -10,7 +10,6 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -19,14 +18,14 @@ use nix::sys::statfs::statfs;
 
 /// The namespaces that are mounted in one directory.
 #[derive(Clone, Debug)]
-pub(crate) struct NamespaceDir {
+pub struct NamespaceDir {
     dir: PathBuf,
 }
 
 impl NamespaceDir {
     /// Creates the directory, and makes it a shared mount if it is not one yet.
-    pub(crate) fn open(dir: PathBuf) -> io::Result<Self> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+    pub fn open(dir: PathBuf) -> io::Result<Self> {
+        safefs::create_private_dir(&dir)?;
         let none = None::<&str>;
         if mount(none, &dir, none, MsFlags::MS_SHARED, none).is_err() {
             // Not a mount yet.
@@ -36,12 +35,12 @@ impl NamespaceDir {
         Ok(Self { dir })
     }
 
-    pub(crate) fn path(&self, id: &str) -> PathBuf {
+    pub fn path(&self, id: &str) -> PathBuf {
         self.dir.join(id)
     }
 
     /// Lists the mounted namespaces, and removes empty files that a crash left behind.
-    pub(crate) fn list(&self) -> io::Result<Vec<String>> {
+    pub fn list(&self) -> io::Result<Vec<String>> {
         let mut all = Vec::new();
         for entry in fs::read_dir(&self.dir)?.flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
@@ -55,16 +54,12 @@ impl NamespaceDir {
         Ok(all)
     }
 
-    pub(crate) fn is_mounted(&self, id: &str) -> bool {
+    pub fn is_mounted(&self, id: &str) -> bool {
         statfs(&self.path(id)).is_ok_and(|stat| stat.filesystem_type().0 == NSFS_MAGIC)
     }
 
     /// Creates a namespace, and runs `inside` in it.
-    pub(crate) fn create<T>(
-        &self,
-        id: &str,
-        inside: impl FnOnce() -> io::Result<T>,
-    ) -> io::Result<T> {
+    pub fn create<T>(&self, id: &str, inside: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         in_new(|| {
             self.adopt(id, &own_namespace()?)?;
             let created = inside();
@@ -76,7 +71,7 @@ impl NamespaceDir {
     }
 
     /// Mounts an existing namespace under this name.
-    pub(crate) fn adopt(&self, id: &str, namespace: &OwnedFd) -> io::Result<()> {
+    pub fn adopt(&self, id: &str, namespace: &OwnedFd) -> io::Result<()> {
         let path = self.path(id);
         drop(File::create(&path)?);
         let source = format!("/proc/thread-self/fd/{}", namespace.as_raw_fd());
@@ -91,21 +86,17 @@ impl NamespaceDir {
     }
 
     /// Runs `inside` in an existing namespace.
-    pub(crate) fn enter<T>(
-        &self,
-        id: &str,
-        inside: impl FnOnce() -> io::Result<T>,
-    ) -> io::Result<T> {
+    pub fn enter<T>(&self, id: &str, inside: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         enter(&self.open_one(id)?, inside)
     }
 
-    pub(crate) fn open_one(&self, id: &str) -> io::Result<OwnedFd> {
+    pub fn open_one(&self, id: &str) -> io::Result<OwnedFd> {
         Ok(File::open(self.path(id))?.into())
     }
 
     /// Unmounts a namespace, which the kernel frees after its last process. It is not an error if
     /// it is missing.
-    pub(crate) fn remove(&self, id: &str) -> io::Result<()> {
+    pub fn remove(&self, id: &str) -> io::Result<()> {
         let path = self.path(id);
         match umount2(&path, MntFlags::MNT_DETACH) {
             // Not mounted, or not there at all.
@@ -119,7 +110,7 @@ impl NamespaceDir {
     }
 
     /// Undoes [`NamespaceDir::open`]. All namespaces must have been removed.
-    pub(crate) fn close(&self) -> io::Result<()> {
+    pub fn close(&self) -> io::Result<()> {
         match umount2(&self.dir, MntFlags::MNT_DETACH) {
             Ok(()) | Err(nix::Error::EINVAL | nix::Error::ENOENT) => Ok(()),
             Err(error) => Err(error.into()),
@@ -128,20 +119,17 @@ impl NamespaceDir {
 }
 
 /// Opens the calling thread's namespace.
-pub(crate) fn own_namespace() -> io::Result<OwnedFd> {
+pub fn own_namespace() -> io::Result<OwnedFd> {
     Ok(File::open(Path::new(OWN_NAMESPACE))?.into())
 }
 
 /// Runs `inside` in a new namespace, which is freed afterwards unless something holds it.
-pub(crate) fn in_new<T>(inside: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+pub fn in_new<T>(inside: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     run_elsewhere(|| unshare(CloneFlags::CLONE_NEWNET), inside)
 }
 
 /// Runs `inside` in a namespace.
-pub(crate) fn enter<T>(
-    namespace: &OwnedFd,
-    inside: impl FnOnce() -> io::Result<T>,
-) -> io::Result<T> {
+pub fn enter<T>(namespace: &OwnedFd, inside: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     run_elsewhere(|| setns(namespace, CloneFlags::CLONE_NEWNET), inside)
 }
 

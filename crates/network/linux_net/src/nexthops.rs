@@ -8,25 +8,23 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 
-use crate::kernel::netlink::{CREATE, EXCLUSIVE, Message, attribute};
-use crate::kernel::route::{
-    PROTOCOL, RTNH_F_ONLINK, RouteSocket, family_of, number, octets, parse_ip,
-};
+use crate::netlink::{CREATE, EXCLUSIVE, Message, attribute};
+use crate::route::{PROTOCOL, RTNH_F_ONLINK, RouteSocket, family_of, number, octets, parse_ip};
 
 /// The nexthop objects, by link and address.
 #[derive(Debug, Default)]
-pub(crate) struct NextHops(BTreeMap<(u32, IpAddr), u32>);
+pub struct NextHops(BTreeMap<(u32, IpAddr), u32>);
 
 impl NextHops {
     /// An object is not worth it for fewer routes.
-    pub(crate) const ROUTES_MIN: usize = 64;
+    pub const ROUTES_MIN: usize = 64;
 
-    pub(crate) fn get(&self, link: u32, via: IpAddr) -> Option<u32> {
+    pub fn get(&self, link: u32, via: IpAddr) -> Option<u32> {
         self.0.get(&(link, via)).copied()
     }
 
     /// Creates an object for each next hop that at least `least` of these routes use.
-    pub(crate) fn prepare(
+    pub fn prepare(
         &mut self,
         socket: &mut RouteSocket,
         routes: impl Iterator<Item = (u32, IpAddr)>,

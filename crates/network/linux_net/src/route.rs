@@ -10,78 +10,76 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use ipnet::IpNet;
 use netplan::MacAddress;
 
-use crate::kernel::netlink::{
-    CREATE, EXCLUSIVE, Message, NetlinkSocket, REPLACE, Response, attribute,
-};
+use crate::netlink::{CREATE, EXCLUSIVE, Message, NetlinkSocket, REPLACE, Response, attribute};
 
 /// A link as the kernel lists it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Link {
-    pub(crate) index: u32,
-    pub(crate) name: String,
+pub struct Link {
+    pub index: u32,
+    pub name: String,
     /// Free text that Shoal sets. It is empty if there is none.
-    pub(crate) alias: String,
-    pub(crate) up: bool,
-    pub(crate) mtu: u32,
-    pub(crate) mac: MacAddress,
+    pub alias: String,
+    pub up: bool,
+    pub mtu: u32,
+    pub mac: MacAddress,
     /// The bridge that it is a port of, or zero.
-    pub(crate) master: u32,
+    pub master: u32,
     /// For example `veth` or `bridge`. It is empty for a physical device.
-    pub(crate) kind: String,
-    pub(crate) vxlan: Option<Vxlan>,
+    pub kind: String,
+    pub vxlan: Option<Vxlan>,
     /// The namespace that carries its packets, as a namespace ID relative to the link's namespace.
     /// `None` means the link's own.
-    pub(crate) underlay: Option<i32>,
+    pub underlay: Option<i32>,
     /// The length of its transmit queue.
-    pub(crate) queue: u32,
+    pub queue: u32,
 }
 
 /// The parameters of a VXLAN device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Vxlan {
-    pub(crate) vni: u32,
-    pub(crate) port: u16,
-    pub(crate) local: Option<IpAddr>,
+pub struct Vxlan {
+    pub vni: u32,
+    pub port: u16,
+    pub local: Option<IpAddr>,
 }
 
 /// A route of any table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Route {
-    pub(crate) table: u32,
-    pub(crate) net: IpNet,
-    pub(crate) kind: u8,
-    pub(crate) protocol: u8,
+pub struct Route {
+    pub table: u32,
+    pub net: IpNet,
+    pub kind: u8,
+    pub protocol: u8,
     /// Zero if there is none.
-    pub(crate) link: u32,
-    pub(crate) via: Option<IpAddr>,
-    pub(crate) source: Option<IpAddr>,
-    pub(crate) mtu: u32,
+    pub link: u32,
+    pub via: Option<IpAddr>,
+    pub source: Option<IpAddr>,
+    pub mtu: u32,
 }
 
 /// A permanent neighbour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Neighbour {
-    pub(crate) link: u32,
-    pub(crate) address: IpAddr,
-    pub(crate) mac: MacAddress,
+pub struct Neighbour {
+    pub link: u32,
+    pub address: IpAddr,
+    pub mac: MacAddress,
 }
 
 /// An rtnetlink socket in one network namespace.
 #[derive(Debug)]
-pub(crate) struct RouteSocket(pub(crate) NetlinkSocket);
+pub struct RouteSocket(pub NetlinkSocket);
 
 impl RouteSocket {
-    pub(crate) fn open() -> io::Result<Self> {
+    pub fn open() -> io::Result<Self> {
         Ok(Self(NetlinkSocket::open(libc::NETLINK_ROUTE)?))
     }
 
-    pub(crate) fn links(&mut self) -> io::Result<Vec<Link>> {
+    pub fn links(&mut self) -> io::Result<Vec<Link>> {
         let answers = self.0.dump(get_links())?;
         Ok(answers.iter().filter_map(|response| parse_link(response)).collect())
     }
 
     /// Returns a link's index, or `None` if it does not exist.
-    pub(crate) fn index_of(&mut self, name: &str) -> io::Result<Option<u32>> {
+    pub fn index_of(&mut self, name: &str) -> io::Result<Option<u32>> {
         match self.0.query(get_links().text(libc::IFLA_IFNAME, name)) {
             Ok(response) => Ok(number(response.get(4..8))),
             Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
@@ -90,20 +88,20 @@ impl RouteSocket {
     }
 
     /// Addresses with their prefixes, by link.
-    pub(crate) fn addresses(&mut self) -> io::Result<Vec<(u32, IpNet)>> {
+    pub fn addresses(&mut self) -> io::Result<Vec<(u32, IpNet)>> {
         let answers = self.0.dump(Message::new(libc::RTM_GETADDR, 0, &[0; 8]))?;
         Ok(answers.iter().filter_map(|response| parse_address(response)).collect())
     }
 
     /// Lists the routes of all tables for one family, including local ones.
-    pub(crate) fn routes(&mut self, family: u8) -> io::Result<Vec<Route>> {
+    pub fn routes(&mut self, family: u8) -> io::Result<Vec<Route>> {
         let header = route_header(family, 0, 0, 0, 0);
         let answers = self.0.dump(Message::new(libc::RTM_GETROUTE, 0, &header))?;
         Ok(answers.iter().filter_map(|response| parse_route(response)).collect())
     }
 
     /// Returns `true` if the address belongs to this namespace.
-    pub(crate) fn is_local(&mut self, address: IpAddr) -> io::Result<bool> {
+    pub fn is_local(&mut self, address: IpAddr) -> io::Result<bool> {
         let octets = octets(address);
         let header = route_header(family_of(address), octets.len() as u8 * 8, 0, 0, 0);
         let message = Message::new(libc::RTM_GETROUTE, 0, &header).bytes(libc::RTA_DST, &octets);
@@ -115,14 +113,14 @@ impl RouteSocket {
     }
 
     /// Permanent neighbours of one family.
-    pub(crate) fn neighbours(&mut self, family: u8) -> io::Result<Vec<Neighbour>> {
+    pub fn neighbours(&mut self, family: u8) -> io::Result<Vec<Neighbour>> {
         let header = neighbour_header(family, 0, 0, 0);
         let answers = self.0.dump(Message::new(libc::RTM_GETNEIGH, 0, &header))?;
         Ok(answers.iter().filter_map(|response| parse_neighbour(response)).collect())
     }
 
     /// Forwarding entries of one VXLAN device.
-    pub(crate) fn forwarding(&mut self, link: u32) -> io::Result<Vec<(MacAddress, IpAddr)>> {
+    pub fn forwarding(&mut self, link: u32) -> io::Result<Vec<(MacAddress, IpAddr)>> {
         let header = neighbour_header(libc::AF_BRIDGE as u8, 0, 0, 0);
         let answers = match self.0.dump(Message::new(libc::RTM_GETNEIGH, 0, &header)) {
             // A kernel without bridge support returns this instead of an empty list.
@@ -134,30 +132,30 @@ impl RouteSocket {
     }
 
     /// Lists the routing rules that match on marks, as (mark, mask, table).
-    pub(crate) fn rules(&mut self, family: u8) -> io::Result<Vec<(u32, u32, u32)>> {
+    pub fn rules(&mut self, family: u8) -> io::Result<Vec<(u32, u32, u32)>> {
         let header = rule_header(family, 0);
         let answers = self.0.dump(Message::new(libc::RTM_GETRULE, 0, &header))?;
         Ok(answers.iter().filter_map(|response| parse_rule(response)).collect())
     }
 
     /// Returns this namespace's ID for another one, if it has assigned one.
-    pub(crate) fn namespace_id(&mut self, namespace: &OwnedFd) -> io::Result<Option<i32>> {
+    pub fn namespace_id(&mut self, namespace: &OwnedFd) -> io::Result<Option<i32>> {
         let message = Message::new(libc::RTM_GETNSID, 0, &[0; 4]);
         let response = self.0.query(message.number(NETNSA_FD, namespace.as_raw_fd() as u32))?;
         let id = response.get(4..).and_then(|rest| number(attribute(rest, NETNSA_NSID)));
         Ok(id.map(u32::cast_signed).filter(|id| *id >= 0))
     }
 
-    pub(crate) fn dump(&mut self, message: Message) -> io::Result<Vec<Response>> {
+    pub fn dump(&mut self, message: Message) -> io::Result<Vec<Response>> {
         self.0.dump(message)
     }
 
-    pub(crate) fn request(&mut self, message: Message) -> io::Result<()> {
+    pub fn request(&mut self, message: Message) -> io::Result<()> {
         self.0.request(message)
     }
 
     /// Sends all messages, and returns the first error that is not in `benign`.
-    pub(crate) fn batch(&mut self, messages: Vec<Message>, benign: &[i32]) -> io::Result<()> {
+    pub fn batch(&mut self, messages: Vec<Message>, benign: &[i32]) -> io::Result<()> {
         let mut messages = messages;
         let mut result = Ok(());
         while !messages.is_empty() {
@@ -175,7 +173,7 @@ impl RouteSocket {
 
     /// Deletes many links in about the time of one, by moving them into the otherwise unused
     /// `group` and deleting that.
-    pub(crate) fn delete_links(&mut self, links: &[u32], group: u32) -> io::Result<()> {
+    pub fn delete_links(&mut self, links: &[u32], group: u32) -> io::Result<()> {
         if let [link] = links {
             return self.batch(vec![delete_link(*link)], ABSENT);
         }
@@ -199,14 +197,14 @@ fn get_links() -> Message {
 
 /// A device to create in a namespace other than that of the request.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct TargetDevice<'a> {
-    pub(crate) name: &'a str,
-    pub(crate) mtu: u32,
-    pub(crate) namespace: &'a OwnedFd,
+pub struct TargetDevice<'a> {
+    pub name: &'a str,
+    pub mtu: u32,
+    pub namespace: &'a OwnedFd,
 }
 
 impl TargetDevice<'_> {
-    pub(crate) fn message(&self) -> Message {
+    pub fn message(&self) -> Message {
         Message::new(libc::RTM_NEWLINK, CREATE | EXCLUSIVE, &link_header(0, 0))
             .text(libc::IFLA_IFNAME, self.name)
             .number(libc::IFLA_MTU, self.mtu)
@@ -216,12 +214,7 @@ impl TargetDevice<'_> {
 
 /// Creates a VXLAN device whose socket stays in the namespace of the request. Without `sums`,
 /// packets have no outer UDP checksum.
-pub(crate) fn add_vxlan(
-    device: &TargetDevice<'_>,
-    vxlan: &Vxlan,
-    mac: MacAddress,
-    sums: bool,
-) -> Message {
+pub fn add_vxlan(device: &TargetDevice<'_>, vxlan: &Vxlan, mac: MacAddress, sums: bool) -> Message {
     device.message().bytes(libc::IFLA_ADDRESS, &mac).nested(libc::IFLA_LINKINFO, |info| {
         info.text(libc::IFLA_INFO_KIND, "vxlan").nested(libc::IFLA_INFO_DATA, |data| {
             let data = data
@@ -239,30 +232,30 @@ pub(crate) fn add_vxlan(
 }
 
 /// Sets the alias and the MTU, and brings the link up.
-pub(crate) fn configure_link(link: u32, alias: &str, mtu: u32) -> Message {
+pub fn configure_link(link: u32, alias: &str, mtu: u32) -> Message {
     Message::new(libc::RTM_NEWLINK, 0, &link_header(link, libc::IFF_UP as u32))
         .text(libc::IFLA_IFALIAS, alias)
         .number(libc::IFLA_MTU, mtu)
 }
 
 /// Sets the length of the transmit queue.
-pub(crate) fn set_queue(link: u32, packets: u32) -> Message {
+pub fn set_queue(link: u32, packets: u32) -> Message {
     let message = Message::new(libc::RTM_NEWLINK, 0, &link_header(link, 0));
     message.number(libc::IFLA_TXQLEN, packets)
 }
 
-pub(crate) fn set_up(link: u32) -> Message {
+pub fn set_up(link: u32) -> Message {
     Message::new(libc::RTM_NEWLINK, 0, &link_header(link, libc::IFF_UP as u32))
 }
 
-pub(crate) fn set_down(link: u32) -> Message {
+pub fn set_down(link: u32) -> Message {
     let mut header = link_header(link, 0);
     header[12..].copy_from_slice(&(libc::IFF_UP as u32).to_ne_bytes());
     Message::new(libc::RTM_NEWLINK, 0, &header)
 }
 
 /// Turns off automatic IPv6 addresses, and sets reverse path filtering.
-pub(crate) fn harden_link(link: u32, strict_source: bool) -> Message {
+pub fn harden_link(link: u32, strict_source: bool) -> Message {
     let message = Message::new(libc::RTM_NEWLINK, 0, &link_header(link, 0));
     message.nested(libc::IFLA_AF_SPEC, |families| {
         families
@@ -273,12 +266,12 @@ pub(crate) fn harden_link(link: u32, strict_source: bool) -> Message {
     })
 }
 
-pub(crate) fn delete_link(link: u32) -> Message {
+pub fn delete_link(link: u32) -> Message {
     Message::new(libc::RTM_DELLINK, 0, &link_header(link, 0))
 }
 
 /// Adds an address without a route to its prefix.
-pub(crate) fn add_address(link: u32, net: IpNet) -> Message {
+pub fn add_address(link: u32, net: IpNet) -> Message {
     let message = address_message(libc::RTM_NEWADDR, CREATE | REPLACE, link, net, true);
     match net.addr().is_ipv4() && net.prefix_len() < 31 {
         true => message.bytes(libc::IFA_BROADCAST, &octets(net.broadcast())),
@@ -287,11 +280,11 @@ pub(crate) fn add_address(link: u32, net: IpNet) -> Message {
 }
 
 /// Adds an address together with the route to its prefix.
-pub(crate) fn add_connected_address(link: u32, net: IpNet) -> Message {
+pub fn add_connected_address(link: u32, net: IpNet) -> Message {
     address_message(libc::RTM_NEWADDR, CREATE | REPLACE, link, net, false)
 }
 
-pub(crate) fn delete_address(link: u32, net: IpNet) -> Message {
+pub fn delete_address(link: u32, net: IpNet) -> Message {
     address_message(libc::RTM_DELADDR, 0, link, net, true)
 }
 
@@ -313,17 +306,17 @@ fn address_message(kind: u16, flags: u16, link: u32, net: IpNet, alone: bool) ->
 
 /// The target of a route, as it appears in a message.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RouteTo {
+pub struct RouteTo {
     /// `None` for an `unreachable` route.
-    pub(crate) link: Option<u32>,
-    pub(crate) via: Option<IpAddr>,
+    pub link: Option<u32>,
+    pub via: Option<IpAddr>,
     /// The nexthop object that stands for the link and the gateway.
-    pub(crate) hop: Option<u32>,
-    pub(crate) source: Option<IpAddr>,
-    pub(crate) mtu: u32,
+    pub hop: Option<u32>,
+    pub source: Option<IpAddr>,
+    pub mtu: u32,
 }
 
-pub(crate) fn add_route(table: u32, net: IpNet, to: RouteTo) -> Message {
+pub fn add_route(table: u32, net: IpNet, to: RouteTo) -> Message {
     let family = family_of(net.addr());
     let scope = match (to.link, to.via) {
         (Some(_), None) if family == V4 => libc::RT_SCOPE_LINK,
@@ -358,7 +351,7 @@ pub(crate) fn add_route(table: u32, net: IpNet, to: RouteTo) -> Message {
     }
 }
 
-pub(crate) fn delete_route(table: u32, net: IpNet) -> Message {
+pub fn delete_route(table: u32, net: IpNet) -> Message {
     let header = route_header(family_of(net.addr()), net.prefix_len(), SCOPE_ANY, 0, 0);
     Message::new(libc::RTM_DELROUTE, 0, &header)
         .bytes(libc::RTA_DST, &octets(net.network()))
@@ -366,19 +359,19 @@ pub(crate) fn delete_route(table: u32, net: IpNet) -> Message {
 }
 
 /// Adds a permanent neighbour entry, so that the address is never resolved.
-pub(crate) fn add_neighbour(link: u32, address: IpAddr, mac: MacAddress) -> Message {
+pub fn add_neighbour(link: u32, address: IpAddr, mac: MacAddress) -> Message {
     let header = neighbour_header(family_of(address), link, libc::NUD_PERMANENT, 0);
     Message::new(libc::RTM_NEWNEIGH, CREATE | REPLACE, &header)
         .bytes(libc::NDA_DST, &octets(address))
         .bytes(libc::NDA_LLADDR, &mac)
 }
 
-pub(crate) fn delete_neighbour(link: u32, address: IpAddr) -> Message {
+pub fn delete_neighbour(link: u32, address: IpAddr) -> Message {
     let header = neighbour_header(family_of(address), link, 0, 0);
     Message::new(libc::RTM_DELNEIGH, 0, &header).bytes(libc::NDA_DST, &octets(address))
 }
 
-pub(crate) fn add_forwarding(link: u32, mac: MacAddress, at: IpAddr) -> Message {
+pub fn add_forwarding(link: u32, mac: MacAddress, at: IpAddr) -> Message {
     let state = libc::NUD_PERMANENT | libc::NUD_NOARP;
     let header = neighbour_header(libc::AF_BRIDGE as u8, link, state, libc::NTF_SELF);
     Message::new(libc::RTM_NEWNEIGH, CREATE | REPLACE, &header)
@@ -386,13 +379,13 @@ pub(crate) fn add_forwarding(link: u32, mac: MacAddress, at: IpAddr) -> Message 
         .bytes(libc::NDA_DST, &octets(at))
 }
 
-pub(crate) fn delete_forwarding(link: u32, mac: MacAddress) -> Message {
+pub fn delete_forwarding(link: u32, mac: MacAddress) -> Message {
     let header = neighbour_header(libc::AF_BRIDGE as u8, link, 0, libc::NTF_SELF);
     Message::new(libc::RTM_DELNEIGH, 0, &header).bytes(libc::NDA_LLADDR, &mac)
 }
 
 /// Adds a rule that routes packets with a matching mark by another table.
-pub(crate) fn add_rule(family: u8, mark: u32, mask: u32, table: u32) -> Message {
+pub fn add_rule(family: u8, mark: u32, mask: u32, table: u32) -> Message {
     let header = rule_header(family, FR_ACT_TO_TABLE);
     Message::new(libc::RTM_NEWRULE, CREATE | EXCLUSIVE, &header)
         .number(FRA_FWMARK, mark)
@@ -402,7 +395,7 @@ pub(crate) fn add_rule(family: u8, mark: u32, mask: u32, table: u32) -> Message 
 }
 
 /// `ifinfomsg`; flags are set and named in the change mask.
-pub(crate) fn link_header(index: u32, flags: u32) -> [u8; 16] {
+pub fn link_header(index: u32, flags: u32) -> [u8; 16] {
     let mut header = [0; 16];
     header[4..8].copy_from_slice(&index.to_ne_bytes());
     header[8..12].copy_from_slice(&flags.to_ne_bytes());
@@ -425,7 +418,7 @@ fn neighbour_header(family: u8, link: u32, state: u16, flags: u8) -> [u8; 12] {
 }
 
 /// `fib_rule_hdr`.
-pub(crate) fn rule_header(family: u8, action: u8) -> [u8; 12] {
+pub fn rule_header(family: u8, action: u8) -> [u8; 12] {
     let mut header = [0u8; 12];
     header[0] = family;
     header[7] = action;
@@ -526,11 +519,11 @@ fn parse_rule(response: &[u8]) -> Option<(u32, u32, u32)> {
     Some((part(FRA_FWMARK)?, part(FRA_FWMASK)?, part(FRA_TABLE)?))
 }
 
-pub(crate) fn number(bytes: Option<&[u8]>) -> Option<u32> {
+pub fn number(bytes: Option<&[u8]>) -> Option<u32> {
     bytes?.first_chunk().copied().map(u32::from_ne_bytes)
 }
 
-pub(crate) fn parse_ip(bytes: &[u8]) -> Option<IpAddr> {
+pub fn parse_ip(bytes: &[u8]) -> Option<IpAddr> {
     match bytes.len() {
         4 => bytes.first_chunk::<4>().map(|b| IpAddr::from(*b)),
         16 => bytes.first_chunk::<16>().map(|b| IpAddr::from(*b)),
@@ -538,32 +531,32 @@ pub(crate) fn parse_ip(bytes: &[u8]) -> Option<IpAddr> {
     }
 }
 
-pub(crate) fn octets(address: IpAddr) -> Vec<u8> {
+pub fn octets(address: IpAddr) -> Vec<u8> {
     match address {
         IpAddr::V4(address) => address.octets().to_vec(),
         IpAddr::V6(address) => address.octets().to_vec(),
     }
 }
 
-pub(crate) fn family_of(address: IpAddr) -> u8 {
+pub fn family_of(address: IpAddr) -> u8 {
     if address.is_ipv4() { V4 } else { V6 }
 }
 
-pub(crate) const V4: u8 = libc::AF_INET as u8;
-pub(crate) const V6: u8 = libc::AF_INET6 as u8;
+pub const V4: u8 = libc::AF_INET as u8;
+pub const V6: u8 = libc::AF_INET6 as u8;
 
 /// Shoal's routes are marked as static, like those of an administrator.
-pub(crate) const PROTOCOL: u8 = libc::RTPROT_STATIC;
+pub const PROTOCOL: u8 = libc::RTPROT_STATIC;
 
 /// The errors for removing something that does not exist.
-pub(crate) const ABSENT: &[i32] =
+pub const ABSENT: &[i32] =
     &[libc::ENODEV, libc::ESRCH, libc::ENOENT, libc::EADDRNOTAVAIL, libc::EINVAL];
 
 /// The errors for an address that has no route.
 const UNROUTED: &[i32] = &[libc::ENETUNREACH, libc::EHOSTUNREACH, libc::EACCES];
 
 /// The errors for creating something that already exists.
-pub(crate) const PRESENT: &[i32] = &[libc::EEXIST];
+pub const PRESENT: &[i32] = &[libc::EEXIST];
 
 /// Keeps a packet far below the size of the send buffer.
 const MESSAGES_PER_PACKET: usize = 10_000;
@@ -586,13 +579,13 @@ const INET_CONF: u16 = 1;
 const CONF_RP_FILTER: u16 = 8;
 const IFA_F_NOPREFIXROUTE: u32 = 0x200;
 const RTA_NH_ID: u16 = 30;
-pub(crate) const RTNH_F_ONLINK: u32 = 4;
+pub const RTNH_F_ONLINK: u32 = 4;
 const RTA_VIA: u16 = 18;
 const RTAX_MTU: u16 = 2;
-pub(crate) const FR_ACT_TO_TABLE: u8 = 1;
-pub(crate) const FRA_PRIORITY: u16 = 6;
+pub const FR_ACT_TO_TABLE: u8 = 1;
+pub const FRA_PRIORITY: u16 = 6;
 const FRA_FWMARK: u16 = 10;
-pub(crate) const FRA_TABLE: u16 = 15;
+pub const FRA_TABLE: u16 = 15;
 const FRA_FWMASK: u16 = 16;
 
 /// Comes before the rule for the main table.

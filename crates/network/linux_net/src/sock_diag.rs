@@ -6,9 +6,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::kernel::netlink::{Message, NetlinkSocket, attribute};
-use crate::kernel::route::{V4, V6, parse_ip};
-use crate::kernel::tcp_reset::{HalfOpen, Tuple};
+use crate::netlink::{Message, NetlinkSocket, attribute};
+use crate::route::{V4, V6, parse_ip};
+use crate::tcp_reset::{HalfOpen, Tuple};
 
 /// A TCP socket, or a connection request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,12 +53,12 @@ impl Entry {
 
 /// Counts the open connections to these addresses on listening ports, in the calling thread's
 /// namespace.
-pub(crate) fn open_to(addresses: &BTreeSet<IpAddr>) -> io::Result<usize> {
+pub fn open_to(addresses: &BTreeSet<IpAddr>) -> io::Result<usize> {
     Ok(open_among(&list(STATES, parse)?, addresses))
 }
 
 /// Like [`open_to`], but only counts those that have been serving one request for this long.
-pub(crate) fn busy_for(addresses: &BTreeSet<IpAddr>, time: Duration) -> io::Result<usize> {
+pub fn busy_for(addresses: &BTreeSet<IpAddr>, time: Duration) -> io::Result<usize> {
     let ms = u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
     let mut all = list(STATES, parse)?;
     all.retain(|entry| entry.state == LISTEN || entry.is_busy_for(ms));
@@ -66,7 +66,7 @@ pub(crate) fn busy_for(addresses: &BTreeSet<IpAddr>, time: Duration) -> io::Resu
 }
 
 /// Lists the connections that still expect something from one of these peers.
-pub(crate) fn waiting_for(peers: &BTreeSet<IpAddr>) -> io::Result<Vec<(Tuple, HalfOpen)>> {
+pub fn waiting_for(peers: &BTreeSet<IpAddr>) -> io::Result<Vec<(Tuple, HalfOpen)>> {
     list(WAITING_STATES, |response| {
         let entry = parse(response)?;
         let local = SocketAddr::new(entry.local, entry.port);
@@ -77,7 +77,7 @@ pub(crate) fn waiting_for(peers: &BTreeSet<IpAddr>) -> io::Result<Vec<(Tuple, Ha
 }
 
 /// Aborts those connections, if the kernel has `CONFIG_INET_DIAG_DESTROY`.
-pub(crate) fn abort_waiting_for(peers: &BTreeSet<IpAddr>) -> io::Result<()> {
+pub fn abort_waiting_for(peers: &BTreeSet<IpAddr>) -> io::Result<()> {
     let requests = list(WAITING_STATES, |response| {
         parse_peer(response).filter(|peer| peers.contains(&peer.ip()))?;
         let mut bytes = request(*response.first()?, WAITING_STATES);
@@ -197,8 +197,8 @@ mod tests {
     use std::net::{Shutdown, TcpListener, TcpStream};
 
     use super::*;
-    use crate::kernel::route::{RouteSocket, set_up};
-    use crate::namespace::persistent::in_new;
+    use crate::netns::in_new;
+    use crate::route::{RouteSocket, set_up};
 
     fn entry(state: u8, port: u16) -> Entry {
         let local = [10, 0, 0, 1].into();

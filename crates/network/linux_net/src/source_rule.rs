@@ -5,23 +5,23 @@
 use std::io;
 use std::net::IpAddr;
 
-use crate::kernel::netlink::{CREATE, EXCLUSIVE, Message, attribute};
-use crate::kernel::route::{
+use crate::netlink::{CREATE, EXCLUSIVE, Message, attribute};
+use crate::route::{
     FR_ACT_TO_TABLE, FRA_PRIORITY, FRA_TABLE, RouteSocket, family_of, number, octets, parse_ip,
     rule_header,
 };
 
 /// Routes the packets from one address by a separate table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct SourceRule {
-    pub(crate) source: IpAddr,
-    pub(crate) table: u32,
-    pub(crate) order: RulePriority,
+pub struct SourceRule {
+    pub source: IpAddr,
+    pub table: u32,
+    pub order: RulePriority,
 }
 
 /// When a rule is consulted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum RulePriority {
+pub enum RulePriority {
     /// Looked up before the main table.
     Before = 10_000,
     /// Only for destinations that the main table has no route for.
@@ -30,18 +30,18 @@ pub(crate) enum RulePriority {
 
 impl RouteSocket {
     /// Lists Shoal's source rules for one family.
-    pub(crate) fn source_rules(&mut self, family: u8) -> io::Result<Vec<SourceRule>> {
+    pub fn source_rules(&mut self, family: u8) -> io::Result<Vec<SourceRule>> {
         let header = rule_header(family, 0);
         let answers = self.dump(Message::new(libc::RTM_GETRULE, 0, &header))?;
         Ok(answers.iter().filter_map(|response| parse_source_rule(response)).collect())
     }
 }
 
-pub(crate) fn add_source_rule(rule: &SourceRule) -> Message {
+pub fn add_source_rule(rule: &SourceRule) -> Message {
     source_rule(libc::RTM_NEWRULE, CREATE | EXCLUSIVE, rule)
 }
 
-pub(crate) fn delete_source_rule(rule: &SourceRule) -> Message {
+pub fn delete_source_rule(rule: &SourceRule) -> Message {
     source_rule(libc::RTM_DELRULE, 0, rule)
 }
 

@@ -11,7 +11,7 @@ use super::nft::expression::Family;
 
 /// Configures one of Shoal's forwarding namespaces. Call it before adding links, which copy the
 /// defaults.
-pub(crate) fn router() {
+pub fn router() {
     for (name, value) in ROUTER {
         set(name, value);
     }
@@ -19,20 +19,20 @@ pub(crate) fn router() {
 
 /// Configures the tunnel namespace, before it has links. It forwards nothing, and during a key
 /// rotation a peer's packets arrive on another device than they leave by.
-pub(crate) fn tunnel() {
+pub fn tunnel() {
     for (name, value) in TUNNEL {
         set(name, value);
     }
 }
 
 /// Applies Docker's defaults to a new namespace, so that low ports and ping need no capability.
-pub(crate) fn container() {
+pub fn container() {
     write("net/ipv4/ip_unprivileged_port_start", "0");
     write("net/ipv4/ping_group_range", "0 2147483647");
 }
 
 /// Sets the sysctls that a user gave for one of a container's interfaces.
-pub(crate) fn interface(link: &str, sysctls: &[(String, String)]) -> io::Result<()> {
+pub fn interface(link: &str, sysctls: &[(String, String)]) -> io::Result<()> {
     sysctls.iter().try_for_each(|(name, value)| {
         let file = path(&name.replace("/IFNAME/", &format!("/{link}/")));
         fs::write(&file, value).map_err(|error| {
@@ -43,19 +43,19 @@ pub(crate) fn interface(link: &str, sysctls: &[(String, String)]) -> io::Result<
 
 /// Accepts packets on a link even if the route to their source uses another. The kernel uses the
 /// larger of this value and that of `all`.
-pub(crate) fn loose_source(link: &str) {
+pub fn loose_source(link: &str) {
     set(&format!("net/ipv4/conf/{link}/rp_filter"), "2");
 }
 
 /// Returns the families that this kernel has and doesn't forward.
-pub(crate) fn families_without_forwarding() -> Vec<Family> {
+pub fn families_without_forwarding() -> Vec<Family> {
     let is_off = |family: &Family| read(&forwarding(*family)).is_ok_and(|value| value == "0");
     Family::ALL.into_iter().filter(is_off).collect()
 }
 
 /// Enables forwarding on the host, which keeps accepting IPv6 router advertisements where it did
 /// before.
-pub(crate) fn enable_forwarding(family: Family) -> io::Result<()> {
+pub fn enable_forwarding(family: Family) -> io::Result<()> {
     if read(&forwarding(family))? != "0" {
         return Ok(());
     }
@@ -72,7 +72,7 @@ pub(crate) fn enable_forwarding(family: Family) -> io::Result<()> {
     fs::write(forwarding(family), "1")
 }
 
-pub(crate) fn disable_forwarding(family: Family) -> io::Result<()> {
+pub fn disable_forwarding(family: Family) -> io::Result<()> {
     // The kernel turns this on along the way, even if the administrator had turned it off.
     let redirects = "net/ipv4/conf/all/accept_redirects";
     let before = read(&path(redirects))?;
@@ -83,7 +83,7 @@ pub(crate) fn disable_forwarding(family: Family) -> io::Result<()> {
 
 /// Releases up to format level 4 changed even the loopback interface when they enabled IPv6
 /// forwarding. Nothing else has a reason to.
-pub(crate) fn has_trace_of_older_release() -> bool {
+pub fn has_trace_of_older_release() -> bool {
     read(&path("net/ipv6/conf/lo/accept_ra")).is_ok_and(|value| value == "2")
 }
 
@@ -95,30 +95,30 @@ fn forwarding(family: Family) -> PathBuf {
 }
 
 /// Keeps whatever is on a link from changing this namespace's routes.
-pub(crate) fn ignore_routers(link: &str) {
+pub fn ignore_routers(link: &str) {
     set(&format!("net/ipv6/conf/{link}/accept_ra"), "0");
     set(&format!("net/ipv6/conf/{link}/accept_redirects"), "0");
     set(&format!("net/ipv4/conf/{link}/accept_redirects"), "0");
 }
 
-pub(crate) fn disable_ipv6(link: &str) {
+pub fn disable_ipv6(link: &str) {
     write(&format!("net/ipv6/conf/{link}/disable_ipv6"), "1");
 }
 
 /// Lets the node's own connections to 127.0.0.1 reach the mesh, over this link only.
-pub(crate) fn gateway(link: &str) {
+pub fn gateway(link: &str) {
     set(&format!("net/ipv4/conf/{link}/route_localnet"), "1");
     set(&format!("net/ipv4/conf/{link}/rp_filter"), "0");
     ignore_routers(link);
 }
 
 /// Sets whether the node's own connections to 127.0.0.1 can reach the containers on a bridge.
-pub(crate) fn route_loopback(bridge: &str, enabled: bool) {
+pub fn route_loopback(bridge: &str, enabled: bool) {
     set(&format!("net/ipv4/conf/{bridge}/route_localnet"), if enabled { "1" } else { "0" });
 }
 
 /// Makes conntrack large enough for a whole node. It never lowers the limit.
-pub(crate) fn raise_tracked_connections() {
+pub fn raise_tracked_connections() {
     let file = path(TRACKED_MAX);
     if let Ok(now) = read(&file)
         && now.parse::<u64>().is_ok_and(|now| now < TRACKED_CONNECTIONS)
@@ -128,19 +128,19 @@ pub(crate) fn raise_tracked_connections() {
 }
 
 /// Returns the number of tracked connections here, and their limit.
-pub(crate) fn tracked_connections() -> Option<(u64, u64)> {
+pub fn tracked_connections() -> Option<(u64, u64)> {
     let number = |name| read(&path(name)).ok()?.parse().ok();
     Some((number("net/netfilter/nf_conntrack_count")?, number(TRACKED_MAX)?))
 }
 
 /// A hash of the sysctls that a new namespace inherits from the one that creates it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct SysctlDigest(u64);
+pub struct SysctlDigest(u64);
 
 /// Hashes those of the calling thread's namespace. `net.core.devconf_inherit_init_net` decides
 /// which are inherited (see `Documentation/admin-guide/sysctl/net.rst`). By default, IPv6 uses the
 /// kernel's defaults.
-pub(crate) fn inherited() -> SysctlDigest {
+pub fn inherited() -> SysctlDigest {
     let mut hasher = DefaultHasher::new();
     for name in INHERITED {
         read(&path(name)).unwrap_or_default().hash(&mut hasher);

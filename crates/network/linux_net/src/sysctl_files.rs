@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use super::nft::expression::Family;
 
 /// Returns `true` if any file turns forwarding on, even if another overrides it.
-pub(crate) fn enables_forwarding(family: Family) -> bool {
+pub fn enables_forwarding(family: Family) -> bool {
     let entries = DIRS.iter().flat_map(fs::read_dir).flatten().flatten();
     entries
         .map(|entry| entry.path())

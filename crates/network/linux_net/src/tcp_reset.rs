@@ -11,26 +11,26 @@ use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{FromRawFd, OwnedFd};
 use std::time::{Duration, Instant};
 
-use crate::kernel::netlink::set_option;
-use crate::kernel::route::{octets, parse_ip};
+use crate::netlink::set_option;
+use crate::route::{octets, parse_ip};
 
 /// A packet's source and destination.
-pub(crate) type Tuple = (SocketAddr, SocketAddr);
+pub type Tuple = (SocketAddr, SocketAddr);
 
 /// Connections, by the tuple that the surviving end's packets arrive with.
-pub(crate) type HalfOpenConnections = BTreeMap<Tuple, HalfOpen>;
+pub type HalfOpenConnections = BTreeMap<Tuple, HalfOpen>;
 
 /// A connection whose one end is gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct HalfOpen {
+pub struct HalfOpen {
     /// The tuple of the dead end's packets, before any translation.
-    pub(crate) reply: Tuple,
+    pub reply: Tuple,
     /// The surviving end is still waiting for a response to its SYN.
-    pub(crate) is_connecting: bool,
+    pub is_connecting: bool,
 }
 
 /// Resets the connections, and leaves only those whose surviving end didn't respond.
-pub(crate) fn reset(pending: &mut HalfOpenConnections) -> io::Result<()> {
+pub fn reset(pending: &mut HalfOpenConnections) -> io::Result<()> {
     let deadline = Instant::now() + TIME_MAX;
     let sender = SegmentSender::open()?;
 

@@ -239,6 +239,7 @@ const UNSAFE_ALLOWED: &[&str] = &[
     "crates/containers/shim",
     "crates/storage/local_volumes/src/tracker",
     "crates/network/datapath",
+    "crates/network/linux_net",
     "crates/network/tunnel",
 ];
 

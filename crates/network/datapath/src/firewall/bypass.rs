@@ -5,13 +5,14 @@
 
 use std::io;
 
+use linux_net::netns::enter;
+use linux_net::nft::evaluate::Packet;
+use linux_net::nft::expression::{Family, NEW};
+use linux_net::nft::trace::{TraceResult, Tracer};
+use linux_net::nft::{INET, hook};
+
 use super::host_firewall::tables_of;
 use super::iptables_legacy::{Chain, LegacyTable};
-use crate::kernel::nft::evaluate::Packet;
-use crate::kernel::nft::expression::{Family, NEW};
-use crate::kernel::nft::trace::{TraceResult, Tracer};
-use crate::kernel::nft::{INET, hook};
-use crate::namespace::persistent::enter;
 use crate::state::DataPathState;
 use crate::{DataPath, DataPathError, PortRequest};
 

@@ -7,14 +7,14 @@
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
+use linux_net::netlink::{CREATE, EXCLUSIVE, Message};
+use linux_net::netns::in_new;
+use linux_net::nft::table::{Chain, Hook, NftSocket, Table};
+use linux_net::nft::{NETDEV, hook};
+use linux_net::route;
 use netplan::{MARK_MASK, link};
 
-use crate::kernel::netlink::{CREATE, EXCLUSIVE, Message};
-use crate::kernel::nft::table::{Chain, Hook, NftSocket, Table};
-use crate::kernel::nft::{NETDEV, hook};
-use crate::kernel::route;
 use crate::namespace::handle::NamespaceHandle;
-use crate::namespace::persistent::in_new;
 
 /// Returns `true` if nftables has the egress hook. This is tested in a temporary namespace.
 pub(crate) fn has_hook() -> bool {

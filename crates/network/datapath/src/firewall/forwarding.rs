@@ -7,14 +7,15 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use linux_net::netns::enter;
+use linux_net::nft::expression::Family;
+use linux_net::nft::table::BaseChain;
+use linux_net::nft::{INET, hook};
+use linux_net::{sysctl, sysctl_files};
+
 use super::host_firewall::is_shoal_table;
 use super::tables::forwarding::{ForwardingTable, NAME, chain_name, has_guests, is_lookalike};
 use crate::instance_names::prefix_of_gateway;
-use crate::kernel::nft::expression::Family;
-use crate::kernel::nft::table::BaseChain;
-use crate::kernel::nft::{INET, hook};
-use crate::kernel::{sysctl, sysctl_files};
-use crate::namespace::persistent::enter;
 use crate::state::DataPathState;
 
 /// What happens to forwarded traffic that has nothing to do with containers.

@@ -9,15 +9,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use linux_net::netns::enter;
+use linux_net::nft::evaluate::{Link, Packet, RuleMatch, Verdict, evaluate};
+use linux_net::nft::expression::{ESTABLISHED, Family, NEW, PayloadBase, Rule, UNTRACKED};
+use linux_net::nft::foreign::{ChainName, ForeignRule, RulePlacement};
+use linux_net::nft::table::{BaseChain, NftSocket};
+use linux_net::nft::trace::{RulePosition, TraceResult, Tracer};
+use linux_net::nft::{INET, V4_ONLY, V6_ONLY, hook};
+
 use crate::firewall::iptables_legacy::{Chain, LegacyTable};
 use crate::firewall::tables::{UDP, forwarding};
-use crate::kernel::nft::evaluate::{Link, Packet, RuleMatch, Verdict, evaluate};
-use crate::kernel::nft::expression::{ESTABLISHED, Family, NEW, PayloadBase, Rule, UNTRACKED};
-use crate::kernel::nft::foreign::{ChainName, ForeignRule, RulePlacement};
-use crate::kernel::nft::table::{BaseChain, NftSocket};
-use crate::kernel::nft::trace::{RulePosition, TraceResult, Tracer};
-use crate::kernel::nft::{INET, V4_ONLY, V6_ONLY, hook};
-use crate::namespace::persistent::enter;
 use crate::state::DataPathState;
 
 /// A packet that has to pass, and the rule that allows it.

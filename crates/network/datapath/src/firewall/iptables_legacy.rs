@@ -6,7 +6,7 @@ use std::fs;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
-use crate::kernel::nft::expression::Family;
+use linux_net::nft::expression::Family;
 
 /// One built-in chain of the filter table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,12 +11,12 @@ pub(crate) mod mesh;
 pub(crate) mod overlay;
 pub(crate) mod tunnel;
 
+use linux_net::nft::expression::{Family, Rule};
+use linux_net::nft::kind;
+use linux_net::nft::table::{Chain, SetKind, class_chain};
 use netplan::CLASSES;
 
-use crate::kernel::nft::expression::{Family, Rule};
-use crate::kernel::nft::kind;
-pub(crate) use crate::kernel::nft::table::Set;
-use crate::kernel::nft::table::{Chain, SetKind, class_chain};
+pub(crate) use linux_net::nft::table::Set;
 
 /// The name of the table in each of Shoal's own namespaces.
 pub(crate) const OWN_TABLE: &str = "shoal";

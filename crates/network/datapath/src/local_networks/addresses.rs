@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
+use linux_net::devices;
 use netplan::{LocalLink, task_mac};
 use types::{IpFamily, LocalNetwork};
 
-use crate::kernel::devices;
 use crate::state::DataPathState;
 
 impl DataPathState {

@@ -7,11 +7,11 @@ use std::io;
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 
+use linux_net::netns::enter;
+use linux_net::route::{self, ABSENT, RouteSocket, V6};
+use linux_net::sysctl;
 use netplan::LocalLink;
 
-use crate::kernel::route::{self, ABSENT, RouteSocket, V6};
-use crate::kernel::sysctl;
-use crate::namespace::persistent::enter;
 use crate::state::DataPathState;
 
 impl DataPathState {

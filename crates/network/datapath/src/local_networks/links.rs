@@ -3,11 +3,11 @@
 use std::io;
 use std::os::fd::OwnedFd;
 
+use linux_net::devices::{self, ChildLink};
+use linux_net::route::{self, ABSENT, Link};
 use netplan::{GATEWAY_MAC, LocalContainer, LocalLink, NamespaceId};
 use types::{LocalNetwork, NetworkDriver};
 
-use crate::kernel::devices::{self, ChildLink};
-use crate::kernel::route::{self, ABSENT, Link};
 use crate::namespace::attach::delete_pair;
 use crate::namespace::container::Interface;
 use crate::namespace::handle::{NamespaceHandle, Ownership};

@@ -7,14 +7,14 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::OwnedFd;
 
+use linux_net::devices;
+use linux_net::netns::enter;
+use linux_net::route::{ABSENT, Link};
 use netplan::{LocalLink, MacAddress, PluginLink, task_mac};
 use types::{Fault, LocalNetwork, NetworkId};
 
-use crate::kernel::devices;
-use crate::kernel::route::{ABSENT, Link};
 use crate::namespace::handle::{NamespaceHandle, Ownership};
 use crate::namespace::inside::FarEnd;
-use crate::namespace::persistent::enter;
 use crate::state::DataPathState;
 use crate::{DataPath, DataPathError};
 

@@ -10,11 +10,11 @@ use std::net::IpAddr;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
+use linux_net::netns::enter;
+use linux_net::route::RouteSocket;
 use netplan::{LocalContainer, LocalLink};
 use types::NetworkId;
 
-use crate::kernel::route::RouteSocket;
-use crate::namespace::persistent::enter;
 use crate::state::DataPathState;
 
 /// The limit for remembered addresses and for queued links. A bridge has this many ports.

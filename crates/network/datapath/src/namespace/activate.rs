@@ -6,9 +6,9 @@
 use std::io;
 use std::os::fd::OwnedFd;
 
+use linux_net::route;
 use netplan::{DesiredState, LocalLink, NamespaceId};
 
-use crate::kernel::route;
 use crate::namespace::attach::RouteRestore;
 use crate::namespace::container::{self, Interface};
 use crate::namespace::handle::NamespaceHandle;

@@ -9,18 +9,16 @@ use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::os::fd::OwnedFd;
 
 use interfaces::network::{ContainerNetwork, HostPort, NetworkSandbox};
+use linux_net::netns::enter;
+use linux_net::{devices, route, sysctl};
 use netplan::{AttachedBy, HostPortPlan, LocalContainer, LocalLink, NamespaceId, link, task_mac};
 use types::{Attachment, LocalNetwork, NetworkDriver, NetworkId, PortProtocol};
 
 use crate::instance_names::task_link;
-use crate::kernel::devices;
-use crate::kernel::route;
-use crate::kernel::sysctl;
 use crate::namespace::container::{self, ConnectResult, Interface};
 use crate::namespace::dns_redirect;
 use crate::namespace::handle::{NamespaceHandle, Ownership};
 use crate::namespace::inside::{FarEnd, NamespaceState};
-use crate::namespace::persistent::enter;
 use crate::namespace::pool::{PooledNamespace, PreparedPair, first_network};
 use crate::namespace::veth::VethPair;
 use crate::state::DataPathState;

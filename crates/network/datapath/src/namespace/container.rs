@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use interfaces::network::{ContainerNetwork, HostPort};
 use ipnet::IpNet;
+use linux_net::source_rule::{RulePriority, SourceRule};
 use netplan::{
     AttachedBy, DesiredState, GATEWAY_MAC, LocalContainer, LocalLink, MAIN_TABLE, MeshSubnets,
     RETURN_TABLE, RouteKey, RouteTarget, StateChanges, task_mac,
 };
 use types::{Attachment, IpFamily, LocalNetwork, NetworkDriver, NetworkPart};
 
-use crate::kernel::source_rule::{RulePriority, SourceRule};
 use crate::namespace::handle::NamespaceHandle;
 
 /// The configuration of one of a container's interfaces.

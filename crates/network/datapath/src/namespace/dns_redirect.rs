@@ -13,16 +13,16 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
+use linux_net::netlink::{CREATE, Message, REPLACE};
+use linux_net::netns::enter;
+use linux_net::nft::expression::{Family, PayloadBase, Rule};
+use linux_net::nft::table::{Chain, NftSocket, Table, TableState};
+use linux_net::nft::{V4_ONLY, hook, priority};
+use linux_net::route::{RouteSocket, V4};
 use netplan::LocalContainer;
 use parking_lot::{Mutex, MutexGuard};
 use types::daemon::NESTED_RESOLVER;
 
-use crate::kernel::netlink::{CREATE, Message, REPLACE};
-use crate::kernel::nft::expression::{Family, PayloadBase, Rule};
-use crate::kernel::nft::table::{Chain, NftSocket, Table, TableState};
-use crate::kernel::nft::{V4_ONLY, hook, priority};
-use crate::kernel::route::{RouteSocket, V4};
-use crate::namespace::persistent::enter;
 use crate::state::DataPathState;
 
 /// The resolver port of each container. Clones share the same state.

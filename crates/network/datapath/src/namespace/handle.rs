@@ -7,16 +7,15 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use linux_net::netlink::{Message, NetlinkSocket};
+use linux_net::nexthops::NextHops;
+use linux_net::nft::INET;
+use linux_net::nft::table::{NftSocket, Table, TableState, UNKNOWN};
+use linux_net::route::{self, ABSENT, PROTOCOL, RouteSocket, RouteTo, V4, V6};
 use netplan::{
     DesiredState, ElementEdit, ElementValue, Elements, LinkName, RouteKey, StateChanges,
     SurplusPolicy, link, vxlan_for,
 };
-
-use crate::kernel::netlink::{Message, NetlinkSocket};
-use crate::kernel::nexthops::NextHops;
-use crate::kernel::nft::INET;
-use crate::kernel::nft::table::{NftSocket, Table, TableState, UNKNOWN};
-use crate::kernel::route::{self, ABSENT, PROTOCOL, RouteSocket, RouteTo, V4, V6};
 
 /// The sockets of one namespace. They stay in it, whichever thread uses them.
 #[derive(Debug)]

@@ -5,10 +5,10 @@
 
 use std::io;
 
+use linux_net::route::{self, Link, V4, V6};
+use linux_net::source_rule::{SourceRule, add_source_rule, delete_source_rule};
 use netplan::{DesiredState, LocalContainer, RouteKey};
 
-use crate::kernel::route::{self, Link, V4, V6};
-use crate::kernel::source_rule::{SourceRule, add_source_rule, delete_source_rule};
 use crate::namespace::container::{self, Interface};
 use crate::namespace::handle::NamespaceHandle;
 use crate::state::DataPathState;

@@ -10,15 +10,15 @@ use std::os::fd::OwnedFd;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use interfaces::network::ContainerNetwork;
+use linux_net::devices::rename_up;
+use linux_net::netns::{enter, in_new, own_namespace};
+use linux_net::route;
+use linux_net::sysctl::{self, SysctlDigest};
 use netplan::{LocalLink, MacAddress, NamespaceId};
 use types::NetworkId;
 
-use crate::kernel::devices::rename_up;
-use crate::kernel::route;
-use crate::kernel::sysctl::{self, SysctlDigest};
 use crate::namespace::container::Interface;
 use crate::namespace::handle::{NamespaceHandle, Ownership};
-use crate::namespace::persistent::{enter, in_new, own_namespace};
 use crate::namespace::{dns_redirect, veth};
 use crate::state::DataPathState;
 
@@ -398,7 +398,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::kernel::route::RouteSocket;
+    use linux_net::route::RouteSocket;
 
     fn network(number: u128) -> NetworkId {
         NetworkId::from(base::Id::from_u128(number).unwrap())

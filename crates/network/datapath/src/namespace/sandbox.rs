@@ -8,6 +8,10 @@ use std::io;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use linux_net::netlink::Message;
+use linux_net::netns::enter;
+use linux_net::route::{self, TargetDevice, V4, V6, Vxlan};
+use linux_net::sysctl;
 use netplan::{
     FAR_MARK, FAR_RETURN_TABLE, HOST_MAC, MARK, MARK_MASK, MESH_MAC, NamespaceId, RETURN_TABLE,
     far_mac, link, node_mac, set, tunnel_v4,
@@ -18,11 +22,7 @@ use types::{NetworkId, NetworkPart};
 use crate::firewall::egress;
 use crate::firewall::tables::host::HostTable;
 use crate::firewall::tables::{self, OWN_TABLE, guard};
-use crate::kernel::netlink::Message;
-use crate::kernel::route::{self, TargetDevice, V4, V6, Vxlan};
-use crate::kernel::sysctl;
 use crate::namespace::handle::{NamespaceHandle, Ownership};
-use crate::namespace::persistent::enter;
 use crate::namespace::veth::{VethEnd, add_pair};
 use crate::state::{DataPathState, MESH, TUNNEL};
 

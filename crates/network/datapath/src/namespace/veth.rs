@@ -6,13 +6,13 @@
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 
+use linux_net::netlink::{CREATE, EXCLUSIVE, Message};
+use linux_net::netns::enter;
+use linux_net::route::{self, Link, RouteSocket, link_header};
 use netplan::{GATEWAY_MAC, LocalLink, MacAddress};
 
-use crate::kernel::netlink::{CREATE, EXCLUSIVE, Message};
-use crate::kernel::route::{self, Link, RouteSocket, link_header};
 use crate::namespace::container::Interface;
 use crate::namespace::handle::NamespaceHandle;
-use crate::namespace::persistent::enter;
 use crate::namespace::pool::PlannedPair;
 
 /// One end of a pair to create.

@@ -4,11 +4,11 @@
 
 use std::io;
 
+use linux_net::netns::enter;
+use linux_net::sysctl;
 use types::limits::CONDITION_PORTS_MAX;
 use types::{ConditionCode, NodeCondition, PortBinding};
 
-use crate::kernel::sysctl;
-use crate::namespace::persistent::enter;
 use crate::state::DataPathState;
 
 impl DataPathState {

@@ -8,12 +8,11 @@ use std::net::Ipv6Addr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Instant;
 
+use linux_net::netlink::set_option;
 use netplan::probes::SMALL_BYTES;
 use netplan::{link_v6, number_of};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
-
-use crate::kernel::netlink::set_option;
 
 /// The socket of one namespace. It stays there, whichever thread uses it.
 #[derive(Debug)]

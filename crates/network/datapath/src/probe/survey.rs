@@ -7,9 +7,9 @@ use std::io;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use linux_net::route::{V4, V6};
 use types::limits::REPORTED_ROUTES_MAX;
 
-use crate::kernel::route::{V4, V6};
 use crate::state::DataPathState;
 
 impl DataPathState {

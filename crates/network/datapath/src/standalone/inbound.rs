@@ -10,16 +10,16 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::OwnedFd;
 
+use linux_net::netlink::NetlinkSocket;
+use linux_net::netns::enter;
+use linux_net::nft::expression::{ConntrackKey, Family, NEW, Rule};
+use linux_net::nft::table::{Chain, NftSocket, Table, TableState};
+use linux_net::nft::{V4_ONLY, hook, priority};
+use linux_net::{conntrack, devices, route, sysctl};
 use netplan::{LocalContainer, LocalLink, MARK, RETURN_TABLE, RouteKey, RouteTarget, StateChanges};
 use types::PortProtocol;
 
-use crate::kernel::netlink::NetlinkSocket;
-use crate::kernel::nft::expression::{ConntrackKey, Family, NEW, Rule};
-use crate::kernel::nft::table::{Chain, NftSocket, Table, TableState};
-use crate::kernel::nft::{V4_ONLY, hook, priority};
-use crate::kernel::{conntrack, devices, route, sysctl};
 use crate::namespace::handle::NamespaceHandle;
-use crate::namespace::persistent::enter;
 use crate::state::DataPathState;
 
 impl DataPathState {

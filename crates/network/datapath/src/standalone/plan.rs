@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv6Addr;
 
+use linux_net::devices;
 use netplan::{LocalContainer, LocalLink, task_mac};
 use types::{ErrorCode, Fault, LocalNetwork, NetworkDriver, NetworkId};
 
 use super::{NamespaceReset, StandaloneNetworking, internal};
-use crate::kernel::devices;
 use crate::namespace::container::free_interface;
 use crate::state::DataPathState;
 

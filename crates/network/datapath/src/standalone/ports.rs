@@ -7,11 +7,11 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 
+use linux_net::netns::enter;
 use netplan::HostPortPlan;
 use types::limits::PORTS_PER_SERVICE_MAX;
 use types::{PortBinding, PortProtocol};
 
-use crate::namespace::persistent::enter;
 use crate::state::DataPathState;
 
 /// A container's port to publish.

@@ -6,12 +6,12 @@ use std::net::TcpStream;
 use std::os::fd::OwnedFd;
 
 use interfaces::network::NodeNetworking;
+use linux_net::conntrack;
+use linux_net::netlink::NetlinkSocket;
+use linux_net::netns::enter;
 use types::{EndpointMode, NetworkId, NetworkMapUpdate, ServiceId};
 
 use super::lab::*;
-use crate::kernel::conntrack;
-use crate::kernel::netlink::NetlinkSocket;
-use crate::namespace::persistent::enter;
 
 fn tracks(lab: &Lab, host: usize) -> bool {
     let name = id::<NetworkId>(1001).to_string();

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use base::Millis;
 use interfaces::network::{DrainLimits, NodeNetworking};
+use linux_net::conntrack::{Connection, tcp_to};
+use linux_net::netlink::NetlinkSocket;
+use linux_net::netns::enter;
 use types::{NetworkId, NetworkMapUpdate};
 
 use super::lab::*;
-use crate::kernel::conntrack::{Connection, tcp_to};
-use crate::kernel::netlink::NetlinkSocket;
-use crate::namespace::persistent::enter;
 
 /// Lists the TCP connections in a namespace that were balanced to an address.
 fn tracked(namespace: &OwnedFd, server: IpAddr) -> Vec<Connection> {

@@ -6,6 +6,12 @@ use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
 use interfaces::network::NodeNetworking;
+use linux_net::netlink::Message;
+use linux_net::netns::enter;
+use linux_net::nft::expression::{PayloadBase, Rule};
+use linux_net::nft::table::{Chain, NftSocket, Table};
+use linux_net::nft::{INET, hook};
+use linux_net::route::{self, RouteSocket, TargetDevice, Vxlan};
 use nix::mount::{MntFlags, umount2};
 use tunnel::PrivateKey;
 use types::{ConditionCode, EncryptionBackend, NetworkKey, NetworkMapUpdate, PeerEncryption};
@@ -16,12 +22,6 @@ use crate::DataPath;
 use crate::firewall::tables::UDP;
 use crate::firewall::tables::host::{CLEAR_IN, CLEAR_OUT};
 use crate::firewall::tables::tunnel::STRANGE;
-use crate::kernel::netlink::Message;
-use crate::kernel::nft::expression::{PayloadBase, Rule};
-use crate::kernel::nft::table::{Chain, NftSocket, Table};
-use crate::kernel::nft::{INET, hook};
-use crate::kernel::route::{self, RouteSocket, TargetDevice, Vxlan};
-use crate::namespace::persistent::enter;
 use crate::state::DataPathState;
 
 async fn counts(path: &DataPath) -> BTreeMap<String, u64> {

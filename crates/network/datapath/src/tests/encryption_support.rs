@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use interfaces::network::NodeNetworking;
+use linux_net::netns::enter;
 use parking_lot::Mutex;
 use tunnel::{
     DeviceLifetime, Offload, PeerConfig, PrivateKey, PublicKey, Tun, TunnelEngine, TunnelOptions,
@@ -21,7 +22,6 @@ use tunnel::{
 use types::{NetworkId, NetworkKey, NetworkMapUpdate, PeerEncryption};
 
 use super::lab::*;
-use crate::namespace::persistent::enter;
 use crate::state::DataPathState;
 use crate::{
     DataPathOptions, EncryptionMode, PeerObservation, TunnelKey, TunnelObservation, UserSpaceTunnel,
@@ -303,19 +303,9 @@ impl Capture {
             // SAFETY: the descriptor is new, and nothing else owns it.
             let socket = unsafe { OwnedFd::from_raw_fd(fd) };
             let limit = libc::timeval { tv_sec: 0, tv_usec: 20_000 };
-            crate::kernel::netlink::set_option(
-                &socket,
-                libc::SOL_SOCKET,
-                libc::SO_RCVTIMEO,
-                &limit,
-            )?;
+            linux_net::netlink::set_option(&socket, libc::SOL_SOCKET, libc::SO_RCVTIMEO, &limit)?;
             let size: libc::c_int = 16 << 20;
-            crate::kernel::netlink::set_option(
-                &socket,
-                libc::SOL_SOCKET,
-                libc::SO_RCVBUFFORCE,
-                &size,
-            )?;
+            linux_net::netlink::set_option(&socket, libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, &size)?;
             Ok(socket)
         })
         .unwrap();

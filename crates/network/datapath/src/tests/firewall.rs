@@ -3,16 +3,16 @@
 use std::os::fd::OwnedFd;
 
 use interfaces::network::NodeNetworking;
+use linux_net::netns::{enter, in_new};
+use linux_net::nft::expression::{PayloadBase, Rule};
+use linux_net::nft::foreign::{ChainName, RulePlacement};
+use linux_net::nft::table::{Chain, NftSocket, Table, UNKNOWN};
+use linux_net::nft::{INET, hook};
 use netplan::{ElementBytes, ElementEdit, ElementValue, set};
 
 use super::encryption_support::{add_encrypted, network, settle, tunnel_runners};
 use super::lab::*;
 use crate::firewall::tables::overlay;
-use crate::kernel::nft::expression::{PayloadBase, Rule};
-use crate::kernel::nft::foreign::{ChainName, RulePlacement};
-use crate::kernel::nft::table::{Chain, NftSocket, Table, UNKNOWN};
-use crate::kernel::nft::{INET, hook};
-use crate::namespace::persistent::{enter, in_new};
 
 /// Installs a firewall that ends by rejecting everything, after the given rules.
 fn firewall(namespace: &OwnedFd, rules: Vec<Rule>) {

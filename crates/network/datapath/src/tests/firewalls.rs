@@ -4,12 +4,12 @@
 use std::os::fd::OwnedFd;
 
 use interfaces::network::{ContainerNetwork, NodeNetworking};
+use linux_net::netlink::{APPEND, CREATE, Message, attribute, attributes};
+use linux_net::netns::enter;
+use linux_net::nft::table::NftSocket;
 use types::ConditionCode;
 
 use super::lab::*;
-use crate::kernel::netlink::{APPEND, CREATE, Message, attribute, attributes};
-use crate::kernel::nft::table::NftSocket;
-use crate::namespace::persistent::enter;
 use crate::state::DataPathState;
 
 /// firewalld 1.3.3, of Debian 12, with its default zone.
@@ -223,7 +223,7 @@ fn iptables_reads_back_the_port_that_is_let_in() {
         let all = attributes(list).into_iter().map(|(_, expression)| item(expression));
         all.filter(|(name, _)| name == b"match\0").collect()
     };
-    let ours = crate::kernel::nft::expression::Rule::new().legacy_udp_port(4789);
+    let ours = linux_net::nft::expression::Rule::new().legacy_udp_port(4789);
     let theirs = kinds(&expressions);
     let ours = kinds(ours.as_bytes());
     assert_eq!(ours, theirs);

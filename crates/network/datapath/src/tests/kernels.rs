@@ -14,6 +14,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use interfaces::network::{ContainerNetwork, HostPort, NodeNetworking};
+use linux_net::netns::enter;
 use nix::sys::socket::{
     self, AddressFamily, SockFlag, SockProtocol, SockType, SockaddrStorage, sockopt,
 };
@@ -26,7 +27,6 @@ use types::{
 
 use super::encryption_support::*;
 use super::lab::*;
-use crate::namespace::persistent::enter;
 
 /// A one-to-one socket, which behaves like TCP.
 fn sctp_socket(family: AddressFamily) -> nix::Result<OwnedFd> {

@@ -13,6 +13,9 @@ use std::time::{Duration, Instant};
 
 use base::Id;
 use interfaces::network::{ContainerNetwork, NetworkSandbox, NodeNetworking};
+use linux_net::netns::{enter, own_namespace};
+use linux_net::nft::table::NftSocket;
+use linux_net::route::RouteSocket;
 use nix::mount::{MntFlags, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use parking_lot::Mutex;
@@ -22,9 +25,6 @@ use types::{
     PublishMode, ServiceId, ServicePart,
 };
 
-use crate::kernel::nft::table::NftSocket;
-use crate::kernel::route::RouteSocket;
-use crate::namespace::persistent::{enter, own_namespace};
 use crate::namespace::veth::{VethEnd, add_pair};
 use crate::{DataPath, DataPathOptions, EncryptionMode};
 

@@ -5,12 +5,12 @@ use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
 use interfaces::network::NodeNetworking;
+use linux_net::netns::enter;
+use linux_net::route::{self, RouteSocket, V4, V6};
 use netplan::{NamespaceId, set};
 use types::{EndpointPart, NetworkId, NetworkMapUpdate, ServicePart};
 
 use super::lab::*;
-use crate::kernel::route::{self, RouteSocket, V4, V6};
-use crate::namespace::persistent::enter;
 
 const CROWD: u32 = 6_000;
 const SERVICES: u32 = 600;

@@ -4,14 +4,14 @@ use std::net::{IpAddr, SocketAddr};
 
 use base::Timestamp;
 use interfaces::network::{ContainerNetwork, NetworkSandbox, NodeNetworking};
+use linux_net::netns::enter;
+use linux_net::route::RouteSocket;
 use types::{
     Attachment, IpamPool, LocalNetwork, NetworkDriver, NetworkId, NetworkSpec, local_option,
 };
 
 use super::firewalls::{DOCKER, load};
 use super::lab::*;
-use crate::kernel::route::RouteSocket;
-use crate::namespace::persistent::enter;
 use crate::{ConnectOptions, DataPath};
 
 pub(super) fn network(

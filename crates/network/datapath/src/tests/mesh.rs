@@ -7,10 +7,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use interfaces::network::{ContainerNetwork, HostPort, NodeNetworking};
+use linux_net::netns::enter;
 use types::{PortBinding, PortProtocol};
 
 use super::lab::*;
-use crate::namespace::persistent::enter;
 use crate::state::DataPathState;
 
 /// A service on port 8080 whose one task is on the second host.

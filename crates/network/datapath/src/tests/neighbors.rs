@@ -5,14 +5,14 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
 use interfaces::network::{ContainerNetwork, HostPort};
+use linux_net::netns::enter;
+use linux_net::route::RouteSocket;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, sendto, socket};
 use types::{NetworkDriver, NetworkId, PortProtocol};
 
 use super::lab::*;
 use super::local::{bridge, create, network};
 use super::standalone::{attach, on};
-use crate::kernel::route::RouteSocket;
-use crate::namespace::persistent::enter;
 use crate::namespace::veth::{VethEnd, add_pair};
 use crate::{DataPath, DataPathOptions, UnrelatedTraffic};
 
@@ -131,7 +131,7 @@ fn forwarding_that_the_administrator_enabled_is_not_filtered() {
 
 #[test]
 fn an_upgrade_filters_only_the_forwarding_that_shoal_is_known_to_have_enabled() {
-    if crate::kernel::sysctl_files::enables_forwarding(crate::kernel::nft::expression::Family::V6) {
+    if linux_net::sysctl_files::enables_forwarding(linux_net::nft::expression::Family::V6) {
         return testkit::skip("this machine's sysctl files enable IPv6 forwarding");
     }
     in_lab(1, async |lab| {

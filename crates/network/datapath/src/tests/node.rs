@@ -7,14 +7,14 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use interfaces::network::{ContainerNetwork, NodeNetworking};
+use linux_net::netns::enter;
+use linux_net::nft::table::NftSocket;
+use linux_net::route::RouteSocket;
 use nix::sched::{CloneFlags, setns, unshare};
 use types::{NetworkId, NetworkMapUpdate};
 
 use super::lab::*;
 use crate::DataPath;
-use crate::kernel::nft::table::NftSocket;
-use crate::kernel::route::RouteSocket;
-use crate::namespace::persistent::enter;
 
 fn plain(id: &str) -> ContainerNetwork {
     ContainerNetwork { id: id.to_owned(), hostname: id.to_owned(), ..ContainerNetwork::default() }
@@ -97,7 +97,7 @@ fn a_new_daemon_keeps_and_repairs() {
         // Manually remove the table, the forwarding setting and a link.
         let table = path.inner.node().names.table.clone();
         enter(&lab.hosts[0].namespace, move || {
-            NftSocket::open()?.remove(crate::kernel::nft::INET, &table)?;
+            NftSocket::open()?.remove(linux_net::nft::INET, &table)?;
             std::fs::write("/proc/sys/net/ipv4/ip_forward", "0")
         })
         .unwrap();

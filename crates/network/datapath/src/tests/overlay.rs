@@ -5,12 +5,12 @@ use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use interfaces::network::{ContainerNetwork, NodeNetworking};
+use linux_net::netns::enter;
+use linux_net::nft::table::NftSocket;
+use linux_net::route::RouteSocket;
 use types::{NetworkId, NetworkMapUpdate};
 
 use super::lab::*;
-use crate::kernel::nft::table::NftSocket;
-use crate::kernel::route::RouteSocket;
-use crate::namespace::persistent::enter;
 
 #[test]
 fn tasks_of_two_hosts_talk_and_a_virtual_address_is_spread() {

@@ -4,12 +4,12 @@ use std::net::{IpAddr, TcpListener};
 use std::os::fd::OwnedFd;
 
 use interfaces::network::NodeNetworking;
+use linux_net::netns::enter;
 use types::{NetworkDriver, NetworkId, PortProtocol};
 
 use super::firewalls::{IPTABLES, load};
 use super::lab::*;
 use super::local::{bridge, create, network};
-use crate::namespace::persistent::enter;
 use crate::{AttachedBy, DataPath, LocalContainer, LocalLink, PortRequest, StandaloneNetworking};
 
 pub(super) fn on(name: &str, networks: &[NetworkId]) -> StandaloneNetworking {

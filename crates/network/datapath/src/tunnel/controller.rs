@@ -156,11 +156,8 @@ impl DataPathState {
         };
         let Some(keys) = &self.encryption.keys else { return Ok(None) };
         let keys = keys.iter().map(|(generation, key)| (*generation, key.public)).collect();
-        let segments = |link| {
-            crate::namespace::persistent::enter(&self.namespace, move || {
-                wireguard::segments_udp(link)
-            })
-        };
+        let segments =
+            |link| linux_net::netns::enter(&self.namespace, move || wireguard::segments_udp(link));
         let udp_segmentation = link.is_some_and(|link| segments(link).unwrap_or_default());
         let sends_with = self.encryption.decision.sends_with;
         Ok(Some(NodeEncryption { backend, keys, sends_with, udp_segmentation }))

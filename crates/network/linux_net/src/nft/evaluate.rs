@@ -7,31 +7,31 @@ use super::expression::{
     ACCEPT, ConntrackKey, DROP, Family, GOTO, JUMP, Meta, NEW, PayloadBase, RETURN, VALUE,
 };
 use super::expression::{VERDICT, VERDICT_REGISTER};
-use crate::kernel::netlink::{attribute, attributes};
+use crate::netlink::{attribute, attributes};
 
 /// The known properties of a packet. `None` means unknown.
 #[derive(Clone, Debug)]
-pub(crate) struct Packet {
-    pub(crate) family: Family,
-    pub(crate) input: Option<Link>,
-    pub(crate) output: Option<Link>,
+pub struct Packet {
+    pub family: Family,
+    pub input: Option<Link>,
+    pub output: Option<Link>,
     /// Protocol and destination port.
-    pub(crate) service: Option<(u8, u16)>,
+    pub service: Option<(u8, u16)>,
     /// The state of its connection.
-    pub(crate) state: u32,
-    pub(crate) translated: bool,
+    pub state: u32,
+    pub translated: bool,
 }
 
 /// An interface, by name and index.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Link {
-    pub(crate) name: String,
-    pub(crate) index: u32,
+pub struct Link {
+    pub name: String,
+    pub index: u32,
 }
 
 /// Whether a rule matches a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum RuleMatch {
+pub enum RuleMatch {
     No,
     Maybe,
     /// The packet matches, and the rule looks at no more than this.
@@ -39,7 +39,7 @@ pub(crate) enum RuleMatch {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum PacketDetail {
+pub enum PacketDetail {
     Nothing,
     /// The input and output interfaces.
     Links,
@@ -47,7 +47,7 @@ pub(crate) enum PacketDetail {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub enum Verdict {
     None,
     Accept,
     Drop,
@@ -60,23 +60,23 @@ pub(crate) enum Verdict {
 
 /// The contents of a set or map.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SetContents {
+pub struct SetContents {
     /// Its keys are the bounds of ranges.
-    pub(crate) ranges: bool,
-    pub(crate) elements: Vec<Member>,
+    pub ranges: bool,
+    pub elements: Vec<Member>,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Member {
-    pub(crate) key: Vec<u8>,
+pub struct Member {
+    pub key: Vec<u8>,
     /// This key is the first one after a range.
-    pub(crate) ends: bool,
-    pub(crate) verdict: Verdict,
+    pub ends: bool,
+    pub verdict: Verdict,
 }
 
 /// Evaluates a rule, and returns whether it matches and its verdict. `sets` reads the sets that it
 /// refers to, and returns `None` for an unreadable one.
-pub(crate) fn evaluate(
+pub fn evaluate(
     list: &[u8],
     packet: &Packet,
     sets: &mut dyn FnMut(&str) -> Option<SetContents>,
@@ -99,7 +99,7 @@ pub(crate) fn evaluate(
 }
 
 /// Decodes a verdict from its netlink attributes.
-pub(crate) fn read_verdict(data: &[u8]) -> Verdict {
+pub fn read_verdict(data: &[u8]) -> Verdict {
     let Some(verdict) = attribute(data, VERDICT) else { return Verdict::None };
     let chain = || {
         let name = attribute(verdict, 2).unwrap_or_default();

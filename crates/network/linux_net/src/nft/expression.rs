@@ -6,30 +6,30 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::kernel::netlink::Message;
-use crate::kernel::route::octets;
+use crate::netlink::Message;
+use crate::route::octets;
 
 /// A rule that is being built: its expressions and its comment.
 #[derive(Clone, Debug)]
-pub(crate) struct Rule(Message, Option<String>);
+pub struct Rule(Message, Option<String>);
 
 /// An address family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Family {
+pub enum Family {
     V4,
     V6,
 }
 
 /// The header that payload offsets are relative to.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum PayloadBase {
+pub enum PayloadBase {
     Link = 0,
     Network = 1,
     Transport = 2,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Meta {
+pub enum Meta {
     Mark = 3,
     InIndex = 4,
     InLink = 6,
@@ -40,7 +40,7 @@ pub(crate) enum Meta {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum ConntrackKey {
+pub enum ConntrackKey {
     State = 0,
     Direction = 1,
     Status = 2,
@@ -49,20 +49,20 @@ pub(crate) enum ConntrackKey {
 }
 
 impl Family {
-    pub(crate) const ALL: [Self; 2] = [Self::V4, Self::V6];
+    pub const ALL: [Self; 2] = [Self::V4, Self::V6];
 
-    pub(crate) fn of(address: IpAddr) -> Self {
+    pub fn of(address: IpAddr) -> Self {
         if address.is_ipv4() { Self::V4 } else { Self::V6 }
     }
 
-    pub(crate) fn number(self) -> u8 {
+    pub fn number(self) -> u8 {
         match self {
             Self::V4 => 2,
             Self::V6 => 10,
         }
     }
 
-    pub(crate) fn bytes(self) -> u32 {
+    pub fn bytes(self) -> u32 {
         match self {
             Self::V4 => 4,
             Self::V6 => 16,
@@ -70,7 +70,7 @@ impl Family {
     }
 
     /// Returns the family's EtherType.
-    pub(crate) fn ether_type(self) -> [u8; 2] {
+    pub fn ether_type(self) -> [u8; 2] {
         match self {
             Self::V4 => [0x08, 0x00],
             Self::V6 => [0x86, 0xdd],
@@ -78,31 +78,31 @@ impl Family {
     }
 
     /// Returns how many registers an address occupies.
-    pub(crate) fn registers(self) -> u32 {
+    pub fn registers(self) -> u32 {
         self.bytes() / 4
     }
 }
 
 impl Rule {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self(Message::fragment(), None)
     }
 
     /// Starts a rule that matches one address family.
-    pub(crate) fn for_family(family: Family) -> Self {
+    pub fn for_family(family: Family) -> Self {
         Self::new().meta(Meta::Family, 0).equals(0, &[family.number()])
     }
 
     /// Adds a comment, for rules that `nft` cannot print meaningfully.
-    pub(crate) fn comment(self, text: String) -> Self {
+    pub fn comment(self, text: String) -> Self {
         Self(self.0, Some(text))
     }
 
-    pub(crate) fn as_bytes(&self) -> &[u8] {
+    pub fn as_bytes(&self) -> &[u8] {
         self.0.as_bytes()
     }
 
-    pub(crate) fn user_data(&self) -> Option<Vec<u8>> {
+    pub fn user_data(&self) -> Option<Vec<u8>> {
         self.1.as_deref().map(comment)
     }
 
@@ -113,17 +113,17 @@ impl Rule {
         Self(all, self.1)
     }
 
-    pub(crate) fn meta(self, key: Meta, to: u32) -> Self {
+    pub fn meta(self, key: Meta, to: u32) -> Self {
         self.expression("meta", |data| data.number_be(1, register(to)).number_be(2, key as u32))
     }
 
-    pub(crate) fn set_mark(self, from: u32) -> Self {
+    pub fn set_mark(self, from: u32) -> Self {
         self.expression("meta", |data| {
             data.number_be(2, Meta::Mark as u32).number_be(3, register(from))
         })
     }
 
-    pub(crate) fn load(self, base: PayloadBase, offset: u32, length: u32, to: u32) -> Self {
+    pub fn load(self, base: PayloadBase, offset: u32, length: u32, to: u32) -> Self {
         self.expression("payload", |data| {
             data.number_be(1, register(to))
                 .number_be(2, base as u32)
@@ -132,23 +132,23 @@ impl Rule {
         })
     }
 
-    pub(crate) fn source(self, family: Family, to: u32) -> Self {
+    pub fn source(self, family: Family, to: u32) -> Self {
         let offset = if family == Family::V4 { 12 } else { 8 };
         self.load(PayloadBase::Network, offset, family.bytes(), to)
     }
 
-    pub(crate) fn destination(self, family: Family, to: u32) -> Self {
+    pub fn destination(self, family: Family, to: u32) -> Self {
         let offset = if family == Family::V4 { 16 } else { 24 };
         self.load(PayloadBase::Network, offset, family.bytes(), to)
     }
 
     /// Loads the protocol and the destination port into two registers.
-    pub(crate) fn load_protocol_and_port(self, to: u32) -> Self {
+    pub fn load_protocol_and_port(self, to: u32) -> Self {
         self.meta(Meta::Protocol, to).load(PayloadBase::Transport, 2, 2, to + 1)
     }
 
     /// Writes into the packet. `sum` is the offset of the transport checksum to update.
-    pub(crate) fn store(
+    pub fn store(
         self,
         base: PayloadBase,
         offset: u32,
@@ -169,11 +169,11 @@ impl Rule {
         })
     }
 
-    pub(crate) fn equals(self, from: u32, value: &[u8]) -> Self {
+    pub fn equals(self, from: u32, value: &[u8]) -> Self {
         self.compare(from, 0, value)
     }
 
-    pub(crate) fn differs(self, from: u32, value: &[u8]) -> Self {
+    pub fn differs(self, from: u32, value: &[u8]) -> Self {
         self.compare(from, 1, value)
     }
 
@@ -186,7 +186,7 @@ impl Rule {
     }
 
     /// Stores the bits of `from` that are in the mask in `to`.
-    pub(crate) fn mask(self, from: u32, to: u32, mask: &[u8]) -> Self {
+    pub fn mask(self, from: u32, to: u32, mask: &[u8]) -> Self {
         self.expression("bitwise", |data| {
             data.number_be(1, register(from))
                 .number_be(2, register(to))
@@ -196,58 +196,58 @@ impl Rule {
         })
     }
 
-    pub(crate) fn in_link(self, name: &str) -> Self {
+    pub fn in_link(self, name: &str) -> Self {
         self.meta(Meta::InLink, 0).equals(0, &padded(name))
     }
 
-    pub(crate) fn not_in_link(self, name: &str) -> Self {
+    pub fn not_in_link(self, name: &str) -> Self {
         self.meta(Meta::InLink, 0).differs(0, &padded(name))
     }
 
-    pub(crate) fn in_links(self, prefix: &str) -> Self {
+    pub fn in_links(self, prefix: &str) -> Self {
         self.meta(Meta::InLink, 0).equals(0, prefix.as_bytes())
     }
 
-    pub(crate) fn out_links(self, prefix: &str) -> Self {
+    pub fn out_links(self, prefix: &str) -> Self {
         self.meta(Meta::OutLink, 0).equals(0, prefix.as_bytes())
     }
 
-    pub(crate) fn in_link_kind(self, kind: &str) -> Self {
+    pub fn in_link_kind(self, kind: &str) -> Self {
         self.meta(Meta::InLinkKind, 0).equals(0, &padded(kind))
     }
 
     /// The rule must already match the subnet's family.
-    pub(crate) fn with_destination_in(self, subnet: IpNet) -> Self {
+    pub fn with_destination_in(self, subnet: IpNet) -> Self {
         self.destination(Family::of(subnet.addr()), 0)
             .mask(0, 0, &octets(subnet.netmask()))
             .equals(0, &octets(subnet.network()))
     }
 
     /// Matches IPv4 packets for 127.0.0.0/8.
-    pub(crate) fn with_loopback_destination(self) -> Self {
+    pub fn with_loopback_destination(self) -> Self {
         self.destination(Family::V4, 0).mask(0, 0, &[255, 0, 0, 0]).equals(0, &[127, 0, 0, 0])
     }
 
     /// Matches IPv4 packets from 127.0.0.0/8.
-    pub(crate) fn with_loopback_source(self) -> Self {
+    pub fn with_loopback_source(self) -> Self {
         self.source(Family::V4, 0).mask(0, 0, &[255, 0, 0, 0]).equals(0, &[127, 0, 0, 0])
     }
 
-    pub(crate) fn out_link(self, name: &str) -> Self {
+    pub fn out_link(self, name: &str) -> Self {
         self.meta(Meta::OutLink, 0).equals(0, &padded(name))
     }
 
-    pub(crate) fn not_out_link(self, name: &str) -> Self {
+    pub fn not_out_link(self, name: &str) -> Self {
         self.meta(Meta::OutLink, 0).differs(0, &padded(name))
     }
 
-    pub(crate) fn protocol(self, number: u8) -> Self {
+    pub fn protocol(self, number: u8) -> Self {
         self.meta(Meta::Protocol, 0).equals(0, &[number])
     }
 
     /// Matches a UDP port as iptables does. iptables would read any other form back without the
     /// port, and then save it that way.
-    pub(crate) fn legacy_udp_port(self, port: u16) -> Self {
+    pub fn legacy_udp_port(self, port: u16) -> Self {
         let mut info = [0; LEGACY_UDP_BYTES];
         for (at, end) in [0, u16::MAX, port, port].into_iter().enumerate() {
             info[at * 2..at * 2 + 2].copy_from_slice(&end.to_ne_bytes());
@@ -257,7 +257,7 @@ impl Rule {
     }
 
     /// Matches a TCP connection request (RFC 9293, section 3.5).
-    pub(crate) fn opens_tcp(self) -> Self {
+    pub fn opens_tcp(self) -> Self {
         self.protocol(libc::IPPROTO_TCP as u8)
             .load(PayloadBase::Transport, TCP_FLAGS_OFFSET, 1, 0)
             .mask(0, 0, &[TCP_FIN | TCP_SYN | TCP_RST | TCP_ACK])
@@ -265,7 +265,7 @@ impl Rule {
     }
 
     /// `tcp flags syn tcp option maxseg size set rt mtu`. The kernel only ever lowers the size.
-    pub(crate) fn clamp_segment_size(self) -> Self {
+    pub fn clamp_segment_size(self) -> Self {
         const ROUTE_SEGMENT_SIZE: u32 = 3;
         const OPTION_SEGMENT_SIZE: u8 = 2;
         const IN_TCP_OPTIONS: u32 = 1;
@@ -286,66 +286,66 @@ impl Rule {
             })
     }
 
-    pub(crate) fn in_set(self, set: &str, from: u32) -> Self {
+    pub fn in_set(self, set: &str, from: u32) -> Self {
         self.expression("lookup", |data| data.text(1, set).number_be(2, register(from)))
     }
 
-    pub(crate) fn not_in_set(self, set: &str, from: u32) -> Self {
+    pub fn not_in_set(self, set: &str, from: u32) -> Self {
         self.expression("lookup", |data| {
             data.text(1, set).number_be(2, register(from)).number_be(5, LOOKUP_INVERTED)
         })
     }
 
     /// Adds the key to a set with timeouts. If the set is full, the rule ends.
-    pub(crate) fn add_to_set(self, set: &str, from: u32) -> Self {
+    pub fn add_to_set(self, set: &str, from: u32) -> Self {
         self.expression("dynset", |data| {
             data.text(1, set).number_be(3, DYNSET_UPDATE).number_be(4, register(from))
         })
     }
 
     /// Looks up the key in `from`, and stores its value in `to`.
-    pub(crate) fn map(self, map: &str, from: u32, to: u32) -> Self {
+    pub fn map(self, map: &str, from: u32, to: u32) -> Self {
         self.expression("lookup", |data| {
             data.text(1, map).number_be(2, register(from)).number_be(3, register(to))
         })
     }
 
     /// Looks up the key in a verdict map.
-    pub(crate) fn verdict_map(self, map: &str, from: u32) -> Self {
+    pub fn verdict_map(self, map: &str, from: u32) -> Self {
         self.expression("lookup", |data| {
             data.text(1, map).number_be(2, register(from)).number_be(3, VERDICT_REGISTER)
         })
     }
 
     /// Loads a random number below `modulus`.
-    pub(crate) fn random(self, modulus: u32, to: u32) -> Self {
+    pub fn random(self, modulus: u32, to: u32) -> Self {
         self.expression("numgen", |data| {
             data.number_be(1, register(to)).number_be(2, modulus).number_be(3, 1).number_be(4, 0)
         })
     }
 
-    pub(crate) fn value(self, to: u32, value: &[u8]) -> Self {
+    pub fn value(self, to: u32, value: &[u8]) -> Self {
         self.expression("immediate", |data| {
             data.number_be(1, register(to)).nested(2, |data| data.bytes(VALUE, value))
         })
     }
 
-    pub(crate) fn load_conntrack(self, key: ConntrackKey, to: u32) -> Self {
+    pub fn load_conntrack(self, key: ConntrackKey, to: u32) -> Self {
         self.expression("ct", |data| data.number_be(1, register(to)).number_be(2, key as u32))
     }
 
     /// Matches connections in one of these states.
-    pub(crate) fn state(self, states: u32) -> Self {
+    pub fn state(self, states: u32) -> Self {
         self.conntrack_bits(ConntrackKey::State, states)
     }
 
     /// Matches connections whose destination was translated in this namespace.
-    pub(crate) fn match_dnat(self) -> Self {
+    pub fn match_dnat(self) -> Self {
         self.conntrack_bits(ConntrackKey::Status, STATUS_DESTINATION_TRANSLATED)
     }
 
     /// Matches packets to the side that opened the connection.
-    pub(crate) fn match_reply(self) -> Self {
+    pub fn match_reply(self) -> Self {
         self.load_conntrack(ConntrackKey::Direction, 0).equals(0, &[1])
     }
 
@@ -353,21 +353,21 @@ impl Rule {
         self.load_conntrack(key, 0).mask(0, 0, &bits.to_ne_bytes()).differs(0, &[0; 4])
     }
 
-    pub(crate) fn set_conntrack_mark(self, from: u32) -> Self {
+    pub fn set_conntrack_mark(self, from: u32) -> Self {
         self.expression("ct", |data| {
             data.number_be(2, ConntrackKey::Mark as u32).number_be(4, register(from))
         })
     }
 
     /// Sets the conntrack zone for the connection's original direction.
-    pub(crate) fn set_original_zone(self, from: u32) -> Self {
+    pub fn set_original_zone(self, from: u32) -> Self {
         self.expression("ct", |data| {
             data.number_be(2, ConntrackKey::Zone as u32).bytes(3, &[0]).number_be(4, register(from))
         })
     }
 
     /// Converts between network and native byte order.
-    pub(crate) fn swap_bytes(self, at: u32, size: u32) -> Self {
+    pub fn swap_bytes(self, at: u32, size: u32) -> Self {
         self.expression("byteorder", |data| {
             data.number_be(1, register(at))
                 .number_be(2, register(at))
@@ -378,12 +378,12 @@ impl Rule {
     }
 
     /// Matches packets for one of the namespace's own addresses.
-    pub(crate) fn match_local_destination(self) -> Self {
+    pub fn match_local_destination(self) -> Self {
         self.routed_as(libc::RTN_LOCAL)
     }
 
     /// Matches packets whose source is not one of the namespace's own addresses.
-    pub(crate) fn match_foreign_source(self) -> Self {
+    pub fn match_foreign_source(self) -> Self {
         let fib = self.expression("fib", |data| {
             data.number_be(1, register(0)).number_be(2, FIB_ADDRESS_TYPE).number_be(3, FIB_SOURCE)
         });
@@ -392,7 +392,7 @@ impl Rule {
 
     /// Matches packets for an address that nobody has. For IPv4, the kernel only reveals whether an
     /// address is local and where a packet would leave.
-    pub(crate) fn match_unreachable(self, family: Family) -> Self {
+    pub fn match_unreachable(self, family: Family) -> Self {
         match family {
             Family::V4 => self
                 .routed_as(libc::RTN_UNICAST)
@@ -403,7 +403,7 @@ impl Rule {
     }
 
     /// Matches packets whose source is not routed over the link that they arrived on.
-    pub(crate) fn fails_reverse_path(self) -> Self {
+    pub fn fails_reverse_path(self) -> Self {
         let fib = self.expression("fib", |data| {
             data.number_be(1, register(0))
                 .number_be(2, FIB_OUT_LINK)
@@ -422,11 +422,11 @@ impl Rule {
         })
     }
 
-    pub(crate) fn dnat(self, family: Family, address: u32, port: Option<u32>) -> Self {
+    pub fn dnat(self, family: Family, address: u32, port: Option<u32>) -> Self {
         self.nat(1, family, address, port)
     }
 
-    pub(crate) fn snat(self, family: Family, address: u32) -> Self {
+    pub fn snat(self, family: Family, address: u32) -> Self {
         self.nat(0, family, address, None)
     }
 
@@ -443,49 +443,49 @@ impl Rule {
         })
     }
 
-    pub(crate) fn masquerade(self) -> Self {
+    pub fn masquerade(self) -> Self {
         self.expression("masq", |data| data)
     }
 
-    pub(crate) fn notrack(self) -> Self {
+    pub fn notrack(self) -> Self {
         self.expression("notrack", |data| data)
     }
 
     /// Sets the conntrack timeouts of a new connection.
-    pub(crate) fn set_timeouts(self, name: &str) -> Self {
+    pub fn set_timeouts(self, name: &str) -> Self {
         self.expression("objref", |data| data.number_be(1, OBJECT_TIME_OUT).text(2, name))
     }
 
     /// Increments a named counter.
-    pub(crate) fn count(self, name: &str) -> Self {
+    pub fn count(self, name: &str) -> Self {
         self.expression("objref", |data| data.number_be(1, OBJECT_COUNTER).text(2, name))
     }
 
     /// Rejects the packet with an ICMP error.
-    pub(crate) fn reject(self) -> Self {
+    pub fn reject(self) -> Self {
         self.expression("reject", |data| {
             data.number_be(1, REJECT_ANY_FAMILY).bytes(2, &[REJECT_PROHIBITED])
         })
     }
 
     /// Rejects a connection with a TCP reset, like a closed port.
-    pub(crate) fn reset(self) -> Self {
+    pub fn reset(self) -> Self {
         self.expression("reject", |data| data.number_be(1, REJECT_RESET).bytes(2, &[0]))
     }
 
-    pub(crate) fn accept(self) -> Self {
+    pub fn accept(self) -> Self {
         self.verdict(ACCEPT, None)
     }
 
-    pub(crate) fn drop(self) -> Self {
+    pub fn drop(self) -> Self {
         self.verdict(DROP, None)
     }
 
-    pub(crate) fn jump(self, chain: &str) -> Self {
+    pub fn jump(self, chain: &str) -> Self {
         self.verdict(JUMP, Some(chain))
     }
 
-    pub(crate) fn return_from_chain(self) -> Self {
+    pub fn return_from_chain(self) -> Self {
         self.verdict(RETURN, None)
     }
 
@@ -498,13 +498,13 @@ impl Rule {
 
 /// Encodes text as the comment that nft prints for a rule or table: kind, length, and
 /// NUL-terminated text.
-pub(crate) fn comment(text: &str) -> Vec<u8> {
+pub fn comment(text: &str) -> Vec<u8> {
     let text = &text.as_bytes()[..text.len().min(COMMENT_BYTES_MAX)];
     [&[COMMENT, text.len() as u8 + 1], text, &[0]].concat()
 }
 
 /// Encodes a verdict, which can also be a map's value.
-pub(crate) fn verdict(data: Message, code: i32, chain: Option<&str>) -> Message {
+pub fn verdict(data: Message, code: i32, chain: Option<&str>) -> Message {
     data.nested(VERDICT, |data| {
         let data = data.number_be(1, code as u32);
         match chain {
@@ -526,17 +526,17 @@ fn padded(name: &str) -> [u8; 16] {
     bytes
 }
 
-pub(crate) const NEW: u32 = 8;
-pub(crate) const ESTABLISHED: u32 = 2;
-pub(crate) const RELATED: u32 = 4;
+pub const NEW: u32 = 8;
+pub const ESTABLISHED: u32 = 2;
+pub const RELATED: u32 = 4;
 /// The packet is exempt from connection tracking.
-pub(crate) const UNTRACKED: u32 = 64;
+pub const UNTRACKED: u32 = 64;
 
-pub(crate) const DROP: i32 = 0;
-pub(crate) const ACCEPT: i32 = 1;
-pub(crate) const JUMP: i32 = -3;
-pub(crate) const GOTO: i32 = -4;
-pub(crate) const RETURN: i32 = -5;
+pub const DROP: i32 = 0;
+pub const ACCEPT: i32 = 1;
+pub const JUMP: i32 = -3;
+pub const GOTO: i32 = -4;
+pub const RETURN: i32 = -5;
 
 /// `struct xt_udp`, aligned: source ports, destination ports and inversion flags.
 const LEGACY_UDP_BYTES: usize = 16;
@@ -560,18 +560,18 @@ const DYNSET_UPDATE: u32 = 1;
 const REJECT_RESET: u32 = 1;
 const REJECT_ANY_FAMILY: u32 = 2;
 const REJECT_PROHIBITED: u8 = 3;
-pub(crate) const OBJECT_COUNTER: u32 = 1;
-pub(crate) const OBJECT_TIME_OUT: u32 = 7;
+pub const OBJECT_COUNTER: u32 = 1;
+pub const OBJECT_TIME_OUT: u32 = 7;
 
 const FIRST_REGISTER: u32 = 8;
-pub(crate) const VERDICT_REGISTER: u32 = 0;
+pub const VERDICT_REGISTER: u32 = 0;
 
-pub(crate) const COMMENT: u8 = 0;
+pub const COMMENT: u8 = 0;
 /// The limit of `nft`, including the terminator.
 const COMMENT_BYTES_MAX: usize = 127;
 
-pub(crate) const LIST_ELEMENT: u16 = 1;
+pub const LIST_ELEMENT: u16 = 1;
 const EXPRESSION_NAME: u16 = 1;
 const EXPRESSION_DATA: u16 = 2;
-pub(crate) const VALUE: u16 = 1;
-pub(crate) const VERDICT: u16 = 2;
+pub const VALUE: u16 = 1;
+pub const VERDICT: u16 = 2;

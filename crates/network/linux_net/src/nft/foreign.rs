@@ -8,43 +8,43 @@ use super::evaluate::{Member, SetContents, read_verdict};
 use super::expression::{COMMENT, Rule, VALUE, comment};
 use super::table::NftSocket;
 use super::{INET, hook};
-use crate::kernel::netlink::{APPEND, CREATE, Message, Response, attribute, attributes};
+use crate::netlink::{APPEND, CREATE, Message, Response, attribute, attributes};
 
 /// Identifies a chain of any table.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ChainName {
-    pub(crate) family: u8,
-    pub(crate) table: String,
-    pub(crate) name: String,
+pub struct ChainName {
+    pub family: u8,
+    pub table: String,
+    pub name: String,
 }
 
 /// A rule in such a chain.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ForeignRule {
-    pub(crate) handle: u64,
+pub struct ForeignRule {
+    pub handle: u64,
     /// Empty if there is none.
-    pub(crate) comment: String,
+    pub comment: String,
     /// As the kernel lists them.
-    pub(crate) expressions: Vec<u8>,
+    pub expressions: Vec<u8>,
 }
 
 /// Where to insert one of Shoal's rules.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RulePlacement<'a> {
-    pub(crate) chain: &'a ChainName,
-    pub(crate) comment: &'a str,
+pub struct RulePlacement<'a> {
+    pub chain: &'a ChainName,
+    pub comment: &'a str,
     /// `None` appends the rule.
-    pub(crate) before: Option<u64>,
+    pub before: Option<u64>,
 }
 
 impl NftSocket {
-    pub(crate) fn foreign_rules(&mut self, chain: &ChainName) -> io::Result<Vec<ForeignRule>> {
+    pub fn foreign_rules(&mut self, chain: &ChainName) -> io::Result<Vec<ForeignRule>> {
         let answers = self.raw().dump(chain_message(chain, GET_RULE, 0))?;
         Ok(answers.iter().filter_map(|response| parse(response)).collect())
     }
 
     /// Finds the rules with this comment in all tables that Shoal does not own.
-    pub(crate) fn commented_rules(&mut self, comment: &str) -> io::Result<Vec<(ChainName, u64)>> {
+    pub fn commented_rules(&mut self, comment: &str) -> io::Result<Vec<(ChainName, u64)>> {
         let message = Message::new(SUBSYSTEM << 8 | GET_RULE, 0, &[0; 4]);
         let answers = self.raw().dump(message)?;
         let found = |response: &Response| {
@@ -58,7 +58,7 @@ impl NftSocket {
 
     /// Reads a set or map of the chain's table. Returns `None` if it is too large, or of an
     /// unsupported kind.
-    pub(crate) fn foreign_members(
+    pub fn foreign_members(
         &mut self,
         chain: &ChainName,
         set: &str,
@@ -86,7 +86,7 @@ impl NftSocket {
         Ok(Some(SetContents { ranges: flags & SET_HAS_RANGES != 0, elements }))
     }
 
-    pub(crate) fn add_foreign(&mut self, place: &RulePlacement<'_>, rule: &Rule) -> io::Result<()> {
+    pub fn add_foreign(&mut self, place: &RulePlacement<'_>, rule: &Rule) -> io::Result<()> {
         let message = match place.before {
             Some(handle) => chain_message(place.chain, NEW_RULE, CREATE)
                 .bytes(RULE_POSITION, &handle.to_be_bytes()),
@@ -100,7 +100,7 @@ impl NftSocket {
         self.commit(vec![message.bytes(RULE_USER_DATA, &comment(place.comment))])
     }
 
-    pub(crate) fn delete_foreign(&mut self, chain: &ChainName, handle: u64) -> io::Result<()> {
+    pub fn delete_foreign(&mut self, chain: &ChainName, handle: u64) -> io::Result<()> {
         let message =
             chain_message(chain, DELETE_RULE, 0).bytes(RULE_HANDLE, &handle.to_be_bytes());
         match self.commit(vec![message]) {
@@ -111,7 +111,7 @@ impl NftSocket {
 
     /// Creates an empty chain that runs before all other forward filters, in a table of the same
     /// name.
-    pub(crate) fn create_user_chain(&mut self, name: &str) -> io::Result<()> {
+    pub fn create_user_chain(&mut self, name: &str) -> io::Result<()> {
         let message = |kind| Message::new(SUBSYSTEM << 8 | kind, CREATE, &[INET, 0, 0, 0]);
         let chain = message(NEW_CHAIN)
             .text(1, name)

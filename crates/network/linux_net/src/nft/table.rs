@@ -14,39 +14,39 @@ use super::expression::{
 };
 use super::foreign::ChainName;
 use super::kind;
-use crate::kernel::netlink::{
+use crate::netlink::{
     APPEND, CREATE, EXCLUSIVE, Message, NetlinkSocket, Response, attribute, attributes,
 };
 
 /// The constant part of a table.
 #[derive(Clone, Debug)]
-pub(crate) struct Table {
-    pub(crate) family: u8,
-    pub(crate) name: String,
-    pub(crate) sets: Vec<Set>,
-    pub(crate) timeouts: Vec<ConntrackTimeouts>,
+pub struct Table {
+    pub family: u8,
+    pub name: String,
+    pub sets: Vec<Set>,
+    pub timeouts: Vec<ConntrackTimeouts>,
     /// Named packet counters. They are separate objects, so that the rules stay constant and can be
     /// compared.
-    pub(crate) counters: &'static [&'static str],
-    pub(crate) chains: Vec<Chain>,
+    pub counters: &'static [&'static str],
+    pub chains: Vec<Chain>,
     /// It needs nothing from the network map, so it may replace another build's table at once.
-    pub(crate) is_self_contained: bool,
+    pub is_self_contained: bool,
     /// A hash of the constant parts. It is stored in the table, so that later daemons can compare
     /// it.
     identity: u64,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Set {
-    pub(crate) name: &'static str,
+pub struct Set {
+    pub name: &'static str,
     /// The type by which `nft` prints keys, with six bits per part.
-    pub(crate) key_type: u32,
-    pub(crate) key_bytes: u32,
-    pub(crate) kind: SetKind,
+    pub key_type: u32,
+    pub key_bytes: u32,
+    pub kind: SetKind,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum SetKind {
+pub enum SetKind {
     Members,
     /// Elements that rules add, and that expire after a while.
     Seen,
@@ -63,31 +63,31 @@ pub(crate) enum SetKind {
 
 /// How long idle connections are tracked.
 #[derive(Clone, Debug)]
-pub(crate) struct ConntrackTimeouts {
-    pub(crate) name: &'static str,
-    pub(crate) protocol: u8,
+pub struct ConntrackTimeouts {
+    pub name: &'static str,
+    pub protocol: u8,
     /// The timeouts, by the kernel's number for each state.
-    pub(crate) seconds: &'static [(u16, u32)],
+    pub seconds: &'static [(u16, u32)],
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Chain {
-    pub(crate) name: String,
-    pub(crate) hook: Option<Hook>,
-    pub(crate) rules: Vec<Rule>,
+pub struct Chain {
+    pub name: String,
+    pub hook: Option<Hook>,
+    pub rules: Vec<Rule>,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Hook {
-    pub(crate) kind: &'static str,
-    pub(crate) number: u32,
-    pub(crate) priority: i32,
-    pub(crate) link: Option<&'static str>,
+pub struct Hook {
+    pub kind: &'static str,
+    pub number: u32,
+    pub priority: i32,
+    pub link: Option<&'static str>,
 }
 
 /// What the kernel has in place of a table's constant part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TableState {
+pub enum TableState {
     Missing,
     /// A table with this name that another build or an administrator created.
     Different,
@@ -97,10 +97,10 @@ pub(crate) enum TableState {
 
 /// A connection to nftables in one network namespace.
 #[derive(Debug)]
-pub(crate) struct NftSocket(NetlinkSocket);
+pub struct NftSocket(NetlinkSocket);
 
 impl Chain {
-    pub(crate) fn base(
+    pub fn base(
         name: &str,
         kind: &'static str,
         number: u32,
@@ -111,13 +111,13 @@ impl Chain {
         Self { name: name.to_owned(), hook, rules }
     }
 
-    pub(crate) fn plain(name: &str, rules: Vec<Rule>) -> Self {
+    pub fn plain(name: &str, rules: Vec<Rule>) -> Self {
         Self { name: name.to_owned(), hook: None, rules }
     }
 }
 
 impl Table {
-    pub(crate) fn new(
+    pub fn new(
         family: u8,
         name: &str,
         sets: Vec<Set>,
@@ -132,12 +132,12 @@ impl Table {
         Self { family, name, sets, timeouts, counters: &[], chains, is_self_contained, identity }
     }
 
-    pub(crate) fn self_contained(self) -> Self {
+    pub fn self_contained(self) -> Self {
         Self { is_self_contained: true, ..self }
     }
 
     /// Adds the counters that its rules use.
-    pub(crate) fn with_counters(mut self, counters: &'static [&'static str]) -> Self {
+    pub fn with_counters(mut self, counters: &'static [&'static str]) -> Self {
         let mut hasher = DefaultHasher::new();
         (self.identity, counters).hash(&mut hasher);
         self.identity = hasher.finish();
@@ -313,24 +313,24 @@ impl Table {
 }
 
 impl NftSocket {
-    pub(crate) fn open() -> io::Result<Self> {
+    pub fn open() -> io::Result<Self> {
         Ok(Self(NetlinkSocket::open(libc::NETLINK_NETFILTER)?))
     }
 
     /// Returns the socket, for other nftables requests.
-    pub(crate) fn raw(&mut self) -> &mut NetlinkSocket {
+    pub fn raw(&mut self) -> &mut NetlinkSocket {
         &mut self.0
     }
 
     /// Returns a number that every transaction in the namespace increments.
-    pub(crate) fn generation(&mut self) -> io::Result<u32> {
+    pub fn generation(&mut self) -> io::Result<u32> {
         let response = self.0.query(message(GET_GENERATION, 0, 0))?;
         let id = response.get(4..).and_then(|rest| attribute(rest, 1));
         Ok(id.and_then(|bytes| bytes.first_chunk().copied()).map_or(0, u32::from_be_bytes))
     }
 
     /// Creates or replaces the table in one transaction, and returns the fingerprint of its rules.
-    pub(crate) fn install(&mut self, table: &Table, elements: &[ElementEdit]) -> io::Result<u64> {
+    pub fn install(&mut self, table: &Table, elements: &[ElementEdit]) -> io::Result<u64> {
         if self.exists(table)? {
             // One transaction, so that a packet sees either the old table or the new one.
             let mut messages = vec![table.table(DELETE_TABLE, 0)];
@@ -353,7 +353,7 @@ impl NftSocket {
     /// Applies edits, in several transactions if there are very many. `generation` is the one that
     /// was seen last. Returns the new one, or [`UNKNOWN`] if something else has changed the rules
     /// since.
-    pub(crate) fn edit(
+    pub fn edit(
         &mut self,
         table: &Table,
         edits: &[ElementEdit],
@@ -374,15 +374,14 @@ impl NftSocket {
         Ok(known)
     }
 
-    pub(crate) fn remove(&mut self, family: u8, name: &str) -> io::Result<()> {
+    pub fn remove(&mut self, family: u8, name: &str) -> io::Result<()> {
         let table = |kind, flags| message(kind, flags, family).text(1, name);
         // Creating it first makes the deletion succeed even if it didn't exist.
         self.commit(vec![table(NEW_TABLE, CREATE), table(DELETE_TABLE, 0)])
     }
 
-    /// Removes all tables, whoever owns them.
-    #[cfg(test)]
-    pub(crate) fn flush(&mut self) -> io::Result<()> {
+    /// Removes all tables, whoever owns them. Only tests use it, to imitate `nft flush ruleset`.
+    pub fn flush(&mut self) -> io::Result<()> {
         self.commit(vec![message(DELETE_TABLE, 0, 0)])
     }
 
@@ -402,7 +401,7 @@ impl NftSocket {
     }
 
     /// Returns `true` if a set with this name exists, whoever created it.
-    pub(crate) fn has_set(&mut self, family: u8, table: &str, set: &str) -> io::Result<bool> {
+    pub fn has_set(&mut self, family: u8, table: &str, set: &str) -> io::Result<bool> {
         match self.0.query(message(GET_SET, 0, family).text(1, table).text(2, set)) {
             Ok(_) => Ok(true),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -411,7 +410,7 @@ impl NftSocket {
     }
 
     /// Returns `true` if a table with this name exists, whoever created it.
-    pub(crate) fn exists(&mut self, table: &Table) -> io::Result<bool> {
+    pub fn exists(&mut self, table: &Table) -> io::Result<bool> {
         Ok(self.head(table)?.is_some())
     }
 
@@ -425,7 +424,7 @@ impl NftSocket {
     }
 
     /// Inspects the table's constant part.
-    pub(crate) fn find(&mut self, table: &Table) -> io::Result<TableState> {
+    pub fn find(&mut self, table: &Table) -> io::Result<TableState> {
         let Some(response) = self.head(table)? else { return Ok(TableState::Missing) };
         let output = response.get(4..).and_then(|rest| attribute(rest, TABLE_USER_DATA));
         if output != Some(&table.user_data()) {
@@ -477,10 +476,7 @@ impl NftSocket {
     }
 
     /// Returns the elements of all sets, except for those that rules add.
-    pub(crate) fn elements(
-        &mut self,
-        table: &Table,
-    ) -> io::Result<BTreeMap<&'static str, Elements>> {
+    pub fn elements(&mut self, table: &Table) -> io::Result<BTreeMap<&'static str, Elements>> {
         let mut all = BTreeMap::new();
         for set in table.sets.iter().filter(|set| !matches!(set.kind, SetKind::Seen)) {
             all.insert(set.name, self.elements_of(table, set.name)?);
@@ -488,7 +484,7 @@ impl NftSocket {
         Ok(all)
     }
 
-    pub(crate) fn elements_of(&mut self, table: &Table, set: &str) -> io::Result<Elements> {
+    pub fn elements_of(&mut self, table: &Table, set: &str) -> io::Result<Elements> {
         let message = table.message(GET_ELEMENT, 0).text(1, &table.name).text(2, set);
         let holds = table.set_kind(set);
         let mut elements = Elements::new();
@@ -501,7 +497,7 @@ impl NftSocket {
     }
 
     /// Returns the table's packet counters by name. A missing table has none.
-    pub(crate) fn counts(&mut self, table: &Table) -> io::Result<BTreeMap<String, u64>> {
+    pub fn counts(&mut self, table: &Table) -> io::Result<BTreeMap<String, u64>> {
         let message = table.message(GET_OBJECT, 0).text(1, &table.name);
         let answers = match self.0.dump(message.number_be(3, OBJECT_COUNTER)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -520,7 +516,7 @@ impl NftSocket {
     }
 
     /// Lists the base chains of all tables.
-    pub(crate) fn base_chains(&mut self) -> io::Result<Vec<BaseChain>> {
+    pub fn base_chains(&mut self) -> io::Result<Vec<BaseChain>> {
         let answers = self.0.dump(message(GET_CHAIN, 0, 0))?;
         Ok(answers.iter().filter_map(|response| parse_base_chain(response)).collect())
     }
@@ -528,16 +524,16 @@ impl NftSocket {
 
 /// A chain with a hook, of any table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct BaseChain {
-    pub(crate) family: u8,
-    pub(crate) table: String,
-    pub(crate) name: String,
-    pub(crate) hook: u32,
-    pub(crate) drops: bool,
+pub struct BaseChain {
+    pub family: u8,
+    pub table: String,
+    pub name: String,
+    pub hook: u32,
+    pub drops: bool,
 }
 
 impl BaseChain {
-    pub(crate) fn chain_name(&self) -> ChainName {
+    pub fn chain_name(&self) -> ChainName {
         ChainName { family: self.family, table: self.table.clone(), name: self.name.clone() }
     }
 }
@@ -578,11 +574,11 @@ fn text(bytes: &[u8], kind: u16) -> Option<String> {
     Some(String::from_utf8_lossy(bytes.strip_suffix(b"\0").unwrap_or(bytes)).into_owned())
 }
 
-pub(crate) fn class_chain(class: u32) -> String {
+pub fn class_chain(class: u32) -> String {
     format!("{CLASS_CHAIN}{class}")
 }
 
-pub(crate) fn slot_chain(slot: u32) -> String {
+pub fn slot_chain(slot: u32) -> String {
     format!("{SLOT_CHAIN}{slot}")
 }
 
@@ -615,7 +611,7 @@ fn batch_marker(kind: u16) -> Message {
 const ELEMENTS_PER_MESSAGE: usize = 500;
 
 /// A generation that the kernel never uses.
-pub(crate) const UNKNOWN: u32 = 0;
+pub const UNKNOWN: u32 = 0;
 
 /// A transaction's duration grows faster than its length.
 const EDITS_PER_TRANSACTION: usize = 2_000;

@@ -15,7 +15,7 @@ use super::table::{BaseChain, NftSocket};
 
 /// What one table does with a packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum TraceResult {
+pub enum TraceResult {
     Passes,
     /// No rule matched, and the chain drops what is left.
     DroppedByDefault(RulePosition),
@@ -27,14 +27,14 @@ pub(crate) enum TraceResult {
 
 /// Where a rule can be inserted before a chain's final drop.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct RulePosition {
-    pub(crate) chain: ChainName,
+pub struct RulePosition {
+    pub chain: ChainName,
     /// The rule that decides, or `None` if the chain's policy does.
-    pub(crate) before: Option<u64>,
+    pub before: Option<u64>,
 }
 
 /// Traces packets through one table, and caches what it has read.
-pub(crate) struct Tracer<'a> {
+pub struct Tracer<'a> {
     socket: &'a mut NftSocket,
     /// Rules with this comment are skipped.
     ignored_comment: &'a str,
@@ -53,7 +53,7 @@ enum ChainResult {
 }
 
 impl<'a> Tracer<'a> {
-    pub(crate) fn new(socket: &'a mut NftSocket, ignored_comment: &'a str) -> Self {
+    pub fn new(socket: &'a mut NftSocket, ignored_comment: &'a str) -> Self {
         let chains = BTreeMap::new();
         let sets = BTreeMap::new();
         Self {
@@ -66,7 +66,7 @@ impl<'a> Tracer<'a> {
         }
     }
 
-    pub(crate) fn trace(&mut self, base: &BaseChain, packet: &Packet) -> io::Result<TraceResult> {
+    pub fn trace(&mut self, base: &BaseChain, packet: &Packet) -> io::Result<TraceResult> {
         self.rules_left = RULES_MAX;
         // Input may be dropped per interface. Forwarded traffic is identified as ours by its links.
         self.default_drop_detail =
@@ -82,7 +82,7 @@ impl<'a> Tracer<'a> {
     }
 
     /// Returns the chains that packets reached, with all their rules.
-    pub(crate) fn visited(self) -> BTreeMap<ChainName, Rc<[ForeignRule]>> {
+    pub fn visited(self) -> BTreeMap<ChainName, Rc<[ForeignRule]>> {
         self.chains
     }
 
@@ -201,11 +201,11 @@ const RULES_MAX: usize = 10_000;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kernel::nft::INET;
-    use crate::kernel::nft::evaluate::Link;
-    use crate::kernel::nft::expression::{ESTABLISHED, Family, NEW, PayloadBase, Rule};
-    use crate::kernel::nft::table::{Chain, Table};
-    use crate::namespace::persistent::in_new;
+    use crate::netns::in_new;
+    use crate::nft::INET;
+    use crate::nft::evaluate::Link;
+    use crate::nft::expression::{ESTABLISHED, Family, NEW, PayloadBase, Rule};
+    use crate::nft::table::{Chain, Table};
 
     fn port(port: u16) -> Rule {
         Rule::new()

@@ -4,14 +4,14 @@
 //! Unsolicited traffic from outside is dropped unless it is for a published port, and an internal
 //! network has no outside traffic at all.
 
+use linux_net::nft::expression::{ESTABLISHED, Family, Meta, PayloadBase, RELATED, Rule};
+use linux_net::nft::table::Chain;
+use linux_net::nft::{hook, priority};
 use netplan::set;
 
 use super::{
     LINK_PART, PORT_PART, PROTOCOL_PART, Set, UDP, address_part, bytes, for_family, members,
 };
-use crate::kernel::nft::expression::{ESTABLISHED, Family, Meta, PayloadBase, RELATED, Rule};
-use crate::kernel::nft::table::Chain;
-use crate::kernel::nft::{hook, priority};
 
 pub(super) fn sets() -> Vec<Set> {
     let mut sets = vec![

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeSet;
 
+use linux_net::nft::expression::{ESTABLISHED, Family, Meta, RELATED, Rule};
+use linux_net::nft::table::{Chain, Table};
+use linux_net::nft::{INET, hook, priority};
+
 use super::{LINK_PART, seen};
-use crate::kernel::nft::expression::{ESTABLISHED, Family, Meta, RELATED, Rule};
-use crate::kernel::nft::table::{Chain, Table};
-use crate::kernel::nft::{INET, hook, priority};
 
 /// The parameters of the table.
 #[derive(Debug)]

@@ -3,12 +3,12 @@
 //! They have no elements, so a new release can install them at once. The main tables have to wait
 //! for the managers' network map, which a node outside a cluster never gets.
 
+use linux_net::nft::expression::{Family, NEW, Rule};
+use linux_net::nft::table::{Chain, Table};
+use linux_net::nft::{INET, hook, priority};
 use netplan::{MeshSubnets, link};
 
 use crate::instance_names::InstanceNames;
-use crate::kernel::nft::expression::{Family, NEW, Rule};
-use crate::kernel::nft::table::{Chain, Table};
-use crate::kernel::nft::{INET, hook, priority};
 
 pub(crate) fn host_table(names: &InstanceNames) -> Table {
     // The mesh serves every port on its own address, so only the host's DNAT may lead there.

@@ -3,6 +3,9 @@
 //!
 //! Packets that have nothing to do with Shoal pass without a verdict.
 
+use linux_net::nft::expression::{Family, PayloadBase, Rule};
+use linux_net::nft::table::{Chain, ConntrackTimeouts, Table};
+use linux_net::nft::{INET, hook, priority};
 use netplan::{MeshSubnets, set};
 
 use super::bridge;
@@ -10,9 +13,6 @@ use super::{
     NUMBER_PART, PORT_PART, PROTOCOL_PART, SCTP, TCP, UDP, address_part, bytes, for_family,
     members, seen,
 };
-use crate::kernel::nft::expression::{Family, PayloadBase, Rule};
-use crate::kernel::nft::table::{Chain, ConntrackTimeouts, Table};
-use crate::kernel::nft::{INET, hook, priority};
 
 /// The parameters of the host's table.
 #[derive(Clone, Debug)]

@@ -10,6 +10,11 @@
 
 use std::net::IpAddr;
 
+use linux_net::nft::expression::{
+    ConntrackKey, ESTABLISHED, Family, Meta, NEW, PayloadBase, RELATED, Rule,
+};
+use linux_net::nft::table::{Chain, Hook, Table};
+use linux_net::nft::{INET, NETDEV, hook, priority};
 use netplan::{FAR_MARK, MARK, MARK_MASK, link, set};
 
 use super::overlay::hairpin;
@@ -17,11 +22,6 @@ use super::{
     LINK_PART, NUMBER_PART, OWN_TABLE, PORT_PART, PROTOCOL_PART, UDP, address_part, bytes,
     class_chains, classes, for_family, members,
 };
-use crate::kernel::nft::expression::{
-    ConntrackKey, ESTABLISHED, Family, Meta, NEW, PayloadBase, RELATED, Rule,
-};
-use crate::kernel::nft::table::{Chain, Hook, Table};
-use crate::kernel::nft::{INET, NETDEV, hook, priority};
 
 /// A VXLAN device, and the upper byte of the marks of the connections that come in on it.
 type Device = (&'static str, u32);

@@ -5,15 +5,15 @@
 
 use std::net::IpAddr;
 
+use linux_net::nft::expression::{Family, Meta, Rule};
+use linux_net::nft::table::{Chain, Table, class_chain, slot_chain};
+use linux_net::nft::{INET, hook, priority};
+use linux_net::route::octets;
 use netplan::{CLASSES, link, set};
 
 use super::{
     NUMBER_PART, OWN_TABLE, address_part, bytes, classes, for_family, members, numbers, slots,
 };
-use crate::kernel::nft::expression::{Family, Meta, Rule};
-use crate::kernel::nft::table::{Chain, Table, class_chain, slot_chain};
-use crate::kernel::nft::{INET, hook, priority};
-use crate::kernel::route::octets;
 
 /// Returns the table of a network that has never had a virtual IP. A single rule about connection
 /// state would make the kernel track all connections.

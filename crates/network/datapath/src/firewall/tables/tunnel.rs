@@ -4,12 +4,12 @@
 //! other sites may also send TCP, for images and volume copies. A port for those is only open
 //! during one transfer's setup, and only accepts the expected node's certificate.
 
+use linux_net::nft::expression::{Family, PayloadBase, Rule};
+use linux_net::nft::table::{Chain, Table};
+use linux_net::nft::{INET, hook, priority};
 use netplan::{link, set};
 
 use super::{NUMBER_PART, OWN_TABLE, TCP, UDP, address_part, members};
-use crate::kernel::nft::expression::{Family, PayloadBase, Rule};
-use crate::kernel::nft::table::{Chain, Table};
-use crate::kernel::nft::{INET, hook, priority};
 
 /// `vxlan_port` is the cluster's VXLAN port.
 pub(crate) fn table(vxlan_port: u16) -> Table {

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use linux_net::route::{self, Link, TargetDevice};
 use netplan::{NamespaceId, link};
 use types::{EncryptionBackend, NetworkKey, encryption_port};
 use zeroize::Zeroizing;
@@ -20,7 +21,6 @@ use zeroize::Zeroizing;
 use super::wireguard::{self, Device, Peer, PeerChange, WireGuard};
 use super::{EncryptionState, peer_observation};
 use crate::firewall::tables;
-use crate::kernel::route::{self, Link, TargetDevice};
 use crate::state::{DataPathState, TUNNEL};
 use crate::tunnel::encryption::{TunnelKey, TunnelObservation, TunnelPeer};
 

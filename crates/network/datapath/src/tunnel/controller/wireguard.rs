@@ -7,11 +7,10 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use linux_net::netlink::{CREATE, EXCLUSIVE, Message, NetlinkSocket, attribute, attributes};
+use linux_net::netns::in_new;
+use linux_net::route::{RouteSocket, TargetDevice, link_header, octets, parse_ip};
 use types::NetworkKey;
-
-use crate::kernel::netlink::{CREATE, EXCLUSIVE, Message, NetlinkSocket, attribute, attributes};
-use crate::kernel::route::{RouteSocket, TargetDevice, link_header, octets, parse_ip};
-use crate::namespace::persistent::in_new;
 
 /// A generic netlink socket for one family, in the namespace in which it was opened.
 #[derive(Debug)]
