@@ -6,8 +6,9 @@ use std::io;
 use std::net::Ipv6Addr;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use netplan::MeshSubnets;
+use netplan::{MeshSubnets, NetworkPlanner};
 use types::limits::MESH_PREFIX;
+use types::{LocalNetwork, NetworkDriver};
 
 use crate::DataPathError;
 
@@ -64,6 +65,42 @@ impl InstanceNames {
         let [.., a, b, c, d, e] = self.hash.to_be_bytes();
         Ipv6Net::new_assert(unique_local([a, b, c, d, e], 0), 48)
     }
+
+    /// Returns the name of the network's bridge or parent on the host.
+    pub(crate) fn local_device(&self, network: &LocalNetwork) -> String {
+        let own = |letter: char| {
+            let id = network.id.to_string();
+            format!("{}{letter}{}", self.link_prefix, &id[id.len() - ID_CHARS..])
+        };
+        match network.spec.driver {
+            NetworkDriver::Bridge => {
+                network.bridge_name().map_or_else(|| own('b'), ToOwned::to_owned)
+            }
+            // Its `parent` option is the plugin's business.
+            NetworkDriver::Plugin => own('p'),
+            _ => network.parent().map_or_else(|| own('d'), ToOwned::to_owned),
+        }
+    }
+}
+
+/// Generates the names of containers' links.
+#[derive(Debug, Default)]
+pub(crate) struct LinkNames {
+    last: u64,
+}
+
+impl LinkNames {
+    /// Returns a name that no container's link has had since this daemon started.
+    pub(crate) fn generate(&mut self, planner: &NetworkPlanner) -> String {
+        loop {
+            self.last += 1;
+            let name = task_link(self.last);
+            let mut ends = planner.containers().values().flat_map(|container| &container.links);
+            if !ends.any(|end| end.link.ends_with(&name)) {
+                return name;
+            }
+        }
+    }
 }
 
 fn unique_local([a, b, c, d, e]: [u8; 5], subnet: u16) -> Ipv6Addr {
@@ -106,7 +143,7 @@ pub(crate) fn choose_mesh_subnets(
 }
 
 /// Returns the name of a container's link, from a number that only increases.
-pub(crate) fn task_link(number: u64) -> String {
+fn task_link(number: u64) -> String {
     format!("{}{}", netplan::link::TASK_PREFIX, base36(number, 10).trim_end_matches('0'))
 }
 
@@ -169,6 +206,9 @@ pub fn is_own_link(name: &str) -> bool {
 pub(crate) fn prefix_of_gateway(name: &str) -> Option<&str> {
     name.strip_suffix("gw").filter(|prefix| prefix.ends_with('-') && is_own_link(prefix))
 }
+
+/// How many characters of an ID go into a link's name.
+const ID_CHARS: usize = 8;
 
 #[cfg(test)]
 mod tests {

@@ -42,8 +42,10 @@ impl DataPath {
         spec: NetworkSpec,
         pools: Vec<types::daemon::AddressPool>,
     ) -> Result<Vec<Subnet>, Fault> {
-        self.try_with_node("cannot choose subnets", move |node| node.plan_local(&spec, &pools))
-            .await
+        self.try_with_node("cannot choose subnets", move |node| {
+            node.local_devices().plan_local(&spec, &pools)
+        })
+        .await
     }
 
     /// Creates a local network, unless it exists. If that fails, nothing of it is left.
@@ -106,7 +108,7 @@ impl DataPath {
     /// Returns the local networks that exist in the kernel.
     #[must_use]
     pub fn local(&self) -> Vec<LocalNetwork> {
-        self.inner.node().local.values().cloned().collect()
+        self.inner.node().local.all().cloned().collect()
     }
 
     /// Returns the cluster networks that this node is on.

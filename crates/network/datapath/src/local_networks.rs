@@ -1,455 +1,77 @@
-//! Creates the node's local networks in the kernel: bridges, macvlan and ipvlan parents, and the
-//! containers' links to them.
+//! The node's local networks: bridges, macvlan and ipvlan parents, and the containers' links to
+//! them.
 //!
-//! A host link that Shoal did not create may be used, but is never removed.
+//! [`LocalNetworks`] is their state, and [`LocalDevices`] makes the kernel follow it. A host link
+//! that Shoal did not create may be used, but is never removed.
 
 mod addresses;
 mod advertisements;
+mod changes;
+mod host_devices;
 mod links;
 mod plugins;
 mod released;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::net::IpAddr;
+use std::collections::BTreeMap;
+use std::os::fd::OwnedFd;
 
-use ipnet::IpNet;
-use linux_net::devices::{self, ChildLink, Device};
-use linux_net::netns::enter;
-use linux_net::route::{self, ABSENT, Link, V4, V6};
-use linux_net::sysctl;
-use netplan::{
-    BridgePolicy, GATEWAY_MAC, LocalLink, MacAddress, NamespaceId, UsedSubnets, task_mac,
-};
-use types::daemon::AddressPool;
-use types::{ErrorCode, Fault, LocalNetwork, NetworkDriver, NetworkId, NetworkSpec, Subnet};
+use linux_net::netns::NamespaceDir;
+use netplan::{LocalLink, NetworkPlanner};
+use types::{LocalNetwork, NetworkId};
 
 pub use self::plugins::PluginEndpoint;
-use crate::state::DataPathState;
+use self::released::ReleasedAddresses;
+use crate::instance_names::{InstanceNames, LinkNames};
+use crate::namespace::handle::NamespaceHandle;
 
-/// A snapshot of the host's links and their addresses.
-struct HostLinks {
-    links: Vec<Link>,
-    addresses: Vec<(u32, IpNet)>,
+/// The local networks, and what is needed to choose addresses on them.
+#[derive(Debug, Default)]
+pub(crate) struct LocalNetworks {
+    networks: BTreeMap<NetworkId, LocalNetwork>,
+    is_loaded: bool,
+    released: ReleasedAddresses,
+    /// What plugins have provided for each container on each of their networks.
+    plugin_endpoints: BTreeMap<(String, NetworkId), PluginEndpoint>,
 }
 
-const BRIDGE_LINK_LOCAL: IpNet =
-    IpNet::V6(ipnet::Ipv6Net::new_assert(std::net::Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1), 64));
+/// The local networks with the parts of the data path that their devices need. It can't change the
+/// plan, or reach the mesh and the overlays.
+pub(crate) struct LocalDevices<'a> {
+    local: &'a mut LocalNetworks,
+    host: &'a mut NamespaceHandle,
+    link_names: &'a mut LinkNames,
+    names: &'a InstanceNames,
+    /// The host's namespace.
+    namespace: &'a OwnedFd,
+    containers: &'a NamespaceDir,
+    planner: &'a NetworkPlanner,
+    uplink_mtu: u32,
+}
 
-impl DataPathState {
-    /// Chooses subnets for a new network that overlap nothing on this node.
-    pub(crate) fn plan_local(
-        &mut self,
-        spec: &NetworkSpec,
-        pools: &[AddressPool],
-    ) -> io::Result<Result<Vec<Subnet>, Fault>> {
-        let links = self.host.refresh_links()?;
-        let name = |index: u32| {
-            let link = links.iter().find(|link| link.index == index);
-            link.map_or_else(String::new, |link| link.name.clone())
-        };
-        let own: BTreeSet<String> = self.planner.bridges().keys().cloned().collect();
-        let mut routes = Vec::new();
-        for family in [V4, V6] {
-            for route in self.host.route.routes(family)? {
-                let link = name(route.link);
-                // The subnets of local networks are known directly, so their routes are ignored.
-                let counts = route.net.prefix_len() > 0
-                    && route.kind == libc::RTN_UNICAST
-                    && !own.contains(&link)
-                    && !is_link_scoped(route.net);
-                if counts {
-                    routes.push((route.net, format!("host route ({link})")));
-                }
-            }
-        }
-        for part in self.planner.networks().chain(self.planner.ingress()) {
-            let what = format!("network {}", part.name);
-            routes.extend(part.subnets.iter().map(|(net, _)| (net.trunc(), what.clone())));
-        }
-        let around = UsedSubnets {
-            networks: self.local.values().collect(),
-            routes,
-            v6: self.names.local_v6(),
-            pools,
-        };
-        Ok(netplan::choose_subnets(spec, &around))
+impl LocalNetworks {
+    /// Returns `false` until the stored networks have been set.
+    pub(crate) fn is_loaded(&self) -> bool {
+        self.is_loaded
     }
 
-    /// Adds a network and creates its devices. Fails if the kernel does not support it.
-    pub(crate) fn create_local(&mut self, network: &LocalNetwork) -> io::Result<Result<(), Fault>> {
-        if self.local.get(&network.id) == Some(network) {
-            return Ok(Ok(()));
-        }
-        let host = self.host_links()?;
-        if let Err(fault) = self.check_local(network, &host.links) {
-            return Ok(Err(fault));
-        }
-        self.local.insert(network.id, network.clone());
-        let created = match self.ensure_local(network, &host) {
-            Ok(_) if network.spec.driver == NetworkDriver::Bridge => self.sync_bridges().map(Ok),
-            Ok(_) if network.spec.driver == NetworkDriver::Plugin => Ok(Ok(())),
-            Ok(_) => self.try_child_link(network),
-            Err(error) => Err(error),
-        };
-        let rejected = match created {
-            Ok(Ok(())) => return Ok(Ok(())),
-            Ok(Err(fault)) => fault,
-            Err(error) => creation_failed(network, &error),
-        };
-        self.local.remove(&network.id);
-        self.delete_devices(network)?;
-        self.sync_bridges()?;
-        Ok(Err(rejected))
+    pub(crate) fn get(&self, id: &NetworkId) -> Option<&LocalNetwork> {
+        self.networks.get(id)
     }
 
-    /// Sets the node's networks at startup. One that cannot be created now is retried later.
-    pub(crate) fn set_local(&mut self, networks: Vec<LocalNetwork>) -> io::Result<()> {
-        self.local = networks.into_iter().map(|network| (network.id, network)).collect();
-        if self.forwarding.is_first_start {
-            self.protect_existing_containers();
-        }
-        self.repair_local();
-        self.sync_bridges()?;
-        self.repair_containers(false).map(drop)
+    pub(crate) fn contains(&self, id: &NetworkId) -> bool {
+        self.networks.contains_key(id)
     }
 
-    /// Removes a network that has no containers, and the devices that were created for it.
-    pub(crate) fn remove_local(&mut self, id: NetworkId) -> io::Result<Result<(), Fault>> {
-        let Some(network) = self.local.get(&id).cloned() else { return Ok(Ok(())) };
-        let on = |end: &LocalLink| end.network == Some(id);
-        let users: Vec<String> = self
-            .planner
-            .containers()
-            .iter()
-            .filter(|(_, container)| container.links.iter().any(on))
-            .map(|(user, container)| {
-                let name = container.names.first().unwrap_or(user);
-                format!("name:{name:?} id:\"{:.12}\"", types::endpoint_id(user, id))
-            })
-            .collect();
-        if !users.is_empty() {
-            let name = &network.spec.name;
-            let users = users.join(", ");
-            let message = format!(
-                "error while removing network: network {name} has active endpoints ({users})"
-            );
-            return Ok(Err(Fault::new(ErrorCode::Conflict, message)
-                .hint("disconnect them first: shoal network disconnect")));
-        }
-        self.local.remove(&id);
-        self.sync_bridges()?;
-        self.delete_devices(&network)?;
-        // Its gateway was an address of the host.
-        self.refresh_host_info()?;
-        // The links of former containers go away with their namespaces, which can take a while.
-        self.remove_stale_links()?;
-        Ok(Ok(()))
-    }
-
-    /// Deletes the devices of all networks at shutdown. The caller keeps the list of networks.
-    pub(crate) fn delete_local_devices(&mut self) -> io::Result<()> {
-        for network in std::mem::take(&mut self.local).into_values() {
-            self.delete_devices(&network)?;
-        }
-        Ok(())
-    }
-
-    fn check_local(&self, network: &LocalNetwork, links: &[Link]) -> Result<(), Fault> {
-        let find = |name: &str| links.iter().find(|link| link.name == name);
-        let bad = |text: String| Err(Fault::invalid("--opt", text));
-        match (network.spec.driver, network.bridge_name(), network.parent()) {
-            (NetworkDriver::Bridge, Some(name), _) => {
-                let taken = |other: &&LocalNetwork| other.bridge_name() == Some(name);
-                if let Some(other) = self.local.values().find(taken) {
-                    let other = &other.spec.name;
-                    return bad(format!("bridge name {name} is already used by network {other}"));
-                }
-                match find(name) {
-                    Some(link) if link.kind != "bridge" => {
-                        bad(format!("host interface {name} is not a bridge"))
-                    }
-                    _ => Ok(()),
-                }
-            }
-            (NetworkDriver::Macvlan | NetworkDriver::Ipvlan, _, Some(parent)) => {
-                let is_vlan = split_vlan(parent).is_some_and(|(base, _)| find(base).is_some());
-                match find(parent) {
-                    Some(link) if link.name == netplan::link::LOOPBACK => {
-                        bad("the loopback interface cannot be the parent of a network".to_owned())
-                    }
-                    None if !is_vlan => {
-                        bad(format!("parent={parent}: this host has no such interface"))
-                    }
-                    Some(_) | None => Ok(()),
-                }
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Returns the name of the network's bridge or parent on the host.
-    pub(crate) fn local_device(&self, network: &LocalNetwork) -> String {
-        let own = |letter: char| {
-            let id = network.id.to_string();
-            format!("{}{letter}{}", self.names.link_prefix, &id[id.len() - ID_CHARS..])
-        };
-        match network.spec.driver {
-            NetworkDriver::Bridge => {
-                network.bridge_name().map_or_else(|| own('b'), ToOwned::to_owned)
-            }
-            // Its `parent` option is the plugin's business.
-            NetworkDriver::Plugin => own('p'),
-            _ => network.parent().map_or_else(|| own('d'), ToOwned::to_owned),
-        }
-    }
-
-    /// Repairs the networks' devices and the containers' bridge ports, and returns the number of
-    /// differences.
-    pub(crate) fn repair_local(&mut self) -> usize {
-        let mut count = 0;
-        if self.local.is_empty() {
-            return count;
-        }
-        let all: Vec<LocalNetwork> = self.local.values().cloned().collect();
-        // One listing serves all networks, until one of them needs a repair.
-        let mut seen = None;
-        for network in all {
-            let mended = seen.take().map_or_else(|| self.host_links(), Ok).and_then(|host| {
-                let created = self.ensure_local(&network, &host)?;
-                let differing =
-                    usize::from(created) + self.reattach_to_bridge(&network, &host.links)?;
-                seen = (differing == 0).then_some(host);
-                Ok(differing)
-            });
-            match mended {
-                Ok(differing) => count += differing,
-                Err(error) => {
-                    let name = &network.spec.name;
-                    tracing::warn!(network = name, %error, "cannot configure a local network");
-                }
-            }
-        }
-        count
-    }
-
-    fn host_links(&mut self) -> io::Result<HostLinks> {
-        Ok(HostLinks { links: self.host.refresh_links()?, addresses: self.host.route.addresses()? })
-    }
-
-    /// Creates a network's device if it is missing, and returns whether anything differed.
-    fn ensure_local(&mut self, network: &LocalNetwork, host: &HostLinks) -> io::Result<bool> {
-        if network.spec.driver == NetworkDriver::Plugin {
-            return Ok(false);
-        }
-        let HostLinks { links, addresses } = host;
-        let name = self.local_device(network);
-        let there = links.iter().find(|link| link.name == name);
-        if network.spec.driver != NetworkDriver::Bridge {
-            return self.ensure_parent(network, &name, links);
-        }
-        let mut differs = false;
-        let index = match there {
-            Some(link) => link.index,
-            None => {
-                differs = true;
-                self.add_device(&name, Device::Bridge(bridge_mac(network)))?
-            }
-        };
-        let ours = there.is_none_or(|link| link.alias == self.names.alias);
-        if ours {
-            self.ignore_routers_on(&name)?;
-        }
-        let mtu = network.spec.mtu().unwrap_or_else(|| self.uplink_mtu());
-        if ours && there.is_none_or(|link| !link.up || link.mtu != mtu) {
-            differs = true;
-            let all = vec![
-                route::harden_link(index, false),
-                route::configure_link(index, &self.names.alias, mtu),
-            ];
-            self.host.route.batch(all, &[])?;
-        }
-        let routed = network.subnets.iter().filter(|it| network.is_host_the_gateway(it.family()));
-        let mut wanted: Vec<IpNet> =
-            routed.flat_map(|subnet| IpNet::new(subnet.gateway, subnet.net.prefix_len())).collect();
-        // Without a link-local address, the kernel sends no neighbor solicitation for a packet that
-        // it forwards.
-        if ours && wanted.iter().any(|net| net.addr().is_ipv6()) {
-            wanted.push(BRIDGE_LINK_LOCAL);
-        }
-        for net in wanted {
-            if !addresses.contains(&(index, net)) {
-                differs = true;
-                self.host.route.request(route::add_connected_address(index, net))?;
-            }
-        }
-        Ok(differs)
-    }
-
-    /// Creates a parent that is a VLAN of another link, or a dummy link if no parent was given.
-    fn ensure_parent(
-        &mut self,
-        network: &LocalNetwork,
-        name: &str,
-        links: &[Link],
-    ) -> io::Result<bool> {
-        if links.iter().any(|link| link.name == name && link.up) {
-            return Ok(false);
-        }
-        let there = links.iter().find(|link| link.name == name);
-        let index = match (there, network.parent().and_then(split_vlan)) {
-            // The administrator decides whether a host interface is up.
-            (Some(link), _) if link.alias != self.names.alias => return Ok(false),
-            (Some(link), _) => link.index,
-            (None, Some((base, tag))) => {
-                let Some(base) = links.iter().find(|link| link.name == base) else {
-                    return Ok(false);
-                };
-                self.add_device(name, Device::Vlan { parent: base.index, tag })?
-            }
-            (None, None) if network.parent().is_some() => return Ok(false),
-            (None, None) => self.add_device(name, Device::Dummy)?,
-        };
-        self.ignore_routers_on(name)?;
-        self.host.route.request(route::set_up(index))?;
-        Ok(true)
-    }
-
-    fn add_device(&mut self, name: &str, device: Device) -> io::Result<u32> {
-        // Until its alias marks it as ours, it has a recognisable name, so crash leftovers are
-        // removed.
-        let first = self.new_link_name();
-        let first = format!("{}{first}", self.names.link_prefix);
-        self.host.route.request(devices::add_device(&first, device))?;
-        let Some(index) = self.host.index_of(&first)? else {
-            return Err(io::Error::other(format!("{first} disappeared")));
-        };
-        let whose = devices::set_alias(index, &self.names.alias);
-        if let Err(error) = self.host.route.batch(vec![whose, devices::rename(index, name)], &[]) {
-            self.host.route.delete_links(&[index], self.names.group)?;
-            return Err(error);
-        }
-        Ok(index)
-    }
-
-    /// Checks that the kernel supports such links on this parent, by creating one.
-    fn try_child_link(&mut self, network: &LocalNetwork) -> io::Result<Result<(), Fault>> {
-        let parent = self.local_device(network);
-        let Some(parent) = self.host.index_of(&parent)? else {
-            return Err(io::Error::other(format!("parent {parent} does not exist")));
-        };
-        let name = format!("{}try", self.names.link_prefix);
-        let part = ChildLink { name: &name, parent, mac: [0; 6], mtu: 0, namespace: None };
-        if let Some(left) = self.host.index_of(&name)? {
-            self.host.route.batch(vec![route::delete_link(left)], ABSENT)?;
-        }
-        if let Err(error) = self.host.route.request(devices::add_child_link(network, &part)) {
-            return Ok(Err(creation_failed(network, &error)));
-        }
-        if let Some(created) = self.host.index_of(&name)? {
-            self.host.route.batch(vec![route::delete_link(created)], ABSENT)?;
-        }
-        Ok(Ok(()))
-    }
-
-    /// Removes the devices that were created for a network, and keeps those that already existed.
-    fn delete_devices(&mut self, network: &LocalNetwork) -> io::Result<()> {
-        let name = self.local_device(network);
-        let shared = self
-            .local
-            .values()
-            .any(|other| other.id != network.id && self.local_device(other) == name);
-        let links = self.host.refresh_links()?.into_iter();
-        let mut ours = links.filter(|link| link.name == name && link.alias == self.names.alias);
-        match ours.next().filter(|_| !shared) {
-            Some(link) => self.host.route.delete_links(&[link.index], self.names.group),
-            // The firewall no longer guards a bridge that the administrator created.
-            None if network.spec.driver == NetworkDriver::Bridge => enter(&self.namespace, || {
-                sysctl::route_loopback(&name, false);
-                Ok(())
-            }),
-            None => Ok(()),
-        }
-    }
-
-    /// Updates the bridges in the host's table.
-    fn sync_bridges(&mut self) -> io::Result<()> {
-        let bridges: BTreeMap<String, BridgePolicy> = self
-            .local
-            .values()
-            .filter(|network| network.spec.driver == NetworkDriver::Bridge)
-            .map(|network| (self.local_device(network), BridgePolicy::of(network)))
-            .collect();
-        let named = self.has_local_networks.then(|| self.named_bridges());
-        let changes = self.planner.set_bridges(bridges);
-        self.apply_changes(changes, &BTreeSet::new())?;
-
-        // The forwarding filter has rules for each named bridge.
-        self.has_local_networks = true;
-        if named != Some(self.named_bridges()) {
-            self.repair_scope(NamespaceId::Host)?;
-        }
-
-        // The gateways are addresses of the host, too.
-        self.refresh_host_info()?;
-        self.open_firewalls().map(drop)
+    pub(crate) fn all(&self) -> impl Iterator<Item = &LocalNetwork> {
+        self.networks.values()
     }
 
     /// Returns the local network that a link leads to.
-    pub(crate) fn local_network(&self, end: &LocalLink) -> Option<LocalNetwork> {
-        self.local.get(&end.network?).cloned()
+    pub(crate) fn of_link(&self, end: &LocalLink) -> Option<LocalNetwork> {
+        self.get(&end.network?).cloned()
+    }
+
+    pub(crate) fn released(&self) -> &ReleasedAddresses {
+        &self.released
     }
 }
-
-fn creation_failed(network: &LocalNetwork, error: &io::Error) -> Fault {
-    let driver = network.spec.driver.name();
-    let name = &network.spec.name;
-    let parent = network.parent().map_or_else(String::new, |parent| format!(" on {parent}"));
-    let what = match error.raw_os_error() {
-        Some(libc::EOPNOTSUPP) if network.parent().is_none() && driver != "bridge" => {
-            return Fault::invalid(
-                "--opt",
-                "parent: specify the host interface to attach the network to",
-            )
-            .hint(
-                "this kernel does not support dummy interfaces, which a network without a parent \
-                 needs",
-            );
-        }
-        Some(libc::EOPNOTSUPP) => format!("this kernel does not support {driver} interfaces"),
-        Some(libc::EBUSY) => {
-            "the parent is in exclusive use by a network of another type or mode".to_owned()
-        }
-        _ => error.to_string(),
-    };
-    let message = format!("network {name}: cannot create {driver}{parent}: {what}");
-    Fault { field: "--driver".into(), ..Fault::new(ErrorCode::FailedPrecondition, message) }
-}
-
-/// Splits `eth0.50` into the link and the VLAN ID.
-fn split_vlan(name: &str) -> Option<(&str, u16)> {
-    let (base, tag) = name.rsplit_once('.')?;
-    let tag: u16 = tag.parse().ok()?;
-    ((1..4095).contains(&tag) && !base.is_empty()).then_some((base, tag))
-}
-
-/// Returns a fixed MAC address, so that the bridge's does not change with its ports.
-fn bridge_mac(network: &LocalNetwork) -> MacAddress {
-    let gateway = network.subnets.first().map(|subnet| subnet.gateway);
-    match gateway {
-        Some(IpAddr::V4(v4)) => task_mac(Some(v4), None),
-        Some(IpAddr::V6(v6)) => task_mac(None, Some(v6)),
-        None => GATEWAY_MAC,
-    }
-}
-
-/// Every link has such a route, so it says nothing about which addresses are in use.
-fn is_link_scoped(net: IpNet) -> bool {
-    match net.addr() {
-        IpAddr::V4(v4) => v4.is_link_local() || v4.is_multicast() || v4.is_loopback(),
-        IpAddr::V6(v6) => v6.is_unicast_link_local() || v6.is_multicast() || v6.is_loopback(),
-    }
-}
-
-/// How many characters of an ID go into a link's name.
-const ID_CHARS: usize = 8;

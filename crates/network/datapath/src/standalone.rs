@@ -211,7 +211,7 @@ impl DataPathState {
             None => self.tracked_addresses(id),
         };
         self.detach(id)?;
-        self.release_addresses(container)?;
+        self.local_devices().release_addresses(container)?;
         Ok(flows)
     }
 }

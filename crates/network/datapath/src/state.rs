@@ -16,19 +16,19 @@ use linux_net::route::{V4, V6};
 use linux_net::sysctl;
 use netplan::probes::{AllPeers, PeerTransport};
 use netplan::{MeshSubnets, NamespaceId, NetworkPlanner, StateChanges, SurplusPolicy, link};
-use types::{LocalNetwork, NetworkId, NetworkMapUpdate, PortBinding};
+use types::{NetworkId, NetworkMapUpdate, PortBinding};
 
 use crate::DataPathOptions;
 use crate::drain::TrackedAddresses;
 use crate::firewall::egress;
 use crate::firewall::forwarding::Forwarding;
-use crate::instance_names::{InstanceNames, choose_mesh_subnets};
+use crate::instance_names::{InstanceNames, LinkNames, choose_mesh_subnets};
+use crate::local_networks::LocalNetworks;
 use crate::namespace::dns_redirect::ResolverPorts;
 use crate::namespace::handle::{NamespaceHandle, Ownership};
 use crate::namespace::inside::InsidePlan;
 use crate::namespace::pool::NamespacePool;
 use crate::namespace::record::AttachmentRecords;
-use crate::standalone::ReleasedAddresses;
 use crate::tunnel::controller::EncryptionState;
 use crate::uplink::{Uplink, find_link_with_address, find_uplink};
 
@@ -56,20 +56,14 @@ pub(crate) struct DataPathState {
     pub(crate) applied: BTreeMap<String, InsidePlan>,
     /// The container that was compared last.
     pub(crate) compared: String,
-    pub(crate) next_link: u64,
-    /// The node's local networks.
-    pub(crate) local: BTreeMap<NetworkId, LocalNetwork>,
-    /// `false` until the stored local networks have been set.
-    pub(crate) has_local_networks: bool,
+    pub(crate) link_names: LinkNames,
+    pub(crate) local: LocalNetworks,
     pub(crate) forwarding: Forwarding,
     peers: Peers,
     pub(crate) encryption: EncryptionState,
     pub(crate) pool: NamespacePool,
-    pub(crate) departed: ReleasedAddresses,
     /// A service has published a UDP port at some time, so the mesh may have flows to its tasks.
     has_published_udp: bool,
-    /// What plugins have provided for each container on each of their networks.
-    pub(crate) plugin_endpoints: BTreeMap<(String, types::NetworkId), crate::PluginEndpoint>,
 }
 
 /// The state of the host, apart from Shoal's own links and tables.
@@ -146,20 +140,17 @@ impl DataPathState {
             resolvers: ResolverPorts::default(),
             applied: BTreeMap::new(),
             compared: String::new(),
-            next_link: 1,
-            local: BTreeMap::new(),
-            has_local_networks: false,
+            link_names: LinkNames::default(),
+            local: LocalNetworks::default(),
             forwarding,
             peers: Peers { all: AllPeers::new(), changed: false, token: first_token() },
             encryption: EncryptionState::default(),
             pool,
-            departed: ReleasedAddresses::default(),
             has_published_udp: false,
-            plugin_endpoints: BTreeMap::new(),
         };
 
         node.load_containers()?;
-        node.protect_existing_links()?;
+        node.local_devices().protect_existing_links()?;
         node.remove_unwanted_forwarding_filter()?;
         node.repair_scope(NamespaceId::Mesh)?;
         node.probe_host()?;
@@ -395,7 +386,7 @@ impl DataPathState {
         if thoroughly || self.host.may_have_changed() {
             count += usize::from(self.refresh_host_info()?);
             count += self.open_firewalls()?;
-            count += self.repair_local();
+            count += self.local_devices().repair_local();
         }
         for scope in self.scopes() {
             let mounted = self.sandbox_exists(scope);
@@ -529,7 +520,7 @@ impl DataPathState {
             self.remove_sandbox(&name)?;
         }
         self.handles.clear();
-        self.delete_local_devices()?;
+        self.local_devices().delete_local_devices()?;
         for table in [&self.names.table, &self.names.guard_table] {
             self.host.remove_table(linux_net::nft::INET, table)?;
         }

@@ -8,15 +8,16 @@ use std::io;
 use std::net::IpAddr;
 
 use linux_net::devices;
-use netplan::{LocalLink, task_mac};
+use netplan::{LocalLink, NetworkPlanner, task_mac};
 use types::{IpFamily, LocalNetwork};
 
-use crate::state::DataPathState;
+use super::LocalNetworks;
 
-impl DataPathState {
+impl LocalNetworks {
     /// Fills in a link's addresses: the requested ones, those that it already has, or free ones.
     pub(crate) fn assign_addresses(
         &self,
+        planner: &NetworkPlanner,
         id: &str,
         network: &LocalNetwork,
         end: &mut LocalLink,
@@ -26,7 +27,7 @@ impl DataPathState {
             return self.assign_from_plugins(id, network, end);
         }
         let mut taken = BTreeSet::new();
-        for link in self.planner.containers().values().flat_map(|container| &container.links) {
+        for link in planner.containers().values().flat_map(|container| &container.links) {
             if link.network == Some(network.id) {
                 taken.extend(link.v4.map(IpAddr::V4).into_iter().chain(link.v6.map(IpAddr::V6)));
             }
@@ -46,7 +47,7 @@ impl DataPathState {
                 (None, _) => {
                     let is_taken = |address| taken.contains(&address);
                     let is_known =
-                        |address| is_taken(address) || self.departed.contains(network.id, address);
+                        |address| is_taken(address) || self.released.contains(network.id, address);
                     let free = network
                         .first_free(family, is_known)
                         .or_else(|| network.first_free(family, is_taken));
@@ -68,6 +69,29 @@ impl DataPathState {
             true => task_mac(end.v4, end.v6),
             false => [0; 6],
         };
+        Ok(())
+    }
+
+    /// Fills in a link from what the network's plugins have provided.
+    fn assign_from_plugins(
+        &self,
+        id: &str,
+        network: &LocalNetwork,
+        end: &mut LocalLink,
+    ) -> io::Result<()> {
+        let name = &network.spec.name;
+        let endpoint = self.plugin_endpoints.get(&(id.to_owned(), network.id));
+        let missing = || {
+            io::Error::other(format!(
+                "network {name}: its plugin has no endpoint for the container"
+            ))
+        };
+        let endpoint = endpoint.ok_or_else(missing)?;
+        end.v4 = endpoint.v4;
+        end.v6 = endpoint.v6;
+        let usual = devices::has_own_macs(network).then(|| task_mac(end.v4, end.v6));
+        end.hardware = endpoint.mac.or(usual).unwrap_or_default();
+        end.options.plugin = endpoint.link.clone().map(Box::new);
         Ok(())
     }
 }

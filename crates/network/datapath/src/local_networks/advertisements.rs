@@ -12,12 +12,12 @@ use linux_net::route::{self, ABSENT, RouteSocket, V6};
 use linux_net::sysctl;
 use netplan::LocalLink;
 
-use crate::state::DataPathState;
+use super::LocalDevices;
 
-impl DataPathState {
+impl LocalDevices<'_> {
     /// Makes the host ignore advertisements and redirects on a link that Shoal has created.
     pub(crate) fn ignore_routers_on(&self, link: &str) -> io::Result<()> {
-        enter(&self.namespace, || {
+        enter(self.namespace, || {
             sysctl::ignore_routers(link);
             Ok(())
         })
@@ -58,7 +58,7 @@ impl DataPathState {
 
     /// Returns `true` for a link to a local network on which the container has no IPv6 address.
     fn is_ipv4_only(&self, end: &LocalLink) -> bool {
-        end.network.is_some_and(|network| self.local.contains_key(&network))
+        end.network.is_some_and(|network| self.local.contains(&network))
             && end.options.plugin.is_none()
             && end.v6.is_none()
             && !end.options.link_local.iter().any(IpAddr::is_ipv6)

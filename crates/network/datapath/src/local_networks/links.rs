@@ -1,21 +1,21 @@
-//! Creates and removes the links between containers and local networks.
+//! Creates and repairs the links between containers and local networks.
 
 use std::io;
 use std::os::fd::OwnedFd;
 
 use linux_net::devices::{self, ChildLink};
 use linux_net::route::{self, ABSENT, Link};
-use netplan::{GATEWAY_MAC, LocalContainer, LocalLink, NamespaceId};
+use netplan::{GATEWAY_MAC, LocalLink};
 use types::{LocalNetwork, NetworkDriver};
 
+use super::LocalDevices;
 use crate::namespace::attach::delete_pair;
 use crate::namespace::container::Interface;
-use crate::namespace::handle::{NamespaceHandle, Ownership};
+use crate::namespace::handle::NamespaceHandle;
 use crate::namespace::inside::FarEnd;
 use crate::namespace::veth::{VethEnd, add_pair};
-use crate::state::DataPathState;
 
-impl DataPathState {
+impl LocalDevices<'_> {
     /// Creates a container's link to a local network, unless it exists.
     pub(crate) fn create_local_link(
         &mut self,
@@ -40,13 +40,13 @@ impl DataPathState {
             return Ok(false);
         }
         delete_pair((&mut self.host, near), (inside, far.map(|link| link.index)))?;
-        for link in self.departed.take_over(end) {
+        for link in self.local.released.take_over(end) {
             // Its container is gone, but it responds for the address until it is deleted.
             self.host
                 .route
                 .batch(vec![route::delete_link(0).text(libc::IFLA_IFNAME, &link)], ABSENT)?;
         }
-        let device = self.local_device(network);
+        let device = self.names.local_device(network);
         let mut stands_on = self.host.index_of(&device)?;
         if stands_on.is_none() {
             let host = self.host_links()?;
@@ -97,7 +97,7 @@ impl DataPathState {
         inside: &mut NamespaceHandle,
         namespace: &OwnedFd,
     ) -> io::Result<()> {
-        let name = self.new_link_name();
+        let name = self.link_names.generate(self.planner);
         let prefix = &self.names.link_prefix;
         let left = inside.refresh_links()?.into_iter().filter(|l| l.name.starts_with(prefix));
         let left = left.map(|link| route::delete_link(link.index)).collect();
@@ -140,7 +140,7 @@ impl DataPathState {
         if network.spec.driver != NetworkDriver::Bridge {
             return Ok(0);
         }
-        let device = self.local_device(network);
+        let device = self.names.local_device(network);
         let Some(bridge) = self.host.index_of(&device)? else { return Ok(0) };
         let ends: Vec<String> = self
             .planner
@@ -156,39 +156,5 @@ impl DataPathState {
             self.attach_to_bridge(network, link.index, bridge)?;
         }
         Ok(count)
-    }
-
-    /// Removes links that a running container no longer has.
-    pub(crate) fn remove_links(&mut self, id: &str, gone: &[LocalLink]) -> io::Result<()> {
-        let kept: Vec<String> = match self.planner.containers().get(id) {
-            Some(LocalContainer { links, .. }) => {
-                links.iter().map(|end| end.interface.clone()).collect()
-            }
-            None => return Ok(()),
-        };
-        self.return_plugin_links(id, gone);
-        for end in gone.iter().filter(|end| end.options.plugin.is_none()) {
-            let is_own = end.network.is_some_and(|network| self.local.contains_key(&network));
-            let scope = end.network.map_or(NamespaceId::Mesh, NamespaceId::Overlay);
-            let space = if is_own { Some(&mut self.host) } else { self.handles.get_mut(&scope) };
-            if let Some(space) = space.filter(|_| !end.link.is_empty()) {
-                if let Some(near) = space.index_of(&end.link)? {
-                    space.route.batch(vec![route::delete_link(near)], ABSENT)?;
-                }
-                continue;
-            }
-            if kept.contains(&end.interface) || !self.containers.is_mounted(id) {
-                continue;
-            }
-            let interface = end.interface.clone();
-            self.containers.enter(id, move || {
-                let mut inside = NamespaceHandle::open(Ownership::Container)?;
-                match inside.index_of(&interface)? {
-                    Some(index) => inside.route.batch(vec![route::delete_link(index)], ABSENT),
-                    None => Ok(()),
-                }
-            })?;
-        }
-        Ok(())
     }
 }

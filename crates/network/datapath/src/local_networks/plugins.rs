@@ -10,12 +10,12 @@ use std::os::fd::OwnedFd;
 use linux_net::devices;
 use linux_net::netns::enter;
 use linux_net::route::{ABSENT, Link};
-use netplan::{LocalLink, MacAddress, PluginLink, task_mac};
-use types::{Fault, LocalNetwork, NetworkId};
+use netplan::{LocalLink, MacAddress, PluginLink};
+use types::{Fault, NetworkId};
 
+use super::LocalDevices;
 use crate::namespace::handle::{NamespaceHandle, Ownership};
 use crate::namespace::inside::FarEnd;
-use crate::state::DataPathState;
 use crate::{DataPath, DataPathError};
 
 /// What plugins have provided for one container on one network.
@@ -39,8 +39,8 @@ impl DataPath {
         let key = (id.to_owned(), network);
         self.with_node("cannot record a plugin's endpoint", move |node| {
             match endpoint {
-                Some(endpoint) => node.plugin_endpoints.insert(key, endpoint),
-                None => node.plugin_endpoints.remove(&key),
+                Some(endpoint) => node.local.plugin_endpoints.insert(key, endpoint),
+                None => node.local.plugin_endpoints.remove(&key),
             };
             Ok(())
         })
@@ -51,7 +51,7 @@ impl DataPath {
     pub async fn check_plugin_link(&self, name: &str) -> Result<(), Fault> {
         let name = name.to_owned();
         self.try_with_node("cannot inspect a plugin's interface", move |node| {
-            let problem = node.plugin_link_problem(&name)?;
+            let problem = node.local_devices().plugin_link_problem(&name)?;
             Ok(problem.map_or(Ok(()), |text| {
                 Err(Fault::invalid("", format!("interface {name:?} {text}")))
             }))
@@ -60,30 +60,7 @@ impl DataPath {
     }
 }
 
-impl DataPathState {
-    /// Fills in a link from what the network's plugins have provided.
-    pub(crate) fn assign_from_plugins(
-        &self,
-        id: &str,
-        network: &LocalNetwork,
-        end: &mut LocalLink,
-    ) -> io::Result<()> {
-        let name = &network.spec.name;
-        let endpoint = self.plugin_endpoints.get(&(id.to_owned(), network.id));
-        let missing = || {
-            io::Error::other(format!(
-                "network {name}: its plugin has no endpoint for the container"
-            ))
-        };
-        let endpoint = endpoint.ok_or_else(missing)?;
-        end.v4 = endpoint.v4;
-        end.v6 = endpoint.v6;
-        let usual = devices::has_own_macs(network).then(|| task_mac(end.v4, end.v6));
-        end.hardware = endpoint.mac.or(usual).unwrap_or_default();
-        end.options.plugin = endpoint.link.clone().map(Box::new);
-        Ok(())
-    }
-
+impl LocalDevices<'_> {
     /// Moves a plugin's interface into the container. Returns `true` if it has to be brought up.
     pub(super) fn adopt_plugin_link(
         &mut self,
@@ -132,9 +109,7 @@ impl DataPathState {
     ) -> io::Result<()> {
         let mut inside = enter(namespace, || NamespaceHandle::open(Ownership::Container))?;
         let Some(index) = inside.index_of(&end.interface)? else { return Ok(()) };
-        inside
-            .route
-            .batch(vec![devices::move_link(index, &self.namespace, &link.host_name)], ABSENT)
+        inside.route.batch(vec![devices::move_link(index, self.namespace, &link.host_name)], ABSENT)
     }
 
     fn plugin_link_problem(&mut self, name: &str) -> io::Result<Option<&'static str>> {

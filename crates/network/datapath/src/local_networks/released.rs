@@ -15,7 +15,7 @@ use linux_net::route::RouteSocket;
 use netplan::{LocalContainer, LocalLink};
 use types::NetworkId;
 
-use crate::state::DataPathState;
+use super::LocalDevices;
 
 /// The limit for remembered addresses and for queued links. A bridge has this many ports.
 const RELEASED_MAX: usize = 1_024;
@@ -43,7 +43,7 @@ impl ReleasedAddresses {
     }
 
     /// Returns the addresses that a container with this name was the last to use.
-    pub(super) fn last_of(&self, network: NetworkId, container: &str) -> LocalLink {
+    pub(crate) fn last_of(&self, network: NetworkId, container: &str) -> LocalLink {
         let own = self
             .leases
             .iter()
@@ -83,15 +83,15 @@ impl ReleasedAddresses {
     }
 }
 
-impl DataPathState {
+impl LocalDevices<'_> {
     /// Remembers a detached container's addresses, and queues its links for deletion.
-    pub(super) fn release_addresses(&mut self, container: &LocalContainer) -> io::Result<()> {
+    pub(crate) fn release_addresses(&mut self, container: &LocalContainer) -> io::Result<()> {
         let name = container.names.first().map_or("", String::as_str);
         for end in &container.links {
-            let Some(network) = end.network.filter(|id| self.local.contains_key(id)) else {
+            let Some(network) = end.network.filter(|id| self.local.contains(id)) else {
                 continue;
             };
-            self.departed.remember(network, name, end);
+            self.local.released.remember(network, name, end);
             if let Some(index) = self.host.links().get(&end.link).copied()
                 && self.deleter()?.try_send(index).is_err()
             {
@@ -102,15 +102,15 @@ impl DataPathState {
     }
 
     fn deleter(&mut self) -> io::Result<SyncSender<u32>> {
-        if let Some(deleter) = &self.departed.deleter {
+        if let Some(deleter) = &self.local.released.deleter {
             return Ok(deleter.clone());
         }
-        let socket = enter(&self.namespace, RouteSocket::open)?;
+        let socket = enter(self.namespace, RouteSocket::open)?;
         let group = self.names.group;
         let (deleter, links) = sync_channel(RELEASED_MAX);
         let thread = std::thread::Builder::new().name("unlink".into());
         thread.spawn(move || delete_links(socket, group, &links))?;
-        Ok(self.departed.deleter.insert(deleter).clone())
+        Ok(self.local.released.deleter.insert(deleter).clone())
     }
 }
 

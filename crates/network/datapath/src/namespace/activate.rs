@@ -29,7 +29,7 @@ impl DataPathState {
             let links = inside.refresh_links()?.into_iter();
             let ours = links.filter_map(|link| {
                 let (end, interface) = known.iter().find(|(_, item)| item.name == link.name)?;
-                let hardware = self.local_network(end).is_none().then_some(end.hardware);
+                let hardware = self.local.of_link(end).is_none().then_some(end.hardware);
                 (!claimed.contains(end)).then(|| veth::set_up(&link, hardware, interface))
             });
             inside.route.batch(ours.collect(), route::ABSENT)?;
@@ -76,7 +76,7 @@ impl DataPathState {
         if end.link.is_empty() {
             return Ok(true);
         }
-        let space = match self.local_network(end) {
+        let space = match self.local.of_link(end) {
             Some(_) => Some(&mut self.host),
             None => {
                 self.handles.get_mut(&end.network.map_or(NamespaceId::Mesh, NamespaceId::Overlay))

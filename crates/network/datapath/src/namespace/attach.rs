@@ -14,7 +14,6 @@ use linux_net::{devices, route, sysctl};
 use netplan::{AttachedBy, HostPortPlan, LocalContainer, LocalLink, NamespaceId, link, task_mac};
 use types::{Attachment, LocalNetwork, NetworkDriver, NetworkId, PortProtocol};
 
-use crate::instance_names::task_link;
 use crate::namespace::container::{self, ConnectResult, Interface};
 use crate::namespace::dns_redirect;
 use crate::namespace::handle::{NamespaceHandle, Ownership};
@@ -146,7 +145,7 @@ impl DataPathState {
 
     /// Returns `true` for a local network, or one on which containers have no links.
     fn is_local(&self, network: NetworkId) -> bool {
-        self.local.contains_key(&network) || matches!(network, NetworkId::HOST | NetworkId::NONE)
+        self.local.contains(&network) || matches!(network, NetworkId::HOST | NetworkId::NONE)
     }
 
     fn known_network(&self, network: NetworkId) -> io::Result<&types::NetworkPart> {
@@ -169,7 +168,7 @@ impl DataPathState {
         let mut end = container::local_link(attachment, asked_by);
         let network = self.local.get(&attachment.network).cloned();
         if let Some(network) = &network {
-            self.assign_addresses(id, network, &mut end, known)?;
+            self.local.assign_addresses(&self.planner, id, network, &mut end, known)?;
         }
         let same = |a: &LocalLink, b: &LocalLink| (a.v4, a.v6) == (b.v4, b.v6);
         match known.filter(|known| same(known, &end) && known.asked_by == asked_by) {
@@ -217,7 +216,7 @@ impl DataPathState {
             Some(before) if (before.v4, before.v6) == (v4, v6) => {
                 (before.link.clone(), before.hardware)
             }
-            _ => (self.new_link_name(), task_mac(v4, v6)),
+            _ => (self.link_names.generate(&self.planner), task_mac(v4, v6)),
         };
         Ok(LocalLink { link, v4, v6, hardware, ..LocalLink::default() })
     }
@@ -225,24 +224,12 @@ impl DataPathState {
     /// Returns a name for Shoal's end of a new link. A macvlan or ipvlan link has no such end.
     pub(crate) fn new_end_name(&mut self, network: Option<&LocalNetwork>) -> String {
         match network.map(|network| network.spec.driver) {
-            None => self.new_link_name(),
+            None => self.link_names.generate(&self.planner),
             Some(NetworkDriver::Bridge) => {
-                let name = self.new_link_name();
+                let name = self.link_names.generate(&self.planner);
                 format!("{}{name}", self.names.link_prefix)
             }
             Some(_) => String::new(),
-        }
-    }
-
-    /// Returns a name that no container's link has had since this daemon started.
-    pub(crate) fn new_link_name(&mut self) -> String {
-        loop {
-            let name = task_link(self.next_link);
-            self.next_link += 1;
-            let mut ends = self.planner.containers().values().flat_map(|c| &c.links);
-            if !ends.any(|end| end.link.ends_with(&name)) {
-                return name;
-            }
         }
     }
 
@@ -333,9 +320,15 @@ impl DataPathState {
         let far_end = if container.standalone && !new { FarEnd::Users } else { FarEnd::Ours };
         for (end, interface) in &known {
             let far = there.iter().find(|link| link.name == interface.name);
-            if let Some(network) = self.local_network(end) {
+            if let Some(network) = self.local.of_link(end) {
                 let link = (*end, interface);
-                if self.create_local_link(id, &network, link, (far, far_end), &mut inside)? {
+                if self.local_devices().create_local_link(
+                    id,
+                    &network,
+                    link,
+                    (far, far_end),
+                    &mut inside,
+                )? {
                     laid.push(*end);
                 }
                 continue;
@@ -423,7 +416,7 @@ impl DataPathState {
     fn is_connected(&mut self, id: &str) -> io::Result<bool> {
         let Some(container) = self.planner.containers().get(id).cloned() else { return Ok(true) };
         for end in &container.links {
-            if self.local_network(end).is_some() {
+            if self.local.of_link(end).is_some() {
                 if !end.link.is_empty() && self.host.index_of(&end.link)?.is_none() {
                     return Ok(false);
                 }
@@ -442,7 +435,7 @@ impl DataPathState {
     /// Removes a container from all of its networks.
     pub(crate) fn detach(&mut self, id: &str) -> io::Result<()> {
         if let Some(container) = self.planner.containers().get(id) {
-            self.return_plugin_links(id, &container.links);
+            self.local_devices().return_plugin_links(id, &container.links);
         }
         self.disconnect(id)?;
         self.resolvers.remove(id);

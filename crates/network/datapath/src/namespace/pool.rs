@@ -268,7 +268,7 @@ impl DataPathState {
             let mtu = part.map_or_else(|| self.uplink_mtu(), |part| part.mtu);
             let scope = network.map_or(NamespaceId::Mesh, NamespaceId::Overlay);
             if let Ok(place) = self.sandboxes.open_one(&Self::sandbox_name(scope)) {
-                let near = self.new_link_name();
+                let near = self.link_names.generate(&self.planner);
                 let name = format!("eth{number}");
                 links.push((PlannedPair { network, near, name, mtu }, place));
             }

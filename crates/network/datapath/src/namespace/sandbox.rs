@@ -77,7 +77,7 @@ impl DataPathState {
         };
         let forwarding = self.forwarding_table();
         // An earlier daemon's filter stays until this one knows which bridges to admit.
-        let is_self_contained = self.has_local_networks || self.forwarding.is_first_start;
+        let is_self_contained = self.local.is_loaded() || self.forwarding.is_first_start;
         self.host.set_tables(format!("{table:?} {forwarding:?} {is_self_contained}"), || {
             let filter = forwarding.map(|it| it.table());
             let filter = filter.map(|it| if is_self_contained { it.self_contained() } else { it });

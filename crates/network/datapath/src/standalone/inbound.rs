@@ -57,8 +57,8 @@ impl DataPathState {
 
     /// Lets the host reach the container from 127.0.0.1, and the container reach its own ports.
     fn prepare_bridge_for_ports(&mut self, end: &LocalLink) -> io::Result<()> {
-        let Some(network) = self.local_network(end) else { return Ok(()) };
-        let bridge = self.local_device(&network);
+        let Some(network) = self.local.of_link(end) else { return Ok(()) };
+        let bridge = self.names.local_device(&network);
         enter(&self.namespace, || {
             sysctl::route_loopback(&bridge, true);
             Ok(())

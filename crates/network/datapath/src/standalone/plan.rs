@@ -4,7 +4,6 @@
 //! Nothing is changed in the kernel here. Existing links are kept wherever they match the request.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv6Addr;
 
@@ -13,6 +12,7 @@ use netplan::{LocalContainer, LocalLink, task_mac};
 use types::{ErrorCode, Fault, LocalNetwork, NetworkDriver, NetworkId};
 
 use super::{NamespaceReset, StandaloneNetworking, internal};
+use crate::local_networks::LocalNetworks;
 use crate::namespace::container::free_interface;
 use crate::state::DataPathState;
 
@@ -99,7 +99,7 @@ impl DataPathState {
             .iter()
             .any(|port| port.host.parse::<Ipv6Addr>().is_ok_and(|address| !address.is_loopback()));
         let suitable = plan.links.iter().filter(|end| {
-            let is_open_bridge = self.local_network(end).is_some_and(|network| {
+            let is_open_bridge = self.local.of_link(end).is_some_and(|network| {
                 network.spec.driver == NetworkDriver::Bridge && !network.spec.internal
             });
             is_open_bridge && end.v4.is_some() && (end.v6.is_some() || !needs_v6)
@@ -118,18 +118,25 @@ impl DataPathState {
         known: Option<&LocalLink>,
     ) -> Result<(), Fault> {
         let requested = end.hardware;
-        let own = self.local_network(end);
+        let own = self.local.of_link(end);
         match &own {
             Some(network) if network.spec.plugins.is_used() => {
                 self.assign_from_plugins(id, network, end).map_err(internal)?;
             }
             Some(network) => {
                 self.check_free(network, end, known)?;
-                let last = self.departed.last_of(network.id, name);
+                let last = self.local.released().last_of(network.id, name);
                 let is_free = last
                     .addresses()
                     .all(|address| self.address_owner(network.id, address).is_none());
-                self.assign_addresses(id, network, end, known.or(is_free.then_some(&last)))
+                self.local
+                    .assign_addresses(
+                        &self.planner,
+                        id,
+                        network,
+                        end,
+                        known.or(is_free.then_some(&last)),
+                    )
                     .map_err(internal)?;
             }
             None if known.is_some() || self.is_overlay(end.network) => {
@@ -184,7 +191,7 @@ impl DataPathState {
 fn name_interfaces(
     plan: &mut LocalContainer,
     known: &LocalContainer,
-    networks: &BTreeMap<NetworkId, LocalNetwork>,
+    networks: &LocalNetworks,
 ) -> Result<(), Fault> {
     for end in plan.links.iter_mut().filter(|end| end.interface.is_empty()) {
         end.interface =

@@ -200,7 +200,7 @@ fn a_manually_removed_bridge_is_restored() {
                     .is_ok_and(|text| text == "beyond 192.0.2.11")
         };
         assert!(works());
-        let device = host.path.inner.node().local_device(&own);
+        let device = host.path.inner.node().names.local_device(&own);
         for removal in [format!("ip link del {device}"), format!("ip addr flush dev {device}")] {
             run_in(&host.namespace, &removal);
             assert!(host.path.repair().await.unwrap() > 0, "{removal}");
@@ -510,7 +510,7 @@ fn a_parent_that_is_not_there_is_made_and_taken_down_again() {
             let second = lab.attach(0, &on("second", &[lan.id])).await;
             let _first = Server::start(&first.netns, "first", 80);
             assert!(ask_in(&second, (address(&path, "first", lan.id), 80)).is_ok());
-            let device = path.inner.node().local_device(&lan);
+            let device = path.inner.node().names.local_device(&lan);
             run_in(&host, &format!("ip link del {device}"));
             assert!(path.repair().await.unwrap() > 0);
             assert!(links().contains(&device), "it is there again");
