@@ -11,12 +11,18 @@ use crate::Snapshot;
 pub(crate) struct NodeIndexes {
     managers: OrdSet<NodeId>,
     numbers: OrdSet<(u32, NodeId)>,
+    without_sites: OrdSet<NodeId>,
 }
 
 impl Snapshot {
     /// The nodes that are managers, are about to be, or have not been fully demoted yet.
     pub fn managers(&self) -> impl Iterator<Item = &Arc<Node>> {
         self.node_indexes.managers.iter().filter_map(|id| self.nodes.get(id))
+    }
+
+    /// The nodes that can't encrypt their traffic with other sites, because of an older release.
+    pub fn nodes_without_sites(&self) -> impl Iterator<Item = &Arc<Node>> {
+        self.node_indexes.without_sites.iter().filter_map(|id| self.nodes.get(id))
     }
 
     /// The node that has this number.
@@ -41,6 +47,11 @@ impl Snapshot {
         } else {
             self.node_indexes.managers.remove(&id);
         }
+        if node.description.data_path.lacks_sites() {
+            self.node_indexes.without_sites.insert(id);
+        } else {
+            self.node_indexes.without_sites.remove(&id);
+        }
         self.net.reindex_node(id, Some(&node));
         self.nodes.insert(id, Arc::new(node));
     }
@@ -49,6 +60,7 @@ impl Snapshot {
         let node = self.nodes.remove(&id)?;
         self.node_indexes.numbers.remove(&(node.number, id));
         self.node_indexes.managers.remove(&id);
+        self.node_indexes.without_sites.remove(&id);
         self.net.reindex_node(id, None);
         Some(node)
     }
