@@ -574,11 +574,10 @@ mod tests {
     use std::fs::File;
     use std::io::Write as _;
     use std::net::UdpSocket;
-    use std::os::fd::AsRawFd;
     use std::os::unix::fs::OpenOptionsExt;
     use std::time::Instant;
 
-    use nix::sched::{CloneFlags, unshare};
+    use testkit::netns::Namespace;
 
     use super::*;
 
@@ -599,11 +598,7 @@ mod tests {
     }
 
     async fn take_back(dir: &Path) {
-        let inside = std::thread::spawn(|| {
-            unshare(CloneFlags::CLONE_NEWNET).unwrap();
-            File::open("/proc/thread-self/ns/net").unwrap()
-        });
-        let inside = inside.join().unwrap();
+        let inside = Namespace::create();
         let key_file = dir.join("key");
         let key = tunnel::PrivateKey::generate().unwrap();
         let mut options = File::options();
@@ -611,7 +606,7 @@ mod tests {
         file.write_all(key.to_text().as_bytes()).unwrap();
         let wanted = TunnelConfig {
             generation: 1,
-            netns: format!("/proc/self/fd/{}", inside.as_raw_fd()).into(),
+            netns: inside.path(),
             device: "enc1".into(),
             port: 51_900,
             address: [10, 99, 0, 1].into(),
@@ -668,12 +663,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().to_owned();
         // Use a separate network namespace, so that the port is free.
-        let host = std::thread::spawn(move || {
-            unshare(CloneFlags::CLONE_NEWNET).unwrap();
+        Namespace::create().enter(|| {
             let mut runtime = tokio::runtime::Builder::new_current_thread();
             let runtime = runtime.enable_all().build().unwrap();
             LocalSet::new().block_on(&runtime, take_back(&path));
         });
-        host.join().unwrap();
     }
 }

@@ -10,6 +10,8 @@ pub mod conformance;
 pub mod fake;
 mod fixture;
 mod harness;
+#[cfg(target_os = "linux")]
+pub mod netns;
 mod print;
 pub mod servers;
 mod skip;

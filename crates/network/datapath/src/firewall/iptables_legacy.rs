@@ -269,7 +269,7 @@ const ENTRIES_BYTES_MAX: usize = 64 << 20;
 
 #[cfg(test)]
 mod tests {
-    use nix::sched::{CloneFlags, unshare};
+    use testkit::netns::Namespace;
 
     use super::*;
 
@@ -313,8 +313,7 @@ mod tests {
 
     #[test]
     fn the_policy_of_a_legacy_table_is_read_without_creating_one() {
-        std::thread::spawn(|| {
-            unshare(CloneFlags::CLONE_NEWNET).unwrap();
+        Namespace::create().enter(|| {
             for family in Family::ALL {
                 assert!(LegacyTable::read(family).unwrap().is_none(), "there is none yet");
                 let socket = raw_socket(family).unwrap();
@@ -336,9 +335,7 @@ mod tests {
                 set_policy(family, ACCEPT);
                 assert!(!LegacyTable::read(family).unwrap().unwrap().drops(Chain::Forward));
             }
-        })
-        .join()
-        .unwrap();
+        });
     }
 
     /// Builds a table whose forward chain has one rule and a policy.

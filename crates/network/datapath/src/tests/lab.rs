@@ -5,7 +5,6 @@ use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -13,19 +12,17 @@ use std::time::{Duration, Instant};
 
 use base::Id;
 use interfaces::network::{ContainerNetwork, NetworkSandbox, NodeNetworking};
-use linux_net::netns::{enter, own_namespace};
+use linux_net::netns::enter;
 use linux_net::nft::table::NftSocket;
-use linux_net::route::RouteSocket;
 use nix::mount::{MntFlags, umount2};
-use nix::sched::{CloneFlags, setns, unshare};
 use parking_lot::Mutex;
+use testkit::netns::{self, Wire};
 use types::{
     Attachment, EndpointMode, EndpointPart, LocalEncryption, LocalNodePart, NetworkDriver,
     NetworkId, NetworkMapUpdate, NetworkPart, NodeId, PeerPart, PortPart, PortProtocol,
     PublishMode, ServiceId, ServicePart,
 };
 
-use crate::namespace::veth::{VethEnd, add_pair};
 use crate::{DataPath, DataPathOptions, EncryptionMode};
 
 pub(super) fn id<T: From<Id>>(number: u128) -> T {
@@ -35,7 +32,7 @@ pub(super) fn id<T: From<Id>>(number: u128) -> T {
 /// One link with the hosts 192.0.2.11, .12 and so on, and a client 192.0.2.100. Each also has an
 /// address such as fd12::11.
 pub(super) struct Lab {
-    wire: OwnedFd,
+    wire: Wire,
     pub(super) client: OwnedFd,
     pub(super) hosts: Vec<Host>,
     /// The network map for every host, without the host's own part and its peers.
@@ -65,27 +62,11 @@ impl Drop for Host {
 }
 
 pub(super) fn new_namespace() -> OwnedFd {
-    std::thread::spawn(|| {
-        unshare(CloneFlags::CLONE_NEWNET).unwrap();
-        run("ip link set lo up");
-        own_namespace().unwrap()
-    })
-    .join()
-    .unwrap()
-}
-
-/// In the namespace of the calling thread.
-pub(super) fn run(line: &str) -> String {
-    let mut words = line.split(' ');
-    let output = Command::new(words.next().unwrap()).args(words).output().unwrap();
-    let error = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{line}: {error}");
-    String::from_utf8(output.stdout).unwrap()
+    netns::create().unwrap()
 }
 
 pub(super) fn run_in(namespace: &OwnedFd, line: &str) -> String {
-    let line = line.to_owned();
-    enter(namespace, move || Ok(run(&line))).unwrap()
+    netns::run_in(namespace, line).unwrap()
 }
 
 /// Removes all tables, as a firewall reload does.
@@ -106,11 +87,7 @@ pub(super) fn host_options(dir: &Path, instance: &str, address: Option<IpAddr>) 
 }
 
 pub(super) async fn open_in(namespace: &OwnedFd, options: DataPathOptions) -> DataPath {
-    let back = own_namespace().unwrap();
-    setns(namespace, CloneFlags::CLONE_NEWNET).unwrap();
-    let path = DataPath::open(options).await;
-    setns(&back, CloneFlags::CLONE_NEWNET).unwrap();
-    path.unwrap()
+    netns::await_in(namespace, DataPath::open(options)).await.unwrap().unwrap()
 }
 
 /// Runs a test on its own thread, whose namespaces disappear with it.
@@ -140,9 +117,7 @@ fn in_lab_over(over_v6: bool, hosts: u32, test: impl AsyncFnOnce(&mut Lab) + Sen
 
 impl Lab {
     async fn new(over_v6: bool, count: u32) -> Self {
-        let wire = new_namespace();
-        run_in(&wire, "ip link add br0 type bridge");
-        run_in(&wire, "ip link set br0 up");
+        let wire = Wire::new().unwrap();
         let client = plugged(&wire, 100);
         let network_map = NetworkMapUpdate::default();
         let mut lab = Self { wire, client, hosts: Vec::new(), network_map, over_v6 };
@@ -282,20 +257,20 @@ impl Lab {
     /// Makes one host's link drop packets that are larger than `mtu`.
     pub(super) fn shrink(&self, host: usize, mtu: u32) {
         let name = self.port(host);
-        run_in(&self.wire, &format!("ip link set {name} mtu {mtu}"));
+        run_in(self.wire(), &format!("ip link set {name} mtu {mtu}"));
     }
 
     /// Returns the network namespace that joins the hosts.
     pub(super) fn wire(&self) -> &OwnedFd {
-        &self.wire
+        self.wire.namespace()
     }
 
     pub(super) fn unplug(&self, host: usize) {
-        run_in(&self.wire, &format!("ip link set {} down", self.port(host)));
+        run_in(self.wire(), &format!("ip link set {} down", self.port(host)));
     }
 
     pub(super) fn plug(&self, host: usize) {
-        run_in(&self.wire, &format!("ip link set {} up", self.port(host)));
+        run_in(self.wire(), &format!("ip link set {} up", self.port(host)));
     }
 
     fn port(&self, host: usize) -> String {
@@ -308,23 +283,9 @@ impl Lab {
 }
 
 /// A namespace with `eth0` on the wire.
-fn plugged(wire: &OwnedFd, number: u32) -> OwnedFd {
-    let namespace = new_namespace();
-    let fd = namespace.try_clone().unwrap();
-    let name = format!("p{number}");
-    let near = name.clone();
-    enter(wire, move || {
-        let mut socket = RouteSocket::open()?;
-        let hardware = |side| [2, 0, 0, 0, side, number as u8];
-        let wired = VethEnd { name: &near, mac: hardware(1), mtu: 1500, namespace: None };
-        let inner = VethEnd { name: "eth0", mac: hardware(2), mtu: 1500, namespace: Some(&fd) };
-        socket.request(add_pair(&wired, &inner))
-    })
-    .unwrap();
-    run_in(wire, &format!("ip link set {name} master br0 up"));
-    run_in(&namespace, &format!("ip addr add 192.0.2.{number}/24 dev eth0"));
-    run_in(&namespace, &format!("ip addr add fd12::{number}/64 dev eth0 nodad"));
-    run_in(&namespace, "ip link set eth0 up");
+fn plugged(wire: &Wire, number: u32) -> OwnedFd {
+    let namespace = wire.plug(number).unwrap();
+
     // The link-local address appears with the carrier, which the kernel notices when the link is
     // queried or up to a second later. It would look like a host change in the middle of a test.
     for _ in 0..500 {
@@ -391,13 +352,8 @@ impl Server {
     pub(super) fn start_in(namespace: &OwnedFd, name: &str, port: u16) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let mut threads = Vec::new();
-        let file = namespace.try_clone().unwrap();
-        let (tcp, udp) = std::thread::spawn(move || {
-            setns(&file, CloneFlags::CLONE_NEWNET).unwrap();
-            (TcpListener::bind(("::", port)).unwrap(), UdpSocket::bind(("::", port)).unwrap())
-        })
-        .join()
-        .unwrap();
+        let bind = || Ok((TcpListener::bind(("::", port))?, UdpSocket::bind(("::", port))?));
+        let (tcp, udp) = enter(namespace, bind).unwrap();
         tcp.set_nonblocking(true).unwrap();
         udp.set_read_timeout(Some(Duration::from_millis(20))).unwrap();
         let name = name.to_owned();

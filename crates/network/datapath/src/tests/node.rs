@@ -10,7 +10,7 @@ use interfaces::network::{ContainerNetwork, NodeNetworking};
 use linux_net::netns::enter;
 use linux_net::nft::table::NftSocket;
 use linux_net::route::RouteSocket;
-use nix::sched::{CloneFlags, setns, unshare};
+use nix::sched::{CloneFlags, unshare};
 use types::{NetworkId, NetworkMapUpdate};
 
 use super::lab::*;
@@ -25,7 +25,7 @@ fn serve(lab: &Lab) -> JoinHandle<()> {
     let namespace = lab.client.try_clone().unwrap();
     let (ready, wait) = std::sync::mpsc::sync_channel(1);
     let server = std::thread::spawn(move || {
-        setns(&namespace, CloneFlags::CLONE_NEWNET).unwrap();
+        testkit::netns::move_thread(&namespace).unwrap();
         let listener = TcpListener::bind("192.0.2.100:80").unwrap();
         ready.send(()).unwrap();
         let (mut stream, peer) = listener.accept().unwrap();

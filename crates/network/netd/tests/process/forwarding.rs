@@ -96,7 +96,7 @@ fn custom_server(mut say: impl FnMut(Message) -> Option<Message> + Send + 'stati
 
 fn lost() {
     let lab = Lab::new();
-    let space = Namespace::new();
+    let space = Namespace::create();
     let client = lab.start();
     let mut requested = 0;
     let address = custom_server(move |question| {
@@ -119,7 +119,7 @@ fn with_cookie(message: &mut Message, cookie: &[u8]) {
 
 fn neighbours() {
     let lab = Lab::new();
-    let space = Namespace::new();
+    let space = Namespace::create();
     let client = lab.start();
     let (received, hears) = std::sync::mpsc::sync_channel(16);
     let address = custom_server(move |question| {
@@ -138,7 +138,7 @@ fn neighbours() {
     for cookie in [b"12345678", b"87654321"] {
         let mut question = question("www.example.", RecordType::A);
         with_cookie(&mut question, cookie);
-        let answer = space.run(|| exchange(port, &question.to_vec().unwrap())).unwrap();
+        let answer = space.enter(|| exchange(port, &question.to_vec().unwrap())).unwrap();
         let answer = Message::from_vec(&answer).unwrap();
         assert_eq!(addresses(&answer), ["192.0.2.1"]);
         let edns = answer.edns.unwrap();
@@ -153,7 +153,7 @@ fn neighbours() {
 
 fn domains() {
     let lab = Lab::new();
-    let space = Namespace::new();
+    let space = Namespace::create();
     let client = lab.start();
     let address = custom_server(|question| {
         let is_there = question.queries[0].name().to_ascii() == "files.b.example.";
@@ -192,10 +192,10 @@ fn servers(list: &[(SocketAddr, QueryOrigin)]) -> Forwarding {
 
 fn origins() {
     let lab = Lab::new();
-    let space = Namespace::new();
+    let space = Namespace::create();
     let client = lab.start();
     let (host, _) = server("127.0.0.1", 1, Some(ResponseCode::NoError));
-    let (inside, _) = space.run(|| server("127.0.0.1", 2, Some(ResponseCode::NoError)));
+    let (inside, _) = space.enter(|| server("127.0.0.1", 2, Some(ResponseCode::NoError)));
     for (address, from, expected) in
         [(host, QueryOrigin::Host, "192.0.2.1"), (inside, QueryOrigin::Container, "192.0.2.2")]
     {
@@ -213,7 +213,7 @@ fn origins() {
 
 fn in_turn() {
     let lab = Lab::new();
-    let space = Namespace::new();
+    let space = Namespace::create();
     let client = lab.start();
     let (silent, _) = server("127.0.0.1", 1, None);
     let (failing, failures) = server("127.0.0.1", 2, Some(ResponseCode::ServFail));
@@ -230,7 +230,7 @@ fn in_turn() {
 
 fn cut() {
     let lab = Lab::new();
-    let space = Namespace::new();
+    let space = Namespace::create();
     let client = lab.start();
     let (address, _) = server("127.0.0.1", 1, Some(ResponseCode::NoError));
     let forward = servers(&[(address, QueryOrigin::Host)]);
@@ -243,13 +243,13 @@ fn cut() {
 
 fn bounded() {
     let lab = Lab::new();
-    let space = Namespace::new();
+    let space = Namespace::create();
     let client = lab.start();
     let (silent, requested) = server("127.0.0.1", 1, None);
     let forward = servers(&[(silent, QueryOrigin::Host)]);
     let port = lab.wait(client.serve(container("a", &space, &[1], forward))).unwrap();
     lab.wait(client.update(&network_map())).unwrap();
-    let socket = space.run(|| UdpSocket::bind("127.0.0.1:0").unwrap());
+    let socket = space.enter(|| UdpSocket::bind("127.0.0.1:0").unwrap());
     socket.connect(("127.0.0.11", port)).unwrap();
     socket.set_read_timeout(Some(DEADLINE)).unwrap();
     let send = |numbers: std::ops::Range<u64>| {
@@ -274,7 +274,7 @@ fn bounded() {
 
 fn forged() {
     let lab = Lab::new();
-    let space = Namespace::new();
+    let space = Namespace::create();
     let client = lab.start();
     let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = udp.local_addr().unwrap();
@@ -301,13 +301,13 @@ fn forged() {
 
 fn hostile() {
     let lab = Lab::new();
-    let space = Namespace::new();
-    let other = Namespace::new();
+    let space = Namespace::create();
+    let other = Namespace::create();
     let client = lab.start();
     let port = lab.serve(&client, "a", &space, &[1]);
     let other_port = lab.serve(&client, "b", &other, &[1]);
     lab.wait(client.update(&network_map())).unwrap();
-    let socket = space.run(|| UdpSocket::bind("127.0.0.1:0").unwrap());
+    let socket = space.enter(|| UdpSocket::bind("127.0.0.1:0").unwrap());
     socket.connect(("127.0.0.11", port)).unwrap();
     {
         for length in (0..2_000_usize).chain([60_000]) {
@@ -324,7 +324,7 @@ fn hostile() {
         looped.extend([0xc0, 12, 0, 1, 0, 1]);
         socket.send(&looped).unwrap();
     }
-    let held: Vec<TcpStream> = space.run(|| {
+    let held: Vec<TcpStream> = space.enter(|| {
         // Each announces a long message.
         (0..1_000)
             .map(|_| {

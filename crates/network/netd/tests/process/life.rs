@@ -24,7 +24,7 @@ pub(crate) const TESTS: &[Test] = &[
 
 fn killed() {
     let lab = Lab::new();
-    let space = Namespace::new();
+    let space = Namespace::create();
     let client = lab.start();
     lab.serve(&client, "a", &space, &[1]);
     lab.wait(client.update(&network_map())).unwrap();
@@ -42,11 +42,11 @@ fn killed() {
 
 fn usual_port() {
     let lab = Lab::new();
-    let free = Namespace::new();
-    let taken = Namespace::new();
+    let free = Namespace::create();
+    let taken = Namespace::create();
     let client = lab.start();
     let at = ("0.0.0.0", netd::RESOLVER_PORT);
-    let _application = taken.run(|| std::net::TcpListener::bind(at).unwrap());
+    let _application = taken.enter(|| std::net::TcpListener::bind(at).unwrap());
     assert_eq!(lab.serve(&client, "free", &free, &[1]), netd::RESOLVER_PORT);
     let port = lab.serve(&client, "taken", &taken, &[1]);
     assert_ne!(port, netd::RESOLVER_PORT);
@@ -57,7 +57,7 @@ fn usual_port() {
 
 fn without_daemon() {
     let lab = Lab::new();
-    let space = Namespace::new();
+    let space = Namespace::create();
     let client = lab.start();
     let port = lab.serve(&client, "a", &space, &[1]);
     lab.wait(client.update(&network_map())).unwrap();
@@ -75,7 +75,7 @@ fn without_daemon() {
 
 fn without_both() {
     let lab = Lab::new();
-    let space = Namespace::new();
+    let space = Namespace::create();
     let client = lab.start();
     lab.serve(&client, "a", &space, &[1]);
     lab.wait(client.update(&network_map())).unwrap();
@@ -104,7 +104,7 @@ fn without_both() {
 
 fn replaced() {
     let lab = Lab::new();
-    let space = Namespace::new();
+    let space = Namespace::create();
     let client = lab.start();
     let old_port = lab.serve(&client, "a", &space, &[1]);
     lab.wait(client.update(&network_map())).unwrap();
@@ -153,7 +153,7 @@ fn replaced() {
 
 fn hanging() {
     let lab = Lab::new();
-    let space = Namespace::new();
+    let space = Namespace::create();
     let client = lab.start();
     lab.serve(&client, "a", &space, &[1]);
     lab.wait(client.update(&network_map())).unwrap();
@@ -168,7 +168,7 @@ fn hanging() {
 
 fn stopped() {
     let lab = Lab::new();
-    let space = Namespace::new();
+    let space = Namespace::create();
     let client = lab.start();
     let mode = std::fs::metadata(lab.dir.path().join("netd.sock")).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
@@ -185,7 +185,7 @@ fn stopped() {
 /// Whatever is sent to the control socket, netd keeps responding and does not grow.
 fn garbage() {
     let lab = Lab::new();
-    let space = Namespace::new();
+    let space = Namespace::create();
     let client = lab.start();
     let port = lab.serve(&client, "a", &space, &[1]);
     lab.wait(client.update(&network_map())).unwrap();

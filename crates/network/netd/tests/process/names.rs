@@ -20,8 +20,8 @@ pub(crate) const TESTS: &[Test] = &[
 
 fn own_networks() {
     let lab = Lab::new();
-    let front = Namespace::new();
-    let both = Namespace::new();
+    let front = Namespace::create();
+    let both = Namespace::create();
     let client = lab.start();
     let front_port = lab.serve(&client, "a", &front, &[1]);
     let both_port = lab.serve(&client, "b", &both, &[2, 1]);
@@ -52,7 +52,7 @@ fn own_networks() {
 
 fn changes() {
     let lab = Lab::new();
-    let space = Namespace::new();
+    let space = Namespace::create();
     let client = lab.start();
     let port = lab.serve(&client, "a", &space, &[1]);
     lab.wait(client.update(&network_map())).unwrap();
@@ -71,21 +71,21 @@ fn changes() {
     // The port stays if only the networks change. A new namespace gets a new port.
     assert_eq!(lab.serve(&client, "a", &space, &[2]), port);
     assert_eq!(space.addresses(port, "db."), ["10.0.2.1"]);
-    let other = Namespace::new();
+    let other = Namespace::create();
     let moved = lab.serve(&client, "a", &other, &[2]);
     assert_eq!(other.addresses(moved, "db."), ["10.0.2.1"]);
     lab.wait(client.release("a")).unwrap();
-    assert!(other.run(|| std::net::UdpSocket::bind(("127.0.0.11", moved))).is_ok());
+    assert!(other.enter(|| std::net::UdpSocket::bind(("127.0.0.11", moved))).is_ok());
 }
 
 fn released() {
     let lab = Lab::new();
-    let space = Namespace::new();
+    let space = Namespace::create();
     let client = lab.start();
     for _ in 0..300 {
         let port = lab.serve(&client, "a", &space, &[1]);
         lab.wait(client.release("a")).unwrap();
-        space.run(|| {
+        space.enter(|| {
             std::net::UdpSocket::bind(("127.0.0.11", port)).unwrap();
             std::net::TcpListener::bind(("127.0.0.11", port)).unwrap();
         });
@@ -94,7 +94,7 @@ fn released() {
 
 fn sizes() {
     let lab = Lab::new();
-    let space = Namespace::new();
+    let space = Namespace::create();
     let client = lab.start();
     let port = lab.serve(&client, "a", &space, &[1]);
     let addresses_of = |count: u128| -> Vec<EndpointPart> {
@@ -112,14 +112,14 @@ fn sizes() {
     let cut = space.query(port, "web.", RecordType::A);
     assert!(cut.metadata.truncation && cut.to_vec().unwrap().len() <= 512);
     let question = with_edns(question("web.", RecordType::A), 4_096).to_vec().unwrap();
-    let larger = space.run(|| exchange(port, &question)).unwrap();
+    let larger = space.enter(|| exchange(port, &question)).unwrap();
     assert!(larger.len() > 3_900 && larger.len() <= 4_096, "{}", larger.len());
     assert_eq!(space.query_by_tcp(port, "web.", RecordType::A).answers.len(), 1_000);
 }
 
 fn many_services() {
     let lab = Lab::new();
-    let space = Namespace::new();
+    let space = Namespace::create();
     let client = lab.start();
     let port = lab.serve(&client, "a", &space, &[1]);
     let services: Vec<ServicePart> = (0..10_000)
@@ -164,7 +164,7 @@ fn many_containers() {
     lab.wait(client.update(&network_map())).unwrap();
     let idle = rss_kib(lab.pid(&client));
     // A namespace may hold many resolvers: ports tell them apart.
-    let spaces: Vec<Namespace> = (0..50).map(|_| Namespace::new()).collect();
+    let spaces: Vec<Namespace> = (0..50).map(|_| Namespace::create()).collect();
     let started = Instant::now();
     let ports: Vec<u16> = (0..1_000)
         .map(|n| lab.serve(&client, &format!("c{n}"), &spaces[n % 50], &[1 + n as u128 % 2]))

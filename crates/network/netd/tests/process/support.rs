@@ -1,20 +1,17 @@
 //! Test fixtures: namespaces, DNS queries and network maps.
 
-use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, TcpStream, UdpSocket};
-use std::os::fd::AsRawFd;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use base::Id;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, RecordType};
 use netd::{DnsClient, Forwarding, NetdClient, NetdOptions};
-use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+pub(crate) use testkit::netns::Namespace;
 use types::{
     EndpointMode, EndpointPart, NetworkDriver, NetworkId, NetworkMapUpdate, NetworkPart, NodeId,
     PortPart, PortProtocol, PublishMode, ServiceId, ServicePart, TaskId,
@@ -25,63 +22,35 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 
 /// Moves the calling thread into a new network namespace, with loopback up.
 pub(crate) fn enter_new_namespace() {
-    unshare(CloneFlags::CLONE_NEWNET).unwrap();
-    let status = Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap();
-    assert!(status.success());
+    testkit::netns::isolate_thread().unwrap();
 }
 
-/// The network namespace of a container.
-pub(crate) struct Namespace {
-    file: File,
+/// Queries the resolver of the container that has this namespace.
+pub(crate) trait Resolve {
+    fn query(&self, port: u16, name: &str, kind: RecordType) -> Message;
+
+    fn query_by_tcp(&self, port: u16, name: &str, kind: RecordType) -> Message;
+
+    /// Addresses, in order.
+    fn addresses(&self, port: u16, name: &str) -> Vec<String> {
+        addresses(&self.query(port, name, RecordType::A))
+    }
 }
 
-impl Namespace {
-    pub(crate) fn new() -> Self {
-        std::thread::spawn(|| {
-            enter_new_namespace();
-            Self { file: File::open("/proc/thread-self/ns/net").unwrap() }
-        })
-        .join()
-        .unwrap()
-    }
-
-    /// Returns a path that any process can use while this one keeps the namespace open.
-    pub(crate) fn path(&self) -> PathBuf {
-        let fd = self.file.as_raw_fd();
-        PathBuf::from(format!("/proc/{}/fd/{fd}", std::process::id()))
-    }
-
-    pub(crate) fn run<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
-        std::thread::scope(|scope| {
-            scope
-                .spawn(|| {
-                    setns(&self.file, CloneFlags::CLONE_NEWNET).unwrap();
-                    work()
-                })
-                .join()
-                .unwrap()
-        })
-    }
-
-    /// Queries this container's resolver.
-    pub(crate) fn query(&self, port: u16, name: &str, kind: RecordType) -> Message {
+impl Resolve for Namespace {
+    fn query(&self, port: u16, name: &str, kind: RecordType) -> Message {
         let question = question(name, kind);
-        let answer = self.run(|| exchange(port, &question.to_vec().unwrap())).unwrap();
+        let answer = self.enter(|| exchange(port, &question.to_vec().unwrap())).unwrap();
         Message::from_vec(&answer).unwrap()
     }
 
-    pub(crate) fn query_by_tcp(&self, port: u16, name: &str, kind: RecordType) -> Message {
+    fn query_by_tcp(&self, port: u16, name: &str, kind: RecordType) -> Message {
         let question = question(name, kind).to_vec().unwrap();
-        self.run(|| {
+        self.enter(|| {
             let mut stream = TcpStream::connect(("127.0.0.11", port)).unwrap();
             stream.set_read_timeout(Some(DEADLINE)).unwrap();
             Message::from_vec(&exchange_framed(&mut stream, &question).unwrap()).unwrap()
         })
-    }
-
-    /// Addresses, in order.
-    pub(crate) fn addresses(&self, port: u16, name: &str) -> Vec<String> {
-        addresses(&self.query(port, name, RecordType::A))
     }
 }
 

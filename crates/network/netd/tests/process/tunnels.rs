@@ -41,7 +41,7 @@ struct MountedNamespace {
 impl MountedNamespace {
     fn new(path: PathBuf) -> Self {
         File::create(&path).unwrap();
-        let space = Namespace::new();
+        let space = Namespace::create();
         let none = None::<&str>;
         mount(Some(&space.path()), &path, none, MsFlags::MS_BIND, none).unwrap();
         Self { path, space }
@@ -75,7 +75,7 @@ impl Host {
             far.display()
         ));
         for host in &hosts {
-            host.space.run(|| {
+            host.space.enter(|| {
                 ip(&format!("addr add 192.0.2.{}/24 dev eth0", host.number));
                 ip("link set eth0 up");
             });
@@ -86,7 +86,7 @@ impl Host {
     fn new(number: u8) -> Self {
         let lab = Lab::new();
         let inside = Some(MountedNamespace::new(lab.dir.path().join("enc")));
-        let mut host = Self { number, space: Namespace::new(), lab, inside, keys: Vec::new() };
+        let mut host = Self { number, space: Namespace::create(), lab, inside, keys: Vec::new() };
         for generation in 1..=2 {
             let key = PrivateKey::generate().unwrap();
             write_key(&host.key_file(generation), &key, 0o600);
@@ -101,7 +101,7 @@ impl Host {
     }
 
     fn inside<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
-        self.inside.as_ref().unwrap().space.run(work)
+        self.inside.as_ref().unwrap().space.enter(work)
     }
 
     fn key_file(&self, generation: u32) -> PathBuf {
@@ -111,7 +111,7 @@ impl Host {
     /// Runs `work` in the host's namespace, so that netd starts there too. Futures make progress
     /// only during this call.
     fn wait<T: Send>(&self, work: impl Future<Output = T> + Send) -> T {
-        self.space.run(|| self.lab.wait(work))
+        self.space.enter(|| self.lab.wait(work))
     }
 
     fn start(&self) -> NetdClient {
@@ -426,7 +426,7 @@ fn namespaces() {
 fn ports() {
     let hosts = Host::pair();
     let clients = [hosts[0].start(), hosts[1].start()];
-    let held = hosts[0].space.run(|| UdpSocket::bind(("0.0.0.0", port(1))).unwrap());
+    let held = hosts[0].space.enter(|| UdpSocket::bind(("0.0.0.0", port(1))).unwrap());
     hosts[1].serve(&clients[1], &hosts[0]);
     let tunnel = hosts[0].tunnel(1, vec![hosts[1].peer(1)]);
     hosts[0].set(&clients[0], vec![tunnel]);

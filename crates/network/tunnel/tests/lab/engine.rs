@@ -76,7 +76,7 @@ fn vxlan_passes_between_containers_at_every_offload_level() {
 
 #[test]
 fn nodes_connect_over_ipv6() {
-    let wire = Wire::new();
+    let wire = Wire::new().unwrap();
     let nodes = [Node::started(&wire, 1), Node::started(&wire, 2)];
     let by_v6 = |number: u16| PeerConfig {
         endpoint: Some((IpAddr::from([0xfd12, 0, 0, 0, 0, 0, 0, number]), PORT).into()),
@@ -90,7 +90,7 @@ fn nodes_connect_over_ipv6() {
 
 #[test]
 fn a_session_is_there_before_the_first_packet() {
-    let wire = Wire::new();
+    let wire = Wire::new().unwrap();
     let nodes: Vec<Node> = (1..=5).map(|number| Node::started(&wire, number)).collect();
     let all: Vec<PeerConfig> = nodes.iter().map(Node::config).collect();
     for node in &nodes {
@@ -120,7 +120,7 @@ fn the_first_packet_waits_for_the_session_and_is_not_lost() {
 
 #[test]
 fn the_endpoint_of_a_peer_behind_nat_is_learned() {
-    let wire = Wire::new();
+    let wire = Wire::new().unwrap();
     let nodes = [Node::started(&wire, 1), Node::started(&wire, 2)];
     nodes[0].set_peers(&[PeerConfig { endpoint: None, ..nodes[1].config() }]);
     let keepalive = NonZeroU16::new(1);
@@ -184,7 +184,7 @@ fn a_path_with_a_smaller_mtu_gets_fragments() {
 
 #[test]
 fn packets_for_a_peer_without_a_session_are_bounded() {
-    let wire = Wire::new();
+    let wire = Wire::new().unwrap();
     let near = Node::started(&wire, 1);
     let absent = Node::new(&wire, 2);
     near.set_peers(&[absent.config()]);
@@ -204,7 +204,7 @@ fn packets_for_a_peer_without_a_session_are_bounded() {
 
 #[test]
 fn peers_that_cannot_be_told_apart_are_refused() {
-    let wire = Wire::new();
+    let wire = Wire::new().unwrap();
     let near = Node::started(&wire, 1);
     let peer = |number| PeerConfig {
         key: PrivateKey::generate().unwrap().public(),

@@ -25,7 +25,7 @@ struct Relay {
 
 impl Relay {
     fn between(wire: &Wire, near: &Node, far: &Node) -> Self {
-        let host = wire.plug(66);
+        let host = Namespace::from(wire.plug(66).unwrap());
         let bind = |port: u16| host.enter(move || UdpSocket::bind((outer(66), port)).unwrap());
         let towards_near = bind(1000);
         let towards_far = bind(2000);
@@ -95,7 +95,7 @@ fn changed(message: &[u8], at: usize, bytes: &[u8]) -> Vec<u8> {
 
 #[test]
 fn repeated_altered_and_cut_messages_are_dropped_by_cause() {
-    let wire = Wire::new();
+    let wire = Wire::new().unwrap();
     let [near, far] = [Node::started(&wire, 1), Node::started(&wire, 2)];
     let middle = Relay::between(&wire, &near, &far);
     near.await_sessions();
@@ -158,7 +158,7 @@ fn strangers_initiation(to: PublicKey) -> Vec<u8> {
 
 #[test]
 fn a_flood_of_handshakes_is_limited_and_peers_still_get_through() {
-    let wire = Wire::new();
+    let wire = Wire::new().unwrap();
     let mut near = Node::started(&wire, 1);
     let mut far = Node::new(&wire, 2);
     far.start_with(Offload::Tunnel, DeviceLifetime::Temporary, 20);
@@ -166,7 +166,7 @@ fn a_flood_of_handshakes_is_limited_and_peers_still_get_through() {
     far.set_peers(&[near.config()]);
     near.await_sessions();
     let flood = strangers_initiation(far.key.public());
-    let attacker = wire.plug(66);
+    let attacker = Namespace::from(wire.plug(66).unwrap());
     let stop = Arc::new(AtomicBool::new(false));
     let flooding = {
         let stop = Arc::clone(&stop);
@@ -202,13 +202,13 @@ fn a_flood_of_handshakes_is_limited_and_peers_still_get_through() {
 
 #[test]
 fn garbage_of_all_lengths_is_counted_and_harms_nobody() {
-    let wire = Wire::new();
+    let wire = Wire::new().unwrap();
     let [near, far] = [Node::started(&wire, 1), Node::started(&wire, 2)];
     near.set_peers(&[far.config()]);
     far.set_peers(&[near.config()]);
     near.await_sessions();
     let before = far.observe().traffic.received_packets;
-    let attacker = wire.plug(66);
+    let attacker = Namespace::from(wire.plug(66).unwrap());
     attacker.enter(|| {
         let socket = UdpSocket::bind((outer(66), 0)).unwrap();
         let mut state = 0x9e37_79b9_7f4a_7c15_u64;

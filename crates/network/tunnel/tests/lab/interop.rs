@@ -11,7 +11,6 @@ use tunnel::{DropCause, Offload, PeerConfig, PrivateKey};
 
 use crate::namespaces::{
     Echo, MTU, Namespace, Node, PORT, Wire, container, echo_tcp, eventually, inner, outer, ping,
-    run,
 };
 
 /// A host that runs another implementation, configured with `wg`.
@@ -26,7 +25,7 @@ pub(crate) struct OtherImplementation {
 impl OtherImplementation {
     /// Uses a user-space program that creates the link, or the kernel's WireGuard.
     pub(crate) fn start(wire: &Wire, number: u8, program: Option<&str>) -> Self {
-        let host = wire.plug(number);
+        let host = Namespace::from(wire.plug(number.into()).unwrap());
         // The control socket's name is global, not per namespace.
         let nth = COUNTER.fetch_add(1, Ordering::Relaxed);
         let link = format!("wt{nth}x{}", std::process::id() % 1_000_000);
@@ -44,7 +43,9 @@ impl OtherImplementation {
             host.run(&format!("ip link add {link} type wireguard"));
         }
         let shown = format!("wg show {link}");
-        eventually("the other implementation answers", || host.try_run(&shown).is_ok());
+        eventually("the other implementation answers", || {
+            testkit::netns::run_in(&host, &shown).is_ok()
+        });
         let key = PrivateKey::generate().unwrap();
         Self { host, number, key, link, child }
     }
@@ -95,7 +96,7 @@ fn base64(bytes: &[u8]) -> String {
 /// Checks both directions, host to host and through VXLAN, whichever side starts.
 pub(crate) fn passes_with(program: Option<&str>, bytes: usize) {
     for ours_first in [true, false] {
-        let wire = Wire::new();
+        let wire = Wire::new().unwrap();
         let mut ours = Node::new(&wire, 1);
         ours.start(Offload::Tunnel);
         let other = OtherImplementation::start(&wire, 2, program);
@@ -128,7 +129,7 @@ pub(crate) fn passes_with(program: Option<&str>, bytes: usize) {
 
 #[test]
 fn wireguard_go_is_spoken_to_in_both_directions() {
-    run("wg --version");
+    testkit::netns::run("wg --version").unwrap();
     passes_with(Some("wireguard-go"), 2 << 20);
 }
 

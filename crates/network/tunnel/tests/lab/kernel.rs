@@ -10,8 +10,8 @@ use crate::namespaces::{Echo, Namespace, Node, Wire, echo_tcp, inner, ping};
 /// Returns `true` if the kernel has WireGuard. Fails if it is missing where it is required.
 #[track_caller]
 fn is_available() -> bool {
-    let space = Namespace::new();
-    let created = space.try_run("ip link add wg0 type wireguard");
+    let space = Namespace::create();
+    let created = testkit::netns::run_in(&space, "ip link add wg0 type wireguard");
     if let Err(problem) = &created {
         let required = std::env::var_os("KERNEL_WIREGUARD_REQUIRED").is_some();
         assert!(!required, "the kernel's WireGuard must be here: {problem}");
@@ -32,7 +32,7 @@ fn the_kernel_is_reached_through_loss_and_delay() {
     if !is_available() {
         return;
     }
-    let wire = Wire::new();
+    let wire = Wire::new().unwrap();
     let mut ours = Node::new(&wire, 1);
     ours.start(Offload::Tunnel);
     let other = OtherImplementation::start(&wire, 2, None);

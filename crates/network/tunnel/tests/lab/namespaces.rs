@@ -1,98 +1,16 @@
 //! Test fixtures: nodes in network namespaces on one link, and traffic between them.
 
-use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::process::Command;
+use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
-use nix::sched::{CloneFlags, setns, unshare};
+use testkit::netns::path_of;
+pub(crate) use testkit::netns::{Namespace, Wire};
 use tunnel::{
     DeviceLifetime, Offload, PeerConfig, PeerStatus, PrivateKey, Tun, TunnelEngine, TunnelOptions,
     TunnelSocket, TunnelStatus,
 };
-
-/// A network namespace.
-pub(crate) struct Namespace(OwnedFd);
-
-impl Namespace {
-    pub(crate) fn new() -> Self {
-        let created = std::thread::spawn(|| {
-            unshare(CloneFlags::CLONE_NEWNET).unwrap();
-            run("ip link set lo up");
-            Self(File::open("/proc/thread-self/ns/net").unwrap().into())
-        });
-        created.join().unwrap()
-    }
-
-    pub(crate) fn try_clone(&self) -> Self {
-        Self(self.0.try_clone().unwrap())
-    }
-
-    /// Returns a path by which `ip` can refer to the namespace.
-    pub(crate) fn path(&self) -> String {
-        format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
-    }
-
-    /// Runs `work` inside the namespace, on its own thread.
-    pub(crate) fn enter<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        let namespace = self.try_clone();
-        let inside = move || {
-            setns(&namespace.0, CloneFlags::CLONE_NEWNET).unwrap();
-            work()
-        };
-        std::thread::spawn(inside).join().unwrap()
-    }
-
-    pub(crate) fn run(&self, line: &str) -> String {
-        let line = line.to_owned();
-        self.enter(move || run(&line))
-    }
-
-    pub(crate) fn try_run(&self, line: &str) -> Result<String, String> {
-        let line = line.to_owned();
-        self.enter(move || try_run(&line))
-    }
-}
-
-fn try_run(line: &str) -> Result<String, String> {
-    let mut words = line.split(' ');
-    let program = words.next().unwrap();
-    let output = Command::new(program).args(words).output().map_err(|e| format!("{line}: {e}"))?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-    }
-    Err(format!("{line}: {}", String::from_utf8_lossy(&output.stderr)))
-}
-
-pub(crate) fn run(line: &str) -> String {
-    try_run(line).unwrap()
-}
-
-/// The shared link, with 192.0.2.0/24 and fd12::/64.
-pub(crate) struct Wire(Namespace);
-
-impl Wire {
-    pub(crate) fn new() -> Self {
-        let wire = Namespace::new();
-        wire.run("ip link add br0 type bridge");
-        wire.run("ip link set br0 up");
-        Self(wire)
-    }
-
-    /// Adds a host with the address 192.0.2.NUMBER.
-    pub(crate) fn plug(&self, number: u8) -> Namespace {
-        let host = Namespace::new();
-        let far = host.path();
-        self.0.run(&format!("ip link add p{number} type veth peer name eth0 netns {far}"));
-        self.0.run(&format!("ip link set p{number} master br0 up"));
-        host.run(&format!("ip addr add 192.0.2.{number}/24 dev eth0"));
-        host.run(&format!("ip addr add fd12::{number}/64 dev eth0 nodad"));
-        host.run("ip link set eth0 up");
-        host
-    }
-}
 
 /// A node: its host, the namespace of the tunnel, and an engine between them.
 pub(crate) struct Node {
@@ -103,17 +21,25 @@ pub(crate) struct Node {
     pub(crate) port: u16,
     pub(crate) engine: Option<TunnelEngine>,
     /// Keeps the wire alive for as long as the node.
-    _wire: Namespace,
+    _wire: OwnedFd,
 }
 
 impl Node {
     /// Without an engine.
     pub(crate) fn new(wire: &Wire, number: u8) -> Self {
-        let host = wire.plug(number);
-        let inside = Namespace::new();
+        let host = Namespace::from(wire.plug(number.into()).unwrap());
+        let inside = Namespace::create();
         inside.run(&format!("ip addr add {}/32 dev lo", inner(number)));
         let key = PrivateKey::generate().unwrap();
-        Self { number, host, inside, key, port: PORT, engine: None, _wire: wire.0.try_clone() }
+        Self {
+            number,
+            host,
+            inside,
+            key,
+            port: PORT,
+            engine: None,
+            _wire: wire.namespace().try_clone().unwrap(),
+        }
     }
 
     pub(crate) fn started(wire: &Wire, number: u8) -> Self {
@@ -124,7 +50,7 @@ impl Node {
 
     /// Creates two nodes that are each other's peer.
     pub(crate) fn pair(most: Offload) -> [Self; 2] {
-        let wire = Wire::new();
+        let wire = Wire::new().unwrap();
         let mut nodes = [Self::new(&wire, 1), Self::new(&wire, 2)];
         nodes.iter_mut().for_each(|node| node.start(most));
         nodes[0].set_peers(&[nodes[1].config()]);
@@ -153,7 +79,7 @@ impl Node {
             tun
         });
         // A persistent one has all this already.
-        if self.inside.try_run("ip route show 10.99.0.0/24").unwrap().is_empty() {
+        if testkit::netns::run_in(&self.inside, "ip route show 10.99.0.0/24").unwrap().is_empty() {
             self.inside.run(&format!("ip link set wg0 mtu {MTU} up"));
             let own = inner(self.number);
             self.inside.run(&format!("ip route add 10.99.0.0/24 dev wg0 src {own}"));
@@ -309,14 +235,14 @@ fn is_silence(error: &io::Error) -> bool {
 /// Creates a container on a VXLAN over the tunnel. The device is created in the tunnel's namespace,
 /// and then moved.
 pub(crate) fn container(inside: &Namespace, own: u8, remote: u8) -> Namespace {
-    let namespace = Namespace::new();
+    let namespace = Namespace::create();
     let local = inner(own);
     let far = inner(remote);
     inside.run(&format!(
         "ip link add vx type vxlan id 4097 local {local} remote {far} dstport 4789 \
          nolearning noudpcsum"
     ));
-    inside.run(&format!("ip link set vx netns {}", namespace.path()));
+    inside.run(&format!("ip link set vx netns {}", path_of(&namespace)));
     namespace.run(&format!("ip addr add 10.77.0.{own}/24 dev vx"));
     namespace.run(&format!("ip link set vx mtu {} up", MTU - 50));
     namespace

@@ -38,7 +38,7 @@ fn descriptors_are_handed_to_a_successor() {
     near.await_sessions();
     let engine = near.engine.take().unwrap();
     let tun = engine.tun().try_clone_fd().unwrap();
-    let socket = engine.socket().try_clone();
+    let socket = engine.socket().clone();
     let link = near.inside.run("ip -o link show wg0");
     engine.stop();
     let tun = Tun::adopt(tun, Offload::Tunnel).unwrap();
@@ -67,7 +67,7 @@ fn child(node: &Node, peer: &PeerConfig, clock: Option<&str>) -> Child {
         command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
     }
     command.args(["--exact", "restart::engine_of_another_process", "--nocapture"]);
-    let paths = [node.host.path(), node.inside.path()].join(" ");
+    let paths = [&node.host, &node.inside].map(testkit::netns::path_of).join(" ");
     command.env(SPACES, paths).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = command.spawn().unwrap();
     let input = child.stdin.as_mut().unwrap();
@@ -100,7 +100,7 @@ fn engine_of_another_process() {
     let number = number[0];
     let enter = |path: &str| {
         let space = std::fs::File::open(path).unwrap();
-        nix::sched::setns(space, nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+        testkit::netns::move_thread(space).unwrap();
     };
     enter(inside);
     let tun = Tun::open("wg0", DeviceLifetime::Persistent, Offload::Tunnel).unwrap();
@@ -123,7 +123,7 @@ fn engine_of_another_process() {
 
 /// Nodes 1 and 2, of which the first has a persistent device and an engine in another process.
 fn with_child(clock: Option<&str>) -> (Node, Node, Child) {
-    let wire = Wire::new();
+    let wire = Wire::new().unwrap();
     let mut near = Node::new(&wire, 1);
     let far = Node::started(&wire, 2);
     near.start_with(Offload::Tunnel, DeviceLifetime::Persistent, 100);

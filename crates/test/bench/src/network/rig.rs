@@ -4,21 +4,20 @@
 
 use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr};
-use std::os::fd::AsRawFd;
 use std::path::Path;
-use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use base::Id;
 use datapath::{DataPath, DataPathOptions, EncryptionMode};
-use nix::sched::{CloneFlags, setns, unshare};
+pub(crate) use testkit::netns::path_of;
+use testkit::netns::{self, Wire};
 use types::{
     LocalEncryption, LocalNodePart, NetworkDriver, NetworkMapUpdate, NetworkPart, PeerPart,
 };
 
 /// The shared link, 192.0.2.0/24.
 pub(crate) struct Rig {
-    pub(super) wire: File,
+    wire: Wire,
 }
 
 /// A host with Shoal's data path.
@@ -31,20 +30,12 @@ pub(crate) struct Host {
 
 impl Rig {
     pub(crate) fn new() -> Result<Self> {
-        let wire = new_namespace()?;
-        run_in(&wire, "ip link add br0 type bridge")?;
-        run_in(&wire, "ip link set br0 up")?;
-        Ok(Self { wire })
+        Ok(Self { wire: Wire::new()? })
     }
 
     /// Adds a namespace with the address 192.0.2.NUMBER.
     pub(super) fn add_namespace(&self, number: u32) -> Result<File> {
-        let namespace = new_namespace()?;
-        veth_pair(&self.wire, &format!("p{number}"), &namespace, "eth0")?;
-        run_in(&self.wire, &format!("ip link set p{number} master br0 up"))?;
-        run_in(&namespace, &format!("ip addr add 192.0.2.{number}/24 dev eth0"))?;
-        run_in(&namespace, "ip link set eth0 up")?;
-        Ok(namespace)
+        Ok(self.wire.plug(number)?.into())
     }
 }
 
@@ -66,11 +57,8 @@ impl Host {
             unrelated_traffic: Default::default(),
             resolver_port: netd::RESOLVER_PORT,
         };
-        let back = File::open(OWN_NAMESPACE)?;
-        setns(&namespace, CloneFlags::CLONE_NEWNET)?;
-        let path = DataPath::open(options).await;
-        setns(&back, CloneFlags::CLONE_NEWNET)?;
-        Ok(Self { namespace, dir, path: path?, number })
+        let path = netns::await_in(&namespace, DataPath::open(options)).await??;
+        Ok(Self { namespace, dir, path, number })
     }
 
     /// A first network map, with these networks and hosts 1 and 2 on them.
@@ -137,16 +125,7 @@ pub(crate) fn id<T: From<Id>>(number: u128) -> T {
 }
 
 pub(crate) fn new_namespace() -> Result<File> {
-    in_thread(|| {
-        unshare(CloneFlags::CLONE_NEWNET).context("a network namespace needs root")?;
-        run("ip link set lo up")?;
-        Ok(File::open(OWN_NAMESPACE)?)
-    })
-}
-
-/// A path by which other programs can open the namespace while this process lives.
-pub(crate) fn path_of(namespace: &File) -> String {
-    format!("/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd())
+    Ok(netns::create()?.into())
 }
 
 pub(super) fn veth_pair(item: &File, name: &str, other: &File, far: &str) -> Result<()> {
@@ -155,34 +134,14 @@ pub(super) fn veth_pair(item: &File, name: &str, other: &File, far: &str) -> Res
 }
 
 pub(crate) fn run_in(namespace: &File, line: &str) -> Result<()> {
-    let line = line.to_owned();
-    enter(namespace, move || run(&line))
+    Ok(netns::run_in(namespace, line).map(drop)?)
 }
 
 pub(crate) fn enter<T: Send + 'static>(
     namespace: &File,
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    let namespace = namespace.try_clone()?;
-    in_thread(move || {
-        setns(&namespace, CloneFlags::CLONE_NEWNET)?;
-        work()
-    })
-}
-
-fn in_thread<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    let joined = std::thread::spawn(work).join();
-    joined.map_err(|_| anyhow::anyhow!("a thread in a namespace panicked"))?
-}
-
-fn run(line: &str) -> Result<()> {
-    let mut words = line.split(' ');
-    let program = words.next().context("an empty command")?;
-    let output = Command::new(program).args(words).output().with_context(|| line.to_owned())?;
-    if !output.status.success() {
-        bail!("{line}: {}", String::from_utf8_lossy(&output.stderr));
-    }
-    Ok(())
+    netns::enter(namespace, work)?
 }
 
 pub(crate) fn open(path: &Path) -> Result<File> {
@@ -190,4 +149,3 @@ pub(crate) fn open(path: &Path) -> Result<File> {
 }
 
 pub(super) const INGRESS: u8 = 9;
-const OWN_NAMESPACE: &str = "/proc/thread-self/ns/net";

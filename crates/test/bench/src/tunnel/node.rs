@@ -10,7 +10,6 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, bail};
-use nix::sched::{CloneFlags, setns};
 use tunnel::{
     DeviceLifetime, Offload, PeerConfig, PrivateKey, PublicKey, Tun, TunnelEngine, TunnelOptions,
     TunnelSocket,
@@ -195,11 +194,8 @@ pub fn run(arguments: &str) -> Result<()> {
     let generation = word()?.parse()?;
     let link = word()?.to_owned();
     let space = word()?.to_owned();
-    let opened = std::thread::spawn(move || -> Result<Tun> {
-        setns(std::fs::File::open(space)?, CloneFlags::CLONE_NEWNET)?;
-        Ok(Tun::open(&link, DeviceLifetime::Temporary, Offload::Tunnel)?)
-    });
-    let tun = opened.join().map_err(|_| anyhow::anyhow!("the device's thread panicked"))??;
+    let open = || Tun::open(&link, DeviceLifetime::Temporary, Offload::Tunnel);
+    let tun = testkit::netns::enter(std::fs::File::open(space)?, open)??;
     let socket = TunnelSocket::open(([0, 0, 0, 0], port(generation)).into())?;
     let options = TunnelOptions { address: inner(number), handshakes_per_second: 2000 };
     let engine = TunnelEngine::start(&key(number, generation), tun, socket, options)?;
