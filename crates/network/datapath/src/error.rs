@@ -4,6 +4,7 @@ use std::io;
 
 use base::chain;
 use interfaces::runtime::RuntimeError;
+use interfaces::runtime_errors::failed;
 use types::{ErrorCode, Fault};
 
 /// Why the data path could not do what it was asked. Each message includes its causes.
@@ -33,7 +34,7 @@ impl From<DataPathError> for RuntimeError {
             DataPathError::InvalidId(id) => {
                 return Self::Invalid { field: "id", problem: format!("{id:?} {ID_RULE}") };
             }
-            DataPathError::Io { step, error } => (step, chain(&error).to_string()),
+            DataPathError::Io { step, error } => return failed(step, &error),
             DataPathError::TimedOut { step } => (step, TIMED_OUT.to_owned()),
             DataPathError::Interrupted { step, reason } => (step, reason),
         };
