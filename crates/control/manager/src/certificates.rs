@@ -299,7 +299,7 @@ fn cleartext_warning(view: &Snapshot, from: IpAddr) -> Option<String> {
     if types::site::is_private(from) {
         return None;
     }
-    let older = view.nodes().find(|node| node.description.data_path.lacks_sites())?;
+    let older = view.nodes_without_sites().next()?;
     Some(format!(
         "traffic between this node and others is not all encrypted, because {} or a manager runs \
          an older release. Upgrade all nodes, then give this one the label shoal.site=none",
