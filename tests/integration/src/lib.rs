@@ -21,6 +21,7 @@ mod postgres;
 mod registry;
 mod s3;
 mod sites;
+pub mod steps;
 mod traffic;
 mod wait;
 mod webhook;

@@ -6,10 +6,9 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
+use integration::steps::web::{curl, lab_with_client, wait_for_status};
 use integration::{Host, IMAGE, LONG, Lab, wait_until};
 use serde_json::json;
-
-use crate::web::{curl, lab_with_client, wait_for_status};
 
 /// The requests that an order consists of.
 const ORDER_STEPS: [&str; 5] = ["/order-plz", "/authZ/", "/chalZ/", "/finalize-order/", "/certZ/"];

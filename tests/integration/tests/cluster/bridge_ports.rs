@@ -2,21 +2,11 @@
 
 use std::time::Duration;
 
+use integration::steps::busybox::{BUSYBOX, idle, script};
+use integration::steps::cli::workstation;
 use integration::{Host, IMAGE, wait_until};
 
-use crate::docker_habits::{BUSYBOX, workstation};
-
 const WAIT: Duration = Duration::from_secs(30);
-
-/// Runs a shell script in a container that has busybox mounted.
-pub(crate) fn script(host: &Host, container: &str, script: &str) -> anyhow::Result<String> {
-    host.shoal(&["exec", container, "/bin/busybox", "sh", "-c", script])?.ok()
-}
-
-/// Starts a container that only sleeps.
-pub(crate) fn idle(host: &Host, options: &str) {
-    host.run(&format!("run -d --stop-timeout 0 {options} {BUSYBOX} {IMAGE} sleep 999")).unwrap();
-}
 
 /// Starts a server on 0.0.0.0:80 that replies with the client's address.
 fn serve(host: &Host, container: &str) {

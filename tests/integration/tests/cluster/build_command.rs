@@ -4,9 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use integration::steps::compose::{Project, Tool};
 use integration::{CommandOutput, LONG, Registry, booted, wait_until};
-
-use crate::compose::{Project, Tool};
 
 const DOCKERFILE: &str = "\
 FROM box:1 AS make

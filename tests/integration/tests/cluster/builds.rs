@@ -1,9 +1,8 @@
 //! Tests builds across crashes, cache limits and nodes. The tests for a single daemon are in
 //! `tests/builds`.
 
+use integration::steps::cli::run;
 use integration::{Host, Lab, SHORT, joined, wait_until};
-
-use crate::shared_images::run;
 
 /// Builds `my/app` with one more RUN on a busybox, and returns its ID.
 fn build(host: &Host, command: &str) -> anyhow::Result<String> {

@@ -2,9 +2,8 @@
 
 use std::fs;
 
+use integration::steps::cli::run;
 use integration::{LONG, containers, load_image, running, wait_until};
-
-use crate::shared_images::run;
 
 #[test]
 fn damaged_databases_are_set_aside_and_a_log_needs_force() {

@@ -4,36 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use integration::steps::faults::SmallDisk;
 use integration::{Host, IMAGE, LONG, Lab, wait_until};
-
-/// A small file system under a host's data directory, which is removed with the test.
-pub(crate) struct SmallDisk<'a>(&'a Host);
-
-impl<'a> SmallDisk<'a> {
-    pub(crate) fn below(host: &'a Host, megabytes: u32) -> Self {
-        fs::create_dir_all(host.data_dir()).unwrap();
-        let size = format!("size={megabytes}m");
-        let path = host.data_dir();
-        mount(&["-t", "tmpfs", "-o", &size, "tmpfs"], &path);
-        Self(host)
-    }
-
-    /// Fills it to the last byte.
-    pub(crate) fn fill(&self) {
-        let path = self.0.data_dir().join("filler");
-        // The write is meant to fill the disk, so it fails.
-        drop(fs::write(path, vec![1; 512 << 20]));
-    }
-
-    pub(crate) fn free_space(&self) {
-        fs::remove_file(self.0.data_dir().join("filler")).unwrap();
-    }
-}
-
-fn mount(options: &[&str], path: &Path) {
-    let status = Command::new("mount").args(options).arg(path).status().unwrap();
-    assert!(status.success());
-}
 
 #[test]
 fn a_single_manager_on_a_full_disk_rejects_writes_and_serves_reads() {

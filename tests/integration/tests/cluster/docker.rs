@@ -6,12 +6,11 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
+use integration::steps::cli::CURRENT_CLI;
 use integration::{CommandOutput, IMAGE, LONG, Lab, joined, wait_until};
 
 const LINES: &str = include_str!("docker.txt");
 const STACK: &str = include_str!("stack.yml");
-pub(crate) const CURRENT_CLI: &str =
-    concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/clients/conda/bin/docker");
 
 /// A command and its expected result.
 #[derive(Debug, Default)]

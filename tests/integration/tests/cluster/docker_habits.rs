@@ -4,17 +4,9 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
+use integration::steps::busybox::{BUSYBOX, idle, script};
+use integration::steps::cli::{raw_request, workstation};
 use integration::{Host, IMAGE, Lab, booted, load_image};
-
-use crate::bridge_ports::{idle, script};
-
-pub(crate) const BUSYBOX: &str = "-v /bin/busybox:/bin/busybox:ro --entrypoint /bin/busybox";
-
-pub(crate) fn workstation() -> Lab {
-    let lab = booted(1).unwrap();
-    load_image(&lab).unwrap();
-    lab
-}
 
 fn rejection(host: &Host, command: &str) -> String {
     host.attempt(command).unwrap().failure().unwrap()
@@ -96,19 +88,6 @@ fn mounts_propagate_and_fill_as_with_docker() {
     idle(host, "--name monitor -v /:/host:ro --mount type=bind,src=/var/run/docker.sock,dst=/s");
     assert!(host.run("inspect monitor").unwrap().contains(r#""Propagation": "rslave""#));
     script(host, "monitor", "test -S /s").unwrap();
-}
-
-/// Sends a request, and returns the head of the response and the connection.
-pub(crate) fn raw_request(host: &Host, request: &[u8]) -> (String, BufReader<UnixStream>) {
-    let mut stream = UnixStream::connect(host.socket()).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-    stream.write_all(request).unwrap();
-    let mut stream = BufReader::new(stream);
-    let mut head = String::new();
-    while !head.ends_with("\r\n\r\n") {
-        assert_ne!(stream.read_line(&mut head).unwrap(), 0, "{head}");
-    }
-    (head, stream)
 }
 
 #[test]

@@ -2,11 +2,10 @@
 
 use std::io::Read;
 
+use integration::steps::busybox::{BUSYBOX, idle, script};
+use integration::steps::cli::{raw_request, workstation};
 use integration::{Host, IMAGE, Registry, SHORT, wait_until};
 use serde_json::{Value, json};
-
-use crate::bridge_ports::{idle, script};
-use crate::docker_habits::{BUSYBOX, raw_request, workstation};
 
 /// Sends a request as Docker's CLI, and returns the status and the body.
 fn call(host: &Host, line: &str) -> (u16, String) {

@@ -3,9 +3,8 @@
 use std::process::Command;
 
 use anyhow::ensure;
+use integration::steps::busybox::create;
 use integration::{Host, IMAGE, LONG, booted, containers, joined, load_image, wait_until};
-
-use crate::jobs::create;
 
 /// Replaces the host's IPv4 address.
 fn move_to(host: &Host, address: &str) {

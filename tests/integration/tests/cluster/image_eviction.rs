@@ -1,9 +1,8 @@
 //! Tests which images a node removes when its disk fills up, and the commands for all nodes' disks.
 
 use anyhow::ensure;
+use integration::steps::faults::SmallDisk;
 use integration::{Host, LONG, Lab, Layer, Registry, create_layout, wait_until};
-
-use crate::disk_full::SmallDisk;
 
 fn image(name: &str) -> String {
     format!("127.0.0.1:5000/{name}:1")

@@ -3,17 +3,10 @@
 
 use std::time::Duration;
 
+use integration::steps::busybox::create;
 use integration::{Host, IMAGE, LONG, containers, joined, wait_until, watched};
 
 const BUSYBOX: &str = "/bin/busybox";
-
-pub(crate) fn create(host: &Host, options: &str, script: &str) {
-    let mount = format!("type=bind,source={BUSYBOX},target={BUSYBOX},readonly");
-    let begin = ["service", "create", "-d", "--mount", &mount, "--entrypoint", BUSYBOX];
-    let program = [IMAGE, "sh", "-c", script];
-    let options: Vec<&str> = options.split(' ').collect();
-    host.shoal(&[&begin[..], &options, &program].concat()).unwrap().ok().unwrap();
-}
 
 fn replicas(host: &Host, name: &str) -> anyhow::Result<String> {
     let filter = format!("name={name}");

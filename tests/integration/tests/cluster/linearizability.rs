@@ -10,12 +10,12 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use integration::steps::faults::SmallDisk;
 use integration::{
     Action, Anomaly, Host, LONG, Lab, SHORT, WriteOutcome, check_linearizable, joined, wait_until,
 };
 
 use self::client::Register;
-use crate::disk_full::SmallDisk;
 
 /// Longer than an election takes.
 const FAULT_TIME: Duration = Duration::from_secs(3);

@@ -5,13 +5,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use integration::steps::busybox::SERVICE_BUSYBOX;
+use integration::steps::web::lab_with_client;
 use integration::{IMAGE, LONG, Lab, SHORT, in_namespace, wait_for, wait_until};
-
-use crate::web::lab_with_client;
-
-/// Runs busybox with the arguments that follow the image.
-pub(crate) const BUSYBOX: &str = "--mount type=bind,source=/bin/busybox,target=/busybox,readonly \
-                                  --entrypoint /busybox --stop-signal KILL";
 
 fn connect(from: &Path, to: SocketAddr) -> anyhow::Result<TcpStream> {
     let stream = in_namespace(from, move || Ok(TcpStream::connect_timeout(&to, LONG)?))?;
@@ -31,7 +27,8 @@ fn connected(network_options: &str, server_options: &str) -> (Lab, Vec<TcpStream
     manager.run(&format!("network create -d overlay --ipv6 {network_options} back")).unwrap();
     let create = "service create -d --network back --constraint";
     manager.run(&format!("{create} node.hostname==h1 --name app {IMAGE}")).unwrap();
-    let server = format!("{server_options} {BUSYBOX} {IMAGE} nc -ll -p 5432 -e /busybox cat");
+    let server =
+        format!("{server_options} {SERVICE_BUSYBOX} {IMAGE} nc -ll -p 5432 -e /busybox cat");
     manager.run(&format!("{create} node.hostname==h2 --name db -p 5432:5432 {server}")).unwrap();
     manager.wait_for_running("db", 1, LONG).unwrap();
     let app = manager.wait_for_running("app", 1, LONG).unwrap().remove(0);

@@ -2,9 +2,8 @@
 
 use std::path::PathBuf;
 
+use integration::steps::cli::workstation;
 use integration::{Host, Lab, Registry, SHORT, wait_until};
-
-use crate::docker_habits::workstation;
 
 const REPOSITORY: &str = "127.0.0.1:5000/app";
 const BOTH: &str = "--platform linux/amd64,linux/arm64";

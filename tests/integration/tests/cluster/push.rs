@@ -2,9 +2,8 @@
 
 use std::fs;
 
+use integration::steps::login::{PASSWORD, PASSWORD_HASH, USER};
 use integration::{IMAGE, LONG, Registry, joined, program};
-
-use crate::registry::{PASSWORD, PASSWORD_HASH, USER};
 
 const APP: &str = "127.0.0.1:5000/team/app";
 

@@ -3,13 +3,9 @@
 
 use std::process::Command;
 
+use integration::steps::login::{PASSWORD, PASSWORD_HASH, USER};
 use integration::{IMAGE, LONG, Registry, joined, program, wait_until};
 
-pub(crate) const USER: &str = "someone";
-pub(crate) const PASSWORD: &str = "secret-word";
-/// bcrypt, with the fewest rounds.
-pub(crate) const PASSWORD_HASH: &str =
-    "$2b$04$abcdefghijklmnopqrstuujV0zJ3tj1V5vPQQ5i8Bd/sbbeTbZTaC";
 const NAME: &str = "127.0.0.1:5000/team/app:1";
 
 #[test]

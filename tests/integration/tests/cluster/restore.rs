@@ -1,44 +1,13 @@
 //! Loses all managers, and restores the cluster from a backup file.
 
+use integration::steps::backups::{backup, cluster, restore};
+use integration::steps::cli::{CREATE, run, save_as_windows};
+use integration::steps::images::create_image;
 use integration::{
     CommandOutput, Host, IMAGE, LONG, Lab, SHORT, booted, containers, load_image, wait_until,
 };
 
-use crate::shared_images::{create_image, run};
-
-/// Waits for the tasks, but not for the default monitor period of 5 s.
-pub(crate) const CREATE: &str = "service create -q --update-monitor 500ms";
 const SERVICES: &str = "service ls --format {{.ID}}/{{.Name}}/{{.Replicas}}/{{.Image}}/{{.Ports}}";
-
-/// A manager without tasks and a worker; the other hosts are in no cluster.
-pub(crate) fn cluster(hosts: usize) -> Lab {
-    let lab = booted(hosts).unwrap();
-    let first = lab.host(1);
-    run(first, &format!("swarm init --availability drain --advertise-addr {}", first.address()));
-    lab.host(2).join(first, "worker").unwrap();
-    load_image(&lab).unwrap();
-    lab
-}
-
-pub(crate) fn backup(lab: &Lab, host: &Host) {
-    run(host, &format!("swarm backup --key-file {0}/key {0}/file", lab.folder().display()));
-}
-
-pub(crate) fn restore(lab: &Lab, host: &Host) -> CommandOutput {
-    let line = format!(
-        "swarm restore --availability drain --advertise-addr {1} --key-file {0}/key {0}/file",
-        lab.folder().display(),
-        host.address()
-    );
-    host.shoal(&line.split(' ').collect::<Vec<_>>()).unwrap()
-}
-
-/// Writes a text file again as PowerShell does: UTF-16 with a BOM, and CRLF.
-pub(crate) fn save_as_windows(path: &std::path::Path) {
-    let text = format!("\u{feff}{}", std::fs::read_to_string(path).unwrap().replace('\n', "\r\n"));
-    let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    std::fs::write(path, bytes).unwrap();
-}
 
 fn wait_for_services(host: &Host, wanted: &str) {
     wait_until("the services of before", SHORT, || {

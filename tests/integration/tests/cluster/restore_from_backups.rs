@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::PathBuf;
 
+use integration::steps::backups::{backup, cluster};
+use integration::steps::cli::{CREATE, run};
+use integration::steps::images::{create_image, has, wait_for_copies};
 use integration::{CommandOutput, Host, IMAGE, LONG, Lab, booted, wait_until};
-
-use crate::restore::{CREATE, backup, cluster};
-use crate::shared_images::{create_image, has, run};
 
 fn shoal(host: &Host, line: &str) -> CommandOutput {
     host.shoal(&line.split(' ').collect::<Vec<_>>()).unwrap()
@@ -159,7 +159,7 @@ fn a_backup_fetches_images_from_workers_and_names_those_that_it_cannot_get() {
     let [manager, first, second, new] = [1, 2, 3, 4].map(|number| lab.host(number));
     second.join(manager, "worker").unwrap();
     let image = create_image(first, IMAGE, "my/app", 10);
-    crate::shared_images::wait_for_copies(&lab, &image, 2);
+    wait_for_copies(&lab, &image, 2);
     assert!(!has(manager, &image));
     assert_eq!(schedule(&lab).err, "");
     assert!(!has(manager, &image), "the leader only borrows it");

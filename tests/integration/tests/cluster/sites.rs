@@ -9,20 +9,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use integration::Uplink::{Cone, Double, Firewall, Home, Leaky, NoUdp, Open, Random};
+use integration::steps::images::{create_image, has};
+use integration::steps::sites::{current_path, is_long_run};
 use integration::{
     Capture, Host, IMAGE, LONG, Lab, PlacedTask, Sites, Uplink, deploy_everywhere, in_namespace,
     joined, load_image, v6_address, wait_until, whoami_with_marker,
 };
 
 const MARKER: &str = "words-between-sites";
-
-pub(crate) fn is_long_run() -> bool {
-    let is_wanted = testkit::is_long_run();
-    if !is_wanted {
-        testkit::skip("SHOAL_LONG_TESTS is not set");
-    }
-    is_wanted
-}
 
 fn call(from: &PlacedTask<'_>, to: &PlacedTask<'_>) -> Result<bool> {
     let to = SocketAddr::new(to.address, 80);
@@ -48,15 +42,6 @@ fn paths(lab: &Lab, network: &str) -> Result<BTreeMap<String, String>> {
         .filter_map(|row| row.split_once('='))
         .map(|(pair, path)| (pair.into(), path.into()))
         .collect())
-}
-
-/// Unlike `network check`, this sends nothing that would make a pair look for a better path.
-pub(crate) fn current_path(from: &Host, to: &Host) -> String {
-    let socket = from.socket().display().to_string();
-    let args = ["-s", "--unix-socket", &socket, "http://shoal/shoal/node/paths"];
-    let all = from.inside("curl", &args).unwrap().json().unwrap();
-    let path = all.as_array().unwrap().iter().find(|it| it["Peer"] == to.name());
-    path.unwrap()["Path"].as_str().unwrap().to_owned()
 }
 
 fn wait_for_paths(lab: &Lab, network: &str, expected: &[(&str, &str)]) {
@@ -142,9 +127,9 @@ fn nodes_behind_nat_take_full_part_and_send_nothing_in_the_clear() {
     let refused = manager.attempt("node promote h2").unwrap().failure().unwrap();
     assert!(refused.contains("cannot reach it at 192.168.1.2:2377"), "{refused}");
 
-    let image = crate::shared_images::create_image(lab.host(2), IMAGE, "home/app", 2_000_000);
+    let image = create_image(lab.host(2), IMAGE, "home/app", 2_000_000);
     manager.run("service create --name app --constraint node.hostname==h3 home/app").unwrap();
-    assert!(crate::shared_images::has(lab.host(3), &image));
+    assert!(has(lab.host(3), &image));
     assert!(!lab.host(3).log().contains("relaying through the leader"));
 
     let outsider = lab.host(5);

@@ -3,11 +3,10 @@
 
 use std::time::Duration;
 
+use integration::steps::faults::below;
 use integration::{
     CommandOutput, Host, IMAGE, LONG, Lab, Leftovers, booted, load_image, wait_until,
 };
-
-use crate::storm::below;
 
 /// The default number of kills. `SHOAL_ROUNDS` overrides it.
 const ROUNDS: u64 = 8;

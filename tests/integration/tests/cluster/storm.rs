@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use integration::steps::faults::below;
 use integration::{
     Host, IMAGE, LONG, Lab, Layer, Leftovers, Registry, containers, create_layout, joined,
     wait_until,
@@ -13,12 +14,6 @@ const LARGE: &str = "127.0.0.1:5000/large:1";
 const BUSYBOX: &str = "/bin/busybox";
 /// The default number of kills. `SHOAL_ROUNDS` overrides it.
 const ROUNDS: u64 = 8;
-
-/// A pseudo-random number below `limit`, the same in every run.
-pub(crate) fn below(state: &mut u64, limit: u64) -> u64 {
-    *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-    (*state >> 33) % limit
-}
 
 fn create(host: &Host, name: &str, replicas: &str) {
     let mount = format!("type=bind,source={BUSYBOX},target={BUSYBOX},readonly");

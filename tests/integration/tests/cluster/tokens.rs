@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use integration::steps::cli::CURRENT_CLI;
+use integration::steps::web::{lab_with_client, wait_for_status};
 use integration::{CommandOutput, IMAGE, LONG, Lab, program, wait_until};
-
-use crate::web::{lab_with_client, wait_for_status};
 
 /// A client on another host, which has only a token and the CA's certificate.
 struct Remote<'a> {
@@ -38,7 +38,7 @@ impl<'a> Remote<'a> {
 
     fn docker(&self, args: &str) -> CommandOutput {
         // Debian's CLI is too old for `DOCKER_CUSTOM_HEADERS`.
-        self.run(crate::docker::CURRENT_CLI.into(), args)
+        self.run(CURRENT_CLI.into(), args)
     }
 
     fn shoal(&self, args: &str) -> CommandOutput {
@@ -86,7 +86,7 @@ fn assert_denied(output: CommandOutput, reason: &str) {
 
 #[test]
 fn a_deploy_token_deploys_its_stack_and_reaches_nothing_else() {
-    if !std::path::Path::new(crate::docker::CURRENT_CLI).is_file() {
+    if !std::path::Path::new(CURRENT_CLI).is_file() {
         return testkit::skip("the current Docker CLI is missing: run tests/clients/docker");
     }
     let lab = lab_with_client(2, 0);

@@ -3,11 +3,10 @@
 use std::fs;
 use std::path::PathBuf;
 
+use integration::steps::cli::run;
 use integration::{
     Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, import_machine, joined, wait_until,
 };
-
-use crate::shared_images::run;
 
 /// Notes outside the volumes what each task finds, and then counts in both, `data` first.
 const COUNTER: &str = "n=$(tail -n 1 /log/n); echo ${n:-empty} >>/said/starts; trap exit TERM; \

@@ -4,12 +4,11 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Instant;
 
+use integration::steps::cli::save_as_windows;
+use integration::steps::metrics::{PORT, Scrape};
 use integration::{
     Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, S3_KEY, import_machine, joined, wait_until,
 };
-
-use crate::metrics::{PORT, Scrape};
-use crate::restore::save_as_windows;
 
 /// Notes each start and each orderly stop in the volume.
 const PROGRAM: &str =

@@ -6,12 +6,12 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
+use integration::steps::cli::run;
+use integration::steps::sites::{current_path, is_long_run};
 use integration::{
     Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, Sites, Uplink, import_machine, joined,
     wait_until,
 };
-
-use crate::shared_images::run;
 
 /// Notes how many bytes it found, and then keeps appending.
 const WRITER: &str = "cat /data/log | wc -c >>/data/found; \
@@ -275,7 +275,7 @@ fn a_former_standby_retains_the_writes_that_a_rollback_has_undone() {
 
 #[test]
 fn two_homes_keep_replicating_while_the_only_manager_is_unreachable() {
-    if !crate::sites::is_long_run() {
+    if !is_long_run() {
         return;
     }
     let sites = Sites::new(&[Uplink::Open, Uplink::Home, Uplink::Home]).unwrap();
@@ -285,10 +285,7 @@ fn two_homes_keep_replicating_while_the_only_manager_is_unreachable() {
     run(primary, "volume create data");
     create(&sites.lab, primary, &["shoal.copies=1", "shoal.max-loss=8s"], &[]);
     wait_for_column(manager, "Copy", |copy| copy.starts_with("h3, ") && copy.ends_with(" old"));
-    wait_until("a direct path", LONG, || {
-        Ok(crate::sites::current_path(primary, standby) == "direct")
-    })
-    .unwrap();
+    wait_until("a direct path", LONG, || Ok(current_path(primary, standby) == "direct")).unwrap();
 
     sites.filter_internet("ip daddr 198.18.1.2 drop").unwrap();
     sleep(Duration::from_secs(25));

@@ -3,10 +3,9 @@
 use std::fs;
 use std::path::PathBuf;
 
+use integration::steps::backups::{backup, cluster, restore};
+use integration::steps::cli::{CREATE, run};
 use integration::{Host, IMAGE, LONG, SHORT, containers, wait_until};
-
-use crate::restore::{CREATE, backup, cluster, restore};
-use crate::shared_images::run;
 
 fn mark(host: &Host, volume: &str) -> PathBuf {
     PathBuf::from(run(host, &format!("volume inspect --format {{{{.Mountpoint}}}} {volume}")))

@@ -3,45 +3,11 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Result, ensure};
+use integration::steps::login::{PASSWORD, PASSWORD_HASH, USER};
+use integration::steps::web::{curl, get_json, lab_with_client, status, wait_for_status};
 use integration::{Host, IMAGE, LONG, Lab, joined, wait_until};
 
-use crate::registry::{PASSWORD, PASSWORD_HASH, USER};
-
 const PORT_REUSE_SETTING: &str = "/proc/sys/net/ipv4/tcp_tw_reuse";
-
-/// Sends requests from the lab's client to `host`. The CA is in the lab's `ca.pem`.
-pub(crate) fn curl(lab: &Lab, host: &Host, args: &str) -> Result<String> {
-    let ca = lab.folder().join("ca.pem");
-    let options = format!("-sS -m 10 --noproxy * --connect-to ::{}: {args}", host.address());
-    let args = ["--cacert", ca.to_str().unwrap()].into_iter().chain(options.split(' '));
-    lab.client().inside("curl", &args.collect::<Vec<_>>())?.ok()
-}
-
-pub(crate) fn status(lab: &Lab, host: &Host, args: &str) -> Result<String> {
-    curl(lab, host, &format!("-o /dev/null -w %{{http_code}} {args}"))
-}
-
-pub(crate) fn wait_for_status(lab: &Lab, host: &Host, args: &str, expected: &str) {
-    wait_until(&format!("status {expected} for {args}"), LONG, || {
-        let found = status(lab, host, args)?;
-        ensure!(found == expected, "the status is {found}");
-        Ok(true)
-    })
-    .unwrap();
-}
-
-/// A cluster, and a client that trusts its CA for private names.
-pub(crate) fn lab_with_client(managers: usize, workers: usize) -> Lab {
-    let mut lab = joined(managers, workers).unwrap();
-    lab.add_client().unwrap();
-    std::fs::write(lab.folder().join("ca.pem"), lab.host(1).run("web ca").unwrap()).unwrap();
-    lab
-}
-
-pub(crate) fn get_json(host: &Host, path: &str) -> Result<serde_json::Value> {
-    let socket = host.socket().display().to_string();
-    host.inside("curl", &["-sSf", "--unix-socket", &socket, &format!("http://shoal{path}")])?.json()
-}
 
 fn is_listening(host: &Host) -> bool {
     !host.inside("ss", &["-Hltn", "sport = :443"]).unwrap().ok().unwrap().trim().is_empty()

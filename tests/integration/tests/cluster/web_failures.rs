@@ -1,10 +1,9 @@
 //! Tests that `shoal status` reports services whose HTTP requests fail.
 
 use anyhow::ensure;
+use integration::steps::busybox::SERVICE_BUSYBOX;
+use integration::steps::web::{lab_with_client, status, wait_for_status};
 use integration::{Host, IMAGE, LONG, wait_until};
-
-use crate::lost_connections::BUSYBOX;
-use crate::web::{lab_with_client, status, wait_for_status};
 
 /// Repeats `act` until the output of `shoal status` has all of these texts.
 fn wait_for_report(host: &Host, texts: &[&str], act: impl Fn()) {
@@ -31,7 +30,7 @@ fn wait_for_recovery(host: &Host, act: impl Fn()) {
 fn a_route_to_a_port_without_a_reachable_listener_is_reported() {
     let lab = lab_with_client(1, 0);
     let host = lab.host(1);
-    let server = format!("{BUSYBOX} {IMAGE} httpd -f -p 127.0.0.1:82");
+    let server = format!("{SERVICE_BUSYBOX} {IMAGE} httpd -f -p 127.0.0.1:82");
     host.run(&format!("service create -d --name local --http local.test:82 {server}")).unwrap();
     host.run(&format!("service create -d --name shop --http shop.test:80 {IMAGE}")).unwrap();
     let before = host.wait_for_running("shop", 1, LONG).unwrap();
@@ -51,7 +50,7 @@ fn requests_that_keep_failing_or_hanging_are_reported_until_they_succeed() {
     let lab = lab_with_client(1, 1);
     let manager = lab.host(1);
     let worker = lab.host(2);
-    let server = format!("{BUSYBOX} {IMAGE} nc -ll -p 80 -e /busybox sleep 60");
+    let server = format!("{SERVICE_BUSYBOX} {IMAGE} nc -ll -p 80 -e /busybox sleep 60");
     manager.run(&format!("service create -d --name stuck --http stuck.test:80 {server}")).unwrap();
     manager.run(&format!("service create -d --name shop --http shop.test {IMAGE}")).unwrap();
     wait_for_status(&lab, worker, "https://shop.test/unhealthy", "200");

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
+use integration::steps::web::{curl, get_json, lab_with_client, status, wait_for_status};
 use integration::{Host, IMAGE, LONG, Lab, wait_until};
-
-use crate::web::{curl, get_json, lab_with_client, status, wait_for_status};
 
 /// Waits until the node has the keys of exactly these names, and returns their IDs.
 fn wait_for_keys(host: &Host, names: &[&str]) -> BTreeMap<String, String> {

@@ -3,10 +3,9 @@
 use std::process::{Command, Stdio};
 
 use anyhow::{Result, ensure};
+use integration::steps::login::{PASSWORD_HASH, USER};
+use integration::steps::web::{lab_with_client, status, wait_for_status};
 use integration::{Host, IMAGE, LONG, wait_until};
-
-use crate::registry::{PASSWORD_HASH, USER};
-use crate::web::{lab_with_client, status, wait_for_status};
 
 /// It only listens on the loopback address of a test host.
 const TRAEFIK_OPTIONS: [&str; 9] = [

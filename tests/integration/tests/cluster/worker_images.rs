@@ -1,9 +1,8 @@
 //! Tests how far other nodes trust a worker's images, and what a prune removes from the cluster.
 
+use integration::steps::cli::{CREATE, run};
+use integration::steps::images::{cluster, create_image, has, load, wait_for_copies};
 use integration::{Host, IMAGE, Registry, SHORT, wait_until};
-
-use crate::restore::CREATE;
-use crate::shared_images::{cluster, create_image, has, load, run, wait_for_copies};
 
 /// The ID of the image that a new container of this name gets on the host.
 fn resolved_image_id(host: &Host, name: &str) -> String {

@@ -4,8 +4,7 @@ use std::fs;
 
 use integration::{IMAGE, LONG, Registry, SHORT, booted, joined, load_image, wait_until};
 
-use super::managed::{REMOTE, publish};
-use super::mock::{SocketPlugin, assert_has, failure};
+use super::mock::{REMOTE, SocketPlugin, assert_has, failure, publish};
 
 const STACK: &str = "
 services:

@@ -1,11 +1,11 @@
 //! Kills the daemon before and after the calls that it makes to plugins.
 
+use integration::steps::busybox::{BUSYBOX, idle, script};
+use integration::steps::cli::workstation;
 use integration::{Host, IMAGE, SHORT, wait_until};
 use serde_json::{Value, json};
 
 use super::mock::SocketPlugin;
-use crate::bridge_ports::{idle, script};
-use crate::docker_habits::{BUSYBOX, workstation};
 
 /// The number of calls that change something in [`use_every_kind`].
 const CALLS: usize = 20;

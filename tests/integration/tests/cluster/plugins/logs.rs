@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use integration::steps::busybox::BUSYBOX;
+use integration::steps::cli::workstation;
 use integration::{IMAGE, LONG, SHORT, wait_until};
 use serde_json::json;
 
 use super::mock::{SocketPlugin, assert_has, failure};
-use crate::docker_habits::{BUSYBOX, workstation};
 
 fn lines_of(mock: &SocketPlugin, container: &str) -> Vec<String> {
     serde_json::from_value(mock.state()["lines"][format!("/{container}")].take())

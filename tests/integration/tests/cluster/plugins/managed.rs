@@ -3,22 +3,12 @@
 use std::fs;
 use std::path::Path;
 
+use integration::steps::busybox::{idle, script};
+use integration::steps::cli::workstation;
 use integration::{IMAGE, Registry, SHORT, wait_until};
 use serde_json::json;
 
-use super::mock::{assert_has, failure, managed_mock, write_plugin};
-use crate::bridge_ports::{idle, script};
-use crate::docker_habits::workstation;
-
-pub(super) const REMOTE: &str = "127.0.0.1:5000/mock";
-
-/// Pushes a version of the mock to the lab's registry, and removes it from the host again.
-pub(super) fn publish(host: &integration::Host, tag: &str) {
-    let dir = write_plugin(&host.folder().join("plugin"), managed_mock(&format!("version {tag}")));
-    host.run(&format!("plugin create {REMOTE}:{tag} {dir}")).unwrap();
-    assert_has(&host.run(&format!("plugin push {REMOTE}:{tag}")).unwrap(), "digest: sha256:");
-    host.run(&format!("plugin rm {REMOTE}:{tag}")).unwrap();
-}
+use super::mock::{REMOTE, assert_has, failure, managed_mock, publish, write_plugin};
 
 #[test]
 fn a_managed_plugin_is_installed_used_upgraded_and_removed() {

@@ -126,3 +126,13 @@ pub(super) fn failure(host: &Host, command: &str) -> String {
 pub(super) fn assert_has(text: &str, part: &str) {
     assert!(text.contains(part), "{part:?} is not in:\n{text}");
 }
+
+pub(super) const REMOTE: &str = "127.0.0.1:5000/mock";
+
+/// Pushes a version of the mock to the lab's registry, and removes it from the host again.
+pub(super) fn publish(host: &Host, tag: &str) {
+    let dir = write_plugin(&host.folder().join("plugin"), managed_mock(&format!("version {tag}")));
+    host.run(&format!("plugin create {REMOTE}:{tag} {dir}")).unwrap();
+    assert_has(&host.run(&format!("plugin push {REMOTE}:{tag}")).unwrap(), "digest: sha256:");
+    host.run(&format!("plugin rm {REMOTE}:{tag}")).unwrap();
+}

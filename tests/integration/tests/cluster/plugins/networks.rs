@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::process::Command;
 
+use integration::steps::busybox::{idle, script};
+use integration::steps::cli::workstation;
 use integration::{IMAGE, SHORT, wait_until};
 use serde_json::json;
 
 use super::mock::{SocketPlugin, assert_has, failure};
-use crate::bridge_ports::{idle, script};
-use crate::docker_habits::workstation;
 
 #[test]
 fn containers_get_links_addresses_routes_and_names_in_dockers_order() {

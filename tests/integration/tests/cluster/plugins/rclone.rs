@@ -3,11 +3,12 @@
 use std::fs;
 use std::path::Path;
 
+use integration::steps::busybox::BUSYBOX;
+use integration::steps::cli::workstation;
 use integration::{Host, IMAGE, LONG, wait_until};
 use serde_json::json;
 
 use super::mock::{SocketPlugin, write_plugin};
-use crate::docker_habits::{BUSYBOX, workstation};
 
 const RCLONE: &str = "/usr/bin/rclone";
 

@@ -2,12 +2,12 @@
 
 use std::fs;
 
+use integration::steps::busybox::{BUSYBOX, idle, script};
+use integration::steps::cli::workstation;
 use integration::{IMAGE, SHORT, wait_until};
 use serde_json::json;
 
 use super::mock::{SocketPlugin, assert_has, failure};
-use crate::bridge_ports::{idle, script};
-use crate::docker_habits::{BUSYBOX, workstation};
 
 #[test]
 fn a_volume_is_mounted_once_and_only_while_containers_run() {

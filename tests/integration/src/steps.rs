@@ -1,0 +1,15 @@
+//! Steps that several cluster tests share. Unlike the rest of the harness, most of them panic when
+//! they fail, as the test itself would.
+
+#![allow(clippy::unwrap_used)]
+
+pub mod backups;
+pub mod busybox;
+pub mod cli;
+pub mod compose;
+pub mod faults;
+pub mod images;
+pub mod login;
+pub mod metrics;
+pub mod sites;
+pub mod web;
