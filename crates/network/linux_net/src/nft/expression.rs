@@ -83,6 +83,12 @@ impl Family {
     }
 }
 
+impl Default for Rule {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Rule {
     pub fn new() -> Self {
         Self(Message::fragment(), None)

@@ -3,20 +3,17 @@
 //! A table's constant part is installed in one transaction, so it is either complete or absent. A
 //! packet sees all or none of each transaction on its elements.
 
+mod encode;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 
 use netplan::{ElementBytes, ElementEdit, ElementValue, Elements};
 
-use super::expression::{
-    self, GOTO, OBJECT_COUNTER, OBJECT_TIME_OUT, Rule, VALUE, VERDICT, comment, verdict,
-};
+use super::expression::{OBJECT_COUNTER, Rule, VALUE, VERDICT};
 use super::foreign::ChainName;
-use super::kind;
-use crate::netlink::{
-    APPEND, CREATE, EXCLUSIVE, Message, NetlinkSocket, Response, attribute, attributes,
-};
+use crate::netlink::{CREATE, Message, NetlinkSocket, Response, attribute, attributes};
 
 /// The constant part of a table.
 #[derive(Clone, Debug)]
@@ -143,172 +140,6 @@ impl Table {
         self.identity = hasher.finish();
         self.counters = counters;
         self
-    }
-
-    fn message(&self, kind: u16, flags: u16) -> Message {
-        message(kind, flags, self.family)
-    }
-
-    fn table(&self, kind: u16, flags: u16) -> Message {
-        let message = self.message(kind, flags).text(1, &self.name);
-        match kind {
-            NEW_TABLE => message.bytes(TABLE_USER_DATA, &self.user_data()),
-            _ => message,
-        }
-    }
-
-    /// Encodes the identity as a comment. `nft` refuses to list anything if a table's user data is
-    /// not in type-length-value form (libnftnl, `nftnl_udata_parse`).
-    fn user_data(&self) -> Vec<u8> {
-        comment(&format!("shoal {:016x}", self.identity))
-    }
-
-    /// Returns the messages that create the table.
-    fn creation(&self) -> Vec<Message> {
-        let mut all = vec![self.table(NEW_TABLE, CREATE | EXCLUSIVE)];
-        for (number, set) in (1..).zip(&self.sets) {
-            all.push(self.set_message(number, set));
-        }
-        all.extend(self.timeouts.iter().map(|object| self.timeouts_message(object)));
-        all.extend(self.counters.iter().map(|name| self.counter_message(name)));
-        all.extend(self.chains.iter().map(|chain| self.chain_message(chain)));
-        for chain in &self.chains {
-            all.extend(chain.rules.iter().map(|rule| {
-                let message = self
-                    .message(NEW_RULE, CREATE | APPEND)
-                    .text(1, &self.name)
-                    .text(2, &chain.name)
-                    .nested(4, |list| list.raw(rule.as_bytes()));
-                match rule.user_data() {
-                    Some(data) => message.bytes(RULE_USER_DATA, &data),
-                    None => message,
-                }
-            }));
-        }
-        all
-    }
-
-    fn set_message(&self, number: u32, set: &Set) -> Message {
-        let flags = match set.kind {
-            SetKind::Members => 0,
-            SetKind::Seen => SET_HAS_TIMEOUT | SET_IS_DYNAMIC,
-            SetKind::Bytes { .. } | SetKind::Numbers | SetKind::Classes | SetKind::Slots => {
-                SET_IS_MAP
-            }
-        };
-        let message = self
-            .message(NEW_SET, CREATE)
-            .text(1, &self.name)
-            .text(2, set.name)
-            .number_be(3, flags)
-            .number_be(4, set.key_type)
-            .number_be(5, set.key_bytes)
-            .number_be(10, number);
-        match set.kind {
-            SetKind::Members => message,
-            SetKind::Seen => message
-                .nested(9, |data| data.number_be(1, SEEN_MAX))
-                .bytes(11, &SEEN_MILLIS.to_be_bytes()),
-            SetKind::Bytes { data_type, bytes } => {
-                message.number_be(6, data_type).number_be(7, bytes)
-            }
-            SetKind::Numbers => message.number_be(6, kind::NUMBER).number_be(7, 4),
-            SetKind::Classes | SetKind::Slots => message.number_be(6, VERDICT_TYPE).number_be(7, 0),
-        }
-    }
-
-    fn timeouts_message(&self, object: &ConntrackTimeouts) -> Message {
-        self.message(NEW_OBJECT, CREATE)
-            .text(1, &self.name)
-            .text(2, object.name)
-            .number_be(3, OBJECT_TIME_OUT)
-            .nested(4, |data| {
-                data.bytes(1, &2u16.to_be_bytes()).bytes(2, &[object.protocol]).nested(3, |data| {
-                    object
-                        .seconds
-                        .iter()
-                        .fold(data, |data, (state, seconds)| data.number_be(*state, *seconds))
-                })
-            })
-    }
-
-    fn counter_message(&self, name: &str) -> Message {
-        self.message(NEW_OBJECT, CREATE)
-            .text(1, &self.name)
-            .text(2, name)
-            .number_be(3, OBJECT_COUNTER)
-            .nested(4, |data| data)
-    }
-
-    fn chain_message(&self, chain: &Chain) -> Message {
-        let message = self.message(NEW_CHAIN, CREATE).text(1, &self.name).text(3, &chain.name);
-        let Some(hook) = &chain.hook else { return message };
-        message
-            .nested(4, |data| {
-                let data = data.number_be(1, hook.number).number_be(2, hook.priority as u32);
-                match hook.link {
-                    Some(link) => data.text(3, link),
-                    None => data,
-                }
-            })
-            .text(7, hook.kind)
-    }
-
-    /// Encodes edits in order. Consecutive edits of the same kind and set share a message.
-    fn edits(&self, edits: &[ElementEdit]) -> Vec<Message> {
-        let mut all = Vec::new();
-        let mut rest = edits;
-        while let Some(first) = rest.first() {
-            let set = set_of(first);
-            let kind = std::mem::discriminant(first);
-            let same = rest
-                .iter()
-                .take(ELEMENTS_PER_MESSAGE)
-                .take_while(|edit| set_of(edit) == set && std::mem::discriminant(*edit) == kind)
-                .count();
-            let (group, tail) = rest.split_at(same);
-            rest = tail;
-            if !matches!(first, ElementEdit::Put { .. }) {
-                all.push(self.elements(DELETE_ELEMENT, 0, set, group));
-            }
-            if !matches!(first, ElementEdit::Delete { .. }) {
-                all.push(self.elements(NEW_ELEMENT, CREATE, set, group));
-            }
-        }
-        all
-    }
-
-    fn set_kind(&self, set: &str) -> Option<SetKind> {
-        self.sets.iter().find(|item| item.name == set).map(|item| item.kind)
-    }
-
-    fn elements(&self, kind: u16, flags: u16, set: &str, edits: &[ElementEdit]) -> Message {
-        let holds = self.set_kind(set);
-        let message = self.message(kind, flags).reserve(edits.len() * ELEMENT_BYTES);
-        message.text(1, &self.name).text(2, set).nested(3, |list| {
-            edits.iter().fold(list, |list, edit| {
-                list.nested(expression::LIST_ELEMENT, |element| {
-                    let (key, value) = match edit {
-                        ElementEdit::Put { key, value, .. }
-                        | ElementEdit::Replace { key, value, .. } => (key, value),
-                        ElementEdit::Delete { key, .. } => (key, &ElementValue::Member),
-                    };
-                    let element = element.nested(1, |data| data.bytes(VALUE, key));
-                    match value {
-                        _ if kind == DELETE_ELEMENT => element,
-                        ElementValue::Member => element,
-                        ElementValue::Bytes(bytes) => {
-                            element.nested(2, |data| data.bytes(VALUE, bytes))
-                        }
-                        ElementValue::Class(class) => element.nested(2, |data| match holds {
-                            Some(SetKind::Numbers) => data.bytes(VALUE, &class.to_ne_bytes()),
-                            Some(SetKind::Slots) => verdict(data, GOTO, Some(&slot_chain(*class))),
-                            _ => verdict(data, GOTO, Some(&class_chain(*class))),
-                        }),
-                    }
-                })
-            })
-        })
     }
 }
 
