@@ -73,7 +73,7 @@ impl LocalNetworks {
     }
 
     /// Fills in a link from what the network's plugins have provided.
-    fn assign_from_plugins(
+    pub(crate) fn assign_from_plugins(
         &self,
         id: &str,
         network: &LocalNetwork,

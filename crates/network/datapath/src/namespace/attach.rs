@@ -322,13 +322,8 @@ impl DataPathState {
             let far = there.iter().find(|link| link.name == interface.name);
             if let Some(network) = self.local.of_link(end) {
                 let link = (*end, interface);
-                if self.local_devices().create_local_link(
-                    id,
-                    &network,
-                    link,
-                    (far, far_end),
-                    &mut inside,
-                )? {
+                let mut devices = self.local_devices();
+                if devices.create_local_link(id, &network, link, (far, far_end), &mut inside)? {
                     laid.push(*end);
                 }
                 continue;
@@ -434,8 +429,8 @@ impl DataPathState {
 
     /// Removes a container from all of its networks.
     pub(crate) fn detach(&mut self, id: &str) -> io::Result<()> {
-        if let Some(container) = self.planner.containers().get(id) {
-            self.local_devices().return_plugin_links(id, &container.links);
+        if let Some(links) = self.planner.containers().get(id).map(|it| it.links.clone()) {
+            self.local_devices().return_plugin_links(id, &links);
         }
         self.disconnect(id)?;
         self.resolvers.remove(id);

@@ -11,7 +11,7 @@ use linux_net::devices;
 use netplan::{LocalContainer, LocalLink, task_mac};
 use types::{ErrorCode, Fault, LocalNetwork, NetworkDriver, NetworkId};
 
-use super::{NamespaceReset, StandaloneNetworking, internal};
+use super::{NamespaceReset, StandaloneNetworking};
 use crate::local_networks::LocalNetworks;
 use crate::namespace::container::free_interface;
 use crate::state::DataPathState;
@@ -121,7 +121,7 @@ impl DataPathState {
         let own = self.local.of_link(end);
         match &own {
             Some(network) if network.spec.plugins.is_used() => {
-                self.assign_from_plugins(id, network, end).map_err(internal)?;
+                self.local.assign_from_plugins(id, network, end).map_err(internal)?;
             }
             Some(network) => {
                 self.check_free(network, end, known)?;
@@ -219,4 +219,8 @@ pub(super) fn is_same_link(a: &LocalLink, b: &LocalLink) -> bool {
         == (b.network, &b.interface, b.v4, b.v6, b.hardware)
         && a.options.link_local == b.options.link_local
         && a.options.sysctls == b.options.sysctls
+}
+
+fn internal(error: std::io::Error) -> Fault {
+    Fault::new(ErrorCode::Internal, base::chain(&error).to_string())
 }
