@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use base::Timestamp;
 use state::{Change, ChangeAuthor, ChangeSet, Snapshot};
-use types::{MountKind, Node, NodeRole, SharedImage, Volume, VolumePhase};
+use types::{MountKind, Node, NodeRole, Volume, VolumePhase};
 
 use crate::MembershipStep;
 

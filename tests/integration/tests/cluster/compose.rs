@@ -4,11 +4,10 @@
 //! Set `COMPOSE_FILES=DIR` to also run the public examples in `DIR/awesome-compose`.
 
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::path::Path;
 
 use integration::steps::compose::{PLUGIN, Project, Tool};
-use integration::{CommandOutput, Host, LONG, Lab, SHORT, booted, joined, program, wait_until};
+use integration::{LONG, booted, joined, wait_until};
 use serde_json::{Value, json};
 
 /// Returns Docker's Compose plugin, or Shoal if the plugin isn't installed.

@@ -1,11 +1,7 @@
 //! Tests full disks. A cluster keeps working, and a single manager rejects writes with the reason.
 
-use std::fs;
-use std::path::Path;
-use std::process::Command;
-
 use integration::steps::faults::SmallDisk;
-use integration::{Host, IMAGE, LONG, Lab, wait_until};
+use integration::{IMAGE, LONG, Lab, wait_until};
 
 #[test]
 fn a_single_manager_on_a_full_disk_rejects_writes_and_serves_reads() {

@@ -1,12 +1,10 @@
 //! Tests things that scripts and tools for Docker rely on, on one host outside a cluster.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::os::unix::net::UnixStream;
-use std::time::Duration;
+use std::io::{Read, Write};
 
 use integration::steps::busybox::{BUSYBOX, idle, script};
 use integration::steps::cli::{raw_request, workstation};
-use integration::{Host, IMAGE, Lab, booted, load_image};
+use integration::{Host, IMAGE};
 
 fn rejection(host: &Host, command: &str) -> String {
     host.attempt(command).unwrap().failure().unwrap()

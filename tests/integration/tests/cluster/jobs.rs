@@ -4,9 +4,7 @@
 use std::time::Duration;
 
 use integration::steps::busybox::create;
-use integration::{Host, IMAGE, LONG, containers, joined, wait_until, watched};
-
-const BUSYBOX: &str = "/bin/busybox";
+use integration::{Host, LONG, containers, joined, wait_until, watched};
 
 fn replicas(host: &Host, name: &str) -> anyhow::Result<String> {
     let filter = format!("name={name}");

@@ -1,10 +1,8 @@
 //! Tests a node's metrics, and the tunnels that `network inspect` shows.
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::time::Duration;
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use integration::steps::metrics::{PORT, Scrape, send_request};
 use integration::{
     Host, IMAGE, LONG, Lab, SHORT, Task, in_namespace, joined, wait_for, wait_until,

@@ -3,9 +3,7 @@
 use integration::steps::backups::{backup, cluster, restore};
 use integration::steps::cli::{CREATE, run, save_as_windows};
 use integration::steps::images::create_image;
-use integration::{
-    CommandOutput, Host, IMAGE, LONG, Lab, SHORT, booted, containers, load_image, wait_until,
-};
+use integration::{Host, IMAGE, LONG, SHORT, booted, containers, wait_until};
 
 const SERVICES: &str = "service ls --format {{.ID}}/{{.Name}}/{{.Replicas}}/{{.Image}}/{{.Ports}}";
 

@@ -1,11 +1,9 @@
 //! Checks that images reach every node without a registry, or while the registry is down.
 
-use std::io::Read;
-
 use integration::steps::cli::run;
 use integration::steps::images::{cluster, create_image, has, load, wait_for_copies};
 use integration::steps::metrics::Scrape;
-use integration::{Host, IMAGE, LONG, Lab, Registry, SHORT, program, wait_until};
+use integration::{Host, IMAGE, LONG, Registry, SHORT, wait_until};
 
 const APP: &str = "my/app";
 

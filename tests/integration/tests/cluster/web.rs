@@ -2,10 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::{Result, ensure};
 use integration::steps::login::{PASSWORD, PASSWORD_HASH, USER};
 use integration::steps::web::{curl, get_json, lab_with_client, status, wait_for_status};
-use integration::{Host, IMAGE, LONG, Lab, joined, wait_until};
+use integration::{Host, IMAGE, LONG, wait_until};
 
 const PORT_REUSE_SETTING: &str = "/proc/sys/net/ipv4/tcp_tw_reuse";
 

@@ -11,7 +11,7 @@ use boringtun::x25519;
 use parking_lot::Mutex;
 use tunnel::{DeviceLifetime, DropCause, Offload, PeerConfig, PrivateKey, PublicKey};
 
-use crate::namespaces::{Echo, Node, PORT, Wire, eventually, inner, outer, ping};
+use crate::namespaces::{Echo, Namespace, Node, PORT, Wire, eventually, inner, outer, ping};
 
 /// A relay between two nodes, which forwards everything and records what goes to the far node.
 struct Relay {

@@ -15,7 +15,7 @@ fn is_available() -> bool {
     if let Err(problem) = &created {
         let required = std::env::var_os("KERNEL_WIREGUARD_REQUIRED").is_some();
         assert!(!required, "the kernel's WireGuard must be here: {problem}");
-        testkit::skip(format!("this kernel has no WireGuard: {}", problem.trim()));
+        testkit::skip(format!("this kernel has no WireGuard: {}", problem.to_string().trim()));
     }
     created.is_ok()
 }

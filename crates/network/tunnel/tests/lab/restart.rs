@@ -38,7 +38,7 @@ fn descriptors_are_handed_to_a_successor() {
     near.await_sessions();
     let engine = near.engine.take().unwrap();
     let tun = engine.tun().try_clone_fd().unwrap();
-    let socket = engine.socket().clone();
+    let socket = engine.socket().try_clone();
     let link = near.inside.run("ip -o link show wg0");
     engine.stop();
     let tun = Tun::adopt(tun, Offload::Tunnel).unwrap();

@@ -6,7 +6,7 @@ use std::future::ready;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use docker_api::{ApiRequest, ApiResult, StdStream};
+use docker_api::{ApiRequest, ApiResult};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
