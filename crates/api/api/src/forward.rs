@@ -18,7 +18,7 @@ use manager::{ClusterApi, Freshness, not_leader};
 use tokio::time::Instant;
 use tonic::codegen::Body as _;
 use types::limits::DEPLOY_ID_BYTES_MAX;
-use types::{ErrorCode, Fault};
+use types::{ErrorCode, Fault, FaultCause};
 
 use crate::caller::caller_of;
 use crate::legacy_grpc::LegacyLeaderClient as OlderLeader;
@@ -144,7 +144,7 @@ where
 
 /// `true` if the request was not carried out, because another manager leads.
 pub(crate) fn is_redirection(fault: &Fault) -> bool {
-    fault.code == ErrorCode::Unavailable && fault.field == "leader"
+    fault.code == ErrorCode::Unavailable && fault.cause == FaultCause::NotLeader
 }
 
 async fn write_once(

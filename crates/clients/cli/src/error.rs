@@ -4,7 +4,7 @@
 use std::io;
 use std::process::ExitCode;
 
-use types::{ErrorCode, Fault};
+use types::{ErrorCode, Fault, FaultCause};
 
 /// Exit codes, Docker's where it has one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +42,9 @@ pub struct CliError {
     pub exit: ExitKind,
     /// Error code from the daemon, if it was the daemon that refused.
     pub code: Option<ErrorCode>,
+    pub(crate) cause: FaultCause,
+    /// The option or field that the daemon has rejected, if any.
+    pub(crate) field: String,
     /// The connection to the daemon broke.
     pub(crate) is_disconnected: bool,
 }
@@ -53,6 +56,8 @@ impl CliError {
             hint: String::new(),
             exit: ExitKind::Failed,
             code: None,
+            cause: FaultCause::Other,
+            field: String::new(),
             is_disconnected: false,
         }
     }
@@ -70,7 +75,12 @@ impl CliError {
             }
             text => text,
         };
-        Self { code: Some(fault.code), ..Self::failed(message).hint(fault.hint) }
+        Self {
+            code: Some(fault.code),
+            cause: fault.cause,
+            field: fault.field,
+            ..Self::failed(message).hint(fault.hint)
+        }
     }
 
     /// A response that this CLI can't parse.
@@ -95,6 +105,18 @@ impl CliError {
 
     pub(crate) fn is_not_found(&self) -> bool {
         self.code == Some(ErrorCode::NotFound)
+    }
+
+    /// Tells a calling script why the command failed, so that it needn't parse the message.
+    pub(crate) fn write_cause_file(&self) {
+        let Some(path) = std::env::var_os("SHOAL_CAUSE_FILE").filter(|path| !path.is_empty())
+        else {
+            return;
+        };
+        let line = format!("{} {}", self.cause.name(), self.field);
+        if let Err(error) = std::fs::write(&path, format!("{}\n", line.trim_end())) {
+            eprintln!("shoal: SHOAL_CAUSE_FILE: cannot write {}: {error}", path.display());
+        }
     }
 
     /// Prints it to standard error; an empty message has been printed already.

@@ -154,6 +154,7 @@ impl Client {
             Ok(()) => ExitKind::Success.code(),
             Err(error) => {
                 error.print();
+                error.write_cause_file();
                 error.exit.code()
             }
         }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use base::Timestamp;
 use docker_api::object;
 use types::{
-    HostPort, JobRun, ObjectMeta, Service, ServiceEndpoint, ServiceReason, Slot, Task, TaskSpec,
-    TaskState, TaskStatus, UpdateState, UpdateStatus,
+    HostPort, JobRun, ObjectMeta, Service, ServiceEndpoint, ServiceReason, Slot, Task, TaskCause,
+    TaskSpec, TaskState, TaskStatus, UpdateCause, UpdateDetail, UpdateState, UpdateStatus,
 };
 
 use crate::error::CliError;
@@ -35,6 +35,11 @@ pub(crate) fn service(shown: object::Service) -> Result<Service, CliError> {
             started: status.started_at,
             completed: status.completed_at,
             message: status.message,
+            stated_detail: UpdateCause::from_name(&status.cause).map(|cause| UpdateDetail {
+                cause,
+                summary: status.summary,
+                waits_for_disk: status.waits_for_disk,
+            }),
         })
     };
     let ports = shown.endpoint.ports;
@@ -80,6 +85,7 @@ pub(crate) fn task(shown: object::Task) -> Result<(Task, Arc<TaskSpec>), CliErro
         at: output.timestamp,
         message: text(output.message),
         error: text(output.err),
+        stated_cause: TaskCause::from_name(&output.cause),
         pid: container.as_ref().map_or(0, |container| container.pid),
         exit_code: container.as_ref().map(|container| container.exit_code),
         oom: container.is_some_and(|container| container.oom_killed),

@@ -53,7 +53,7 @@ pub(crate) async fn wait_with(
             }
             Outcome::Failed(reason) => {
                 screen.end();
-                return Err(failed(name, &reason));
+                return Err(failed(name, &reason, judge.is_login_missing(&service, &tasks)));
             }
             Outcome::Wait => {}
         }
@@ -75,20 +75,11 @@ pub(crate) async fn wait_with(
     }
 }
 
-/// `true` if the reason looks like a registry rejecting a node without credentials. Some registries
-/// report a private image as missing.
-fn is_login_missing(reason: &str) -> bool {
-    let reason = reason.to_lowercase();
-    ["unauthorized", "not authorized", "authentication", "access denied", "access is denied"]
-        .iter()
-        .any(|words| reason.contains(words))
-}
-
 const LOGIN: &str = "the image may be private: run `shoal login` for its registry, then `shoal \
                      service update --with-registry-auth` to send your credentials to the nodes";
 
-pub(crate) fn failed(name: &str, reason: &str) -> CliError {
-    let hint = match is_login_missing(reason) {
+pub(crate) fn failed(name: &str, reason: &str, is_login_missing: bool) -> CliError {
+    let hint = match is_login_missing {
         true => LOGIN.to_owned(),
         false => format!("see `shoal service ps --no-trunc {name}`"),
     };
@@ -258,19 +249,3 @@ const POLL_PERIOD: Duration = Duration::from_millis(200);
 const BARS_MAX: u64 = 20;
 const STEPS: usize = 9;
 const BAR_WIDTH: usize = 50;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_missing_login_is_distinguished_from_a_failing_task() {
-        for (reason, expected) in [
-            ("task web.1 keeps failing: pull a/b: Not authorized: url https://r/v2/", true),
-            ("requested access to the resource is denied: UNAUTHORIZED", true),
-            ("task web.1 keeps failing: exit code 1", false),
-        ] {
-            assert_eq!(is_login_missing(reason), expected, "{reason}");
-        }
-    }
-}

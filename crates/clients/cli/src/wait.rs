@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use base::{Millis, Timestamp};
 use types::{
-    JobRun, RestartCondition, Service, ServiceMode, SlotKey, Task, TaskSpec, TaskState,
-    UpdateStatus,
+    JobRun, RestartCondition, Service, ServiceMode, SlotKey, Task, TaskCause, TaskSpec, TaskState,
+    UpdateState,
 };
 
 /// A task of the service, as the daemon shows it.
@@ -138,6 +138,15 @@ impl ConvergenceTracker {
         verdict
     }
 
+    /// `true` if the latest relevant failure came from a registry that wants a login.
+    pub(crate) fn is_login_missing(&self, service: &Service, tasks: &[TaskView]) -> bool {
+        let is_relevant = |seen: &&TaskView| {
+            has_failed(seen, self.since) || is_failure(service, seen, Timestamp::ZERO)
+        };
+        let newest = tasks.iter().filter(is_relevant).max_by_key(|seen| seen.task.status.at);
+        newest.is_some_and(|seen| seen.task.status.cause() == TaskCause::RegistryDenied)
+    }
+
     /// `true` while tasks are shutting down, but for no longer than they may take: a lost node does
     /// not report their end.
     fn is_shutting_down(&mut self, tasks: &[TaskView], elapsed: Duration) -> bool {
@@ -261,11 +270,12 @@ impl TaskCounts {
     }
 }
 
-/// Detects a completed rollback. The managers append the reason to Docker's message.
+/// Returns the reason for an automatic rollback that has completed.
 fn rolled_back(service: &Service, since: Timestamp) -> Option<String> {
     let update = service.update.as_ref().filter(|update| update.completed >= since)?;
-    let (_, reason) = update.message.split_once("rollback completed; ")?;
-    Some(reason.to_owned())
+    let is_undone =
+        update.state == UpdateState::RollbackCompleted && update.is_automatic_rollback();
+    is_undone.then(|| update.detail().summary)
 }
 
 /// Appends the error of the newest task that failed during the wait, whatever its template.
@@ -293,9 +303,8 @@ fn reason(service: &Service, tasks: &[TaskView], since: Timestamp) -> Option<Str
             service.reasons.iter().map(|reason| reason.message.as_str()).collect();
         return Some(texts.join("; "));
     }
-    let waits = |message: &&String| message.contains(UpdateStatus::WAITS_FOR_DISK);
-    if let Some(message) = service.update.as_ref().map(|update| &update.message).filter(waits) {
-        return Some(message.clone());
+    if let Some(update) = service.update.as_ref().filter(|update| update.detail().waits_for_disk) {
+        return Some(update.message.clone());
     }
     let failed = tasks.iter().filter(|seen| is_failure(service, seen, since));
     let newest = failed.max_by_key(|seen| seen.task.status.at)?;

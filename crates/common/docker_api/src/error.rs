@@ -5,7 +5,7 @@
 
 use http::{Response, StatusCode};
 use serde::{Deserialize, Serialize};
-use types::{ErrorCode, Fault};
+use types::{ErrorCode, Fault, FaultCause, legacy_text};
 
 use crate::response::{Body, json_with};
 
@@ -32,6 +32,9 @@ struct FaultDetails {
     field: String,
     message: String,
     hint: String,
+    cause: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    subject: String,
 }
 
 /// Builds the response for a fault.
@@ -56,6 +59,8 @@ pub fn error_response(fault: &Fault, origin: ErrorOrigin) -> Response<Body> {
         field: fault.field.clone(),
         message: fault.message.clone(),
         hint: fault.hint.clone(),
+        cause: fault.cause.name().to_owned(),
+        subject: fault.subject.to_string(),
     };
     json_with(status, &ErrorBody { message, whole })
 }
@@ -64,18 +69,21 @@ pub fn error_response(fault: &Fault, origin: ErrorOrigin) -> Response<Body> {
 #[must_use]
 pub fn parse_error_response(status: StatusCode, body: &[u8]) -> Fault {
     let rejection: ErrorBody = serde_json::from_slice(body).unwrap_or_default();
-    match ErrorCode::from_number(rejection.whole.code) {
+    let fault = match ErrorCode::from_number(rejection.whole.code) {
         Some(code) => Fault {
             code,
             field: rejection.whole.field,
             message: rejection.whole.message,
             hint: rejection.whole.hint,
+            cause: FaultCause::Other,
+            subject: rejection.whole.subject.into(),
         },
         None if rejection.message.is_empty() => {
             Fault::new(code_of(status), String::from_utf8_lossy(body).trim())
         }
         None => Fault::new(code_of(status), rejection.message),
-    }
+    };
+    legacy_text::complete_fault(fault, FaultCause::from_name(&rejection.whole.cause))
 }
 
 /// The status, and gRPC's name where Docker's cluster answers.
@@ -156,5 +164,27 @@ mod tests {
         let fault = parse_error_response(StatusCode::NOT_FOUND, br#"{"message":"no such thing"}"#);
         assert_eq!(fault, Fault::new(ErrorCode::NotFound, "no such thing"));
         assert_eq!(parse_error_response(StatusCode::BAD_GATEWAY, b"oops\n").message, "oops");
+    }
+
+    #[tokio::test]
+    async fn a_stated_cause_overrides_the_message() {
+        for cause in FaultCause::ALL {
+            let fault = Fault::new(ErrorCode::NotFound, "network images not found");
+            let fault = Fault { cause: *cause, subject: "images".into(), ..fault };
+            let (head, body) = error_response(&fault, ErrorOrigin::Node).into_parts();
+            let body = crate::read_body_limited(body, 1_000).await.unwrap();
+            assert_eq!(parse_error_response(head.status, &body), fault);
+        }
+    }
+
+    #[test]
+    fn errors_of_older_daemons_and_of_docker_get_a_cause() {
+        for body in [
+            r#"{"Shoal":{"Code":2,"Message":"No such image: a"}}"#,
+            r#"{"message":"No such image: a"}"#,
+        ] {
+            let fault = parse_error_response(StatusCode::NOT_FOUND, body.as_bytes());
+            assert_eq!(fault.cause, FaultCause::ImageMissing);
+        }
     }
 }

@@ -31,7 +31,7 @@ pub enum DialError {
     Unreachable { address: String, problem: String },
     /// The manager has rejected this node permanently.
     #[error("refused by {address}: {problem}")]
-    Refused { address: String, problem: String },
+    Refused { address: String, problem: String, cause: types::FaultCause },
 }
 
 /// How a node opens a session with a manager.

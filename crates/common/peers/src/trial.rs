@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
-use types::{ErrorCode, Fault};
+use types::{ErrorCode, Fault, FaultCause};
 
 /// How long the leader tries. TCP repeats a lost SYN twice in this time.
 pub const DIAL_TIME: Duration = Duration::from_secs(4);
@@ -59,5 +59,7 @@ pub async fn dial(name: &str, address: SocketAddr, secret: u128) -> Result<(), F
     let message = format!("{name} cannot be a manager: the leader cannot reach it at {address}");
     let hint = "open that TCP port. If the node is behind NAT, forward the port, and join it with \
                 its public address or name in --advertise-addr";
-    Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint))
+    Err(Fault::new(ErrorCode::FailedPrecondition, message)
+        .hint(hint)
+        .cause(FaultCause::ManagerUnreachable))
 }

@@ -134,23 +134,19 @@ impl FromStr for JoinToken {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// Something else was pasted.
-    #[error("--token: invalid join token: it must begin with SWMTKN-1-")]
+    #[error("invalid join token: it must begin with SWMTKN-1-")]
     Prefix,
     /// The token was made by a newer or a FIPS cluster.
-    #[error("--token: invalid join token: version {0:?} is not supported, only version 1 is")]
+    #[error("invalid join token: version {0:?} is not supported, only version 1 is")]
     Version(String),
     /// The text was cut or run together.
-    #[error("--token: invalid join token: it must have the form SWMTKN-1-DIGEST-SECRET")]
+    #[error("invalid join token: it must have the form SWMTKN-1-DIGEST-SECRET")]
     Parts,
     /// The digest was damaged in copying.
-    #[error(
-        "--token: invalid join token: the digest must be {DIGEST_LEN} characters of 0-9 and a-z"
-    )]
+    #[error("invalid join token: the digest must be {DIGEST_LEN} characters of 0-9 and a-z")]
     Digest,
     /// The secret was damaged in copying.
-    #[error(
-        "--token: invalid join token: the secret must be {SECRET_LEN} characters of 0-9 and a-z"
-    )]
+    #[error("invalid join token: the secret must be {SECRET_LEN} characters of 0-9 and a-z")]
     Secret,
     /// The system has no entropy.
     #[error("cannot generate a join token secret")]

@@ -17,7 +17,7 @@ use types::{ClusterPlugin, Fault, ImageName, is_same_plugin};
 use crate::errors::conflict;
 use crate::install::{PullRequest, Unpacked};
 use crate::store::PluginRecord;
-use crate::supervise::{START_TIMEOUT, STARTING};
+use crate::supervise::{PluginProblem, START_TIMEOUT};
 use crate::{ManagedPlugins, Progress, parse_name, settings};
 
 /// The result of one attempt to bring a plugin in line with the cluster.
@@ -54,9 +54,11 @@ impl ManagedPlugins {
             else {
                 continue;
             };
-            let state = match installed.problem.as_deref() {
+            let state = match &installed.problem {
                 None if plugin.enabled => State::Ready,
-                Some(problem) if plugin.enabled && problem != STARTING => State::Failed,
+                Some(PluginProblem::Stopped | PluginProblem::Failed(_)) if plugin.enabled => {
+                    State::Failed
+                }
                 _ => State::Pending,
             };
             all.entry(plugin.name.clone()).or_insert_with(|| ClusterPluginStatus {
@@ -66,7 +68,8 @@ impl ManagedPlugins {
                 state,
                 message: installed
                     .problem
-                    .clone()
+                    .as_ref()
+                    .map(ToString::to_string)
                     .filter(|_| state == State::Failed)
                     .unwrap_or_default(),
                 ..ClusterPluginStatus::default()

@@ -36,6 +36,7 @@ pub use crate::config::{capabilities, parse_name};
 pub use crate::install::PullRequest;
 pub use crate::settings::merge_settings;
 use crate::store::{PluginRecord, PluginStore};
+use crate::supervise::PluginProblem;
 pub use crate::transfer::Progress;
 
 /// The managed plugins of one node. Clones share the same state.
@@ -62,7 +63,7 @@ struct Inner {
 struct Installed {
     record: PluginRecord,
     /// Why an enabled plugin is not ready. It is `None` once it is.
-    problem: Option<String>,
+    problem: Option<PluginProblem>,
     supervisor: Option<AbortHandle>,
 }
 
@@ -173,14 +174,14 @@ impl ManagedPlugins {
         let mut plugins = self.0.plugins.lock();
         let installed = plugins.entry(record.plugin.id.clone()).or_insert_with(|| Installed {
             record: record.clone(),
-            problem: Some(supervise::STARTING.to_owned()),
+            problem: Some(PluginProblem::Starting),
             supervisor: None,
         });
         installed.record = record.clone();
         self.register(installed);
     }
 
-    fn set_problem(&self, id: &str, problem: Option<String>) {
+    fn set_problem(&self, id: &str, problem: Option<PluginProblem>) {
         if let Some(installed) = self.0.plugins.lock().get_mut(id) {
             installed.problem = problem;
             self.register(installed);

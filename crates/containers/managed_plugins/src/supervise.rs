@@ -16,8 +16,23 @@ use crate::container::container_config;
 use crate::errors::{blocking, from_runtime};
 use crate::store::PluginRecord;
 
-/// The problem of a plugin that has not failed, but is not ready yet.
-pub(crate) const STARTING: &str = "it is starting";
+/// Why a plugin is not ready.
+#[derive(Clone, Debug)]
+pub(crate) enum PluginProblem {
+    Starting,
+    Stopped,
+    Failed(String),
+}
+
+impl std::fmt::Display for PluginProblem {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Starting => "it is starting",
+            Self::Stopped => "it is stopped",
+            Self::Failed(message) => message,
+        })
+    }
+}
 
 impl ManagedPlugins {
     /// Streams what a plugin has written to its standard output and standard error.
@@ -113,7 +128,7 @@ impl ManagedPlugins {
     }
 
     async fn stop_container(&self, id: &str) -> Result<(), Fault> {
-        self.set_problem(id, Some("it is stopped".to_owned()));
+        self.set_problem(id, Some(PluginProblem::Stopped));
         if self.0.runtime.inspect_plugin(id).is_some() {
             self.0.runtime.stop(id, STOP_GRACE).await.map_err(from_runtime)?;
         }
@@ -167,7 +182,7 @@ impl ManagedPlugins {
                     Err(fault) => fault.to_string(),
                 };
                 tracing::warn!(plugin = name, problem, "a plugin is not running; restarting it");
-                self.set_problem(&id, Some(problem));
+                self.set_problem(&id, Some(PluginProblem::Failed(problem)));
                 if since.elapsed() > RESTART_DELAY_MAX {
                     delay = RESTART_DELAY_MIN;
                 }

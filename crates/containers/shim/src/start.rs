@@ -48,6 +48,8 @@ pub(crate) struct StartFailure {
     pub(crate) kind: FailureKind,
     pub(crate) code: i32,
     pub(crate) message: String,
+    /// The executor could not find a file, such as the working directory.
+    is_file_missing: bool,
 }
 
 impl StartFailure {
@@ -56,7 +58,7 @@ impl StartFailure {
             true => FailureKind::NoSpace,
             false => FailureKind::Other,
         };
-        Self { kind, code: NOT_STARTED, message: format!("{step}: {error}") }
+        Self::new(kind, format!("{step}: {error}"))
     }
 
     /// Docker reports only the codes 126 and 127 for an exec process, whichever step failed.
@@ -64,24 +66,24 @@ impl StartFailure {
         if self.kind != FailureKind::Other {
             return self;
         }
-        let code = if self.message.ends_with("no such file or directory") { 127 } else { 126 };
+        let code = if self.is_file_missing { 127 } else { 126 };
         Self { kind: FailureKind::NotExecutable, code, ..self }
     }
 
     fn new(kind: FailureKind, message: String) -> Self {
-        Self { kind, code: NOT_STARTED, message }
+        Self { kind, code: NOT_STARTED, message, is_file_missing: false }
     }
 }
 
 impl From<SpawnError> for StartFailure {
     fn from(failure: SpawnError) -> Self {
-        let SpawnError { code, no_space, message } = failure;
+        let SpawnError { code, errno, message } = failure;
         let kind = match code {
-            _ if no_space => FailureKind::NoSpace,
+            _ if errno == libc::ENOSPC => FailureKind::NoSpace,
             NOT_STARTED => FailureKind::Other,
             _ => FailureKind::NotExecutable,
         };
-        Self { kind, code, message }
+        Self { kind, code, message, is_file_missing: errno == libc::ENOENT }
     }
 }
 
@@ -343,3 +345,18 @@ pub(crate) fn set_nonblocking<F: AsFd>(fd: &F) -> io::Result<()> {
 }
 
 const PIPE_BYTES: libc::c_int = 256 * 1024;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_exit_code_of_a_failed_exec_follows_the_error_number() {
+        let code = |errno, message: &str| {
+            let error = SpawnError { code: NOT_STARTED, errno, message: message.into() };
+            StartFailure::from(error).for_exec().code
+        };
+        assert_eq!(code(libc::ENOENT, "reworded"), 127);
+        assert_eq!(code(libc::EACCES, "no such file or directory"), 126);
+    }
+}

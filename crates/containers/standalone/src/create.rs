@@ -12,7 +12,9 @@ use docker_api::object::familiar_name;
 use interfaces::runtime::{ContainerBackend as _, ImageRecord};
 use plugin_client::PluginError;
 
-use types::{ErrorCode, Fault, ImageName, MountKind, PluginKind, container_id_for_name};
+use types::{
+    ErrorCode, Fault, FaultCause, ImageName, MountKind, PluginKind, container_id_for_name,
+};
 
 use crate::errors::{self, conflict, invalid};
 use crate::request::{self, endpoints, mounts};
@@ -136,6 +138,7 @@ impl Supervisor {
             let name = ImageName::parse(reference).map(|name| name.to_string());
             let name = name.as_deref().map_or(reference, familiar_name);
             Fault::new(ErrorCode::NotFound, format!("No such image: {name}"))
+                .cause(FaultCause::ImageMissing)
         })
     }
 

@@ -8,7 +8,7 @@ use interfaces::store::Store;
 use pki::{AllowedRoles, require_role};
 use state::Snapshot;
 use tonic::{Request, Status};
-use types::{ErrorCode, Fault, NodeId, NodeRole};
+use types::{ErrorCode, Fault, FaultCause, NodeId, NodeRole};
 use wire::fault_to_status;
 
 /// Returns the caller's node if its certificate has one of `roles` and it has not been removed. The
@@ -63,5 +63,5 @@ fn check_manages(view: &Snapshot, node: NodeId) -> Result<(), Status> {
 /// The error for calls from a removed node, whose certificate is still valid.
 pub(crate) fn removed_error(node: NodeId) -> Fault {
     let message = format!("Permission denied: node {node} was removed from swarm");
-    Fault::new(ErrorCode::PermissionDenied, message)
+    Fault::new(ErrorCode::PermissionDenied, message).cause(FaultCause::NodeRemoved)
 }

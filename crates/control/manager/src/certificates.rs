@@ -16,8 +16,8 @@ use pki::{AllowedRoles, CertificateSubject, JoinToken};
 use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
 use tonic::{Request, Response, Status};
 use types::{
-    Availability, ErrorCode, Fault, ManagerStatus, Node, NodeDescription, NodeId, NodeRole,
-    NodeSpec, NodeStatus,
+    Availability, ErrorCode, Fault, FaultCause, ManagerStatus, Node, NodeDescription, NodeId,
+    NodeRole, NodeSpec, NodeStatus,
 };
 use wire::fault_to_status;
 use wire::v1::bootstrap_server::Bootstrap;
@@ -82,7 +82,7 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
         from: Option<IpAddr>,
     ) -> Result<v1::IssueResponse, Fault> {
         let token = JoinToken::from_str(&request.token)
-            .map_err(|error| Fault::invalid("--token", trim_field(&error.to_string())))?;
+            .map_err(|error| Fault::invalid("--token", error.to_string()))?;
         self.check_leads()?;
         if request.hostname.len() > HOSTNAME_BYTES_MAX {
             let message = format!("must be at most {HOSTNAME_BYTES_MAX} bytes");
@@ -218,7 +218,9 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
             format!("{name} cannot be a manager: it cannot reach the leader at {address}");
         let hint = "join it as a worker, or give the leader an address that all managers reach \
                     with `shoal swarm set-address`";
-        Fault::new(ErrorCode::FailedPrecondition, message).hint(hint)
+        Fault::new(ErrorCode::FailedPrecondition, message)
+            .hint(hint)
+            .cause(FaultCause::ManagerUnreachable)
     }
 
     /// Changes a manager's address in Raft and in its record. It fails with `NotFound` if the node
@@ -346,11 +348,6 @@ pub fn sign_for_itself(
 ) -> Result<v1::IssueResponse, Fault> {
     let known = view.node(node).ok_or_else(|| removed_error(node))?;
     sign(view, csr, (node, known.role), now)
-}
-
-/// The error of a token names the field itself.
-fn trim_field(text: &str) -> String {
-    text.trim_start_matches("--token: ").to_owned()
 }
 
 fn to_response<T>(result: Result<T, Fault>) -> Result<Response<T>, Status> {

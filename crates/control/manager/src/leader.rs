@@ -13,7 +13,7 @@ use interfaces::store::{Leadership, ProposeError, Store};
 use parking_lot::Mutex;
 use pki::{ExpectedPeer, NodeTls, TlsDialer};
 use tonic::transport::Channel;
-use types::{ErrorCode, Fault};
+use types::{ErrorCode, Fault, FaultCause};
 use wire::v1;
 use wire::v1::control_client::ControlClient;
 
@@ -40,6 +40,7 @@ pub fn not_leader(leader: Option<&str>) -> Fault {
     match leader {
         Some(address) => Fault {
             field: "leader".into(),
+            cause: FaultCause::NotLeader,
             ..Fault::new(ErrorCode::Unavailable, "this manager is not the leader").hint(address)
         },
         None => Fault::new(ErrorCode::NoQuorum, NO_LEADER),

@@ -29,6 +29,9 @@ pub enum OpenError {
     /// The newest snapshot cannot be used.
     #[error("snapshot cannot be used")]
     Snapshot(#[source] io::Error),
+    /// The newest snapshot fails its checksums.
+    #[error("snapshot cannot be used")]
+    DamagedSnapshot(#[source] io::Error),
     /// The address is too long to be kept.
     #[error("address must be at most {} bytes", crate::limits::ADDRESS_BYTES_MAX)]
     Address,
@@ -47,6 +50,14 @@ pub enum OpenError {
     /// A defect.
     #[error("the store panicked during startup")]
     Panicked,
+}
+
+impl OpenError {
+    /// `true` if the log or the snapshot is damaged, so that the manager needs a new copy.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Log(WalError::Corrupt { .. }) | Self::DamagedSnapshot(_))
+    }
 }
 
 /// A proposal was not accepted, or its outcome is not known.

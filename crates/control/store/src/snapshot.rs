@@ -13,6 +13,7 @@ use pki::DataKey;
 use crate::codec;
 use crate::disk::{Disk, DiskFile};
 use crate::encryption::{self, FileKey, Purpose, SALT_BYTES, TAG_BYTES};
+use crate::errors::OpenError;
 use crate::limits::SNAPSHOT_CHUNK_BYTES;
 use crate::raft_types::SnapshotMeta;
 
@@ -119,6 +120,19 @@ impl SnapshotStore {
         Ok(reader)
     }
 
+    /// Finds out why the current snapshot could not be restored. It reads the file again, because
+    /// the state machine reports its reader's errors only as text.
+    pub(crate) fn diagnose(&self, error: io::Error) -> OpenError {
+        let read = self.open_current().and_then(|found| match found {
+            Some(snapshot) => io::copy(&mut self.read(&snapshot)?, &mut io::sink()),
+            None => Ok(0),
+        });
+        match read.is_err_and(|error| error.downcast::<Damage>().is_ok()) {
+            true => OpenError::DamagedSnapshot(error),
+            false => OpenError::Snapshot(error),
+        }
+    }
+
     fn open(&self, name: &str) -> io::Result<SnapshotFile> {
         let file = self.disk.open(name)?;
         let mut reader = self.reader(Arc::clone(&file), name)?;
@@ -144,7 +158,7 @@ impl SnapshotStore {
             )));
         }
         if crc32c::crc32c(&head[..HEAD_BYTES - 4]).to_le_bytes() != head[HEAD_BYTES - 4..] {
-            return Err(bad("has a damaged header".to_owned()));
+            return Err(Damage(format!("{path} has a damaged header")).into());
         }
         let mut salt = [0; SALT_BYTES];
         salt.copy_from_slice(&head[12..12 + SALT_BYTES]);
@@ -251,7 +265,7 @@ impl SnapshotReader {
     fn next_chunk(&mut self) -> io::Result<()> {
         let damaged = |path: &str, at: u64| {
             let text = format!("{path} is damaged at byte {at}, or was written with another key");
-            io::Error::new(io::ErrorKind::InvalidData, text)
+            io::Error::from(Damage(text))
         };
         let mut bound = [0; 4];
         self.file.read_exact_at(&mut bound, self.offset)?;
@@ -270,6 +284,17 @@ impl SnapshotReader {
         self.offset += 4 + len as u64;
         self.piece += 1;
         Ok(())
+    }
+}
+
+/// A part of a snapshot file fails its checksum.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Damage(String);
+
+impl From<Damage> for io::Error {
+    fn from(damage: Damage) -> Self {
+        Self::new(io::ErrorKind::InvalidData, damage)
     }
 }
 

@@ -138,7 +138,7 @@ impl<M: Machine> RaftStore<M> {
             Applier::start(machine, on_apply, progress.clone()).map_err(OpenError::Thread)?;
         let machine = StateMachine::open(applier.clone(), snapshots.clone(), halt.clone())
             .await
-            .map_err(OpenError::Snapshot)?;
+            .map_err(|error| snapshots.diagnose(error))?;
         let snapshot = machine.current();
         check_no_gap(&wal, &snapshot)?;
         let (divert_tx, diverted) = mpsc::channel(CONNECTIONS_QUEUED);

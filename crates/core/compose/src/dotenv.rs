@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::interpolate::{Lookup, expand};
+use crate::interpolate::{Lookup, ValueError, expand};
 use crate::node::MemoryBudget;
 use crate::{ComposeError, Environment, Location};
 
@@ -24,7 +24,7 @@ pub fn parse(
     let mut place = Location { line: 1, column: 1, ..Location::of_file(path) };
     while !rest.is_empty() {
         let lookup = |name: &str| outer(name).or_else(|| variables.get(name).cloned());
-        let (pair, after) = statement(rest, &lookup).map_err(|reason| place.error(reason))?;
+        let (pair, after) = statement(rest, &lookup).map_err(|error| error.at(&place))?;
         budget.spend(pair.as_ref().map_or(0, |(_, value)| value.len()), &place)?;
         variables.extend(pair);
         place.line += rest[..rest.len() - after.len()].matches('\n').count();
@@ -46,7 +46,7 @@ pub(crate) fn parse_raw(text: &str, outer: Lookup<'_>, variables: &mut Environme
 type Statement<'a> = (Option<(String, String)>, &'a str);
 
 /// The first variable of a text, if its first line has one, and the text after it.
-fn statement<'a>(text: &'a str, lookup: Lookup<'_>) -> Result<Statement<'a>, String> {
+fn statement<'a>(text: &'a str, lookup: Lookup<'_>) -> Result<Statement<'a>, ValueError> {
     let blank = [' ', '\t'];
     let line_of = |text: &'a str| text.split_once('\n').unwrap_or((text, ""));
     let text = text.trim_start_matches(blank);
@@ -57,14 +57,14 @@ fn statement<'a>(text: &'a str, lookup: Lookup<'_>) -> Result<Statement<'a>, Str
     let (name, rest) = text.split_at(text.find(['=', ':', '\n']).unwrap_or(text.len()));
     let name = name.trim();
     if let Some(wrong) = name.chars().find(|c| !c.is_alphanumeric() && !"_.-[]".contains(*c)) {
-        return Err(format!("a variable's name cannot contain {wrong:?}: use NAME=value"));
+        return Err(format!("a variable's name cannot contain {wrong:?}: use NAME=value").into());
     }
     let Some(rest) = rest.strip_prefix(['=', ':']).map(|rest| rest.trim_start_matches(blank))
     else {
         return Ok((lookup(name).map(|value| (name.to_owned(), value)), line_of(rest).1));
     };
     if name.is_empty() {
-        return Err("a variable has no name: use NAME=value".to_owned());
+        return Err("a variable has no name: use NAME=value".to_owned().into());
     }
     let (value, after) = match rest.chars().next() {
         Some(quote @ ('"' | '\'')) => quoted(&rest[1..], quote)?,
@@ -96,5 +96,19 @@ fn quoted(text: &str, quote: char) -> Result<(String, &str), String> {
             end if end == quote => return Ok((value, chars.as_str())),
             other => value.push(other),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_cannot_imitate_a_required_variable() {
+        use crate::error::ErrorKind;
+
+        let kind = |text| parse(".env", text, &|_| None, &mut Environment::new()).unwrap_err().kind;
+        assert_eq!(kind("A=${B:?}"), ErrorKind::RequiredVariable);
+        assert_eq!(kind("A=${required variable}"), ErrorKind::Invalid);
     }
 }

@@ -16,6 +16,14 @@ pub struct Location {
 pub struct ComposeError {
     pub location: Location,
     pub message: String,
+    pub(crate) kind: ErrorKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ErrorKind {
+    Invalid,
+    /// A variable in `${NAME:?}` has no value.
+    RequiredVariable,
 }
 
 impl Location {
@@ -24,13 +32,13 @@ impl Location {
     }
 
     pub fn error(&self, message: impl Into<String>) -> ComposeError {
-        ComposeError { location: self.clone(), message: message.into() }
+        ComposeError { location: self.clone(), message: message.into(), kind: ErrorKind::Invalid }
     }
 }
 
 impl Display for ComposeError {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let Self { location: Location { file, line, column }, message } = self;
+        let Self { location: Location { file, line, column }, message, .. } = self;
         match (file, line) {
             (None, _) => f.write_str(message),
             (Some(file), 0) => write!(f, "{file}: {message}"),

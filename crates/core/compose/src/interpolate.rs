@@ -4,7 +4,28 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::error::ErrorKind;
+use crate::{ComposeError, Location};
+
 pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// Why a value can't be parsed or expanded.
+pub(crate) struct ValueError {
+    kind: ErrorKind,
+    pub(crate) message: String,
+}
+
+impl ValueError {
+    pub(crate) fn at(self, location: &Location) -> ComposeError {
+        ComposeError { kind: self.kind, ..location.error(self.message) }
+    }
+}
+
+impl From<String> for ValueError {
+    fn from(message: String) -> Self {
+        Self { kind: ErrorKind::Invalid, message }
+    }
+}
 
 /// What the files say about a variable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,7 +72,7 @@ pub(crate) fn expand(
     text: &str,
     lookup: Lookup<'_>,
     unset: &mut BTreeSet<String>,
-) -> Result<String, String> {
+) -> Result<String, ValueError> {
     Expansion { lookup, unset }.text(text, 0)
 }
 
@@ -61,7 +82,7 @@ struct Expansion<'a> {
 }
 
 impl Expansion<'_> {
-    fn text(&mut self, text: &str, depth: usize) -> Result<String, String> {
+    fn text(&mut self, text: &str, depth: usize) -> Result<String, ValueError> {
         let mut result = String::new();
         let mut rest = text;
         while let Some((before, after)) = rest.split_once('$') {
@@ -79,16 +100,16 @@ impl Expansion<'_> {
                 &after[name.len()..]
             };
             if result.len() > VALUE_BYTES_MAX {
-                return Err(format!("a value expands to more than {VALUE_BYTES_MAX} bytes"));
+                return Err(format!("a value expands to more than {VALUE_BYTES_MAX} bytes").into());
             }
         }
         Ok(result + rest)
     }
 
-    fn variable(&mut self, inner: &str, depth: usize) -> Result<String, String> {
+    fn variable(&mut self, inner: &str, depth: usize) -> Result<String, ValueError> {
         let name = leading_name(inner);
         if name.is_empty() || depth > DEPTH_MAX {
-            return Err(malformed(inner));
+            return Err(malformed(inner).into());
         }
         let rule = &inner[name.len()..];
         let value = (self.lookup)(name);
@@ -105,9 +126,10 @@ impl Expansion<'_> {
             (Some(("?", word)), None) => {
                 let reason = self.text(word, depth + 1)?;
                 let colon = if word.is_empty() { "" } else { ": " };
-                Err(format!("{REQUIRED} {name} is missing a value{colon}{reason}"))
+                let message = format!("required variable {name} is missing a value{colon}{reason}");
+                Err(ValueError { kind: ErrorKind::RequiredVariable, message })
             }
-            _ => Err(malformed(inner)),
+            _ => Err(malformed(inner).into()),
         }
     }
 }
@@ -135,7 +157,5 @@ fn malformed(inner: &str) -> String {
     )
 }
 
-/// The start of the error for `${NAME:?}`.
-pub(crate) const REQUIRED: &str = "required variable";
 const DEPTH_MAX: usize = 32;
 const VALUE_BYTES_MAX: usize = 1 << 20;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::canonical::BaseDirs;
-use crate::error::suggestion;
+use crate::error::{ErrorKind, suggestion};
 use crate::fields::{MergeRule, PROJECT, SERVICE};
 use crate::interpolate::{self, Lookup, Variable, expand};
 use crate::merge::{merge, strip_tags};
@@ -254,7 +254,7 @@ impl<'a> Loader<'a> {
     ) -> Result<(), ComposeError> {
         if node.text().contains('$') {
             let text = expand(node.text(), &|name| environment.get(name).cloned(), &mut self.unset);
-            node.value = text.map_err(|reason| node.error(reason))?.into();
+            node.value = text.map_err(|error| node.error(error.message))?.into();
         }
         self.budget.spend(node.text().len(), &node.location)?;
         node.children_mut().try_for_each(|child| self.interpolate(child, environment))
@@ -423,7 +423,7 @@ impl<'a> Loader<'a> {
     ) -> Result<(), ComposeError> {
         let Err(error) = dotenv::parse(path, text, lookup, variables) else { return Ok(()) };
         // `${NAME:?}` is a check that the author wants to fail.
-        if !self.is_stack || error.message.contains(interpolate::REQUIRED) {
+        if !self.is_stack || error.kind == ErrorKind::RequiredVariable {
             return Err(error);
         }
         let message = format!("{}; this file's values are taken literally", error.message);

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use base::Timestamp;
 use state::Snapshot;
 use types::task_errors::TASK_LOST;
-use types::{NodeId, Task, TaskId, TaskState, TaskStatus};
+use types::{NodeId, Task, TaskCause, TaskId, TaskState, TaskStatus};
 
 /// Returns the final states for the tasks that `node` accepted but that are missing from `has`, its
 /// full inventory.
@@ -24,7 +24,7 @@ pub fn lost_tasks(
         .filter(|id| !has.contains(id))
         .filter_map(|id| view.task(id))
         .filter(|task| accepted(task))
-        .map(|task| (task.id, final_status(task, now)))
+        .map(|task| (task.id, final_status(task, now).at_level(view.format_level())))
         .collect()
 }
 
@@ -34,7 +34,13 @@ fn final_status(task: &Task, now: Timestamp) -> TaskStatus {
         true => TaskState::Shutdown,
         false => TaskState::Failed,
     };
-    TaskStatus { state, at: now, error: Some(TASK_LOST.into()), ..TaskStatus::default() }
+    TaskStatus {
+        state,
+        at: now,
+        error: Some(TASK_LOST.into()),
+        stated_cause: Some(TaskCause::TaskLost),
+        ..TaskStatus::default()
+    }
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ pub struct PathVerdict {
     pub found: Option<PathCheck>,
     /// Empty if the path is healthy.
     pub problem: String,
+    pub is_peer_down: bool,
 }
 
 /// The nodes on a network. Every node is on the ingress network.
@@ -62,7 +63,13 @@ pub fn diagnose_paths(
                 own.extend(judge.unknown_senders(check));
             }
         }
-        let verdict = |problem: String| PathVerdict { node, peer: None, found: None, problem };
+        let verdict = |problem: String| PathVerdict {
+            node,
+            peer: None,
+            found: None,
+            problem,
+            is_peer_down: false,
+        };
         all.extend(own.into_iter().map(verdict));
         let Some(Ok(check)) = answers.get(&node) else { continue };
         let found: BTreeMap<NodeId, &PathCheck> =
@@ -70,7 +77,13 @@ pub fn diagnose_paths(
         for peer in members.iter().copied().filter(|peer| *peer != node) {
             let found = found.get(&peer).copied();
             let problem = judge.path(node, peer, found);
-            all.push(PathVerdict { node, peer: Some(peer), found: found.cloned(), problem });
+            all.push(PathVerdict {
+                node,
+                peer: Some(peer),
+                found: found.cloned(),
+                problem,
+                is_peer_down: !answers.contains_key(&peer),
+            });
         }
     }
     all

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use types::task_errors::{CONTAINER_LOST, HEALTH_CHECK_FAILED, NODE_RESTARTED};
-use types::{TaskState, TaskStatus};
+use types::{TaskCause, TaskState, TaskStatus};
 
 /// State of a task's container, as far as the node knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -161,7 +161,7 @@ fn run(status: &TaskStatus, observed: &TaskObservation, now: Timestamp) -> TaskS
         TaskObservation::Absent if status.state == TaskState::Starting => TaskStep::Prepare,
         // The record that it was started doesn't survive a reboot.
         TaskObservation::Created if status.state >= TaskState::Running => {
-            TaskStep::Report(failed(TaskState::Failed, NODE_RESTARTED, None, now))
+            TaskStep::Report(interrupted(TaskCause::NodeRestarted, NODE_RESTARTED, now))
         }
         TaskObservation::Created => TaskStep::Start,
         // Docker's message. The next step stops it.
@@ -176,7 +176,7 @@ fn run(status: &TaskStatus, observed: &TaskObservation, now: Timestamp) -> TaskS
         TaskObservation::Running { .. } => TaskStep::Wait,
         TaskObservation::Exited { code, oom } => TaskStep::Report(exit_status(*code, *oom, now)),
         TaskObservation::Absent | TaskObservation::Lost => {
-            TaskStep::Report(failed(TaskState::Failed, CONTAINER_LOST, None, now))
+            TaskStep::Report(interrupted(TaskCause::ContainerLost, CONTAINER_LOST, now))
         }
     }
 }
@@ -226,6 +226,10 @@ pub fn decide_failure(
     failed(state, error, code, now)
 }
 
+fn interrupted(cause: TaskCause, error: &str, now: Timestamp) -> TaskStatus {
+    TaskStatus { stated_cause: Some(cause), ..failed(TaskState::Failed, error, None, now) }
+}
+
 fn failed(state: TaskState, error: &str, exit_code: Option<i32>, now: Timestamp) -> TaskStatus {
     let mut end = error.len().min(types::limits::STATUS_TEXT_BYTES_MAX);
     while !error.is_char_boundary(end) {
@@ -235,7 +239,13 @@ fn failed(state: TaskState, error: &str, exit_code: Option<i32>, now: Timestamp)
 }
 
 fn at(state: TaskState, at: Timestamp, message: &str) -> TaskStatus {
-    TaskStatus { state, at, message: Some(Arc::from(message)), ..TaskStatus::default() }
+    TaskStatus {
+        state,
+        at,
+        message: Some(Arc::from(message)),
+        stated_cause: Some(TaskCause::Other),
+        ..TaskStatus::default()
+    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,8 @@
 
 use types::last_copy::{self, Deletion, DeletionPermit, LastCopyError};
 use types::lineage::{Ancestry, Lineage, Tenure};
-use types::{HandoverKind, NodeId, ReplicaState, Volume, VolumeHandover, VolumePhase, retained};
+use types::retained::RetainReason;
+use types::{HandoverKind, NodeId, ReplicaState, Volume, VolumeHandover, VolumePhase};
 
 /// The directory or the copy on a node's disk, whichever has the later generation.
 #[derive(Clone, Copy, Debug)]
@@ -58,7 +59,7 @@ pub enum DamageResponse {
 pub enum Disposal {
     Delete(DeletionPermit),
     /// It becomes a retained volume, for this reason.
-    Retain(String),
+    Retain(RetainReason),
 }
 
 /// The result of examining the directory that a move has left behind.
@@ -183,7 +184,7 @@ pub fn decide_former_primary(
     let found = match volume.handover.filter(is_next) {
         Some(VolumeHandover { kind: HandoverKind::Move, .. }) => examine(),
         Some(VolumeHandover { copy_of: Some(at), .. }) => {
-            return Disposal::Retain(format!("was replaced by the copy of {at}"));
+            return Disposal::Retain(format!("was replaced by the copy of {at}").as_str().into());
         }
         _ => return Disposal::Retain("was replaced while this node was unreachable".into()),
     };
@@ -241,15 +242,15 @@ pub fn decide_overwrite(copy: &DataVersion, primary: &DataVersion) -> Disposal {
     dispose(Deletion::Sync { is_same_volume }, reason_for(ancestry))
 }
 
-fn dispose(deletion: Deletion<'_>, reason: &str) -> Disposal {
+fn dispose(deletion: Deletion<'_>, reason: impl Into<RetainReason>) -> Disposal {
     last_copy::check(deletion).map_or_else(|_| Disposal::Retain(reason.into()), Disposal::Delete)
 }
 
-fn reason_for(ancestry: Ancestry) -> &'static str {
+fn reason_for(ancestry: Ancestry) -> RetainReason {
     match ancestry {
-        Ancestry::RolledBack => retained::ROLLED_BACK,
-        Ancestry::Unrelated => "was a copy of data that the primary no longer has",
-        Ancestry::Descends | Ancestry::Unrecorded => "was the copy of an earlier generation",
+        Ancestry::RolledBack => RetainReason::rolled_back(),
+        Ancestry::Unrelated => "was a copy of data that the primary no longer has".into(),
+        Ancestry::Descends | Ancestry::Unrecorded => "was the copy of an earlier generation".into(),
     }
 }
 

@@ -171,6 +171,7 @@ impl ServiceDecision<'_> {
     }
 
     pub(crate) fn set_update(&mut self, status: Option<UpdateStatus>) {
+        let status = status.map(|status| status.at_level(self.view.format_level()));
         if self.service.update != status {
             self.update = Some(status);
         }
@@ -189,6 +190,7 @@ impl ServiceDecision<'_> {
     }
 
     pub(crate) fn roll_back(&mut self, status: UpdateStatus) {
+        let status = status.at_level(self.view.format_level());
         let expect = self.service.meta.spec_version;
         self.overriding_change =
             Some(Change::RollBack { id: self.service.id, expect, status, forget: true });

@@ -8,7 +8,7 @@ use base::Timestamp;
 use state::RollbackTarget;
 use types::{
     ConditionCode, FailureAction, FileReference, RestartCondition, Revision, SlotKey, Task,
-    TaskState, UpdateConfig, UpdateState, UpdateStatus,
+    TaskState, UpdateCause, UpdateConfig, UpdateDetail, UpdateState, UpdateStatus,
 };
 
 use crate::decision::{KeptSlots, ServiceDecision};
@@ -34,11 +34,13 @@ pub(crate) fn decide_update(decision: &mut ServiceDecision<'_>, kept: &KeptSlots
     if dirty.is_empty() && known.is_none() {
         return;
     }
-    let status = known.unwrap_or_else(|| UpdateStatus {
-        state: UpdateState::Updating,
-        started: decision.now,
-        completed: Timestamp::ZERO,
-        message: "update in progress".into(),
+    let status = known.unwrap_or_else(|| {
+        UpdateStatus::new(
+            UpdateState::Updating,
+            decision.now,
+            UpdateCause::Other,
+            "update in progress",
+        )
     });
     let config = active_config(&decision.service.spec, Some(status.state));
     let failures = find_failures(decision, kept, &config, status.started);
@@ -63,11 +65,16 @@ pub(crate) fn decide_update(decision: &mut ServiceDecision<'_>, kept: &KeptSlots
 }
 
 /// Says in the status message if the update waits for space on a node.
-fn with_waiting_note(mut status: UpdateStatus, node: Option<String>) -> UpdateStatus {
-    let note = UpdateStatus::WAITS_FOR_DISK;
-    status.message.truncate(status.message.find(note).unwrap_or(status.message.len()));
-    status.message.extend(node.map(|node| format!("{note}{node}")));
-    status
+fn with_waiting_note(status: UpdateStatus, node: Option<String>) -> UpdateStatus {
+    let detail = status.detail();
+    let message = match &node {
+        Some(node) => format!("{}; waiting for free disk space on node {node}", detail.summary),
+        None if detail.waits_for_disk => detail.summary.clone(),
+        None => return status,
+    };
+
+    let detail = UpdateDetail { waits_for_disk: node.is_some(), ..detail };
+    UpdateStatus { message, stated_detail: Some(detail), ..status }
 }
 
 fn replace_some(
@@ -104,7 +111,7 @@ fn is_bound_to_full_node(decision: &ServiceDecision<'_>, slot: &SlotView<'_>) ->
 fn decide_completion(
     decision: &mut ServiceDecision<'_>,
     kept: &KeptSlots<'_>,
-    mut status: UpdateStatus,
+    status: UpdateStatus,
     config: &UpdateConfig,
     failures: usize,
 ) {
@@ -126,22 +133,20 @@ fn decide_completion(
     if running + failures < kept.len() {
         return;
     }
+
     let (state, message) = match status.state {
-        UpdateState::RollbackStarted => {
-            // Docker's message, followed by the reason for the rollback.
-            let cause = status
-                .message
-                .starts_with(UpdateStatus::ROLLED_BACK)
-                .then(|| status.message.clone());
-            let message = cause.map_or(String::new(), |cause| format!("; {cause}"));
-            (UpdateState::RollbackCompleted, format!("rollback completed{message}"))
-        }
-        _ => (UpdateState::Completed, "update completed".to_owned()),
+        UpdateState::RollbackStarted => (UpdateState::RollbackCompleted, "rollback completed"),
+        _ => (UpdateState::Completed, "update completed"),
     };
-    status.state = state;
-    status.completed = decision.now;
-    status.message = message;
-    decision.set_update(Some(status));
+    let mut done = UpdateStatus::new(state, status.started, UpdateCause::Other, message);
+    done.completed = decision.now;
+    if status.is_automatic_rollback() {
+        // Docker's message, followed by the reason for the rollback.
+        let detail = status.detail();
+        done.message = format!("{message}; {}", detail.summary);
+        done.stated_detail = Some(detail);
+    }
+    decision.set_update(Some(done));
 }
 
 /// How often a slot's new task may find a full disk before that counts as a failure. An image that
@@ -219,7 +224,7 @@ fn why_not_running(decision: &ServiceDecision<'_>, slot: &SlotView<'_>, task: &T
 
 fn fail(
     decision: &mut ServiceDecision<'_>,
-    mut status: UpdateStatus,
+    status: UpdateStatus,
     config: &UpdateConfig,
     failure: &UpdateFailure,
 ) {
@@ -229,29 +234,28 @@ fn fail(
         true => format!(": {}", failure.text),
         false => format!(" due to failure or early termination of task {}", failure.text),
     };
+    let failed = |state, started, message: String| {
+        UpdateStatus::new(state, started, UpdateCause::TasksFailed, message)
+    };
+
     if config.failure_action == FailureAction::Rollback && !rolls_back {
         match decision.view.resolve_rollback(decision.service, RollbackTarget::BeforeFailure) {
             Ok(_) => {
-                decision.roll_back(UpdateStatus {
-                    state: UpdateState::RollbackStarted,
-                    started: decision.now,
-                    completed: Timestamp::ZERO,
-                    message: format!("{}{reason}", UpdateStatus::ROLLED_BACK),
-                });
+                let message = format!("update rolled back{reason}");
+                decision.roll_back(failed(UpdateState::RollbackStarted, decision.now, message));
                 return;
             }
             Err(rejection) => {
-                status.state = UpdateState::Paused;
-                status.message =
+                let message =
                     format!("update paused{reason} (it cannot be rolled back: {rejection})");
-                decision.set_update(Some(status));
+                decision.set_update(Some(failed(UpdateState::Paused, status.started, message)));
                 return;
             }
         }
     }
-    status.state = if rolls_back { UpdateState::RollbackPaused } else { UpdateState::Paused };
-    status.message = format!("{what} paused{reason}");
-    decision.set_update(Some(status));
+
+    let state = if rolls_back { UpdateState::RollbackPaused } else { UpdateState::Paused };
+    decision.set_update(Some(failed(state, status.started, format!("{what} paused{reason}"))));
 }
 
 /// `true` if the slot's task differs from the service's template in a way that matters.

@@ -5,6 +5,8 @@
 
 use std::fmt::{self, Display, Formatter};
 
+use crate::FaultCause;
+
 /// The kind of a [`Fault`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ErrorCode {
@@ -68,11 +70,21 @@ pub struct Fault {
     pub message: String,
     /// Advice on what to do next; may be empty.
     pub hint: String,
+    pub cause: FaultCause,
+    /// The name of the object that the cause is about, if that cause has one.
+    pub subject: Box<str>,
 }
 
 impl Fault {
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { code, field: String::new(), message: message.into(), hint: String::new() }
+        Self {
+            code,
+            field: String::new(),
+            message: message.into(),
+            hint: String::new(),
+            cause: FaultCause::Other,
+            subject: Box::default(),
+        }
     }
 
     pub fn invalid(field: impl Into<String>, message: impl Into<String>) -> Self {
@@ -82,6 +94,12 @@ impl Fault {
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = hint.into();
+        self
+    }
+
+    #[must_use]
+    pub fn cause(mut self, cause: FaultCause) -> Self {
+        self.cause = cause;
         self
     }
 }

@@ -7,6 +7,7 @@
 mod alert;
 mod caller;
 mod capability;
+mod cause;
 mod cluster;
 mod cluster_backup;
 mod constraint;
@@ -18,6 +19,7 @@ mod duration;
 mod encryption;
 mod external_endpoint;
 mod fault;
+pub mod foreign_text;
 mod generic_resources;
 mod history;
 mod ids;
@@ -26,6 +28,7 @@ mod image_name;
 mod json;
 pub mod labels;
 pub mod last_copy;
+pub mod legacy_text;
 pub mod limits;
 pub mod lineage;
 mod local_network;
@@ -63,6 +66,7 @@ pub mod web;
 pub use alert::{Alert, AlertFormat, AlertMessage, AlertProblem, AlertTarget};
 pub use caller::{AccessRole, Caller, CallerTransport, Permission};
 pub use capability::{CAPABILITIES, Capability};
+pub use cause::{FaultCause, RetainCause, TaskCause, UpdateCause};
 pub use cluster::{CaRotation, Cluster, ClusterSpec, RestoreInfo};
 pub use cluster_backup::ClusterBackup;
 pub use constraint::{
@@ -117,7 +121,9 @@ pub use schedule::Schedule;
 pub use secret_or_config::{
     SecretOrConfig, SecretOrConfigKind, SecretOrConfigSpec, SensitiveBytes,
 };
-pub use service::{JobRun, Rebalance, Revision, Service, ServiceReason, UpdateState, UpdateStatus};
+pub use service::{
+    JobRun, Rebalance, Revision, Service, ServiceReason, UpdateDetail, UpdateState, UpdateStatus,
+};
 pub use shared_image::{ImageKey, ImageOrigin, SharedImage};
 pub use size::parse_size;
 pub use spec::{

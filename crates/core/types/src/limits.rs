@@ -93,6 +93,8 @@ pub const LINEAGE_MAX: usize = 100;
 pub const VOLUME_SAFETY_LEVEL: u32 = 4;
 /// The first format level that records the writes that a volume has lost.
 pub const WRITE_LOSS_LEVEL: u32 = 5;
+/// The first format level that stores the causes of task and update statuses.
+pub const CAUSES_LEVEL: u32 = 5;
 /// The first format level that stores version histories and lets users start a job's run.
 pub const HISTORY_LEVEL: u32 = 4;
 /// Versions that are kept of each service, including the current one.

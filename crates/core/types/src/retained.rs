@@ -1,9 +1,36 @@
-//! The names of retained volumes, which have the form `NAME.kept-YYYYMMDD-HHMMSS`.
+//! Why volumes are retained, and their names, which have the form `NAME.kept-YYYYMMDD-HHMMSS`.
 
 use base::Timestamp;
 
-/// The reason that a standby records when the primary's directory no longer continues its copy.
-pub const ROLLED_BACK: &str = "was the copy before the primary's data was replaced or rolled back";
+use crate::RetainCause;
+
+/// Why a volume's data was set aside.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RetainReason {
+    pub cause: RetainCause,
+    pub text: String,
+}
+
+impl RetainReason {
+    /// The reason that a standby records when the primary's directory no longer continues its copy.
+    #[must_use]
+    pub fn rolled_back() -> Self {
+        let text = "was the copy before the primary's data was replaced or rolled back";
+        Self { cause: RetainCause::RolledBack, text: text.to_owned() }
+    }
+
+    /// Reads a reason from a record or report. Older releases state no cause.
+    #[must_use]
+    pub fn from_parts(text: String, stated: Option<RetainCause>) -> Self {
+        Self { cause: stated.unwrap_or_else(|| crate::legacy_text::retain_cause(&text)), text }
+    }
+}
+
+impl From<&str> for RetainReason {
+    fn from(text: &str) -> Self {
+        Self { cause: RetainCause::Other, text: text.to_owned() }
+    }
+}
 
 const SEPARATOR: &str = ".kept-";
 

@@ -9,7 +9,8 @@ use base::Timestamp;
 
 use crate::constraint::Constraint;
 use crate::{
-    Node, ObjectMeta, PortSpec, ServiceEndpoint, ServiceId, ServiceSpec, TaskSpec, VirtualAddress,
+    Node, ObjectMeta, PortSpec, ServiceEndpoint, ServiceId, ServiceSpec, TaskSpec, UpdateCause,
+    VirtualAddress, legacy_text, limits,
 };
 
 #[derive(Clone, Debug, PartialEq)]
@@ -217,19 +218,50 @@ pub struct UpdateStatus {
     pub started: Timestamp,
     pub completed: Timestamp,
     pub message: String,
+    /// `None` if an older format stored the status. Decisions use [`Self::detail`].
+    pub stated_detail: Option<UpdateDetail>,
+}
+
+/// The facts that an update's message is composed of.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UpdateDetail {
+    pub cause: UpdateCause,
+    /// The message without the notes on a full disk or a completed rollback.
+    pub summary: String,
+    /// The remaining tasks are bound to nodes whose disks are full.
+    pub waits_for_disk: bool,
 }
 
 impl UpdateStatus {
-    /// The start of Docker's message for an automatic rollback.
-    pub const ROLLED_BACK: &str = "update rolled back";
-    /// Follows the message of an update that can't continue on a node, and is followed by its name.
-    pub const WAITS_FOR_DISK: &str = "; waiting for free disk space on node ";
+    #[must_use]
+    pub fn new(
+        state: UpdateState,
+        started: Timestamp,
+        cause: UpdateCause,
+        message: impl Into<String>,
+    ) -> Self {
+        let message = message.into();
+        let detail = UpdateDetail { cause, summary: message.clone(), waits_for_disk: false };
+        Self { state, started, completed: Timestamp::ZERO, message, stated_detail: Some(detail) }
+    }
+
+    #[must_use]
+    pub fn detail(&self) -> UpdateDetail {
+        let stated = self.stated_detail.clone();
+        stated.unwrap_or_else(|| legacy_text::update_detail(self.state, &self.message))
+    }
+
+    /// Returns the status as a cluster at this format level may store it.
+    #[must_use]
+    pub fn at_level(self, level: u32) -> Self {
+        Self { stated_detail: self.stated_detail.filter(|_| level >= limits::CAUSES_LEVEL), ..self }
+    }
 
     /// `true` if the update failed and is being rolled back, or has been.
     #[must_use]
     pub fn is_automatic_rollback(&self) -> bool {
         matches!(self.state, UpdateState::RollbackStarted | UpdateState::RollbackCompleted)
-            && self.message.contains(Self::ROLLED_BACK)
+            && self.detail().cause == UpdateCause::TasksFailed
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use base::Timestamp;
 
-use crate::{Attachment, HostPort, NodeId, ObjectMeta, ServiceId, TaskId, TaskNetwork};
+use crate::{Attachment, HostPort, NodeId, ObjectMeta, ServiceId, TaskCause, TaskId, TaskNetwork};
 
 /// Numbered as in Swarm, so that later states compare greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -128,6 +128,9 @@ pub struct TaskStatus {
     pub at: Timestamp,
     pub message: Option<Arc<str>>,
     pub error: Option<Arc<str>>,
+    /// `None` if an older node sent the status, or an older format stored it. Decisions use
+    /// [`Self::cause`].
+    pub stated_cause: Option<TaskCause>,
     /// Zero: no process.
     pub pid: u32,
     pub exit_code: Option<i32>,

@@ -1,7 +1,8 @@
-//! The status texts that managers act on. Nodes of every release send the same words, so they must
-//! not change.
+//! What a task's status says about its failure, and the messages that go with the causes.
+//!
+//! Managers of format 4 and earlier know no causes, and recognize these messages instead.
 
-use crate::{Task, TaskState, TaskStatus};
+use crate::{Task, TaskCause, TaskState, TaskStatus, legacy_text, limits};
 
 pub const NODE_RESTARTED: &str = "the node restarted";
 pub const CONTAINER_LOST: &str = "the container was lost: its exit status is unknown";
@@ -10,33 +11,43 @@ pub const TASK_LOST: &str = "the node no longer has this task: its record of it 
 pub const NOT_LISTENING: &str = "started, but it did not listen on all of its published ports";
 /// The start of the message of a task that failed its health check. The check's output follows.
 pub const HEALTH_CHECK_FAILED: &str = "the last health check";
-/// The runtime's and the C library's texts for a full disk.
-const NO_SPACE: [&str; 2] = ["no space left in ", "No space left on device"];
 
 impl TaskStatus {
+    #[must_use]
+    pub fn cause(&self) -> TaskCause {
+        self.stated_cause.unwrap_or_else(|| legacy_text::task_cause(self))
+    }
+
+    /// Returns the status as a cluster at this format level may store it.
+    #[must_use]
+    pub fn at_level(self, level: u32) -> Self {
+        Self { stated_cause: self.stated_cause.filter(|_| level >= limits::CAUSES_LEVEL), ..self }
+    }
+
     /// `true` if the task ended with its node, which says nothing about the service or about the
     /// node's ability to run it.
     #[must_use]
     pub fn ended_with_node(&self) -> bool {
-        let errors = [NODE_RESTARTED, CONTAINER_LOST, TASK_LOST];
-        self.error.as_deref().is_some_and(|error| errors.contains(&error))
+        matches!(
+            self.cause(),
+            TaskCause::NodeRestarted | TaskCause::ContainerLost | TaskCause::TaskLost
+        )
     }
 
     #[must_use]
     pub fn is_out_of_disk_space(&self) -> bool {
-        self.error.as_deref().is_some_and(|error| NO_SPACE.iter().any(|it| error.contains(it)))
+        self.cause() == TaskCause::DiskFull
     }
 
     #[must_use]
     pub fn is_not_listening(&self) -> bool {
-        self.state == TaskState::Running
-            && self.message.as_deref().is_some_and(|message| message.starts_with(NOT_LISTENING))
+        self.state == TaskState::Running && self.cause() == TaskCause::NotListening
     }
 
     /// The result and output of the health check that ended the task.
     #[must_use]
     pub fn failed_health_check(&self) -> Option<&str> {
-        self.message.as_deref().filter(|message| message.starts_with(HEALTH_CHECK_FAILED))
+        self.message.as_deref().filter(|_| self.cause() == TaskCause::HealthCheckFailed)
     }
 }
 
@@ -47,5 +58,32 @@ impl Task {
         let is_halted =
             self.status.state == TaskState::Shutdown && self.desired <= TaskState::Running;
         is_halted || self.status.ended_with_node()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_messages_keep_their_causes_in_a_cluster_with_older_managers() {
+        for (text, cause) in [
+            (NODE_RESTARTED, TaskCause::NodeRestarted),
+            (CONTAINER_LOST, TaskCause::ContainerLost),
+            (TASK_LOST, TaskCause::TaskLost),
+            (NOT_LISTENING, TaskCause::NotListening),
+            (HEALTH_CHECK_FAILED, TaskCause::HealthCheckFailed),
+        ] {
+            let status = TaskStatus {
+                message: Some(text.into()),
+                error: Some(text.into()),
+                stated_cause: Some(cause),
+                ..TaskStatus::default()
+            };
+            assert_eq!(status.clone().at_level(5), status);
+
+            let stored = status.at_level(4);
+            assert_eq!((stored.stated_cause, stored.cause()), (None, cause));
+        }
     }
 }

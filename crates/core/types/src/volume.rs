@@ -7,6 +7,7 @@
 use base::{Millis, Timestamp};
 
 use crate::lineage::Lineage;
+use crate::retained::RetainReason;
 use crate::{
     BackupState, JobOutcome, Labels, NodeId, ServiceId, VolumeId, VolumeJob, VolumePolicy,
     WriteLoss,
@@ -135,7 +136,7 @@ pub struct LocalVolume {
     /// It is mounted from elsewhere: tmpfs, nfs, cifs, a device or a bind.
     pub is_external: bool,
     /// For a retained volume, why it was set aside.
-    pub retained_reason: Option<String>,
+    pub retained_reason: Option<RetainReason>,
 }
 
 /// A node's report on its copy of a volume.

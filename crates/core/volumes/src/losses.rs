@@ -3,7 +3,9 @@
 //! A loss is stored in the same change as the failover that causes it, so no leader can miss it.
 
 use base::Millis;
-use types::{HandoverKind, LocalVolume, LossCause, NodeId, Volume, WriteLoss, limits, retained};
+use types::{
+    HandoverKind, LocalVolume, LossCause, NodeId, RetainCause, Volume, WriteLoss, limits, retained,
+};
 
 use crate::VolumeInput;
 
@@ -108,7 +110,7 @@ fn rollback(input: VolumeInput<'_>, volume: &Volume) -> Option<WriteLoss> {
 }
 
 pub(crate) fn is_rolled_back(local: &LocalVolume) -> bool {
-    local.retained_reason.as_ref().is_some_and(|reason| reason.starts_with(retained::ROLLED_BACK))
+    local.retained_reason.as_ref().is_some_and(|reason| reason.cause == RetainCause::RolledBack)
 }
 
 /// The node's latest retained version of the volume, unless a loss names it already.

@@ -11,8 +11,9 @@ use clock::SystemClock;
 use interfaces::{Clock, KeyedLocks};
 use parking_lot::{Mutex, MutexGuard};
 use types::{
-    ErrorCode, Fault, LocalNetwork, NetworkDriver, NetworkId, NetworkPart, NetworkPlugins,
-    NetworkSpec, limits::LOCAL_NETWORKS_MAX, merge_config_network, validate_local_network_spec,
+    ErrorCode, Fault, FaultCause, LocalNetwork, NetworkDriver, NetworkId, NetworkPart,
+    NetworkPlugins, NetworkSpec, limits::LOCAL_NETWORKS_MAX, merge_config_network,
+    validate_local_network_spec,
 };
 
 use super::NodeNetwork;
@@ -337,4 +338,5 @@ impl NodeNetwork {
 pub fn name_taken(name: &str) -> Fault {
     let message = format!("network with name {name} already exists");
     Fault { code: ErrorCode::Conflict, ..Fault::invalid("name", message) }
+        .cause(FaultCause::LocalNetworkExists)
 }

@@ -59,7 +59,10 @@ impl SessionDialer<NodeMessage, ManagerMessage> for GrpcDialer {
             let address = address.to_owned();
             let problem = base::chain(&status).to_string();
             match status.code() {
-                tonic::Code::PermissionDenied => DialError::Refused { address, problem },
+                tonic::Code::PermissionDenied => {
+                    let cause = wire::status_to_fault(&status).cause;
+                    DialError::Refused { address, problem, cause }
+                }
                 _ => DialError::Unreachable { address, problem },
             }
         })?;

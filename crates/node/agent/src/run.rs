@@ -361,9 +361,7 @@ where
                 self.send_hello();
             }
             Err(error) => {
-                if let DialError::Refused { problem, .. } = &error
-                    && problem.contains("was removed from swarm")
-                {
+                if let DialError::Refused { cause: types::FaultCause::NodeRemoved, .. } = error {
                     self.orders.send_modify(|orders| orders.removed = true);
                 }
                 self.close_session(&error.to_string());

@@ -16,7 +16,9 @@ use interfaces::runtime::{ContainerBackend, ContainerState, HealthCounts, Runtim
 use lifecycle::{DesiredTask, Health, TaskObservation, TaskStep, decide_failure, decide_step};
 use template::TemplateContext;
 use tokio::sync::{mpsc, watch};
-use types::{Attachment, Fault, ResourceClaims, TaskId, TaskSpec, TaskState, TaskStatus};
+use types::{
+    Attachment, Fault, ResourceClaims, TaskCause, TaskId, TaskSpec, TaskState, TaskStatus,
+};
 
 use crate::container::{TaskIdentity, TaskNetworking, container_config};
 use crate::readiness::PortReadiness;
@@ -102,7 +104,8 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             let outcome = match step {
                 TaskStep::Wait if self.listening.contradicts(&self.status) => {
                     let message = Some("started".into());
-                    self.report(TaskStatus { message, ..self.status.clone() }).await;
+                    let stated_cause = Some(TaskCause::Other);
+                    self.report(TaskStatus { message, stated_cause, ..self.status.clone() }).await;
                     StepOutcome::Done
                 }
                 TaskStep::Report(status) => {
@@ -200,10 +203,16 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     async fn report(&mut self, status: TaskStatus) {
         let ports = self.network.ports.clone().or_else(|| status.ports.clone());
         let ports = ports.filter(|_| status.state == TaskState::Running);
-        let message = self.listening.missed().filter(|_| status.state == TaskState::Running);
-        let message = message.or_else(|| self.failed_check(&status));
-        let message = message.map(Into::into).or(status.message);
-        let status = TaskStatus { ports, message, ..status };
+        let mut status = TaskStatus { ports, ..status };
+
+        let missed = self.listening.missed().filter(|_| status.state == TaskState::Running);
+        let missed = missed.map(|message| (TaskCause::NotListening, message));
+        let unhealthy = || Some((TaskCause::HealthCheckFailed, self.failed_check(&status)?));
+        if let Some((cause, message)) = missed.or_else(unhealthy) {
+            status.stated_cause = Some(cause);
+            status.message = Some(message.into());
+        }
+
         tracing::debug!(task.id = %self.identity.id, state = status.state.name(), "task updated");
         let is_over = status.state.is_terminal();
         let publishes = !self.network.container.host_ports.is_empty();
@@ -246,7 +255,8 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         };
         tracing::warn!(task.id = %self.identity.id, error = text, "task failed");
         let now = self.node.clock.now();
-        self.report(decide_failure(&self.status, &text, code, now)).await;
+        let status = decide_failure(&self.status, &text, code, now);
+        self.report(TaskStatus { stated_cause: Some(error.task_cause()), ..status }).await;
     }
 
     /// Waits before a retry. Stopping and removing must eventually succeed.

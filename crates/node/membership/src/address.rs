@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use nix::ifaddrs::getifaddrs;
 use serde::{Deserialize, Serialize};
-use types::Fault;
+use types::{Fault, FaultCause};
 
 use crate::advertised_name;
 use crate::swarm_dir::MemberSettings;
@@ -380,7 +380,7 @@ fn ambiguous(field: &str, first: &Interface, second: &Interface) -> Fault {
         "could not choose an IP address to advertise since this system has multiple addresses \
          {place} - specify one with {field}"
     );
-    Fault::invalid(field, message)
+    Fault::invalid(field, message).cause(FaultCause::AmbiguousAddress)
 }
 
 fn is_link_local(address: IpAddr) -> bool {

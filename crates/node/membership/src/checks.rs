@@ -81,9 +81,8 @@ pub(super) fn replaced_log() -> Result<DeletionPermit, LastCopyError> {
 /// Adds recovery instructions to the error of a manager whose log or snapshot is damaged.
 pub(super) fn explain_failed_start(dir: &SwarmDir, error: &anyhow::Error) -> String {
     let text = format!("{error:#}");
-    // The store's errors pass through openraft, which keeps only their text.
-    if !dir.has_log() || !text.contains("damaged") || !text.contains(&*dir.raft().to_string_lossy())
-    {
+    let is_damaged = error.downcast_ref().is_some_and(store::OpenError::is_damage);
+    if !dir.has_log() || !is_damaged {
         return text;
     }
     format!(

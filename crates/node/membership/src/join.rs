@@ -31,9 +31,10 @@ impl Membership {
                 fault.hint("to get one, run this on a manager: shoal swarm join-token worker")
             );
         }
-        let token: JoinToken = request.token.parse().map_err(|error: pki::TokenError| {
-            Fault::invalid("--token", error.to_string().trim_start_matches("--token: "))
-        })?;
+        let token: JoinToken = request
+            .token
+            .parse()
+            .map_err(|error: pki::TokenError| Fault::invalid("--token", error.to_string()))?;
         let remotes = add_default_ports(&request.remotes)?;
         let listen = &request.listen_addr;
         let advertise = &request.advertise_addr;

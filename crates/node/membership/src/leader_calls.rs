@@ -10,7 +10,7 @@ use pki::{JoinToken, NodeKey, NodeTls, PinnedConnector};
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Channel;
-use types::{Availability, ErrorCode, Fault};
+use types::{Availability, ErrorCode, Fault, FaultCause};
 use wire::status_to_fault;
 use wire::v1::bootstrap_client::BootstrapClient;
 use wire::v1::certificates_client::CertificatesClient;
@@ -44,7 +44,7 @@ where
                     Ok(Ok(response)) => return Ok(response),
                     Ok(Err(status)) => {
                         let fault = status_to_fault(&status);
-                        if fault.field == "leader" && !fault.hint.is_empty() {
+                        if fault.cause == FaultCause::NotLeader && !fault.hint.is_empty() {
                             next = Some(fault.hint.clone());
                         } else if !is_transient(&fault) {
                             return Err(fault);
@@ -73,7 +73,7 @@ fn unreachable(address: &str, fault: &Fault) -> Fault {
 }
 
 fn is_transient(fault: &Fault) -> bool {
-    let lost = fault.code == ErrorCode::Internal && fault.message.contains("transport");
+    let lost = fault.cause == FaultCause::ConnectionLost;
     lost || matches!(fault.code, ErrorCode::Unavailable | ErrorCode::NoQuorum | ErrorCode::TimedOut)
 }
 
@@ -134,7 +134,7 @@ where
         async move {
             let response = called?.await.map(tonic::Response::into_inner);
             let fault = response.as_ref().err().map(status_to_fault);
-            if let Some(redirect) = fault.filter(|fault| fault.field == "leader") {
+            if let Some(redirect) = fault.filter(|fault| fault.cause == FaultCause::NotLeader) {
                 detours.add(&redirect.hint, &address);
             }
             response

@@ -17,6 +17,7 @@ use replication::{CopyChecksums, Replica, ReplicationSender};
 use runtime::Volume;
 use safefs::remove;
 use types::last_copy::{self, Deletion, DeletionPermit};
+use types::retained::RetainReason;
 use types::{ScrubStatus, VolumeId, retained};
 
 use crate::primary::SyncSource;
@@ -61,7 +62,7 @@ impl VolumeHost {
 impl VolumeWorker {
     /// Leaves a primary with only its directory. Any leftover copy becomes a retained volume.
     pub(crate) fn tidy_primary(&self) -> io::Result<()> {
-        self.retain_copy("was a standby copy that was never promoted")?;
+        self.retain_copy("was a standby copy that was never promoted".into())?;
         self.mark_directory()?;
         self.unlink_objects(&self.shared.name)
     }
@@ -153,7 +154,7 @@ impl VolumeWorker {
                 self.recycle(permit, sender)?;
                 tracing::info!(volume = name, "volume moved to another node");
             }
-            Disposal::Retain(reason) => {
+            Disposal::Retain(RetainReason { text: reason, .. }) => {
                 let kept = runtime.retain_volume(name, &reason)?;
                 let message = "retained a volume's data under another name";
                 tracing::warn!(volume = name, kept, reason, "{message}");
@@ -212,7 +213,7 @@ impl VolumeWorker {
 
         self.blocking(|worker| match worker.disposal_of_copy()? {
             Disposal::Delete(permit) => worker.discard_copy(permit),
-            Disposal::Retain(reason) => worker.retain_copy(&reason),
+            Disposal::Retain(reason) => worker.retain_copy(reason),
         })
         .await
     }
@@ -228,12 +229,11 @@ impl VolumeWorker {
     }
 
     /// Turns a complete copy into a retained volume, and removes an incomplete one.
-    pub(crate) fn retain_copy(&self, reason: &str) -> io::Result<()> {
-        let mut reason = reason.to_owned();
+    pub(crate) fn retain_copy(&self, mut reason: RetainReason) -> io::Result<()> {
         let built = self.build_copy(|copy| {
             copy.fill_gaps()?;
             if copy.checksums().damaged_blocks() > 0 {
-                reason.push_str(", and is damaged");
+                reason.text.push_str(", and is damaged");
             }
             Ok(())
         });
@@ -242,12 +242,12 @@ impl VolumeWorker {
             return self.discard_copy(permit);
         };
         let staged = self.host.staged_dir(self.shared.id);
-        let kept = self.host.runtime.volumes().retain_dir(&staged, volume, &reason)?;
+        let kept = self.host.runtime.volumes().retain_dir(&staged, volume, reason.clone())?;
         self.forget_copy();
         tracing::warn!(
             volume = self.shared.name,
             kept,
-            reason,
+            reason = reason.text,
             "retained a standby copy as a volume"
         );
         self.unlink_objects(&kept)

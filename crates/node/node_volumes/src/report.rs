@@ -105,11 +105,11 @@ impl VolumeHost {
         // A long list is cut, and the cluster's volumes must not seem to be missing.
         all.sort_by_key(|volume| volume.mark.is_none());
         let shown = |volume: runtime::Volume| LocalVolume {
+            retained_reason: volume.retained_reason(),
             size_bytes: sizes.get(&volume.name).copied(),
             is_external: !volume.options.is_empty() || volume.is_from_plugin(),
             name: volume.name,
             labels: volume.labels,
-            retained_reason: volume.kept,
         };
         let local = all.into_iter().filter(|volume| !volume.anonymous).map(shown).collect();
         let free_bytes =

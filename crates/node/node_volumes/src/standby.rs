@@ -20,8 +20,9 @@ use replication::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
 use types::last_copy::{self, Deletion};
+use types::retained::RetainReason;
 use types::volume_policy::LEASE_PROMISE;
-use types::{NodeId, ReplicaState, VolumeId, WriterState, retained};
+use types::{NodeId, ReplicaState, VolumeId, WriterState};
 
 use crate::blocking_stream::{BlockingStream, aborted, with_timeout};
 use crate::group_commit::PreparedSync;
@@ -210,7 +211,7 @@ impl VolumeWorker {
         let own = Replica::read_header(&dir)?;
         let disposal = own.map(|own| decide_overwrite(&version_of(&own), &version_of(&head)));
         if let Some(Disposal::Retain(reason)) = disposal {
-            self.retain_copy(&reason)?;
+            self.retain_copy(reason)?;
         }
 
         let mut link = BlockingStream::new(stream, self, breaks);
@@ -224,7 +225,7 @@ impl VolumeWorker {
         });
         let is_same_volume = !received.as_ref().is_err_and(is_other_directory);
         if last_copy::check(Deletion::Sync { is_same_volume }).is_err() {
-            self.retain_copy(retained::ROLLED_BACK)?;
+            self.retain_copy(RetainReason::rolled_back())?;
         } else if received.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
             && !Replica::is_present(&dir)
         {

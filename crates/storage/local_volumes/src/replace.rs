@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 
 use base::Timestamp;
 use clock::now_ms;
-use types::VolumePolicy;
+use types::retained::RetainReason;
+use types::{RetainCause, VolumePolicy};
 
 use crate::identity::DirectoryIdentity;
 use crate::store::{
@@ -20,11 +21,20 @@ use crate::store::{
 pub type IdleCheck<'a> = &'a dyn Fn(&str) -> io::Result<()>;
 
 impl Volume {
+    /// For a retained volume, returns why its data was set aside.
+    #[must_use]
+    pub fn retained_reason(&self) -> Option<RetainReason> {
+        Some(RetainReason::from_parts(self.kept.clone()?, RetainCause::from_name(&self.kept_cause)))
+    }
+
     /// Turns the record into that of a retained volume, without its replication and backup labels.
-    pub(crate) fn into_retained(mut self, name: &str, reason: &str) -> Self {
+    pub(crate) fn into_retained(mut self, name: &str, reason: impl Into<RetainReason>) -> Self {
         self.labels.retain(|label, _| !VolumePolicy::is_known_label(label));
         self.directory = None;
-        Self { name: name.into(), mark: None, kept: Some(reason.into()), anonymous: false, ..self }
+
+        let reason = reason.into();
+        self.kept_cause = reason.cause.name().to_owned();
+        Self { name: name.into(), mark: None, kept: Some(reason.text), anonymous: false, ..self }
     }
 }
 
@@ -69,7 +79,7 @@ impl VolumeStore {
         volume.directory = Some(DirectoryIdentity::read(&volume_dir)?);
         safefs::write_record(
             &volume_dir.join(RECORD_FILE),
-            &Volume { mark: Some(mark), kept: None, ..volume },
+            &Volume { mark: Some(mark), kept: None, kept_cause: String::new(), ..volume },
         )
     }
 
@@ -87,7 +97,12 @@ impl VolumeStore {
 
     /// Turns `staged`, a directory that contains [`CONTENT_DIR`], into a retained volume, and
     /// returns its name.
-    pub fn retain_dir(&self, staged: &Path, volume: Volume, reason: &str) -> io::Result<String> {
+    pub fn retain_dir(
+        &self,
+        staged: &Path,
+        volume: Volume,
+        reason: impl Into<RetainReason>,
+    ) -> io::Result<String> {
         let _guard = self.turn();
         let name = self.retained_name(&volume.name);
         self.install(staged, volume.into_retained(&name, reason))?;

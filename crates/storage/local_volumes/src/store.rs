@@ -48,6 +48,9 @@ pub struct Volume {
     /// For a retained volume, the reason why its data was set aside.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<String>,
+    /// The name of that reason's cause. It is empty in the records of older releases.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub kept_cause: String,
     /// The store records this together with the mark.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub directory: Option<DirectoryIdentity>,

@@ -186,8 +186,13 @@ impl Builder {
             "update" => {
                 let state = UpdateState::from_name(words.get(1)?)?;
                 let message = "as it stood".into();
-                service.update =
-                    Some(UpdateStatus { state, started: since, completed: ended, message });
+                service.update = Some(UpdateStatus {
+                    state,
+                    started: since,
+                    completed: ended,
+                    message,
+                    stated_detail: None,
+                });
             }
             "run" => {
                 let revision = service.revision;
@@ -252,6 +257,7 @@ impl Builder {
                 at: self.now - age,
                 exit_code: pairs.get("exit").and_then(|v| v.parse().ok()),
                 error: pairs.get("error").map(|word| task_error(word).into()),
+                stated_cause: pairs.get("cause").and_then(|name| types::TaskCause::from_name(name)),
                 // How long it ran, or runs.
                 ran_since: match pairs.get("ran") {
                     Some(length) => self.now - age - seconds(length)?,

@@ -240,6 +240,7 @@ pub(super) fn read_check_item(item: v1::CheckNetworksItem) -> Option<CheckItem> 
             answered: responded,
         }) => CheckItem::Progress { asked: requested, answered: responded },
         check_networks_item::Item::Path(path) => CheckItem::Path(Box::new(CheckedPath {
+            is_peer_down: types::legacy_text::is_peer_down(&path.problem),
             network: path.network,
             node: path.node,
             peer: path.peer,

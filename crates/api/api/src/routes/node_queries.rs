@@ -19,6 +19,28 @@ use usage::{ClusterReport, NodeReport, Span, UsageReport};
 
 use crate::server::ApiServer;
 
+/// A node has not responded to a query.
+#[derive(Debug, thiserror::Error)]
+#[error("{name}: {failure}")]
+pub(crate) struct NodeQueryError {
+    name: String,
+    pub(crate) failure: QueryFailure,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum QueryFailure {
+    /// The node doesn't have the route.
+    #[error("it runs an older release")]
+    OlderRelease,
+    #[error("timed out")]
+    TimedOut,
+    #[error(transparent)]
+    Rejected(Fault),
+    /// The connection failed, or the response is invalid.
+    #[error(transparent)]
+    Broken(#[from] anyhow::Error),
+}
+
 pub(crate) async fn node_usage(server: ApiServer, request: ApiRequest) -> ApiResult {
     let service = Some(request.query.get("service")).filter(|id| !id.is_empty());
     Ok(docker_api::json(&server.node().usage.report(span(&request)?, service)))
@@ -40,7 +62,7 @@ pub(crate) async fn usage(cluster: ClusterRequest, request: ApiRequest) -> ApiRe
                 sum.usage.add(&report.usage);
                 sum.hosts.insert(node.to_string(), report.host);
             }
-            Err(reason) => sum.missing.push(reason),
+            Err(reason) => sum.missing.push(reason.to_string()),
         }
     }
     sum.missing.sort();
@@ -64,7 +86,7 @@ pub(crate) async fn volumes(cluster: ClusterRequest, request: ApiRequest) -> Api
     while let Some(response) = answers.next().await {
         match response {
             Ok((node, volumes)) => drop(nodes.insert(node.to_string(), volumes.into())),
-            Err(reason) => missing.push(reason),
+            Err(reason) => missing.push(reason.to_string()),
         }
     }
     missing.sort();
@@ -84,7 +106,7 @@ pub(crate) fn ask_nodes<T: DeserializeOwned>(
     cluster: &ClusterRequest,
     name: &str,
     path: String,
-) -> Result<impl Stream<Item = Result<(NodeId, T), String>> + Unpin + use<T>, Fault> {
+) -> Result<impl Stream<Item = Result<(NodeId, T), NodeQueryError>> + Unpin + use<T>, Fault> {
     let nodes: Vec<NodeId> = match name {
         "" => cluster.view.nodes().map(|node| node.id).collect(),
         name => vec![find::node(&cluster.view, name)?.id],
@@ -99,31 +121,54 @@ pub(crate) fn ask_nodes<T: DeserializeOwned>(
         async move {
             match timeout_at(end.min(Instant::now() + NODE_TIMEOUT), ask(&api, node, &path)).await {
                 Ok(Ok(response)) => Ok((node, response)),
-                Ok(Err(reason)) => Err(format!("{name}: {reason}")),
-                Err(_) => Err(format!("{name}: timed out")),
+                Ok(Err(failure)) => Err(NodeQueryError { name, failure }),
+                Err(_) => Err(NodeQueryError { name, failure: QueryFailure::TimedOut }),
             }
         }
     });
     Ok(answers.buffer_unordered(NODES_AT_ONCE))
 }
 
-async fn ask<T: DeserializeOwned>(api: &ClusterApi, node: NodeId, path: &str) -> anyhow::Result<T> {
-    let mut line =
-        HttpConnection::open(api.call_node(node).await.map_err(anyhow::Error::msg)?).await?;
-    let request = Request::get(path).body(Body::default())?;
-    let (head, body) = line.send(request).await.map_err(|unsent| unsent.error)?.into_parts();
-    anyhow::ensure!(head.status != StatusCode::NOT_FOUND, OLDER_RELEASE);
-    let bytes = docker_api::read_body_limited(body, ANSWER_BYTES_MAX).await?;
-    anyhow::ensure!(
-        head.status.is_success(),
-        docker_api::parse_error_response(head.status, &bytes)
-    );
-    Ok(serde_json::from_slice(&bytes)?)
+async fn ask<T: DeserializeOwned>(
+    api: &ClusterApi,
+    node: NodeId,
+    path: &str,
+) -> Result<T, QueryFailure> {
+    let exchange = async {
+        let mut line =
+            HttpConnection::open(api.call_node(node).await.map_err(anyhow::Error::msg)?).await?;
+        let request = Request::get(path).body(Body::default())?;
+        let (head, body) = line.send(request).await.map_err(|unsent| unsent.error)?.into_parts();
+        anyhow::Ok((head.status, docker_api::read_body_limited(body, ANSWER_BYTES_MAX).await?))
+    };
+    let (status, body) = exchange.await?;
+    parse_response(status, &body)
 }
 
-pub(crate) const OLDER_RELEASE: &str = "it runs an older release";
+fn parse_response<T: DeserializeOwned>(status: StatusCode, body: &[u8]) -> Result<T, QueryFailure> {
+    match status {
+        StatusCode::NOT_FOUND => Err(QueryFailure::OlderRelease),
+        _ if status.is_success() => Ok(serde_json::from_slice(body).map_err(anyhow::Error::new)?),
+        _ => Err(QueryFailure::Rejected(docker_api::parse_error_response(status, body))),
+    }
+}
+
 const NODES_AT_ONCE: usize = 32;
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The most that a manager reads of one node's answer. It holds 30,000 volumes.
 pub(crate) const ANSWER_BYTES_MAX: usize = 4 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_missing_route_means_an_older_release() {
+        let older = parse_response::<()>(StatusCode::NOT_FOUND, b"").unwrap_err();
+        assert!(matches!(older, QueryFailure::OlderRelease));
+
+        let imitation = parse_response::<()>(StatusCode::BAD_GATEWAY, older.to_string().as_bytes());
+        assert!(matches!(imitation, Err(QueryFailure::Rejected(_))));
+    }
+}

@@ -6,6 +6,7 @@ use docker_api::object::{CheckLine, CheckProgress, CheckedPath, TunnelStatus};
 use docker_api::percent_encode;
 use http::Method;
 use serde_json::json;
+use types::legacy_text;
 
 use crate::args::ListFormat;
 use crate::client::{Daemon, JsonLines, request};
@@ -29,8 +30,9 @@ pub(super) async fn run_for_node(daemon: &mut Daemon, name: Option<&str>) -> Res
         paths = collect(daemon, &args).await?;
         // A peer that is down is not this node's problem.
         paths.retain(|path| {
-            name.is_none_or(|name| path.node == name)
-                && (path.peer.is_empty() || !path.problem.ends_with(" is down"))
+            let is_down =
+                path.peer_down.unwrap_or_else(|| legacy_text::is_peer_down(&path.problem));
+            name.is_none_or(|name| path.node == name) && (path.peer.is_empty() || !is_down)
         });
         if paths.iter().all(|path| path.problem.is_empty()) {
             break;
@@ -169,6 +171,7 @@ mod tests {
             mtu: 1_450,
             mtu_wanted: 1_450,
             problem: String::new(),
+            peer_down: None,
             tunnel: None,
         }
     }

@@ -3,7 +3,7 @@
 use base::Id;
 use types::{
     Labels, NodeId, ObjectMeta, Placement, RestartPolicy, ServiceId, ServiceReason, ServiceSpec,
-    Slot, TaskId, TaskStatus, UpdateConfig, UpdateStatus,
+    Slot, TaskId, TaskStatus, UpdateCause, UpdateConfig, UpdateStatus,
 };
 
 use super::*;
@@ -142,6 +142,7 @@ fn a_paused_update_ends_the_wait_with_its_message() {
         started: Timestamp(0),
         completed: Timestamp(0),
         message: "update paused due to failure".into(),
+        stated_detail: None,
     });
     let mut tasks = [seen(1, 1, TaskState::Running, ""), seen(2, 2, TaskState::Running, "")];
     Arc::make_mut(&mut tasks[0].spec).container.image = "old".into();
@@ -198,4 +199,31 @@ fn old_failures_do_not_count() {
     let tasks: Vec<TaskView> = (1..=5).map(|n| seen(n, 1, TaskState::Failed, "old")).collect();
     assert_eq!(look(&mut judge, &service(1, &[]), &tasks, 1), "wait");
     assert_eq!(look(&mut judge, &service(1, &[]), &tasks, 60), "wait");
+}
+
+#[test]
+fn a_missing_login_is_distinguished_from_a_failing_task() {
+    let judge = ConvergenceTracker::new(Timestamp(0));
+    for (error, stated, expected) in [
+        ("pull a/b: Not authorized: url https://r/v2/", None, true),
+        ("task: non-zero exit (1)", None, false),
+        ("reworded", Some(TaskCause::RegistryDenied), true),
+        ("exec /authentication: exec format error", Some(TaskCause::Other), false),
+    ] {
+        let mut failed = seen(1, 1, TaskState::Rejected, error);
+        failed.task.status.error = Some(error.into());
+        failed.task.status.stated_cause = stated;
+        assert_eq!(judge.is_login_missing(&service(1, &[]), &[failed]), expected, "{error}");
+    }
+}
+
+#[test]
+fn a_rollback_is_recognized_by_its_cause() {
+    let outcome = |cause, message: &str| {
+        let update =
+            UpdateStatus::new(UpdateState::RollbackCompleted, Timestamp(0), cause, message);
+        rolled_back(&Service { update: Some(update), ..service(1, &[]) }, Timestamp(0))
+    };
+    assert_eq!(outcome(UpdateCause::TasksFailed, "reworded").as_deref(), Some("reworded"));
+    assert_eq!(outcome(UpdateCause::Other, "rollback completed; update rolled back"), None);
 }

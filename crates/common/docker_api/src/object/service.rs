@@ -98,6 +98,13 @@ pub struct UpdateStatus {
     #[serde(with = "time", skip_serializing_if = "is_default")]
     pub completed_at: Timestamp,
     pub message: String,
+    /// Shoal's addition, like the next two fields. See [`types::UpdateDetail`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub cause: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub summary: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub waits_for_disk: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -55,6 +55,9 @@ pub struct TaskStatus {
     pub message: String,
     #[serde(skip_serializing_if = "is_default")]
     pub err: String,
+    /// Shoal's addition: the name of a [`types::TaskCause`], if something is wrong.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cause: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub container_status: Option<ContainerStatus>,
     pub port_status: PortStatus,

@@ -1,10 +1,10 @@
 //! Carries a `Fault` in the metadata of a gRPC status, so that it arrives with its code, field,
-//! message and hint.
+//! message, hint and cause.
 
 use prost::Message;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
-use types::{ErrorCode, Fault};
+use types::{ErrorCode, Fault, FaultCause, legacy_text};
 
 use crate::v1;
 
@@ -19,6 +19,8 @@ pub fn fault_to_status(fault: &Fault) -> Status {
         field: fault.field.clone(),
         message: fault.message.clone(),
         hint: fault.hint.clone(),
+        cause: fault.cause as u32,
+        subject: fault.subject.to_string(),
     };
     let mut status = Status::new(to_grpc_code(fault.code), fault.to_string());
     let value = MetadataValue::from_bytes(&details.encode_to_vec());
@@ -30,15 +32,21 @@ pub fn fault_to_status(fault: &Fault) -> Status {
 #[must_use]
 pub fn status_to_fault(status: &Status) -> Fault {
     let details = status.metadata().get_bin(ERROR_KEY).and_then(|value| value.to_bytes().ok());
-    match details.and_then(|bytes| v1::Error::decode(bytes).ok()) {
-        Some(error) => Fault {
-            code: ErrorCode::from_number(error.code).unwrap_or(ErrorCode::Internal),
-            field: error.field,
-            message: error.message,
-            hint: error.hint,
-        },
-        None => Fault::new(from_grpc_code(status.code()), status.message()),
-    }
+    let Some(error) = details.and_then(|bytes| v1::Error::decode(bytes).ok()) else {
+        // No handler responds with `Unknown`, which is tonic's code for a failed transport.
+        let is_lost = status.code() == Code::Unknown;
+        let cause = if is_lost { FaultCause::ConnectionLost } else { FaultCause::Other };
+        return Fault::new(from_grpc_code(status.code()), status.message()).cause(cause);
+    };
+
+    let code = ErrorCode::from_number(error.code).unwrap_or(ErrorCode::Internal);
+    let fault = Fault {
+        field: error.field,
+        hint: error.hint,
+        subject: error.subject.into(),
+        ..Fault::new(code, error.message)
+    };
+    legacy_text::complete_fault(fault, FaultCause::from_number(error.cause))
 }
 
 fn to_grpc_code(code: ErrorCode) -> Code {

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use base::Timestamp;
-use types::{Fault, JobRun, Rebalance, Service, ServiceReason, UpdateState, UpdateStatus};
+use types::{
+    Fault, JobRun, Rebalance, Service, ServiceReason, UpdateCause, UpdateDetail, UpdateState,
+    UpdateStatus,
+};
 
 use super::{id, required, unknown};
 use crate::v1;
@@ -87,6 +90,11 @@ impl From<&UpdateStatus> for v1::UpdateStatus {
             started_at: status.started.0,
             completed_at: status.completed.0,
             message: status.message.clone(),
+            detail: status.stated_detail.as_ref().map(|detail| v1::UpdateDetail {
+                cause: detail.cause as u32,
+                summary: detail.summary.clone(),
+                waits_for_disk: detail.waits_for_disk,
+            }),
         }
     }
 }
@@ -109,6 +117,11 @@ impl TryFrom<v1::UpdateStatus> for UpdateStatus {
             started: Timestamp(status.started_at),
             completed: Timestamp(status.completed_at),
             message: status.message,
+            stated_detail: status.detail.map(|detail| UpdateDetail {
+                cause: UpdateCause::from_number(detail.cause).unwrap_or_default(),
+                summary: detail.summary,
+                waits_for_disk: detail.waits_for_disk,
+            }),
         })
     }
 }

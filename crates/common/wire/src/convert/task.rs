@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use base::Timestamp;
-use types::{Fault, HostPort, Slot, Task, TaskState, TaskStatus};
+use types::{Fault, HostPort, Slot, Task, TaskCause, TaskState, TaskStatus};
 
 use super::{id, names_from_wire, names_to_wire, optional_id, required, unknown};
 use crate::v1;
@@ -52,6 +52,7 @@ impl From<&TaskStatus> for v1::TaskStatus {
             at: status.at.0,
             message: text(&status.message),
             error: text(&status.error),
+            cause: status.stated_cause.map_or(0, |cause| cause as u32),
             pid: status.pid,
             exit_code: status.exit_code,
             oom: status.oom,
@@ -73,6 +74,7 @@ impl TryFrom<v1::TaskStatus> for TaskStatus {
             at: Timestamp(status.at),
             message: text(status.message),
             error: text(status.error),
+            stated_cause: TaskCause::from_number(status.cause),
             pid: status.pid,
             exit_code: status.exit_code,
             oom: status.oom,

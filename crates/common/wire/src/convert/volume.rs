@@ -3,9 +3,11 @@
 use base::{Millis, Timestamp};
 use bytes::Bytes;
 use types::lineage::Lineage;
+use types::retained::RetainReason;
 use types::{
     Fault, HandoverKind, LocalVolume, LossCause, LossGuard, NodeId, NodeVolumes, ReplicaReport,
-    ReplicaState, ScrubStatus, Volume, VolumeHandover, VolumePhase, WriteLoss, WriterState,
+    ReplicaState, RetainCause, ScrubStatus, Volume, VolumeHandover, VolumePhase, WriteLoss,
+    WriterState,
 };
 
 use super::volume_job::{backups, backups_to_wire, job, job_to_wire, outcome, outcome_to_wire};
@@ -146,7 +148,8 @@ impl From<NodeVolumes> for v1::NodeVolumes {
             labels: item.labels,
             size_bytes: item.size_bytes,
             external: item.is_external,
-            kept: item.retained_reason,
+            kept_cause: item.retained_reason.as_ref().map_or(0, |reason| reason.cause as u32),
+            kept: item.retained_reason.map(|reason| reason.text),
         };
         Self {
             free_bytes: report.free_bytes,
@@ -168,7 +171,9 @@ impl TryFrom<v1::NodeVolumes> for NodeVolumes {
             labels: item.labels,
             size_bytes: item.size_bytes,
             is_external: item.external,
-            retained_reason: item.kept,
+            retained_reason: item.kept.map(|text| {
+                RetainReason::from_parts(text, RetainCause::from_number(item.kept_cause))
+            }),
         };
         Ok(Self {
             free_bytes: form.free_bytes,

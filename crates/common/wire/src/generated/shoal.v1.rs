@@ -859,6 +859,20 @@ pub struct UpdateStatus {
     pub completed_at: u64,
     #[prost(string, tag = "4")]
     pub message: ::prost::alloc::string::String,
+    /// format level 5
+    #[prost(message, optional, tag = "5")]
+    pub detail: ::core::option::Option<UpdateDetail>,
+}
+/// The facts that an update's message is composed of.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateDetail {
+    /// a `types::UpdateCause`
+    #[prost(uint32, tag = "1")]
+    pub cause: u32,
+    #[prost(string, tag = "2")]
+    pub summary: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub waits_for_disk: bool,
 }
 /// Why a service is not in its desired state. There is one per controller, written only when its
 /// code changes or at most every five seconds.
@@ -940,6 +954,9 @@ pub struct TaskStatus {
     /// set by the managers, never by nodes
     #[prost(uint64, tag = "9")]
     pub ran_since: u64,
+    /// a `types::TaskCause`, or 0; stored from format level 5
+    #[prost(uint32, tag = "10")]
+    pub cause: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Task {
@@ -1355,6 +1372,11 @@ pub struct Error {
     pub message: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub hint: ::prost::alloc::string::String,
+    /// a `types::FaultCause`, or 0 from an older release
+    #[prost(uint32, tag = "5")]
+    pub cause: u32,
+    #[prost(string, tag = "6")]
+    pub subject: ::prost::alloc::string::String,
 }
 /// An image that was built or loaded on a node, under one of its names.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1995,6 +2017,9 @@ pub struct LocalVolume {
     pub external: bool,
     #[prost(string, optional, tag = "5")]
     pub kept: ::core::option::Option<::prost::alloc::string::String>,
+    /// a `types::RetainCause`, or 0 from an older release
+    #[prost(uint32, tag = "6")]
+    pub kept_cause: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicaReport {

@@ -247,6 +247,7 @@ pub(super) fn every_change(view: &Snapshot) -> Proposal {
         started: Timestamp(1),
         completed: Timestamp(2),
         message: "m".into(),
+        stated_detail: None,
     };
     let changes = vec![
         Change::CreateCluster(Box::new((**view.cluster().unwrap()).clone())),

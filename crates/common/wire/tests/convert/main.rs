@@ -4,6 +4,7 @@
 
 #![allow(clippy::unwrap_used)] // A test: see the lints of the workspace.
 
+mod causes;
 mod cluster;
 mod encryption;
 mod fault;

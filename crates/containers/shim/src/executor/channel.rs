@@ -74,7 +74,8 @@ impl SyncSocket {
 
     /// Errors are ignored, because nobody is left to report them to.
     pub(super) fn send_failure(&self, failure: &SpawnError) {
-        let mut bytes = vec![FAILED, u8::from(failure.no_space)];
+        // Linux's error numbers fit in a byte.
+        let mut bytes = vec![FAILED, u8::try_from(failure.errno).unwrap_or_default()];
         bytes.extend(failure.code.to_le_bytes());
         let end = failure.message.floor_char_boundary(MESSAGE_BYTES_MAX);
         bytes.extend(&failure.message.as_bytes()[..end]);
@@ -104,11 +105,11 @@ impl SyncSocket {
             ([], _) => Ok(ChildMessage::Executed),
             ([ROOT_READY], _) => Ok(ChildMessage::RootReady),
             ([TERMINAL], Some(master)) => Ok(ChildMessage::Terminal(master)),
-            ([FAILED, no_space, code @ ..], _) if code.len() >= 4 => {
+            ([FAILED, errno, code @ ..], _) if code.len() >= 4 => {
                 let (code, message) = code.split_at(4);
                 Ok(ChildMessage::Failed(SpawnError {
                     code: i32::from_le_bytes([code[0], code[1], code[2], code[3]]),
-                    no_space: *no_space != 0,
+                    errno: i32::from(*errno),
                     message: String::from_utf8_lossy(message).into_owned(),
                 }))
             }
@@ -163,8 +164,10 @@ mod tests {
         let (ours, theirs) = SyncSocket::pair().unwrap();
         ours.send_go().unwrap();
         theirs.wait_for_go().unwrap();
-        let failure =
-            SpawnError { no_space: true, ..SpawnError::new(126, "exec /x: permission denied") };
+        let failure = SpawnError {
+            errno: libc::ENOSPC,
+            ..SpawnError::new(126, "exec /x: permission denied")
+        };
         theirs.send_terminal(&std::fs::File::open("/dev/null").unwrap().into()).unwrap();
         theirs.send_failure(&failure);
         assert!(matches!(ours.next_message(Duration::ZERO).unwrap(), ChildMessage::Terminal(_)));

@@ -79,21 +79,22 @@ pub struct SpawnedProcess {
 pub struct SpawnError {
     /// Docker's 126 or 127, or 128 if the command itself was not the problem.
     pub code: i32,
-    pub no_space: bool,
+    /// The error of the system call that failed, or 0.
+    pub errno: i32,
     pub message: String,
 }
 
 impl SpawnError {
     fn new(code: i32, message: impl Into<String>) -> Self {
-        Self { code, no_space: false, message: message.into() }
+        Self { code, errno: 0, message: message.into() }
     }
 
     /// For `map_err`: names the step that failed.
     fn at<E: Into<io::Error>>(step: impl std::fmt::Display) -> impl FnOnce(E) -> Self {
         move |error| {
             let error: io::Error = error.into();
-            let no_space = error.raw_os_error() == Some(libc::ENOSPC);
-            Self { code: NOT_STARTED, no_space, message: format!("{step}: {}", os_text(&error)) }
+            let errno = error.raw_os_error().unwrap_or_default();
+            Self { code: NOT_STARTED, errno, message: format!("{step}: {}", os_text(&error)) }
         }
     }
 }

@@ -213,7 +213,8 @@ fn rolled_back(now: Timestamp) -> Scene {
         state: types::UpdateState::RollbackCompleted,
         started: now,
         completed: now,
-        message: format!("rollback completed; {}", UpdateStatus::ROLLED_BACK),
+        message: "rollback completed; update rolled back".into(),
+        stated_detail: None,
     });
     let change = Change::SetUpdateStatus { id: service_id("web"), expect: 0, status };
     healthy().with(ChangeAuthor::Orchestrator, change)

@@ -1,10 +1,9 @@
 //! Rolls services and stacks back, and describes what a version changed.
 
-use base::Timestamp;
 use orchestrator::{StackRollbackError, StackRollbackStep, plan_stack_rollback};
 use state::{Change, RollbackTarget};
 use types::{
-    ErrorCode, Fault, Service, ServiceHistory, ServiceId, ServiceVersion, UpdateState,
+    ErrorCode, Fault, Service, ServiceHistory, ServiceId, ServiceVersion, UpdateCause, UpdateState,
     UpdateStatus, VersionCause, describe_runtime_changes, describe_version_changes, labels, limits,
 };
 
@@ -121,12 +120,9 @@ impl ClusterRequest {
     }
 
     fn rollback_status(&self) -> UpdateStatus {
-        UpdateStatus {
-            state: UpdateState::RollbackStarted,
-            started: self.api.now(),
-            completed: Timestamp::ZERO,
-            message: "manually requested rollback".to_owned(),
-        }
+        let message = "manually requested rollback";
+        UpdateStatus::new(UpdateState::RollbackStarted, self.api.now(), UpdateCause::Other, message)
+            .at_level(self.view.format_level())
     }
 }
 

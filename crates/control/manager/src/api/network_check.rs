@@ -48,6 +48,7 @@ pub struct CheckedPath {
     pub mtu_wanted: u32,
     /// Empty: it is as it should be.
     pub problem: String,
+    pub is_peer_down: bool,
     pub tunnel: Option<TunnelCheck>,
 }
 
@@ -163,6 +164,7 @@ fn checked_path(view: &Snapshot, network: &Network, verdict: PathVerdict) -> Che
         mtu: found.map_or(0, |path| path.measured_mtu),
         mtu_wanted: found.map_or(0, |path| path.wanted_mtu),
         problem: verdict.problem,
+        is_peer_down: verdict.is_peer_down,
         tunnel: found.and_then(|path| path.tunnel.clone()),
     }
 }

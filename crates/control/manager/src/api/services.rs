@@ -7,8 +7,8 @@ use std::sync::Arc;
 use dispatch::ReachabilityProblems;
 use state::{Change, Snapshot};
 use types::{
-    ErrorCode, Fault, NetworkId, PortProtocol, Rebalance, Service, ServiceId, ServiceMode,
-    ServiceSpec, Task, TaskState, limits,
+    ErrorCode, Fault, FaultCause, NetworkId, PortProtocol, Rebalance, Service, ServiceId,
+    ServiceMode, ServiceSpec, Task, TaskState, limits,
 };
 
 use super::{ClusterRequest, find};
@@ -128,7 +128,7 @@ fn resolve_networks(view: &Snapshot, spec: &mut ServiceSpec) -> Result<(), Fault
             None if attached.network().is_some_and(NetworkId::is_predefined) => continue,
             None => {
                 find::network(view, &attached.target)
-                    .map_err(|fault| Fault { field: "--network".into(), ..fault })?
+                    .map_err(|fault| network_fault(&attached.target, fault))?
                     .id
             }
         };
@@ -167,4 +167,15 @@ fn check_own_ports(view: &Snapshot, spec: &ServiceSpec) -> Result<(), Fault> {
         }
     }
     Ok(())
+}
+
+/// Names a missing network, so that the client's node can check whether it is a local one.
+fn network_fault(name: &str, fault: Fault) -> Fault {
+    let fault = Fault { field: "--network".into(), ..fault };
+    match fault.code {
+        ErrorCode::NotFound => {
+            Fault { cause: FaultCause::ServiceNetworkMissing, subject: name.into(), ..fault }
+        }
+        _ => fault,
+    }
 }

@@ -107,7 +107,7 @@ impl ClusterApi {
                             name: local.name.clone(),
                             node: view.node_name(*node),
                             size_bytes: local.size_bytes,
-                            kept: local.retained_reason.clone(),
+                            kept: local.retained_reason.clone().map(|reason| reason.text),
                             ..ClusterVolume::default()
                         },
                         None,

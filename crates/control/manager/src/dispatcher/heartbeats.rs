@@ -97,12 +97,13 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let mut named = BTreeSet::new();
         for task in report.tasks {
             let id = wire::id::<TaskId>(&task.task, "task");
-            let status = super::report_limits::status(task.status).try_into();
+            let status = TaskStatus::try_from(super::report_limits::status(task.status));
             match (id, status) {
                 // A node speaks only for its own tasks.
                 (Ok(id), _) if self.view.task(id).is_none_or(|task| task.node != Some(node)) => {}
                 (Ok(id), Ok(status)) => {
                     named.insert(id);
+                    let status = status.at_level(self.view.format_level());
                     let status = self.with_leader_time(node, id, status);
                     if !self.is_stored(id, &status) {
                         self.batch.report(id, status);
@@ -122,7 +123,9 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     /// Each new session repeats every status, which would otherwise all go through Raft again.
     fn is_stored(&self, task: TaskId, status: &TaskStatus) -> bool {
         let is_same = |known: &TaskStatus| {
-            *known == TaskStatus { ran_since: known.ran_since, ..status.clone() }
+            // A status that was stored at an older format level has no cause to compare.
+            let stated_cause = known.stated_cause.and(status.stated_cause);
+            *known == TaskStatus { ran_since: known.ran_since, stated_cause, ..status.clone() }
         };
         !self.batch.has_report_on(task)
             && self.view.task(task).is_some_and(|task| is_same(&task.status))

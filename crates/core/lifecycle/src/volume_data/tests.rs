@@ -24,7 +24,7 @@ fn after(syncs: &[(u64, u128)]) -> DataVersion {
 fn outcome(disposal: Disposal) -> &'static str {
     match disposal {
         Disposal::Delete(_) => "deleted",
-        Disposal::Retain(reason) if reason == retained::ROLLED_BACK => "rolled back",
+        Disposal::Retain(reason) if reason == RetainReason::rolled_back() => "rolled back",
         Disposal::Retain(_) => "retained",
     }
 }

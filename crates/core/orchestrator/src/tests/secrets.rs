@@ -117,6 +117,7 @@ fn a_rollback_keeps_the_tasks_that_still_have_the_old_content() {
         started: now,
         completed: Timestamp::ZERO,
         message: String::new(),
+        stated_detail: None,
     };
     apply(&mut view, ChangeAuthor::Api, Change::RollBack { id, expect, status, forget: false });
     assert!(!decided(&view, now).contains("create"), "{}", decided(&view, now));

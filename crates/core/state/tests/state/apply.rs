@@ -86,6 +86,7 @@ fn a_decision_about_a_superseded_update_is_rejected() {
             started: Timestamp::ZERO,
             completed: Timestamp::ZERO,
             message: String::new(),
+            stated_detail: None,
         }),
     };
     let spec = spec_of(&view, |spec| spec.task.container.image = "nginx:2".into());

@@ -94,6 +94,7 @@ impl Cluster {
             started: self.view.time(),
             completed: base::Timestamp::ZERO,
             message: String::new(),
+            stated_detail: None,
         }
     }
 

@@ -1,5 +1,6 @@
 //! Lost writes, the conditions that users are told about, and moves away from a failing host.
 
+use types::retained::RetainReason;
 use types::{
     ConditionCode, LossCause, LossGuard, NodeCondition, VolumeCondition, WriterState, retained,
 };
@@ -7,9 +8,9 @@ use types::{
 use super::*;
 
 impl Scene {
-    fn retains(&mut self, node: &str, reason: &str) -> String {
+    fn retains(&mut self, node: &str, reason: impl Into<RetainReason>) -> String {
         let name = retained::name("data", self.now);
-        let retained_reason = Some(reason.to_owned());
+        let retained_reason = Some(reason.into());
         let local = LocalVolume { name: name.clone(), retained_reason, ..LocalVolume::default() };
         self.report(node).volumes.local.push(local);
         name
@@ -57,11 +58,11 @@ fn a_failover_without_writers_is_no_loss_if_none_could_have_resumed() {
 #[test]
 fn each_rollback_is_recorded_once_and_only_from_a_node_that_had_a_copy() {
     let mut scene = Scene::copied();
-    scene.retains("b", retained::ROLLED_BACK);
+    scene.retains("b", RetainReason::rolled_back());
     assert_eq!(scene.settle().losses, []);
 
     for count in 1..=2 {
-        let name = scene.retains("c", retained::ROLLED_BACK);
+        let name = scene.retains("c", RetainReason::rolled_back());
         assert_eq!(scene.settle().losses[count - 1].retained, Some(name));
         scene.now = scene.now + Millis::from_secs(60);
         assert_eq!(scene.settle().losses.len(), count);

@@ -1,5 +1,6 @@
 //! The loss bound, the choice of standbys, and ways back from a move or a dead disk.
 
+use types::retained::RetainReason;
 use types::{LossGuard, ScrubStatus};
 
 use super::*;
@@ -273,16 +274,19 @@ fn a_wait_for_a_better_standby_starts_over_after_an_interruption() {
 #[test]
 fn a_rollback_of_the_primary_is_shown_until_the_retained_copy_is_gone() {
     let mut scene = Scene::copied();
-    let retained = |name: &str, reason: &str| LocalVolume {
+    let retained = |name: &str, reason: RetainReason| LocalVolume {
         name: format!("{name}.kept-20261224-120312"),
-        retained_reason: Some(reason.into()),
+        retained_reason: Some(reason),
         ..LocalVolume::default()
     };
-    let rolled_back = types::retained::ROLLED_BACK;
+    let rolled_back = RetainReason::rolled_back;
     for (local, is_shown) in [
-        (retained("data", rolled_back), true),
-        (retained("data", "was replaced by its backup"), false),
-        (retained("other", rolled_back), false),
+        (retained("data", rolled_back()), true),
+        (retained("data", "was replaced by its backup".into()), false),
+        (retained("data", RetainReason { text: "reworded".into(), ..rolled_back() }), true),
+        (retained("data", rolled_back().text.as_str().into()), false),
+        (retained("data", RetainReason::from_parts(rolled_back().text, None)), true),
+        (retained("other", rolled_back()), false),
     ] {
         scene.report("c").volumes.local = vec![local];
         let volume = scene.settle();

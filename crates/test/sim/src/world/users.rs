@@ -141,6 +141,7 @@ impl World {
                 started: self.clock.now(),
                 completed: base::Timestamp::ZERO,
                 message: "manually requested rollback".to_owned(),
+                stated_detail: None,
             };
             let expect = service.meta.spec_version;
             self.write(Change::RollBack { id, expect, status, forget: false }).await;

@@ -33,6 +33,7 @@ fn to_api(path: api::CheckedPath) -> CheckedPath {
         mtu: path.mtu,
         mtu_wanted: path.mtu_wanted,
         problem: path.problem,
+        peer_down: Some(path.is_peer_down),
         tunnel: path.tunnel.map(TunnelStatus::from),
     }
 }

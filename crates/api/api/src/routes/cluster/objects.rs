@@ -74,12 +74,16 @@ fn endpoint(view: &Snapshot, service: &Service) -> Endpoint {
 }
 
 fn update_status(status: &types::UpdateStatus) -> UpdateStatus {
+    let detail = status.detail();
     let ended = matches!(status.state, UpdateState::Completed | UpdateState::RollbackCompleted);
     UpdateStatus {
         state: status.state.name().to_owned(),
         started_at: status.started,
         completed_at: if ended { status.completed } else { base::Timestamp::ZERO },
         message: status.message.clone(),
+        cause: detail.cause.name().to_owned(),
+        summary: detail.summary,
+        waits_for_disk: detail.waits_for_disk,
     }
 }
 
@@ -164,11 +168,15 @@ fn task_status(view: &Snapshot, task: &Task) -> object::TaskStatus {
     let ports = status.ports.iter().flat_map(|ports| ports.iter()).map(port);
     let waits = status.state < TaskState::Accepted;
     let reason = || if waits { pending_reason(view, task) } else { String::new() };
+    let err = status.error.as_deref().map_or_else(reason, str::to_owned);
+    let cause = status.cause();
+    let is_fine = err.is_empty() && cause == types::TaskCause::Other;
     object::TaskStatus {
         timestamp: status.at,
         state: status.state.name().to_owned(),
         message: status.message.as_deref().unwrap_or_default().to_owned(),
-        err: status.error.as_deref().map_or_else(reason, str::to_owned),
+        err,
+        cause: if is_fine { String::new() } else { cause.name().to_owned() },
         container_status: container,
         port_status: PortStatus { ports: ports.collect() },
     }

@@ -11,7 +11,7 @@ use serde_json::json;
 use types::site::PeerPath;
 use types::{ErrorCode, Fault, Node};
 
-use crate::routes::node_queries::{OLDER_RELEASE, ask_nodes};
+use crate::routes::node_queries::{QueryFailure, ask_nodes};
 
 pub(crate) async fn node_paths(node: Arc<node::Node>, _: ApiRequest) -> ApiResult {
     Ok(docker_api::json(&node.network.far_paths().await))
@@ -22,7 +22,8 @@ pub(crate) async fn paths(cluster: ClusterRequest, request: ApiRequest) -> ApiRe
     let mut responses =
         ask_nodes::<Vec<PeerPath>>(&cluster, &request.parameter, "/shoal/node/paths".to_owned())?;
     let response = responses.next().await.transpose();
-    let response = response.map_err(|reason| Fault::new(ErrorCode::Unavailable, reason))?;
+    let response =
+        response.map_err(|reason| Fault::new(ErrorCode::Unavailable, reason.to_string()))?;
     Ok(docker_api::json(&response.map(|(_, paths)| paths).unwrap_or_default()))
 }
 
@@ -47,7 +48,7 @@ pub(crate) async fn check_promotion(cluster: &ClusterRequest, node: &Node) -> Re
         .await
     {
         Some(Ok((_, Some(address)))) => address,
-        Some(Err(reason)) if !reason.ends_with(OLDER_RELEASE) => {
+        Some(Err(reason)) if !matches!(reason.failure, QueryFailure::OlderRelease) => {
             let fault =
                 Fault::new(ErrorCode::FailedPrecondition, format!("cannot promote {reason}"));
             return Err(fault.hint("managers must reach each other at their advertised addresses"));

@@ -77,7 +77,7 @@ pub(crate) async fn keys(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
             Ok((node, _)) => {
                 unconfirmed.push(format!("{}: it has an old key", cluster.view.node_name(node)));
             }
-            Err(reason) => unconfirmed.push(reason),
+            Err(reason) => unconfirmed.push(reason.to_string()),
         }
     }
     unconfirmed.sort();
@@ -100,7 +100,7 @@ pub(crate) async fn stats(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
     {
         let names = response.map_or_else(
             |reason| {
-                missing.push(reason);
+                missing.push(reason.to_string());
                 Vec::new()
             },
             |(_, names)| names,

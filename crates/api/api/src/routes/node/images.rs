@@ -10,7 +10,7 @@ use interfaces::runtime::{ContainerBackend, ImageRecord, RegistryAuth, RuntimeEr
 use node::Node;
 use runtime::platform::{self, ImagePlatform};
 use serde_json::{Value, json};
-use types::{ErrorCode, Fault, ImageName};
+use types::{ErrorCode, Fault, FaultCause, ImageName};
 
 use super::disk_usage::{self, Layers};
 use super::{fault, image_sharing};
@@ -191,6 +191,7 @@ pub(super) async fn find(node: &Node, name: &str) -> Result<ImageRecord, Fault> 
         let name =
             if name.contains([':', '@']) { name.to_owned() } else { format!("{name}:latest") };
         Fault::new(ErrorCode::NotFound, format!("No such image: {name}"))
+            .cause(FaultCause::ImageMissing)
     })
 }
 
@@ -291,7 +292,7 @@ pub(crate) async fn find_variant(
              ({wanted})",
             familiar_name(&name)
         );
-        return Err(Fault::new(ErrorCode::NotFound, message));
+        return Err(Fault::new(ErrorCode::NotFound, message).cause(FaultCause::ImageMissing));
     };
     Ok(ImageRecord { references: named.references, digests: named.digests, ..found.clone() })
 }

@@ -14,7 +14,7 @@ use docker_api::{ApiRequest, ApiResult, Query, percent_encode};
 use http::{HeaderMap, Method};
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use types::{ErrorCode, Fault, NetworkId};
+use types::{ErrorCode, Fault, FaultCause, NetworkId};
 
 use node::Node;
 use node_network::{
@@ -242,10 +242,12 @@ pub(crate) async fn create(server: ApiServer, mut request: ApiRequest) -> ApiRes
     let spec = wanted.spec()?;
     let name = spec.name.clone();
     let driver = spec.driver_name().to_owned();
-    let name_taken = node_network::name_taken(&name);
     let id = run_to_completion(async move {
         let created = node.attacher.create_network(spec).await;
-        created.map_err(|fault| if fault == name_taken { fault } else { forbidden(fault) })
+        created.map_err(|fault| match fault.cause {
+            FaultCause::LocalNetworkExists => fault,
+            _ => forbidden(fault),
+        })
     })
     .await?
     .to_string();
@@ -281,13 +283,13 @@ pub(crate) async fn remove(server: ApiServer, request: ApiRequest) -> ApiResult 
 /// If the cluster doesn't know a network but this node has it locally, returns Docker's message for
 /// that.
 pub(crate) fn explain_local_network(node: &Node, fault: Fault) -> Fault {
-    let name =
-        fault.message.strip_prefix("network ").and_then(|rest| rest.strip_suffix(" not found"));
-    let own = name.filter(|name| {
-        (fault.code, fault.field.as_str()) == (ErrorCode::NotFound, "--network")
-            && matches!(node.network.find(name), Ok(node_network::KnownNetwork::Local(_)))
-    });
-    let Some(name) = own else { return fault };
+    let name = &fault.subject;
+    let is_local = fault.cause == FaultCause::ServiceNetworkMissing
+        && matches!(node.network.find(name), Ok(node_network::KnownNetwork::Local(_)));
+    if !is_local {
+        return fault;
+    }
+
     let message = format!(
         "The network {name} cannot be used with services. Only networks scoped to the swarm can be \
          used, such as those created with the overlay driver."

@@ -8,6 +8,7 @@ use std::io::{ErrorKind, Write};
 use docker_api::object::Created;
 use http::Method;
 use serde_json::{Value as Json, json};
+use types::FaultCause;
 
 use super::attach::Foreground;
 use super::path_of;
@@ -62,18 +63,12 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Run) -> Result<(), CliError>
     exit_with(foreground.start(daemon).await.map_err(with_run_exit_code)?)
 }
 
-/// Gives a failure of `run` an exit code that can't be mistaken for the container's. The API only
-/// tells a missing executable from other failures by its message.
+/// Gives a failure of `run` an exit code that can't be mistaken for the container's.
 pub(super) fn with_run_exit_code(error: CliError) -> CliError {
-    let says = |texts: [&str; 2]| {
-        error.code.is_some() && texts.iter().any(|text| error.message.contains(text))
-    };
-    let exit = match error.exit {
-        ExitKind::Success => ExitKind::Success,
-        _ if says(["executable file not found", "no such file or directory"]) => {
-            ExitKind::Program(127)
-        }
-        _ if says(["permission denied", "is a directory"]) => ExitKind::Program(126),
+    let exit = match error.cause {
+        _ if error.exit == ExitKind::Success => ExitKind::Success,
+        FaultCause::CommandNotFound | FaultCause::FileNotFound => ExitKind::Program(127),
+        FaultCause::CommandNotExecutable | FaultCause::FileNotAccessible => ExitKind::Program(126),
         _ => ExitKind::Usage,
     };
     CliError { exit, ..error }
@@ -123,10 +118,8 @@ async fn pull_and_create(
     }
     let query = query([("name", args.name.as_deref()), ("platform", platform)]);
     let path = format!("/containers/create?{query}");
-    // A missing volume driver or network has the same status.
-    let lacks_image = |error: &CliError| error.is_not_found() && error.message.contains("image");
     let created: Created = match daemon.post(&path, body).await {
-        Err(error) if args.pull == Pull::Missing && lacks_image(&error) => {
+        Err(error) if args.pull == Pull::Missing && error.cause == FaultCause::ImageMissing => {
             if !args.quiet {
                 eprintln!("Unable to find image '{reference}' locally");
             }
@@ -137,4 +130,21 @@ async fn pull_and_create(
     };
     print_warnings(&created);
     Ok(created.id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_exit_code_follows_the_cause_and_not_the_message() {
+        for (cause, exit) in [
+            (FaultCause::CommandNotFound, ExitKind::Program(127)),
+            (FaultCause::CommandNotExecutable, ExitKind::Program(126)),
+            (FaultCause::Other, ExitKind::Usage),
+        ] {
+            let fault = types::Fault::invalid("name", "permission denied").cause(cause);
+            assert_eq!(with_run_exit_code(CliError::from_daemon(fault)).exit, exit);
+        }
+    }
 }

@@ -229,7 +229,8 @@ pub(super) async fn wait(
                 // Services come in their start order, and one may be stuck behind an earlier one.
                 (Outcome::Failed(reason), _) if open.is_empty() => {
                     board.failed(&line, &reason);
-                    return Err(service_progress::failed(&name, &reason));
+                    let is_login_missing = judge.is_login_missing(&service, &tasks);
+                    return Err(service_progress::failed(&name, &reason, is_login_missing));
                 }
                 (_, Some(limit)) => {
                     return Err(service_progress::timed_out(&name, limit, &verdict.waits_for));
