@@ -22,7 +22,7 @@ use crate::router::RouteTable;
 
 pub(crate) use node::exec;
 pub(crate) use node::networks::explain_local_network;
-pub(crate) use node::{fault, run_to_completion};
+pub(crate) use node::run_to_completion;
 
 /// The first matching route wins.
 pub(crate) fn table() -> RouteTable {

@@ -31,6 +31,28 @@ pub struct ClientSetupError {
     problem: String,
 }
 
+/// A failed TLS handshake that no retry will fix.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TlsFailure {
+    /// The server responded in another protocol.
+    NotTls,
+    UntrustedCertificate,
+}
+
+impl TlsFailure {
+    /// Looks for such a failure among the causes of a request's error.
+    #[must_use]
+    pub fn find(error: &(dyn std::error::Error + 'static)) -> Option<Self> {
+        match base::chain::sources(error).find_map(|source| source.downcast_ref())? {
+            rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType) => {
+                Some(Self::NotTls)
+            }
+            rustls::Error::InvalidCertificate(_) => Some(Self::UntrustedCertificate),
+            _ => None,
+        }
+    }
+}
+
 /// The settings for one server. Clients that share them read the certificates only once.
 #[derive(Debug)]
 pub struct ClientSettings {

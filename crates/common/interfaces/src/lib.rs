@@ -18,6 +18,7 @@ pub mod network;
 pub mod peers;
 pub mod runtime;
 pub mod runtime_errors;
+pub mod runtime_faults;
 pub mod store;
 pub mod volumes;
 

@@ -218,21 +218,72 @@ pub enum RuntimeError {
     /// Load it (`shoal image load`), pull it, or correct the reference.
     #[error("no such image: {reference}{detail}")]
     ImageMissing { reference: String, detail: String },
+    /// The registry wants a login. It doesn't reveal whether it has the image.
+    #[error("no such image: {reference}{detail}")]
+    ImageDenied { reference: String, detail: String },
     /// Correct the named field of the container's configuration.
     #[error("{field}: {problem}")]
     Invalid { field: &'static str, problem: String },
     /// The container does not exist on this node.
     #[error("no such container: {id}")]
     NoContainer { id: String },
+    #[error("no such container: exec instance {id}")]
+    NoExec { id: String },
+    /// The container exists, but this path in it does not.
+    #[error("no such container: path {path} in container {container}")]
+    NoFile { path: String, container: String },
     /// The program could not be executed; `code` is Docker's 126 or 127.
     #[error("{message}")]
     NotExecutable { message: String, code: i32 },
     /// The disk is full; free space below `path`.
     #[error("no space left in {path}")]
     NoSpace { path: PathBuf },
+    /// Like `Failed`, with a cause that callers act on.
+    #[error("{step}: {problem}")]
+    Classified { step: &'static str, problem: String, cause: StepCause },
     /// Anything else: the text says which step failed on what. Trying again may help.
     #[error("{step}: {problem}")]
     Failed { step: &'static str, problem: String },
+}
+
+/// Why a step of a runtime operation failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StepCause {
+    DiskFull,
+    /// A web server doesn't have the file.
+    DownloadMissing,
+    /// A registry has rejected the credentials.
+    LoginRejected,
+}
+
+/// One effect of removing an image. It is displayed as the line that Docker prints.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ImageRemoval {
+    Untagged(String),
+    Deleted(String),
+}
+
+impl ImageRemoval {
+    /// The name that was removed, in its familiar form.
+    #[must_use]
+    pub fn untagged(&self) -> Option<&str> {
+        if let Self::Untagged(name) = self { Some(name) } else { None }
+    }
+
+    /// The ID of the image that was deleted.
+    #[must_use]
+    pub fn deleted(&self) -> Option<&str> {
+        if let Self::Deleted(id) = self { Some(id) } else { None }
+    }
+}
+
+impl std::fmt::Display for ImageRemoval {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Untagged(name) => write!(f, "Untagged: {name}"),
+            Self::Deleted(id) => write!(f, "Deleted: {id}"),
+        }
+    }
 }
 
 /// A boxed stream, for streamed results.
@@ -265,12 +316,12 @@ pub trait ContainerBackend: Send + Sync + 'static {
     fn list_images(&self) -> impl Future<Output = Result<Vec<ImageRecord>, RuntimeError>> + Send;
 
     /// Removes a reference, and the image with its last one; refused while a container uses it,
-    /// unless `force`. Answers Docker's lines (`Untagged: …`, `Deleted: …`).
+    /// unless `force`.
     fn remove_image(
         &self,
         reference: &str,
         force: bool,
-    ) -> impl Future<Output = Result<Vec<String>, RuntimeError>> + Send;
+    ) -> impl Future<Output = Result<Vec<ImageRemoval>, RuntimeError>> + Send;
 
     /// Prepares the container; does nothing when it is there already.
     fn create(

@@ -209,7 +209,7 @@ mod tests {
         ] {
             let found = text.parse::<JoinToken>().unwrap_err();
             assert_eq!(found, error, "{text}");
-            assert!(found.to_string().starts_with("--token:"));
+            assert!(found.to_string().starts_with("invalid join token:"));
         }
     }
 

@@ -1,7 +1,7 @@
 //! The ways in which finding or calling a plugin fails.
 
 use serde::{Deserialize, Serialize};
-use types::{ErrorCode, Fault, PluginKind};
+use types::{ErrorCode, Fault, FaultCause, PluginKind, foreign_text};
 
 /// Why a plugin could not be used. The first two messages are Docker's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -57,7 +57,15 @@ impl From<PluginError> for Fault {
             PluginError::WrongKind { .. } => (ErrorCode::Invalid, String::new()),
             _ => (ErrorCode::Internal, String::new()),
         };
-        Self::new(code, error.to_string()).hint(hint)
+
+        let cause = match &error {
+            PluginError::Rejected { message, .. } if foreign_text::reports_full_disk(message) => {
+                FaultCause::DiskFull
+            }
+            PluginError::Rejected { message, .. } => foreign_text::file_error(message),
+            _ => FaultCause::Other,
+        };
+        Self::new(code, error.to_string()).hint(hint).cause(cause)
     }
 }
 

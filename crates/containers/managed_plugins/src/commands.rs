@@ -6,10 +6,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use interfaces::runtime::ContainerBackend as _;
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use tokio::sync::OwnedMutexGuard;
 use types::{Fault, is_same_plugin};
 
-use crate::errors::{blocking, conflict, from_runtime};
+use crate::errors::{blocking, conflict};
 use crate::store::PluginRecord;
 use crate::supervise::START_TIMEOUT;
 use crate::{ManagedPlugins, settings};
@@ -122,7 +123,7 @@ impl ManagedPlugins {
     ) -> Result<Option<PathBuf>, Fault> {
         let plugin = &record.plugin;
         self.stop(&plugin.id).await?;
-        self.0.runtime.remove(&plugin.id).await.map_err(from_runtime)?;
+        self.0.runtime.remove(&plugin.id).await.or_fault(FaultStyle::Plugin)?;
         let store = self.0.store.clone();
         let id = plugin.id.clone();
         let kept = blocking(move || store.remove(&id)).await?;
@@ -138,7 +139,7 @@ impl ManagedPlugins {
 
     /// Fails if a volume, a network or a running container depends on the plugin.
     pub(crate) fn check_unused(&self, name: &str) -> Result<(), Fault> {
-        let volumes = self.0.runtime.volumes().list().map_err(from_runtime)?;
+        let volumes = self.0.runtime.volumes().list().or_fault(FaultStyle::Plugin)?;
         let volume = volumes.into_iter().find(|volume| is_same_plugin(&volume.driver, name));
         let user = volume
             .map(|volume| format!("volume {}", volume.name))

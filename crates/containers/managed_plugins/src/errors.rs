@@ -1,27 +1,11 @@
-//! Converts the errors of the disk and the runtime into those that users see.
+//! Converts the errors of the disk into those that users see.
 
 use std::io;
 
-use interfaces::runtime::RuntimeError;
 use types::{ErrorCode, Fault};
 
 pub(crate) fn conflict(message: String) -> Fault {
     Fault::new(ErrorCode::Conflict, message)
-}
-
-pub(crate) fn from_runtime(error: RuntimeError) -> Fault {
-    let code = match error {
-        RuntimeError::ImageMissing { reference, detail } => {
-            return Fault::new(
-                ErrorCode::NotFound,
-                format!("plugin {reference} not found in its registry{detail}"),
-            );
-        }
-        RuntimeError::Invalid { .. } => ErrorCode::Invalid,
-        RuntimeError::NoSpace { .. } => ErrorCode::NoSpace,
-        _ => ErrorCode::Internal,
-    };
-    Fault::new(code, error.to_string())
 }
 
 pub(crate) fn from_io(error: io::Error) -> Fault {

@@ -8,11 +8,12 @@ use std::io;
 use bytes::Bytes;
 use docker_api::object::plugin::{ManagedPlugin, PluginConfig, ResolvedPlugin};
 use interfaces::runtime::{BoxStream, ContainerBackend as _, RegistryAuth};
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use random::random_name;
 use types::limits::PLUGINS_MAX;
 use types::{Fault, ImageName, PluginPrivilege};
 
-use crate::errors::{blocking, conflict, from_runtime};
+use crate::errors::{blocking, conflict};
 use crate::store::{FORMAT, PluginRecord, Staging};
 use crate::transfer::{self, Progress, RemotePlugin};
 use crate::{ManagedPlugins, config, parse_name, settings};
@@ -163,7 +164,7 @@ impl ManagedPlugins {
         unpacked: Unpacked,
     ) -> Result<PluginRecord, Fault> {
         let rootfs = self.add_rootfs(&old.plugin.id, &unpacked).await?;
-        self.0.runtime.remove(&old.plugin.id).await.map_err(from_runtime)?;
+        self.0.runtime.remove(&old.plugin.id).await.or_fault(FaultStyle::Plugin)?;
         let Unpacked { config, reference, digest, .. } = unpacked;
         let settings = settings::carry_over(&old.plugin.config, &old.plugin.settings, &config);
         let plugin = ManagedPlugin { settings, plugin_reference: reference, config, ..old.plugin };

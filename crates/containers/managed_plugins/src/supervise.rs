@@ -8,12 +8,13 @@ use futures::future::{BoxFuture, join_all};
 use interfaces::runtime::{
     BoxStream, ContainerBackend as _, ContainerState, LogLine, LogOptions, RuntimeError,
 };
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use tokio::time::{Instant, sleep};
 use types::{ErrorCode, Fault};
 
 use crate::ManagedPlugins;
 use crate::container::container_config;
-use crate::errors::{blocking, from_runtime};
+use crate::errors::blocking;
 use crate::store::PluginRecord;
 
 /// Why a plugin is not ready.
@@ -130,7 +131,7 @@ impl ManagedPlugins {
     async fn stop_container(&self, id: &str) -> Result<(), Fault> {
         self.set_problem(id, Some(PluginProblem::Stopped));
         if self.0.runtime.inspect_plugin(id).is_some() {
-            self.0.runtime.stop(id, STOP_GRACE).await.map_err(from_runtime)?;
+            self.0.runtime.stop(id, STOP_GRACE).await.or_fault(FaultStyle::Plugin)?;
         }
         let store = self.0.store.clone();
         let id = id.to_owned();
@@ -150,10 +151,10 @@ impl ManagedPlugins {
                 .create_standalone(&config, Vec::new())
                 .await
                 .map(|()| 0)
-                .map_err(from_runtime)?,
+                .or_fault(FaultStyle::Plugin)?,
         };
-        runtime.prepare_run(&config, last_run + 1).await.map_err(from_runtime)?;
-        runtime.start(id).await.map_err(from_runtime)
+        runtime.prepare_run(&config, last_run + 1).await.or_fault(FaultStyle::Plugin)?;
+        runtime.start(id).await.or_fault(FaultStyle::Plugin)
     }
 
     /// Keeps an enabled plugin running. A disabled one is stopped, in case a crash interrupted

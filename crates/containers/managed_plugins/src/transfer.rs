@@ -16,6 +16,7 @@ use images::chunks::{ChunkReader, feed};
 use images::extract::unpack_archive;
 use images::pack::{Subtree, write_subtree};
 use interfaces::runtime::{BoxStream, RegistryAuth};
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use registry::manifest::Descriptor;
 use registry::{BlobContent, CHUNKS_MAX, DownloadError, RegistryClient, RegistrySession};
 use ring::digest::{Context, SHA256};
@@ -25,7 +26,7 @@ use tokio::sync::mpsc;
 use types::{ErrorCode, Fault, ImageName};
 
 use crate::config;
-use crate::errors::{blocking, from_runtime};
+use crate::errors::blocking;
 use crate::install::Unpacked;
 use crate::store::Staging;
 
@@ -84,18 +85,18 @@ impl RemotePlugin {
     }
 
     async fn read(session: RegistrySession, name: ImageName) -> Result<Self, Fault> {
-        let (manifest, digest, _) = session.manifest().await.map_err(from_runtime)?;
+        let (manifest, digest, _) = session.manifest().await.or_fault(FaultStyle::Plugin)?;
         if manifest.config.media_type != CONFIG_TYPE {
             let fault = Fault::new(ErrorCode::Invalid, format!("{name} is an image, not a plugin"));
             return Err(fault.hint("to get an image, use `shoal pull`"));
         }
-        let bytes = session.fetch_document(&manifest.config).await.map_err(from_runtime)?;
+        let bytes = session.fetch_document(&manifest.config).await.or_fault(FaultStyle::Plugin)?;
         let config = config::parse(&bytes)?;
         let [layer] = <[Descriptor; 1]>::try_from(manifest.layers).map_err(|layers| {
             let message = format!("{name} has {} layers, but a plugin must have one", layers.len());
             Fault::new(ErrorCode::Invalid, message).hint("build it with `shoal plugin create`")
         })?;
-        registry::check_descriptor(&layer).map_err(from_runtime)?;
+        registry::check_descriptor(&layer).or_fault(FaultStyle::Plugin)?;
         Ok(Self { name, digest, config, layer, session })
     }
 
@@ -114,7 +115,9 @@ impl RemotePlugin {
             |current: u64| progress.layer(&layer.digest, "Downloading", current, layer.size);
         let actual = match tokio::join!(session.download(&layer, sender, &report), saved) {
             (Ok(()), saved) | (Err(DownloadError::ReceiverGone), saved @ Err(_)) => saved?,
-            (Err(error), _) => return Err(from_runtime(error.into())),
+            (Err(error), _) => {
+                return Err(FaultStyle::Plugin.fault(registry::RegistryError::from(error)));
+            }
         };
         if actual != layer.digest {
             let message = format!("digest mismatch: expected {}, got {actual}", layer.digest);
@@ -212,7 +215,7 @@ pub(crate) async fn push(
         session.put_blob(&config_digest, &BlobContent::Memory(config.into()), &|_| {}).await?;
         session.put_manifest(tag, MANIFEST_TYPE, &manifest).await
     };
-    pushed.await.map_err(from_runtime)?;
+    pushed.await.or_fault(FaultStyle::Plugin)?;
     let digest = registry::digest_of(manifest.as_bytes());
     progress.status(format!("{tag}: digest: {digest} size: {}", manifest.len())).await;
     Ok(())

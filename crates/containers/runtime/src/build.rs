@@ -85,7 +85,7 @@ impl ContainerRuntime {
                 let _kept = kept;
                 let Workspace { view, dir, lower } = workspace;
                 drop(view);
-                images.stack_upper(dir.path(), &lower, &base)
+                Ok(images.stack_upper(dir.path(), &lower, &base)?)
             })
             .await
         })

@@ -31,14 +31,14 @@ impl ContainerRuntime {
                 let record = &container.record;
                 let layers = inner.image_layers(record)?;
                 let command = &record.shown.command;
-                inner.images.commit_layer(
+                Ok(inner.images.commit_layer(
                     &kept,
                     draft,
                     &record.image_id,
                     layers,
                     command,
                     view.root,
-                )
+                )?)
             })
             .await;
             self.inner.images.request_gc();

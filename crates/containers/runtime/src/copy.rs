@@ -170,9 +170,7 @@ impl ContainerPath {
         let path = self.full_path().display().to_string();
         let name = container.name();
         match error.kind() {
-            io::ErrorKind::NotFound => {
-                RuntimeError::NoContainer { id: format!("path {path} in container {name}") }
-            }
+            io::ErrorKind::NotFound => RuntimeError::NoFile { path, container: name.to_owned() },
             io::ErrorKind::NotADirectory => invalid("path", format!("{path} is not a directory")),
             _ => refused("cannot access the container's filesystem", format!("{path}: {error}")),
         }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use clock::now_ms;
 use images::StoredImage;
 use interfaces::runtime::{ContainerConfig, RuntimeError};
-use interfaces::runtime_errors::{invalid, io_failed, refused};
+use interfaces::runtime_errors::{invalid, io_failed, program_failed, refused};
 use local_volumes::Volume;
 use random::random_name;
 use registry::ImageConfig;
@@ -162,7 +162,7 @@ impl MountSources for NodeSources<'_> {
     fn image(&self, reference: &str) -> Result<Vec<String>, RuntimeError> {
         let image = self.inner.images.get(reference)?;
         self.layers.borrow_mut().extend(image.layers.iter().cloned());
-        self.inner.images.layer_links(&image.layers)
+        Ok(self.inner.images.layer_links(&image.layers)?)
     }
 
     fn api_socket(&self) -> PathBuf {
@@ -377,7 +377,7 @@ fn create_quota_image(dir: &Path, size: u64, record: &ContainerRecord) -> Result
         .output();
     match result {
         Ok(output) if output.status.success() => Ok(()),
-        Ok(output) => Err(refused(step, String::from_utf8_lossy(&output.stderr).trim())),
+        Ok(output) => Err(program_failed(step, String::from_utf8_lossy(&output.stderr).trim())),
         Err(error) => Err(refused(step, format!("mkfs.ext4 (from e2fsprogs): {error}"))),
     }
 }

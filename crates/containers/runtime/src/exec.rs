@@ -254,7 +254,7 @@ fn require_joinable(container: &Container) -> Result<u32, RuntimeError> {
 }
 
 fn no_exec(id: &str) -> RuntimeError {
-    RuntimeError::NoContainer { id: format!("exec instance {id}") }
+    RuntimeError::NoExec { id: id.to_owned() }
 }
 
 /// Writes the files that the shim needs. The process can then be launched like a container.

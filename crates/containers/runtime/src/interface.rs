@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use futures::TryStreamExt;
 use interfaces::runtime::{
     BoxStream, ContainerBackend, ContainerConfig, ContainerObservation, ContainerState,
-    HealthCounts, ImageRecord, LogLine, LogOptions, MountedSecretOrConfig, PullItem, RegistryAuth,
-    RuntimeError,
+    HealthCounts, ImageRecord, ImageRemoval, LogLine, LogOptions, MountedSecretOrConfig, PullItem,
+    RegistryAuth, RuntimeError,
 };
 use interfaces::runtime_errors::blocking;
 use shim::proto::ShimRequest;
@@ -16,7 +17,7 @@ use crate::{ContainerRuntime, create, lifecycle, listening_ports};
 
 impl ContainerBackend for ContainerRuntime {
     async fn find_image(&self, reference: &str) -> Result<Option<ImageRecord>, RuntimeError> {
-        self.inner.images.find(reference)
+        Ok(self.inner.images.find(reference)?)
     }
 
     fn pull_image(
@@ -24,14 +25,14 @@ impl ContainerBackend for ContainerRuntime {
         reference: &str,
         auth: Option<RegistryAuth>,
     ) -> BoxStream<Result<PullItem, RuntimeError>> {
-        self.inner.images.pull_image(reference, auth)
+        Box::pin(self.inner.images.pull_image(reference, auth).err_into())
     }
 
     fn load_image(
         &self,
         archive: BoxStream<std::io::Result<bytes::Bytes>>,
     ) -> BoxStream<Result<PullItem, RuntimeError>> {
-        self.inner.images.load_image(archive, Vec::new())
+        Box::pin(self.inner.images.load_image(archive, Vec::new()).err_into())
     }
 
     async fn list_images(&self) -> Result<Vec<ImageRecord>, RuntimeError> {
@@ -42,8 +43,8 @@ impl ContainerBackend for ContainerRuntime {
         &self,
         reference: &str,
         force: bool,
-    ) -> Result<Vec<String>, RuntimeError> {
-        self.inner.images.remove_image(reference, force).await
+    ) -> Result<Vec<ImageRemoval>, RuntimeError> {
+        Ok(self.inner.images.remove_image(reference, force).await?)
     }
 
     async fn create(&self, config: &ContainerConfig) -> Result<(), RuntimeError> {

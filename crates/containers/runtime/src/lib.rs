@@ -56,7 +56,8 @@ pub use crate::spec::mounts::default_propagation;
 use futures::future::BoxFuture;
 pub use images::DiskUsage;
 pub use images::{
-    Encoding, ImageOffer, LayerCompression, NewImage, OfferedLayer, PushItem, StackImage, platform,
+    Encoding, ImageError, ImageOffer, LayerCompression, NewImage, OfferedLayer, PushItem,
+    StackImage, platform,
 };
 use images::{ImageStore, ImageUsers};
 use interfaces::runtime::RuntimeError;
@@ -65,7 +66,7 @@ use local_volumes::{PluginVolumes, VolumeStore};
 pub use local_volumes::{Volume, VolumeDirError, VolumeMark};
 use parking_lot::{Mutex, RwLock};
 use registry::RegistryClient;
-pub use registry::{LAYERS_MAX, RemoteImage, SearchResult, is_missing_download};
+pub use registry::{LAYERS_MAX, RemoteImage, SearchResult};
 use shim::cgroup::Cgroups;
 pub use shim::proto::{AttachOptions, HealthReport};
 use tokio::sync::OwnedMutexGuard;

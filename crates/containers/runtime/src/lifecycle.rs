@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use base::Millis;
 use interfaces::runtime::RuntimeError;
-use interfaces::runtime_errors::{blocking, io_failed, refused};
+use interfaces::runtime_errors::{blocking, io_failed, program_failed, refused};
 use shim::files;
 use shim::proto::{AttachOptions, ShimRequest};
 use tokio::sync::OwnedMutexGuard;
@@ -97,7 +97,7 @@ async fn launch_then(
     match phase {
         Phase::Failed { error, .. } if own_start => Err(error),
         Phase::Lost if own_start => {
-            Err(refused("cannot start the container", last_shim_message(container)))
+            Err(program_failed("cannot start the container", &last_shim_message(container)))
         }
         _ => Ok(()),
     }

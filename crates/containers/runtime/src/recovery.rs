@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use base::Timestamp;
 use interfaces::runtime::{ContainerExit, RuntimeError};
-use interfaces::runtime_errors::refused;
+use interfaces::runtime_errors::program_failed;
 use shim::cgroup::Cgroups;
 use shim::files::{self, ExitRecord, StartRecord, StateRecord};
 
@@ -96,7 +96,7 @@ fn exit_phase(record: ExitRecord) -> Phase {
         Some(message) => {
             let error = match exit.code {
                 126 | 127 => RuntimeError::NotExecutable { message, code: exit.code },
-                _ => refused("cannot start the container", message),
+                _ => program_failed("cannot start the container", &message),
             };
             Phase::Failed { error, exit }
         }

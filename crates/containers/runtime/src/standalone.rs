@@ -185,7 +185,7 @@ impl MountSources for RecordedSources<'_> {
     fn image(&self, reference: &str) -> Result<Vec<String>, RuntimeError> {
         let other =
             || refused(prepare_run::STEP, format!("it was not created from image {reference}"));
-        self.inner.images.layer_links(self.images.get(reference).ok_or_else(other)?)
+        Ok(self.inner.images.layer_links(self.images.get(reference).ok_or_else(other)?)?)
     }
 
     fn api_socket(&self) -> PathBuf {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use base::Millis;
 use docker_api::object::create::HostConfig;
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use lifecycle::standalone::{ContainerGoal, ExitPolicy};
 use nix::libc::SIGKILL;
 use runtime::{AttachOptions, InputWriter, OutputReader};
@@ -258,7 +259,7 @@ impl Supervisor {
         if self.is_paused(container) {
             return Err(conflict(format!("container {id} is already paused")));
         }
-        self.runtime().pause(&container.id).await.map_err(errors::from_runtime)?;
+        self.runtime().pause(&container.id).await.or_fault(FaultStyle::Container)?;
         self.emit(container, "pause", &[]);
         Ok(())
     }
@@ -269,7 +270,7 @@ impl Supervisor {
         if !self.is_paused(container) {
             return Err(failed(format!("Container {id} is not paused")));
         }
-        self.runtime().unpause(&container.id).await.map_err(errors::from_runtime)?;
+        self.runtime().unpause(&container.id).await.or_fault(FaultStyle::Container)?;
         self.emit(container, "unpause", &[]);
         Ok(())
     }
@@ -308,7 +309,7 @@ impl Supervisor {
             match self.runtime().attach(&container.id, wanted).await {
                 Ok(attached) => drop(client.send(attached)),
                 Err(_) if !self.has_process(&container.id) => {}
-                Err(error) => return Err(errors::from_runtime(error)),
+                Err(error) => return Err(FaultStyle::Container.fault(error)),
             }
         } else {
             // A disconnected client looks like one with no more input, so drop the oldest.
@@ -339,7 +340,7 @@ impl Supervisor {
             Err(_) => Ok(()),
         };
         self.0.names.lock().remove(if changed.is_ok() { &old.name } else { &name });
-        changed.and(renamed.map_err(errors::from_runtime))?;
+        changed.and(renamed.or_fault(FaultStyle::Container))?;
         self.emit(container, "rename", &[("oldName", &format!("/{}", old.name))]);
         Ok(())
     }
@@ -369,7 +370,10 @@ impl Supervisor {
         }
         let updated = async {
             if is_live {
-                runtime.update_limits(&container.id, &after).await.map_err(errors::from_runtime)?;
+                runtime
+                    .update_limits(&container.id, &after)
+                    .await
+                    .or_fault(FaultStyle::Container)?;
             }
             self.store(container, settings).await
         };

@@ -10,6 +10,7 @@ use std::time::Duration;
 use docker_api::object::create::{CreateRequest, EndpointSettings, HostConfig};
 use docker_api::object::familiar_name;
 use interfaces::runtime::{ContainerBackend as _, ImageRecord};
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use plugin_client::PluginError;
 
 use types::{
@@ -133,7 +134,7 @@ impl Supervisor {
     }
 
     async fn image(&self, reference: &str) -> Result<ImageRecord, Fault> {
-        let found = self.runtime().find_image(reference).await.map_err(errors::from_runtime)?;
+        let found = self.runtime().find_image(reference).await.or_fault(FaultStyle::Container)?;
         found.ok_or_else(|| {
             let name = ImageName::parse(reference).map(|name| name.to_string());
             let name = name.as_deref().map_or(reference, familiar_name);
@@ -243,7 +244,10 @@ impl Supervisor {
             point.mount.source = runtime.create_volume(&point.mount.source, volume).await?.name;
         }
         let config = spec::runtime_config(id, settings)?;
-        runtime.create_standalone(&config, settings.to_bytes()).await.map_err(errors::from_runtime)
+        runtime
+            .create_standalone(&config, settings.to_bytes())
+            .await
+            .or_fault(FaultStyle::Container)
     }
 
     /// Reserves a name for a container. Returns it without Docker's leading slash.

@@ -1,6 +1,5 @@
 //! Errors with Docker's exact wording, which its clients match on.
 
-use interfaces::runtime::RuntimeError;
 use types::{ErrorCode, Fault, container_id_for_name};
 
 pub(crate) fn invalid(message: impl Into<String>) -> Fault {
@@ -34,33 +33,4 @@ pub fn with_step(step: &str) -> impl Fn(Fault) -> Fault {
 /// Returns the message of the first rule that is broken.
 pub(crate) fn check_rules(rules: &[(bool, &str)]) -> Result<(), Fault> {
     rules.iter().find(|(is_broken, _)| *is_broken).map_or(Ok(()), |(_, text)| Err(invalid(*text)))
-}
-
-pub(crate) fn from_runtime(error: RuntimeError) -> Fault {
-    match error {
-        RuntimeError::Invalid { field, problem } => Fault::invalid(field, problem),
-        RuntimeError::NoContainer { id } => no_container(&container_id_for_name(&id)),
-        RuntimeError::ImageMissing { reference, .. } => {
-            Fault::new(ErrorCode::NotFound, format!("No such image: {reference}"))
-        }
-        RuntimeError::NoSpace { .. } => Fault::new(ErrorCode::NoSpace, error.to_string()),
-        RuntimeError::NotExecutable { .. } | RuntimeError::Failed { .. } => {
-            failed(error.to_string())
-        }
-    }
-}
-
-/// Converts a start error. Docker's CLI derives its exit code from the message.
-pub(crate) fn from_start(error: RuntimeError) -> Fault {
-    match error {
-        RuntimeError::NotExecutable { message, .. } => invalid(format!(
-            "failed to create task for container: failed to create shim task: OCI runtime create \
-             failed: runc create failed: unable to start container process: error during \
-             container init: {message}"
-        )),
-        RuntimeError::Invalid { problem, .. } | RuntimeError::Failed { problem, .. } => {
-            failed(problem)
-        }
-        error => from_runtime(error),
-    }
 }

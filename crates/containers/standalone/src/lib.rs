@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use events::{Attributes, EventLog};
 use interfaces::SharedIds;
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use node_network::{NetworkAttacher, PluginRelease};
 use parking_lot::Mutex;
 use runtime::ContainerRuntime;
@@ -59,7 +60,7 @@ impl Supervisor {
         events: EventLog,
         ids: SharedIds,
     ) -> Result<Self, Fault> {
-        let stored = runtime.standalone_settings().await.map_err(errors::from_runtime)?;
+        let stored = runtime.standalone_settings().await.or_fault(FaultStyle::Container)?;
         let attached = networks.standalone_attachments();
         let supervisor = Self(Arc::new(Shared {
             runtime,

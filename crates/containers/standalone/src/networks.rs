@@ -5,6 +5,7 @@
 
 use docker_api::object::create::EndpointSettings;
 use interfaces::network::NetworkSandbox;
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use node_network::{EndpointInfo, KnownNetwork, NamespaceReset, PluginRelease, StandaloneNetwork};
 use types::{ErrorCode, Fault, container_id_for_name};
 
@@ -128,7 +129,7 @@ impl Supervisor {
         settings: &mut ContainerSettings,
     ) -> Result<(), Fault> {
         let hosts = self.attach_network(container, settings, NamespaceReset::Keep).await?.hosts;
-        self.runtime().set_hosts(&container.id, &hosts).await.map_err(errors::from_runtime)
+        self.runtime().set_hosts(&container.id, &hosts).await.or_fault(FaultStyle::Container)
     }
 
     /// Creates or updates the namespace, and records the IDs of its networks in `settings`.

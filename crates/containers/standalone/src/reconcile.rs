@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use base::Millis;
 use interfaces::runtime::{ContainerBackend as _, ContainerState};
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use lifecycle::standalone::{
     ContainerGoal, HostContext, RunExit, RunObservation, StandaloneStep, decide_standalone,
 };
@@ -20,7 +21,7 @@ use types::Fault;
 use types::last_copy::DeletionPermit;
 
 use crate::container::{PendingRequests, StandaloneContainer};
-use crate::{ContainerSettings, StopOptions, Supervisor, errors};
+use crate::{ContainerSettings, StopOptions, Supervisor};
 
 impl Supervisor {
     pub(crate) async fn reconcile(self, container: Arc<StandaloneContainer>) {
@@ -170,9 +171,9 @@ impl Supervisor {
                 self.send_signal(container, signal).await?;
             }
             if is_over {
-                runtime.stop(id, Millis::ZERO).await.map_err(errors::from_runtime)?;
+                runtime.stop(id, Millis::ZERO).await.or_fault(FaultStyle::Container)?;
             } else if was_paused {
-                runtime.unpause(id).await.map_err(errors::from_runtime)?;
+                runtime.unpause(id).await.or_fault(FaultStyle::Container)?;
             }
             Ok::<(), Fault>(())
         };
@@ -190,7 +191,7 @@ impl Supervisor {
         container: &StandaloneContainer,
         signal: i32,
     ) -> Result<(), Fault> {
-        self.runtime().signal(&container.id, signal).await.map_err(errors::from_runtime)?;
+        self.runtime().signal(&container.id, signal).await.or_fault(FaultStyle::Container)?;
         self.emit(container, "kill", &[("signal", &signal.to_string())]);
         Ok(())
     }
@@ -202,7 +203,7 @@ impl Supervisor {
     async fn perform_removal(&self, container: &StandaloneContainer) -> Result<(), Fault> {
         let settings = container.settings();
         self.release_network(container, PluginRelease::Wait).await;
-        self.runtime().remove(&container.id).await.map_err(errors::from_runtime)?;
+        self.runtime().remove(&container.id).await.or_fault(FaultStyle::Container)?;
         if settings.host.auto_remove || settings.record.goal == ContainerGoal::RemovedWithVolumes {
             self.remove_anonymous_volumes(&settings).await;
         }
@@ -240,7 +241,7 @@ impl Supervisor {
         let runtime = self.runtime();
         runtime.boot_id().clone_into(&mut settings.record.boot);
         let saved = runtime.save_settings(&container.id, settings.to_bytes()).await;
-        saved.map_err(errors::from_runtime)?;
+        saved.or_fault(FaultStyle::Container)?;
         container.publish(|now| now.settings = Arc::new(settings));
         container.wake.notify_one();
         Ok(())

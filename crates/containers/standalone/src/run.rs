@@ -7,10 +7,11 @@
 use std::sync::Arc;
 
 use interfaces::runtime::ContainerState;
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use lifecycle::standalone::{ContainerGoal, ExitPolicy, RunExit, RunRecord};
 use node_network::PluginRelease;
 use runtime::{AttachOptions, InputWriter, OutputReader, StandaloneConfig};
-use types::{Fault, container_id_for_name};
+use types::{Fault, FaultCause, container_id_for_name};
 
 use crate::container::{PendingRequests, StandaloneContainer};
 use crate::errors::{self, conflict, failed, invalid, with_step};
@@ -65,9 +66,9 @@ impl Supervisor {
             inner.hosts = setup.hosts;
             inner.resolv_conf = setup.resolv_conf;
         }
-        runtime.prepare_run(&config, settings.record.run).await.map_err(errors::from_start)?;
+        runtime.prepare_run(&config, settings.record.run).await.or_fault(FaultStyle::Start)?;
         let streams =
-            runtime.start_attached(&container.id, clients).await.map_err(errors::from_start)?;
+            runtime.start_attached(&container.id, clients).await.or_fault(FaultStyle::Start)?;
         container.publish(|now| (now.settings, now.running) = (Arc::new(settings), true));
         Ok(streams)
     }
@@ -137,7 +138,11 @@ impl Supervisor {
         let mut settings = container.draft();
         tracing::warn!(container.name = settings.name, %fault, "cannot start the container");
         let error = fault.to_string();
-        let code = exit_code_of(&error);
+        let code = match fault.cause {
+            FaultCause::CommandNotFound => 127,
+            FaultCause::CommandNotExecutable => 126,
+            _ => 128,
+        };
         let at = self.now();
         let exit = RunExit { code, error, at, ..RunExit::default() };
         settings.record = settings.record.finished(settings.record.run, &exit, policy);
@@ -188,16 +193,5 @@ impl Supervisor {
             }
             self.events().emit("volume", action, &mount.source, &all);
         }
-    }
-}
-
-/// Returns the exit code of a failed start. Docker derives it from the runtime's message.
-fn exit_code_of(error: &str) -> i32 {
-    let has = |words: [&str; 2]| words.iter().any(|word| error.contains(word));
-    match () {
-        () if !error.contains("OCI runtime") => 128,
-        () if has(["executable file not found", "no such file or directory"]) => 127,
-        () if has(["permission denied", "is a directory"]) => 126,
-        () => 128,
     }
 }

@@ -393,9 +393,13 @@ mod tests {
         for offset in [3, 20, 47, 60, 70_000, 500_000] {
             disk.damage(&file.name, offset);
             assert!(read(&snapshots_1).is_err(), "{offset}");
+            // With another magic number, it is not a snapshot at all.
+            let diagnosis = snapshots_1.diagnose(io::Error::other("reworded"));
+            assert_eq!(diagnosis.is_damage(), offset != 3, "{offset}");
             disk.damage(&file.name, offset);
         }
         assert!(read(&snapshots_1).is_ok());
+        assert!(!snapshots_1.diagnose(io::Error::other("damaged")).is_damage());
         let len = file.file.len().unwrap();
         file.file.set_len(len - 4 - TAG_BYTES as u64).unwrap();
         assert!(read(&snapshots_1).is_err());

@@ -11,6 +11,20 @@ pub fn chain<'a>(error: &'a (dyn Error + 'static)) -> ErrorChain<'a> {
     ErrorChain(error)
 }
 
+/// Returns an error and everything that caused it, so that a caller can look for a type.
+pub fn sources<'a>(
+    error: &'a (dyn Error + 'static),
+) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    let all = std::iter::successors(Some(error), |&error| {
+        // The `source` of an I/O error skips the error that it wraps.
+        match error.downcast_ref().and_then(std::io::Error::get_ref) {
+            Some(wrapped) => Some(wrapped as &(dyn Error + 'static)),
+            None => error.source(),
+        }
+    });
+    all.take(DEPTH_MAX)
+}
+
 /// The adapter that [`chain`] returns.
 pub struct ErrorChain<'a>(&'a (dyn Error + 'static));
 

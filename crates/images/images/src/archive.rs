@@ -9,8 +9,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use interfaces::runtime::{ImageProgress, RuntimeError};
-use interfaces::runtime_errors::{failed, invalid, io_failed};
+use interfaces::runtime::ImageProgress;
 use registry::ImageConfig;
 use registry::digest_of;
 use registry::manifest::{Descriptor, Manifest, ManifestIndex, check_unambiguous};
@@ -22,6 +21,7 @@ use crate::StoredImage;
 use crate::compression::{Compression, decompress};
 use crate::digest::HashingReader;
 use crate::disk_space::SpaceBudget;
+use crate::error::{ImageError, failed, invalid, io_failed};
 use crate::platform::{self, ImagePlatform};
 use crate::store::DiskStore;
 use crate::store::layers::{LayerPosition, StoredLayer, layer_positions};
@@ -35,7 +35,7 @@ pub(crate) fn load(
     path: &Path,
     platforms: &[ImagePlatform],
     progress: &mut Progress<'_>,
-) -> Result<Vec<StoredImage>, RuntimeError> {
+) -> Result<Vec<StoredImage>, ImageError> {
     let plain = uncompressed_file(path).map_err(io_failed("cannot read the archive", path))?;
     let index = ArchiveIndex::read(plain).map_err(io_failed("cannot read the archive", path))?;
     let oci = index.contains(OCI_INDEX).then(|| oci_images(&index));
@@ -93,7 +93,7 @@ struct DockerManifest {
     layers: Option<Vec<String>>,
 }
 
-fn docker_images(index: &ArchiveIndex) -> Result<Vec<NamedVariants>, RuntimeError> {
+fn docker_images(index: &ArchiveIndex) -> Result<Vec<NamedVariants>, ImageError> {
     let manifests: Vec<DockerManifest> = parse(&index.document(DOCKER_MANIFEST)?, DOCKER_MANIFEST)?;
     manifests
         .into_iter()
@@ -109,7 +109,7 @@ fn docker_images(index: &ArchiveIndex) -> Result<Vec<NamedVariants>, RuntimeErro
         .collect()
 }
 
-fn oci_images(index: &ArchiveIndex) -> Result<Vec<NamedVariants>, RuntimeError> {
+fn oci_images(index: &ArchiveIndex) -> Result<Vec<NamedVariants>, ImageError> {
     let top: ManifestIndex = parse(&index.document(OCI_INDEX)?, OCI_INDEX)?;
     let mut images: Vec<NamedVariants> = Vec::new();
     let mut digests = Vec::new();
@@ -138,7 +138,7 @@ fn collect_variants(
     entry: &Descriptor,
     budget: &mut u32,
     variants: &mut Vec<ArchivedImage>,
-) -> Result<(), RuntimeError> {
+) -> Result<(), ImageError> {
     let too_many = || format!("an image has more than {DOCUMENTS_PER_IMAGE_MAX} manifests");
     *budget = budget.checked_sub(1).ok_or_else(|| invalid("archive", too_many()))?;
     let bytes = index.blob(&entry.digest)?;
@@ -166,7 +166,7 @@ fn add_layers(
     index: &ArchiveIndex,
     found: ArchivedImage,
     progress: &mut Progress<'_>,
-) -> Result<StoredImage, RuntimeError> {
+) -> Result<StoredImage, ImageError> {
     let config = ImageConfig::parse_new(&found.config)?;
     let diff_ids = config.rootfs.diff_ids.clone();
     if diff_ids.len() != found.layers.len() {
@@ -220,7 +220,7 @@ fn add_layer(
     position: &LayerPosition,
     (entry, digest): (&str, Option<&str>),
     below: &[String],
-) -> Result<StoredLayer, RuntimeError> {
+) -> Result<StoredLayer, ImageError> {
     let mut stored = HashingReader::new(index.reader(entry)?);
     let loose = store.unpack(position, &mut stored, || Ok(()))?;
     let kept = match store.store_if_independent(position, loose)? {
@@ -260,7 +260,7 @@ fn uncompressed_file(path: &Path) -> io::Result<PathBuf> {
     }
 }
 
-fn normalize_reference(reference: &str) -> Result<String, RuntimeError> {
+fn normalize_reference(reference: &str) -> Result<String, ImageError> {
     let name = parse_image_name(reference)?;
     name.tagged().ok_or_else(|| invalid("archive", format!("{reference} has no tag")))
 }
@@ -269,7 +269,7 @@ pub(crate) fn blob_path(digest: &str) -> String {
     format!("blobs/{}", digest.replace(':', "/"))
 }
 
-fn parse<T: serde::de::DeserializeOwned>(bytes: &[u8], what: &str) -> Result<T, RuntimeError> {
+fn parse<T: serde::de::DeserializeOwned>(bytes: &[u8], what: &str) -> Result<T, ImageError> {
     let parsed = serde_json::from_slice(bytes)
         .map_err(|error| invalid("archive", format!("{what}: {error}")))?;
     check_unambiguous(bytes)?;

@@ -11,8 +11,7 @@ use base::time::format_rfc3339_ns;
 use bytes::Bytes;
 use clock::now_ms;
 use futures::future::BoxFuture;
-use interfaces::runtime::{BoxStream, ImageRecord, RuntimeError};
-use interfaces::runtime_errors::{blocking, failed, invalid, refused};
+use interfaces::runtime::{BoxStream, ImageRecord};
 use registry::digest_of;
 use registry::manifest::architecture;
 use registry::parse_image_name;
@@ -25,6 +24,7 @@ use crate::ImageStore;
 use crate::StoredImage;
 use crate::chunks::ChunkReader;
 use crate::chunks::{INPUT_CHUNKS_MAX, feed};
+use crate::error::{ImageError, blocking, failed, invalid, refused};
 use crate::gc::{GcGuard, pause_gc, request_gc};
 use crate::pack::write_container_layer;
 use crate::store::DiskStore;
@@ -58,7 +58,7 @@ impl ImageStore {
         layers: Vec<String>,
         command: &[String],
         upper: Root,
-    ) -> Result<ImageRecord, RuntimeError> {
+    ) -> Result<ImageRecord, ImageError> {
         let store = &self.inner.disk;
         let base = match store.find(base_id)? {
             Some(image) => {
@@ -79,7 +79,7 @@ impl ImageStore {
         &self,
         archive: BoxStream<io::Result<Bytes>>,
         new: NewImage,
-    ) -> BoxFuture<'_, Result<ImageRecord, RuntimeError>> {
+    ) -> BoxFuture<'_, Result<ImageRecord, ImageError>> {
         Box::pin(async move {
             let draft = ImageDraft::new(new)?;
             let kept = pause_gc(&self.inner).await;
@@ -106,7 +106,7 @@ impl ImageStore {
 pub(crate) fn repack(
     store: &DiskStore,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send,
-) -> Result<(StagedLayer, String), RuntimeError> {
+) -> Result<(StagedLayer, String), ImageError> {
     let (mut reader, writer) = io::pipe().map_err(|error| failed(STEP, &error))?;
     std::thread::scope(|scope| {
         let writing = scope.spawn(|| {
@@ -134,7 +134,7 @@ pub struct ImageDraft {
 }
 
 impl ImageDraft {
-    pub fn new(new: NewImage) -> Result<Self, RuntimeError> {
+    pub fn new(new: NewImage) -> Result<Self, ImageError> {
         let tagged = |name: &String| {
             let digest = || invalid("tag", format!("`{name}` has a digest: use a tag"));
             parse_image_name(name)?.tagged().ok_or_else(digest)
@@ -173,7 +173,7 @@ impl ImageDraft {
         base: &Value,
         mut layers: Vec<String>,
         (staged, diff_id): (StagedLayer, String),
-    ) -> Result<ImageRecord, RuntimeError> {
+    ) -> Result<ImageRecord, ImageError> {
         let mut diff_ids = base["rootfs"]["diff_ids"].as_array().cloned().unwrap_or_default();
         // A history has an entry for each layer.
         let mut history =

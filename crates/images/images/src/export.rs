@@ -4,11 +4,11 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use interfaces::runtime::{BoxStream, RuntimeError};
-use interfaces::runtime_errors::invalid;
+use interfaces::runtime::BoxStream;
 use registry::parse_image_name;
 
 use crate::chunks::stream_from_writer;
+use crate::error::{ImageError, invalid};
 use crate::platform::{self, ImagePlatform};
 use crate::save::{NamedImage, save};
 use crate::store::DiskStore;
@@ -23,7 +23,7 @@ impl ImageStore {
         &self,
         names: &[String],
         platforms: &[ImagePlatform],
-    ) -> Result<BoxStream<io::Result<Bytes>>, RuntimeError> {
+    ) -> Result<BoxStream<io::Result<Bytes>>, ImageError> {
         let store = Arc::clone(&self.inner.disk);
         let mut images: Vec<NamedImage> = Vec::new();
         let ids = |all: &[StoredImage]| Vec::from_iter(all.iter().map(|image| image.id.clone()));
@@ -50,10 +50,9 @@ impl Inner {
         &self,
         reference: &str,
         platforms: &[ImagePlatform],
-    ) -> Result<Vec<StoredImage>, RuntimeError> {
+    ) -> Result<Vec<StoredImage>, ImageError> {
         let all = self.disk.variants_of(reference)?;
-        let missing =
-            |detail| RuntimeError::ImageMissing { reference: reference.to_owned(), detail };
+        let missing = |detail| ImageError::Missing { reference: reference.to_owned(), detail };
         if all.is_empty() {
             return Err(missing(String::new()));
         }
@@ -73,7 +72,7 @@ impl Inner {
 fn select_images(
     store: &DiskStore,
     text: &str,
-) -> Result<Vec<(String, Option<String>)>, RuntimeError> {
+) -> Result<Vec<(String, Option<String>)>, ImageError> {
     let last = text.rsplit('/').next().unwrap_or_default();
     let name = parse_image_name(text).ok();
     if let Some(name) = name.as_ref().filter(|_| !last.contains([':', '@'])) {

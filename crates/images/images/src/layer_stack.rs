@@ -11,8 +11,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use interfaces::runtime::{BoxStream, ImageRecord, RuntimeError};
-use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
+use interfaces::runtime::{BoxStream, ImageRecord};
 use parking_lot::Mutex;
 use registry::digest_of;
 use registry::{DOCUMENT_BYTES_MAX, ImageConfig, LAYERS_MAX};
@@ -21,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ImageStore;
 use crate::chunks::stream_from_writer;
+use crate::error::{ImageError, blocking, invalid, io_failed, refused};
 use crate::gc::{collect_now, pause_gc};
 use crate::pack::{Subtree, write_subtree};
 use crate::store::layers::layer_positions;
@@ -71,7 +71,7 @@ impl Pins {
     }
 
     /// The caller must hold off garbage collection.
-    fn add(&self, layers: Vec<BuildLayer>) -> Result<LayerStack, RuntimeError> {
+    fn add(&self, layers: Vec<BuildLayer>) -> Result<LayerStack, ImageError> {
         if layers.len() > LAYERS_MAX {
             return Err(refused(
                 STEP,
@@ -122,7 +122,7 @@ impl ImageStore {
         dir: &Path,
         lower: &LayerStack,
         base: &LayerStack,
-    ) -> Result<LayerStack, RuntimeError> {
+    ) -> Result<LayerStack, ImageError> {
         let upper = dir.join("upper");
         // Its time is that of the step, and would make equal layers differ.
         let reset = File::open(&upper).and_then(|root| root.set_modified(std::time::UNIX_EPOCH));
@@ -141,7 +141,7 @@ impl ImageStore {
     }
 
     /// Protects the layers from garbage collection, and fails if one is already gone.
-    pub fn pin(&self, layers: Vec<BuildLayer>) -> BoxFuture<'_, Result<LayerStack, RuntimeError>> {
+    pub fn pin(&self, layers: Vec<BuildLayer>) -> BoxFuture<'_, Result<LayerStack, ImageError>> {
         Box::pin(async move {
             let _kept = pause_gc(&self.inner).await;
             let stack = self.inner.pins.add(layers)?;
@@ -152,7 +152,7 @@ impl ImageStore {
     pub fn pin_image<'a>(
         &'a self,
         reference: &'a str,
-    ) -> BoxFuture<'a, Result<LayerStack, RuntimeError>> {
+    ) -> BoxFuture<'a, Result<LayerStack, ImageError>> {
         Box::pin(async move {
             let image = self.inner.image(reference)?;
             let diff_ids = ImageConfig::parse(image.config_json.as_bytes())?.rootfs.diff_ids;
@@ -161,7 +161,7 @@ impl ImageStore {
         })
     }
 
-    pub fn scratch(&self) -> Result<ScratchDir, RuntimeError> {
+    pub fn scratch(&self) -> Result<ScratchDir, ImageError> {
         self.inner.disk.ingest_path().map(ScratchDir)
     }
 
@@ -172,7 +172,7 @@ impl ImageStore {
     }
 
     /// Pins layers while the caller holds off garbage collection.
-    pub(crate) fn pin_held(&self, layers: Vec<BuildLayer>) -> Result<LayerStack, RuntimeError> {
+    pub(crate) fn pin_held(&self, layers: Vec<BuildLayer>) -> Result<LayerStack, ImageError> {
         self.inner.pins.add(layers)
     }
 
@@ -182,7 +182,7 @@ impl ImageStore {
         &self,
         variants: Vec<StackImage>,
         names: Vec<String>,
-    ) -> BoxFuture<'_, Result<ImageRecord, RuntimeError>> {
+    ) -> BoxFuture<'_, Result<ImageRecord, ImageError>> {
         Box::pin(async move {
             let images = self.records_of(&variants)?;
             let store = Arc::clone(&self.inner.disk);
@@ -207,7 +207,7 @@ impl ImageStore {
         &self,
         config_json: String,
         stack: &LayerStack,
-    ) -> Result<StoredImage, RuntimeError> {
+    ) -> Result<StoredImage, ImageError> {
         if config_json.len() as u64 > DOCUMENT_BYTES_MAX {
             return Err(invalid(
                 "image configuration",
@@ -231,7 +231,7 @@ impl ImageStore {
     }
 
     /// Syncs all layers to disk, including those that belong to no image. Blocks.
-    pub fn sync_layers(&self) -> Result<(), RuntimeError> {
+    pub fn sync_layers(&self) -> Result<(), ImageError> {
         self.inner.disk.sync_layers()
     }
 

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use interfaces::runtime::{BoxStream, RuntimeError};
-use interfaces::runtime_errors::{blocking, failed};
+use interfaces::runtime::BoxStream;
 use serde_json::Value;
 
 use crate::archive::{DOCKER_MANIFEST, OCI_INDEX, blob_path};
 use crate::chunks::stream_from_writer;
+use crate::error::{ImageError, blocking, failed};
 use crate::gc::pause_gc;
 use crate::save::{LayoutWriter, write_layout};
 use crate::store::DiskStore;
@@ -65,7 +65,7 @@ impl ImageStore {
         variants: Vec<StackImage>,
         names: Vec<String>,
         encoding: Encoding,
-    ) -> Result<Layout, RuntimeError> {
+    ) -> Result<Layout, ImageError> {
         let images = [(self.records_of(&variants)?, names)];
         let dir = self.scratch()?;
         let store = Arc::clone(&self.inner.disk);
@@ -80,7 +80,7 @@ impl ImageStore {
         .await
     }
 
-    pub(crate) fn records_of(&self, all: &[StackImage]) -> Result<Vec<StoredImage>, RuntimeError> {
+    pub(crate) fn records_of(&self, all: &[StackImage]) -> Result<Vec<StoredImage>, ImageError> {
         all.iter().map(|image| self.image_of(image.config_json.clone(), &image.stack)).collect()
     }
 
@@ -91,7 +91,7 @@ impl ImageStore {
         stack: LayerStack,
         kept: usize,
         seconds: i64,
-    ) -> Result<LayerStack, RuntimeError> {
+    ) -> Result<LayerStack, ImageError> {
         let held = pause_gc(&self.inner).await;
         let store = Arc::clone(&self.inner.disk);
         let (layers, _held) = blocking(STEP, move || {

@@ -18,6 +18,7 @@ mod digest;
 mod disk_space;
 mod disk_usage;
 mod encoding;
+mod error;
 mod export;
 pub mod extract;
 #[doc(hidden)]
@@ -50,12 +51,12 @@ use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use interfaces::runtime::RuntimeError;
 use registry::RegistryClient;
 
 pub use crate::commit::{ImageDraft, NewImage};
 pub use crate::disk_usage::DiskUsage;
 pub use crate::encoding::{Encoding, LayerCompression};
+pub use crate::error::ImageError;
 pub use crate::gc::GcGuard;
 pub use crate::image::StoredImage;
 use crate::layer_stack::Pins;
@@ -107,7 +108,7 @@ impl ImageStore {
         registry: RegistryClient,
         users: Arc<dyn ImageUsers>,
         recover_layers: &dyn Fn() -> Vec<String>,
-    ) -> Result<Self, RuntimeError> {
+    ) -> Result<Self, ImageError> {
         let inner = Inner {
             data_dir: data_dir.to_owned(),
             disk: Arc::new(DiskStore::open_with_recovery(data_dir, recover_layers)?),
@@ -126,7 +127,7 @@ impl ImageStore {
     }
 
     /// Finds an image by name, digest or ID, and fails if there is none.
-    pub fn get(&self, reference: &str) -> Result<StoredImage, RuntimeError> {
+    pub fn get(&self, reference: &str) -> Result<StoredImage, ImageError> {
         self.inner.image(reference)
     }
 
@@ -137,12 +138,12 @@ impl ImageStore {
     }
 
     /// Returns short relative paths of the layers, because mount options must fit in one page.
-    pub fn layer_links(&self, layers: &[String]) -> Result<Vec<String>, RuntimeError> {
+    pub fn layer_links(&self, layers: &[String]) -> Result<Vec<String>, ImageError> {
         self.inner.disk.layer_links(layers)
     }
 
     /// Creates a temporary directory on the store's file system. The next start deletes it.
-    pub fn ingest_path(&self) -> Result<PathBuf, RuntimeError> {
+    pub fn ingest_path(&self) -> Result<PathBuf, ImageError> {
         self.inner.disk.ingest_path()
     }
 
@@ -153,8 +154,8 @@ impl ImageStore {
 }
 
 impl Inner {
-    fn image(&self, reference: &str) -> Result<StoredImage, RuntimeError> {
-        self.disk.find(reference)?.ok_or_else(|| RuntimeError::ImageMissing {
+    fn image(&self, reference: &str) -> Result<StoredImage, ImageError> {
+        self.disk.find(reference)?.ok_or_else(|| ImageError::Missing {
             reference: reference.to_owned(),
             detail: String::new(),
         })

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use interfaces::runtime::{BoxStream, PullItem, RuntimeError};
-use interfaces::runtime_errors::{blocking, io_failed, refused};
+use interfaces::runtime::{BoxStream, PullItem};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::disk_space::SpaceBudget;
+use crate::error::{ImageError, blocking, io_failed, refused};
 use crate::gc::{pause_gc, request_gc};
 use crate::platform::ImagePlatform;
 use crate::{ImageStore, Inner, STREAM_ITEMS_MAX, archive};
@@ -25,7 +25,7 @@ impl ImageStore {
         &self,
         stream: BoxStream<std::io::Result<Bytes>>,
         platforms: Vec<ImagePlatform>,
-    ) -> BoxStream<Result<PullItem, RuntimeError>> {
+    ) -> BoxStream<Result<PullItem, ImageError>> {
         let (sender, receiver) = mpsc::channel(STREAM_ITEMS_MAX);
         let inner = Arc::clone(&self.inner);
         tokio::spawn(async move {
@@ -42,8 +42,8 @@ async fn load(
     inner: &Arc<Inner>,
     mut stream: BoxStream<std::io::Result<Bytes>>,
     platforms: Vec<ImagePlatform>,
-    sender: &mpsc::Sender<Result<PullItem, RuntimeError>>,
-) -> Result<(), RuntimeError> {
+    sender: &mpsc::Sender<Result<PullItem, ImageError>>,
+) -> Result<(), ImageError> {
     let _kept = pause_gc(inner).await;
     let dir = inner.disk.ingest_path()?;
     let path = dir.join("archive");

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use interfaces::runtime::{ImageRecord, RuntimeError};
-use interfaces::runtime_errors::{blocking, invalid};
+use interfaces::runtime::{ImageRecord, ImageRemoval};
 use registry::parse_image_name;
 
+use crate::error::{ImageError, blocking, invalid};
 use crate::gc::request_gc;
 use crate::{ImageStore, StoredImage};
 
 impl ImageStore {
     /// Finds an image by name, digest or ID.
-    pub fn find(&self, reference: &str) -> Result<Option<ImageRecord>, RuntimeError> {
+    pub fn find(&self, reference: &str) -> Result<Option<ImageRecord>, ImageError> {
         Ok(self.inner.disk.find(reference)?.map(|image| image.to_record()))
     }
 
@@ -23,7 +23,7 @@ impl ImageStore {
 
     /// Returns an image's variants for all platforms, starting with the one that [`Self::find`]
     /// returns. The result is empty if there is no such image.
-    pub fn variants(&self, reference: &str) -> Result<Vec<ImageRecord>, RuntimeError> {
+    pub fn variants(&self, reference: &str) -> Result<Vec<ImageRecord>, ImageError> {
         Ok(self.inner.disk.variants_of(reference)?.iter().map(StoredImage::to_record).collect())
     }
 
@@ -38,7 +38,7 @@ impl ImageStore {
         &'a self,
         reference: &'a str,
         force: bool,
-    ) -> BoxFuture<'a, Result<Vec<String>, RuntimeError>> {
+    ) -> BoxFuture<'a, Result<Vec<ImageRemoval>, ImageError>> {
         Box::pin(async move {
             let inner = Arc::clone(&self.inner);
             let reference = reference.to_owned();
@@ -56,16 +56,14 @@ impl ImageStore {
         &'a self,
         image: &'a str,
         name: &'a str,
-    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+    ) -> BoxFuture<'a, Result<(), ImageError>> {
         Box::pin(async move {
             let image = image.to_owned();
             let name = name.to_owned();
             let store = Arc::clone(&self.inner.disk);
             blocking("cannot tag the image", move || {
-                let missing = || RuntimeError::ImageMissing {
-                    reference: image.clone(),
-                    detail: String::new(),
-                };
+                let missing =
+                    || ImageError::Missing { reference: image.clone(), detail: String::new() };
                 let mut found = store.find(&image)?.ok_or_else(missing)?;
                 let tagged = parse_image_name(&name)?.tagged();
                 let tagged = tagged
@@ -82,7 +80,7 @@ impl ImageStore {
     }
 
     /// Makes a fully qualified tag stand for all of these stored images, one of which has it.
-    pub async fn group_variants(&self, tag: String, ids: Vec<String>) -> Result<(), RuntimeError> {
+    pub async fn group_variants(&self, tag: String, ids: Vec<String>) -> Result<(), ImageError> {
         let store = Arc::clone(&self.inner.disk);
         blocking("cannot record the image", move || store.group_variants(&tag, &ids)).await
     }
@@ -106,7 +104,7 @@ impl ImageStore {
         &'a self,
         among: &'a [String],
         all: bool,
-    ) -> BoxFuture<'a, Result<(Vec<String>, u64), RuntimeError>> {
+    ) -> BoxFuture<'a, Result<(Vec<ImageRemoval>, u64), ImageError>> {
         Box::pin(async move {
             let unused = self.unused_images(among, all);
             let mut lines = Vec::new();
@@ -127,7 +125,7 @@ impl ImageStore {
                         lines.extend(removed);
                         bytes += image.size_bytes;
                     }
-                    Err(RuntimeError::Invalid { .. } | RuntimeError::ImageMissing { .. }) => {}
+                    Err(ImageError::Conflict(_) | ImageError::Missing { .. }) => {}
                     Err(error) => return Err(error),
                 }
             }

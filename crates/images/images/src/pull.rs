@@ -8,8 +8,7 @@ use std::io::{self, Read};
 use std::sync::Arc;
 
 use futures::{FutureExt, StreamExt};
-use interfaces::runtime::{BoxStream, ImageProgress, PullItem, RegistryAuth, RuntimeError};
-use interfaces::runtime_errors::{blocking, refused};
+use interfaces::runtime::{BoxStream, ImageProgress, PullItem, RegistryAuth};
 use registry::ImageConfig;
 use registry::RegistryClient;
 use registry::digest_of;
@@ -23,6 +22,7 @@ use types::ImageName;
 use crate::StoredImage;
 use crate::chunks::ChunkReader;
 use crate::digest::HashingReader;
+use crate::error::{ImageError, blocking, refused};
 use crate::gc::{pause_gc, request_gc};
 use crate::platform::{self, ImagePlatform};
 use crate::pull_order::{FetchedLayer, PendingLayers};
@@ -31,7 +31,7 @@ use crate::store::archives::RemoteBlob;
 use crate::store::layers::{LayerPosition, SharedGcGuard, layer_positions};
 use crate::{BuildLayer, ImageStore, Inner, LayerStack, STREAM_ITEMS_MAX};
 
-type Sender = mpsc::Sender<Result<PullItem, RuntimeError>>;
+type Sender = mpsc::Sender<Result<PullItem, ImageError>>;
 
 impl ImageStore {
     /// Pulls an image. The stream yields progress, and then the image's record or an error.
@@ -40,7 +40,7 @@ impl ImageStore {
         &self,
         reference: &str,
         auth: Option<RegistryAuth>,
-    ) -> BoxStream<Result<PullItem, RuntimeError>> {
+    ) -> BoxStream<Result<PullItem, ImageError>> {
         self.pull_variant(reference, None, auth)
     }
 
@@ -51,7 +51,7 @@ impl ImageStore {
         reference: &str,
         platform: Option<ImagePlatform>,
         auth: Option<RegistryAuth>,
-    ) -> BoxStream<Result<PullItem, RuntimeError>> {
+    ) -> BoxStream<Result<PullItem, ImageError>> {
         let (sender, receiver) = mpsc::channel(STREAM_ITEMS_MAX);
         let inner = Arc::clone(&self.inner);
         let reference = reference.to_owned();
@@ -82,8 +82,8 @@ impl ImageStore {
         &self,
         repository: &str,
         auth: Option<RegistryAuth>,
-    ) -> Result<BTreeSet<String>, RuntimeError> {
-        let list = |session: Arc<RegistrySession>| async move { session.tags().await };
+    ) -> Result<BTreeSet<String>, ImageError> {
+        let list = |session: Arc<RegistrySession>| async move { Ok(session.tags().await?) };
         from_any_source(&self.inner.registry, repository, None, auth, list).await
     }
 
@@ -95,7 +95,7 @@ impl ImageStore {
         platform: &ImagePlatform,
         indexes: &[usize],
         auth: Option<RegistryAuth>,
-    ) -> Result<LayerStack, RuntimeError> {
+    ) -> Result<LayerStack, ImageError> {
         let inner = &self.inner;
         let held: SharedGcGuard = Arc::new(pause_gc(inner).await);
         request_gc(inner);
@@ -126,13 +126,13 @@ const STEP: &str = "cannot pull the image";
 const DIFFERENT_LAYERS: &str = "the manifest and the configuration list different layers";
 
 /// Tries the registry's mirrors, and then the registry itself.
-async fn from_any_source<T, F: Future<Output = Result<T, RuntimeError>>>(
+async fn from_any_source<T, F: Future<Output = Result<T, ImageError>>>(
     registry: &RegistryClient,
     reference: &str,
     platform: Option<&ImagePlatform>,
     auth: Option<RegistryAuth>,
     attempt: impl Fn(Arc<RegistrySession>) -> F,
-) -> Result<T, RuntimeError> {
+) -> Result<T, ImageError> {
     let name = parse_image_name(reference)?;
     let platform = platform.and_then(platform::for_registry);
     for session in registry.mirror_sessions(&name, reference) {
@@ -153,7 +153,7 @@ async fn pull(
     auth: Option<RegistryAuth>,
     progress: &Sender,
     held: &SharedGcGuard,
-) -> Result<StoredImage, RuntimeError> {
+) -> Result<StoredImage, ImageError> {
     let name = parse_image_name(reference)?;
     let attempt = |session| pull_from(&inner.disk, &name, platform, session, progress, held);
     from_any_source(&inner.registry, reference, platform, auth, attempt).await
@@ -166,7 +166,7 @@ async fn pull_from(
     session: Arc<RegistrySession>,
     progress: &Sender,
     held: &SharedGcGuard,
-) -> Result<StoredImage, RuntimeError> {
+) -> Result<StoredImage, ImageError> {
     let (manifest, digest, chain) = session.manifest().await?;
     // The first progress item shows that the registry has the image.
     report_progress(progress, "manifest", "Pulling", 0, 0);
@@ -215,7 +215,7 @@ async fn fetch_layers(
     (blobs, diff_ids): (Vec<Descriptor>, &[String]),
     progress: &Sender,
     held: &SharedGcGuard,
-) -> Result<(Vec<String>, u64), RuntimeError> {
+) -> Result<(Vec<String>, u64), ImageError> {
     let layers = blobs.iter().cloned().zip(layer_positions(diff_ids));
     let missing = layers.clone().filter(|(_, position)| store.find_layer(position).is_none());
     store.check_disk_space(missing.map(|(layer, _)| layer.size).fold(0, u64::saturating_add))?;
@@ -258,7 +258,7 @@ async fn fetch_layer(
     position: LayerPosition,
     progress: Sender,
     held: SharedGcGuard,
-) -> Result<(FetchedLayer, bool), RuntimeError> {
+) -> Result<(FetchedLayer, bool), ImageError> {
     check_descriptor(&layer)?;
     let short: String = layer.digest["sha256:".len()..].chars().take(12).collect();
     // Look for the layer only after taking its lock, so that a concurrent pull of the same layer is
@@ -307,7 +307,7 @@ async fn fetch_layer(
             result.map(|layer| (layer, true))
         }
         (Err(DownloadError::ReceiverGone), Err(error)) => Err(error),
-        (Err(error), _) => Err(error.into()),
+        (Err(error), _) => Err(ImageError::Registry(error.into())),
     }
 }
 

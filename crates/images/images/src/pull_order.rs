@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use interfaces::runtime::RuntimeError;
-use interfaces::runtime_errors::blocking;
 use tokio::sync::OwnedMutexGuard;
 
+use crate::error::{ImageError, blocking};
 use crate::store::DiskStore;
 use crate::store::layers::{LayerPosition, StagedLayer, StoredLayer};
 
@@ -36,7 +35,7 @@ impl PendingLayers {
 
     /// Adds the layer with index `at`, counted from the bottom, and applies all layers that are
     /// ready.
-    pub(crate) async fn add(&mut self, at: usize, layer: FetchedLayer) -> Result<(), RuntimeError> {
+    pub(crate) async fn add(&mut self, at: usize, layer: FetchedLayer) -> Result<(), ImageError> {
         self.waiting.insert(at, layer);
         while let Some(layer) = self.waiting.remove(&self.names.len()) {
             let kept = match layer {

@@ -9,8 +9,7 @@ use std::fs::File;
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt};
-use interfaces::runtime::{BoxStream, ImageProgress, RegistryAuth, RuntimeError};
-use interfaces::runtime_errors::{blocking, failed, invalid, io_failed};
+use interfaces::runtime::{BoxStream, ImageProgress, RegistryAuth};
 use registry::parse_image_name;
 use registry::{BlobContent, ManifestChain, PUSH_STEP, RegistrySession};
 use serde_json::Value;
@@ -19,6 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use types::ImageName;
 
 use crate::encoding::{Document, ImageDocuments, oci_media_type};
+use crate::error::{ImageError, blocking, failed, invalid, io_failed};
 use crate::gc::pause_gc;
 use crate::platform::{self, ImagePlatform};
 use crate::store::archives::RemoteBlob;
@@ -38,7 +38,7 @@ pub enum PushItem {
     },
 }
 
-type Sender = mpsc::Sender<Result<PushItem, RuntimeError>>;
+type Sender = mpsc::Sender<Result<PushItem, ImageError>>;
 
 impl ImageStore {
     /// Pushes the image with this name, and fails if there is none. A name without a tag pushes all
@@ -49,7 +49,7 @@ impl ImageStore {
         reference: &str,
         platforms: Vec<ImagePlatform>,
         auth: Option<RegistryAuth>,
-    ) -> Result<BoxStream<Result<PushItem, RuntimeError>>, RuntimeError> {
+    ) -> Result<BoxStream<Result<PushItem, ImageError>>, ImageError> {
         let names = self.matching_tags(reference)?;
         names.iter().try_for_each(|name| self.inner.variants_for(name, &platforms).map(drop))?;
         let this = self.clone();
@@ -71,7 +71,7 @@ impl ImageStore {
     }
 
     /// Returns the local tags that [`Self::push_image`] pushes for this reference.
-    pub fn matching_tags(&self, reference: &str) -> Result<BTreeSet<String>, RuntimeError> {
+    pub fn matching_tags(&self, reference: &str) -> Result<BTreeSet<String>, ImageError> {
         let name = parse_image_name(reference)?;
         let digest = || invalid("tag", format!("`{reference}` has a digest: push a tag instead"));
         let tagged = name.tagged().ok_or_else(digest)?;
@@ -82,7 +82,7 @@ impl ImageStore {
         let names: BTreeSet<String> = all.filter(is_meant).collect();
         if names.is_empty() {
             let reference = reference.to_owned();
-            return Err(RuntimeError::ImageMissing { reference, detail: String::new() });
+            return Err(ImageError::Missing { reference, detail: String::new() });
         }
         Ok(names)
     }
@@ -93,7 +93,7 @@ impl ImageStore {
         platforms: &[ImagePlatform],
         auth: Option<RegistryAuth>,
         progress: &Sender,
-    ) -> Result<PushItem, RuntimeError> {
+    ) -> Result<PushItem, ImageError> {
         let _kept = pause_gc(&self.inner).await;
         let name = parse_image_name(text)?;
         let variants = self.inner.variants_for(text, platforms)?;
@@ -122,7 +122,7 @@ impl ImageStore {
         name: &ImageName,
         encoding: &Encoding,
         auth: Option<RegistryAuth>,
-    ) -> Result<Value, RuntimeError> {
+    ) -> Result<Value, ImageError> {
         let (progress, _) = mpsc::channel(1);
         let images = self.records_of(variants)?;
         Ok(self.push_variants(&images, name, encoding, auth, &progress).await?.descriptor())
@@ -136,7 +136,7 @@ impl ImageStore {
         encoding: &Encoding,
         auth: Option<RegistryAuth>,
         progress: &Sender,
-    ) -> Result<Document, RuntimeError> {
+    ) -> Result<Document, ImageError> {
         let store = &self.inner.disk;
         let layers = variants.iter().flat_map(|image| &image.layers);
         let known: Vec<_> = layers.flat_map(|layer| store.blobs_of(layer)).collect();
@@ -190,7 +190,7 @@ struct Push<'a> {
 
 impl Push<'_> {
     /// Pushes everything that the image's manifest refers to.
-    async fn push_blobs(&self, image: &StoredImage) -> Result<ImageDocuments, RuntimeError> {
+    async fn push_blobs(&self, image: &StoredImage) -> Result<ImageDocuments, ImageError> {
         let config: Value = serde_json::from_str(&image.config_json).unwrap_or_default();
         let diff_ids = config["rootfs"]["diff_ids"].as_array().into_iter().flatten();
         let mut layers = Vec::new();
@@ -211,11 +211,11 @@ impl Push<'_> {
         Ok(described)
     }
 
-    async fn put(&self, reference: &str, document: &Document) -> Result<(), RuntimeError> {
-        self.session.put_manifest(reference, document.media_type, &document.text).await
+    async fn put(&self, reference: &str, document: &Document) -> Result<(), ImageError> {
+        Ok(self.session.put_manifest(reference, document.media_type, &document.text).await?)
     }
 
-    async fn push_layer(&self, layer: &str, diff_id: &str) -> Result<RemoteBlob, RuntimeError> {
+    async fn push_layer(&self, layer: &str, diff_id: &str) -> Result<RemoteBlob, ImageError> {
         let (blob, status) = match self.find_existing(layer).await? {
             Some(found) => found,
             None => self.upload(layer, diff_id).await?,
@@ -227,10 +227,7 @@ impl Push<'_> {
     }
 
     /// Looks in the registry for each blob as which the layer was pulled or pushed before.
-    async fn find_existing(
-        &self,
-        layer: &str,
-    ) -> Result<Option<(RemoteBlob, String)>, RuntimeError> {
+    async fn find_existing(&self, layer: &str) -> Result<Option<(RemoteBlob, String)>, ImageError> {
         let mut known = self.store.blobs_of(layer);
         let wanted = self.encoding.layer_media_type();
         known.retain(|blob| !self.encoding.is_forced || oci_media_type(&blob.media_type) == wanted);
@@ -250,7 +247,7 @@ impl Push<'_> {
         Ok(None)
     }
 
-    async fn upload(&self, layer: &str, id: &str) -> Result<(RemoteBlob, String), RuntimeError> {
+    async fn upload(&self, layer: &str, id: &str) -> Result<(RemoteBlob, String), ImageError> {
         let store = Arc::clone(self.store);
         let layer = layer.to_owned();
         let encoding = self.encoding.clone();
@@ -273,7 +270,7 @@ fn compress(
     store: &DiskStore,
     layer: &str,
     encoding: &Encoding,
-) -> Result<(RemoteBlob, File), RuntimeError> {
+) -> Result<(RemoteBlob, File), ImageError> {
     let dir = store.ingest_path()?;
     let write = || {
         let file = File::create_new(dir.join("blob"));

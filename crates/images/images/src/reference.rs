@@ -2,9 +2,10 @@
 //!
 //! A full ID is never treated as a name.
 
-use interfaces::runtime::RuntimeError;
 use registry::parse_image_name;
 use types::ImageName;
+
+use crate::error::ImageError;
 
 /// An image reference: a name, or an ID prefix that could also be a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,14 +20,14 @@ pub(crate) enum ParsedReference {
 }
 
 /// Parses a name or an ID.
-pub(crate) fn parse_reference(text: &str) -> Result<ParsedReference, RuntimeError> {
+pub(crate) fn parse_reference(text: &str) -> Result<ParsedReference, ImageError> {
     let hex = text.strip_prefix("sha256:").unwrap_or(text);
     let is_hex = !hex.is_empty() && hex.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
     if is_hex && (SHORT_ID_MIN..=64).contains(&hex.len()) {
         let name = if hex.len() == text.len() { parse_image_name(text).ok() } else { None };
         return Ok(ParsedReference::IdOrName { id_prefix: format!("sha256:{hex}"), name });
     }
-    parse_image_name(text).map(ParsedReference::Name)
+    Ok(ParsedReference::Name(parse_image_name(text)?))
 }
 
 /// Shorter hexadecimal strings are treated as names.

@@ -18,14 +18,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use interfaces::runtime::RuntimeError;
-use interfaces::runtime_errors::{failed, invalid, io_failed, refused};
+use interfaces::runtime::ImageRemoval;
 use parking_lot::{Mutex, MutexGuard};
 use redb::Database;
 use types::ImageName;
 
 use self::database::{load, open_database, write};
 use crate::StoredImage;
+use crate::error::{ImageError, database_failed, invalid, io_failed, refused};
 use crate::reference::{ParsedReference, parse_reference};
 
 /// The image records and layer directories of one data directory.
@@ -53,7 +53,7 @@ struct StoreIndex {
 
 impl DiskStore {
     /// Opens or creates the store, and discards everything that no record names.
-    pub(crate) fn open(data_dir: &Path) -> Result<Self, RuntimeError> {
+    pub(crate) fn open(data_dir: &Path) -> Result<Self, ImageError> {
         Self::open_with_recovery(data_dir, Vec::new)
     }
 
@@ -62,7 +62,7 @@ impl DiskStore {
     pub(crate) fn open_with_recovery(
         data_dir: &Path,
         in_use: impl FnOnce() -> Vec<String>,
-    ) -> Result<Self, RuntimeError> {
+    ) -> Result<Self, ImageError> {
         for name in [LAYERS_DIR, INGEST_DIR, TRASH_DIR] {
             let path = data_dir.join(name);
             create_dir(&path).map_err(io_failed("cannot create the image store", &path))?;
@@ -98,7 +98,7 @@ impl DiskStore {
     }
 
     /// Finds an image by name, `name@digest`, ID or ID prefix.
-    pub(crate) fn find(&self, text: &str) -> Result<Option<StoredImage>, RuntimeError> {
+    pub(crate) fn find(&self, text: &str) -> Result<Option<StoredImage>, ImageError> {
         let known = self.known();
         Ok(match parse_reference(text)? {
             ParsedReference::Name(name) => known.by_name(&name),
@@ -119,7 +119,7 @@ impl DiskStore {
     }
 
     /// Returns short relative paths of the layers, because mount options must fit in one page.
-    pub(crate) fn layer_links(&self, layers: &[String]) -> Result<Vec<String>, RuntimeError> {
+    pub(crate) fn layer_links(&self, layers: &[String]) -> Result<Vec<String>, ImageError> {
         let known = self.known();
         layers
             .iter()
@@ -134,7 +134,7 @@ impl DiskStore {
 
     /// Records an image whose layers are all stored. Its tags and digests are taken away from other
     /// images.
-    pub(crate) fn add_image(&self, image: StoredImage) -> Result<StoredImage, RuntimeError> {
+    pub(crate) fn add_image(&self, image: StoredImage) -> Result<StoredImage, ImageError> {
         self.add_images(image, Vec::new())
     }
 
@@ -143,7 +143,7 @@ impl DiskStore {
         &self,
         image: StoredImage,
         variants: Vec<StoredImage>,
-    ) -> Result<StoredImage, RuntimeError> {
+    ) -> Result<StoredImage, ImageError> {
         self.sync_files()?;
         let _change = self.lock_changes();
         crate::spare_space::hold(&self.data_dir);
@@ -182,11 +182,10 @@ impl DiskStore {
         text: &str,
         force: bool,
         in_use: impl Fn(&str) -> Option<crate::ImageUser>,
-    ) -> Result<Vec<String>, RuntimeError> {
+    ) -> Result<Vec<ImageRemoval>, ImageError> {
         let _change = self.lock_changes();
         crate::spare_space::release_if_full(&self.data_dir);
-        let missing =
-            || RuntimeError::ImageMissing { reference: text.to_owned(), detail: String::new() };
+        let missing = || ImageError::Missing { reference: text.to_owned(), detail: String::new() };
         let mut image = self.find(text)?.ok_or_else(missing)?;
         let by_name = match parse_reference(text)? {
             ParsedReference::Name(name) => Some(name),
@@ -196,10 +195,9 @@ impl DiskStore {
         };
         // Scripts look for Docker's words.
         let conflict = |verb: &str, reason: String| {
-            invalid(
-                "image",
-                format!("conflict: unable to delete {text} ({verb} be forced) - {reason}"),
-            )
+            ImageError::Conflict(format!(
+                "conflict: unable to delete {text} ({verb} be forced) - {reason}"
+            ))
         };
         let before = image.clone();
         let is_variant = self.known().held_variants().contains(&image.id);
@@ -243,13 +241,13 @@ impl DiskStore {
         known.images.extend(kept.map(|image| (image.id.clone(), image)));
         for id in removed {
             known.images.remove(&id);
-            lines.push(format!("Deleted: {id}"));
+            lines.push(ImageRemoval::Deleted(id));
         }
         Ok(lines)
     }
 
     /// Removes a fully qualified tag from the image with this ID, and keeps the image.
-    pub(crate) fn untag(&self, id: &str, tag: &str) -> Result<(), RuntimeError> {
+    pub(crate) fn untag(&self, id: &str, tag: &str) -> Result<(), ImageError> {
         let _change = self.lock_changes();
         let mut known = self.known();
         let Some(mut image) = known.images.get(id).cloned() else { return Ok(()) };
@@ -262,7 +260,7 @@ impl DiskStore {
 
     /// Moves the layers that neither an image nor `held` names to the trash, and returns whether
     /// there were any. Nobody may add unrecorded layers meanwhile.
-    pub(crate) fn trash_unused(&self, held: &BTreeSet<String>) -> Result<bool, RuntimeError> {
+    pub(crate) fn trash_unused(&self, held: &BTreeSet<String>) -> Result<bool, ImageError> {
         let _change = self.lock_changes();
         let mut known = self.known();
         self.remove_unused_manifests(known.images.values());
@@ -302,7 +300,7 @@ impl DiskStore {
     }
 
     /// Creates a new temporary directory. The next start deletes it.
-    pub(crate) fn ingest_path(&self) -> Result<PathBuf, RuntimeError> {
+    pub(crate) fn ingest_path(&self) -> Result<PathBuf, ImageError> {
         let number = self.next_id.fetch_add(1, Ordering::Relaxed);
         let path = self.data_dir.join(INGEST_DIR).join(format!("{}-{number}", clock::now_ms()));
         create_dir(&path).map_err(io_failed("cannot create a directory for a layer", &path))?;
@@ -314,19 +312,19 @@ impl DiskStore {
         changed: &[StoredImage],
         removed: &[String],
         layers: &BTreeMap<String, u64>,
-    ) -> Result<(), RuntimeError> {
+    ) -> Result<(), ImageError> {
         let mut current = self.database.lock();
         let database = match current.take() {
             Some(database) => database,
             None => open_database(&self.data_dir)?,
         };
         write(&database, changed, removed, layers)
-            .map_err(|error| failed("cannot write the image records", &*error))?;
+            .map_err(|error| database_failed("cannot write the image records", &*error))?;
         *current = Some(database);
         Ok(())
     }
 
-    fn discard_unrecorded(&self) -> Result<(), RuntimeError> {
+    fn discard_unrecorded(&self) -> Result<(), ImageError> {
         let mut known = self.known();
         known.layers.retain(|id, _| self.layer_dir(id).exists());
         for name in [INGEST_DIR, TRASH_DIR] {
@@ -392,7 +390,7 @@ impl StoreIndex {
             .cloned()
     }
 
-    fn by_id(&self, prefix: &str) -> Result<Option<StoredImage>, RuntimeError> {
+    fn by_id(&self, prefix: &str) -> Result<Option<StoredImage>, ImageError> {
         let mut found = self.images.values().filter(|image| image.id.starts_with(prefix));
         let first = found.next();
         if found.next().is_some() {
@@ -427,14 +425,14 @@ impl StoreIndex {
 }
 
 impl StoredImage {
-    fn untag(&mut self, name: &ImageName, lines: &mut Vec<String>) {
+    fn untag(&mut self, name: &ImageName, lines: &mut Vec<ImageRemoval>) {
         let tagged = name.tagged();
         let pinned = name.pinned();
         self.references.retain(|reference| {
             let gone = tagged.as_ref() == Some(reference)
                 || pinned.is_some() && reference.starts_with(&format!("{}:", name.repository()));
             if gone {
-                lines.push(format!("Untagged: {}", familiar_name(reference)));
+                lines.push(ImageRemoval::Untagged(familiar_name(reference).to_owned()));
             }
             !gone
         });
@@ -444,16 +442,16 @@ impl StoredImage {
             self.digests.retain(|digest| {
                 let gone = digest.starts_with(&pin);
                 if gone {
-                    lines.push(format!("Untagged: {}", familiar_name(digest)));
+                    lines.push(ImageRemoval::Untagged(familiar_name(digest).to_owned()));
                 }
                 !gone
             });
         }
     }
 
-    fn untag_all(&mut self, lines: &mut Vec<String>) {
+    fn untag_all(&mut self, lines: &mut Vec<ImageRemoval>) {
         for name in self.references.drain(..).chain(self.digests.drain(..)) {
-            lines.push(format!("Untagged: {}", familiar_name(&name)));
+            lines.push(ImageRemoval::Untagged(familiar_name(&name).to_owned()));
         }
     }
 }

@@ -10,8 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use interfaces::runtime::{BoxStream, ImageRecord, RegistryAuth, RuntimeError};
-use interfaces::runtime_errors::{blocking, failed, invalid, refused};
+use interfaces::runtime::{BoxStream, ImageRecord, RegistryAuth};
 use registry::ImageConfig;
 use registry::ManifestChain;
 use registry::digest_of;
@@ -22,6 +21,7 @@ use tokio::sync::mpsc;
 use crate::chunks::ChunkReader;
 use crate::chunks::feed;
 use crate::chunks::stream_from_writer;
+use crate::error::{ImageError, blocking, failed, invalid, refused};
 use crate::gc::{pause_gc, request_gc};
 use crate::store::layers::{LayerPosition, SharedGcGuard, StoredLayer, layer_positions};
 use crate::{BuildLayer, ImageStore, LayerStack, StoredImage};
@@ -64,7 +64,7 @@ impl ImageOffer {
         })
     }
 
-    fn validate(&self) -> Result<ImageConfig, RuntimeError> {
+    fn validate(&self) -> Result<ImageConfig, ImageError> {
         let actual = digest_of(self.config_json.as_bytes());
         if actual != self.id {
             return Err(refused(
@@ -106,7 +106,7 @@ impl ImageStore {
     pub fn offer_image<'a>(
         &'a self,
         reference: &'a str,
-    ) -> BoxFuture<'a, Result<ImageOffer, RuntimeError>> {
+    ) -> BoxFuture<'a, Result<ImageOffer, ImageError>> {
         Box::pin(async move {
             let kept = pause_gc(&self.inner).await;
             let image = self.inner.image(reference)?;
@@ -119,7 +119,7 @@ impl ImageStore {
                     let archive = store.archive_of(name).map_err(|error| failed(step, &error))?;
                     Ok(OfferedLayer { digest: archive.digest, bytes: archive.bytes })
                 };
-                let layers = layers.iter().map(offered).collect::<Result<_, RuntimeError>>()?;
+                let layers = layers.iter().map(offered).collect::<Result<_, ImageError>>()?;
                 let manifests =
                     digests.iter().filter_map(|name| store.manifests_of(name)).collect();
                 Ok(ImageOffer { id, references, digests, config_json, layers, manifests })
@@ -129,10 +129,7 @@ impl ImageStore {
     }
 
     /// Reads all layers of an image, and fails if one no longer matches its `diff_id`.
-    pub fn verify_image<'a>(
-        &'a self,
-        reference: &'a str,
-    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+    pub fn verify_image<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Result<(), ImageError>> {
         Box::pin(async move {
             let kept = pause_gc(&self.inner).await;
             let image = self.inner.image(reference)?;
@@ -145,7 +142,8 @@ impl ImageStore {
                     let archive =
                         store.measure_again(layer).map_err(|error| failed(step, &error))?;
                     if archive.digest != diff_id {
-                        return Err(refused(step, format!("cannot reproduce layer {diff_id}")));
+                        let problem = format!("cannot reproduce layer {diff_id}");
+                        return Err(ImageError::Unreproducible { step, problem });
                     }
                 }
                 Ok(())
@@ -159,7 +157,7 @@ impl ImageStore {
         &'a self,
         image: &'a str,
         index: usize,
-    ) -> BoxFuture<'a, Result<BoxStream<io::Result<Bytes>>, RuntimeError>> {
+    ) -> BoxFuture<'a, Result<BoxStream<io::Result<Bytes>>, ImageError>> {
         Box::pin(async move {
             let kept = pause_gc(&self.inner).await;
             let missing = || invalid("layer", format!("{image} has no layer {index}"));
@@ -182,7 +180,7 @@ impl ImageStore {
     }
 
     /// Returns the indexes of the layers that [`Self::receive_image`] would fetch now.
-    pub fn missing_layers(&self, offer: &ImageOffer) -> Result<Vec<usize>, RuntimeError> {
+    pub fn missing_layers(&self, offer: &ImageOffer) -> Result<Vec<usize>, ImageError> {
         let positions = layer_positions(&offer.validate()?.rootfs.diff_ids);
         let is_missing = |at: &usize| self.inner.disk.find_layer(&positions[*at]).is_none();
         Ok((0..positions.len()).filter(is_missing).collect())
@@ -194,7 +192,7 @@ impl ImageStore {
         &'a self,
         offer: ImageOffer,
         mut fetch: impl FnMut(usize) -> F + Send + 'a,
-    ) -> BoxFuture<'a, Result<ImageRecord, RuntimeError>>
+    ) -> BoxFuture<'a, Result<ImageRecord, ImageError>>
     where
         F: Future<Output = io::Result<BoxStream<io::Result<Bytes>>>> + Send + 'a,
     {
@@ -206,7 +204,7 @@ impl ImageStore {
         &'a self,
         offer: ImageOffer,
         mut fetch: FetchLayer<'a>,
-    ) -> BoxFuture<'a, Result<ImageRecord, RuntimeError>> {
+    ) -> BoxFuture<'a, Result<ImageRecord, ImageError>> {
         Box::pin(async move {
             let config = offer.validate()?;
             let store = Arc::clone(&self.inner.disk);
@@ -223,7 +221,7 @@ impl ImageStore {
                      save and load it, which gives it a new ID",
                     diff_ids[*at]
                 );
-                return Err(refused(RECEIVE_STEP, problem));
+                return Err(ImageError::Unreproducible { step: RECEIVE_STEP, problem });
             }
             let sizes = missing.iter().map(|at| offer.layers[*at].bytes);
             store.check_disk_space(sizes.fold(0, u64::saturating_add))?;
@@ -263,7 +261,7 @@ impl ImageStore {
         &self,
         diff_ids: &[String],
         mut fetch: FetchLayer<'_>,
-    ) -> Result<LayerStack, RuntimeError> {
+    ) -> Result<LayerStack, ImageError> {
         let held: SharedGcGuard = Arc::new(pause_gc(&self.inner).await);
         request_gc(&self.inner);
         let names = self.receive_missing(diff_ids, &mut fetch, &held).await?;
@@ -277,7 +275,7 @@ impl ImageStore {
         diff_ids: &[String],
         fetch: &mut FetchLayer<'_>,
         held: &SharedGcGuard,
-    ) -> Result<Vec<String>, RuntimeError> {
+    ) -> Result<Vec<String>, ImageError> {
         let store = &self.inner.disk;
         let mut layers = Vec::new();
         for (at, position) in layer_positions(diff_ids).into_iter().enumerate() {
@@ -300,7 +298,7 @@ impl ImageStore {
         position: LayerPosition,
         below: &[String],
         held: &SharedGcGuard,
-    ) -> Result<StoredLayer, RuntimeError> {
+    ) -> Result<StoredLayer, ImageError> {
         let store = Arc::clone(&self.inner.disk);
         let held = Arc::clone(held);
         let below = below.to_vec();
@@ -318,7 +316,7 @@ impl ImageStore {
     pub fn has_unverified_layer<'a>(
         &'a self,
         image: &'a str,
-    ) -> BoxFuture<'a, Result<bool, RuntimeError>> {
+    ) -> BoxFuture<'a, Result<bool, ImageError>> {
         Box::pin(async move {
             let image = self.inner.image(image)?;
             let store = Arc::clone(&self.inner.disk);
@@ -334,7 +332,7 @@ impl ImageStore {
         pinned: &'a str,
         id: &'a str,
         auth: Option<RegistryAuth>,
-    ) -> BoxFuture<'a, Result<bool, RuntimeError>> {
+    ) -> BoxFuture<'a, Result<bool, ImageError>> {
         Box::pin(async move {
             let store = &self.inner.disk;
             let digest = pinned.split_once('@').map_or("", |(_, digest)| digest);
@@ -353,7 +351,7 @@ impl ImageStore {
         &'a self,
         id: &'a str,
         tag: &'a str,
-    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+    ) -> BoxFuture<'a, Result<(), ImageError>> {
         Box::pin(async move {
             let id = id.to_owned();
             let tag = tag.to_owned();
@@ -367,7 +365,7 @@ impl ImageStore {
         &'a self,
         image: &'a str,
         pinned: &'a str,
-    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+    ) -> BoxFuture<'a, Result<(), ImageError>> {
         Box::pin(async move {
             let plain = || invalid("image", format!("`{pinned}` has no digest"));
             let pinned = parse_image_name(pinned)?.pinned().ok_or_else(plain)?;

@@ -9,12 +9,13 @@
 
 use std::time::Duration;
 
-use interfaces::runtime::{RegistryAuth, RuntimeError};
-use interfaces::runtime_errors::refused;
+use http_client::TlsFailure;
+use interfaces::runtime::RegistryAuth;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, WWW_AUTHENTICATE};
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
 use serde::Deserialize;
 
+use crate::error::{RegistryError, refused};
 use crate::redirect::{self, RedirectPolicy, SendError};
 use crate::retry::{RequestError, retry_after};
 use crate::transport::{Connection, Route, Transport, is_wrong_transport, read_body};
@@ -63,12 +64,12 @@ pub(crate) struct Login {
 pub(crate) enum LoginError {
     /// Worth retrying, after the delay that the server asked for, if any.
     Temporary {
-        error: RuntimeError,
+        error: RegistryError,
         after: Option<Duration>,
     },
     /// The credentials, or their absence, are not accepted.
     Denied(String),
-    Final(RuntimeError),
+    Final(RegistryError),
 }
 
 /// The authentication that a server requires.
@@ -111,7 +112,7 @@ pub(crate) async fn connect(
     route: &Route,
 ) -> Result<(Connection, AuthScheme), LoginError> {
     let late = |_| LoginError::Temporary {
-        error: refused("cannot log in to the registry", format!("{host} did not respond in time")),
+        error: refused(LOGIN_STEP, format!("{host} did not respond in time")),
         after: None,
     };
     tokio::time::timeout(LOGIN_TIMEOUT, try_transports(host, route)).await.map_err(late)?
@@ -194,9 +195,11 @@ pub(crate) async fn check_credentials(
     }
 }
 
-fn failed(registry: &LoginTarget<'_>, problem: &str) -> RuntimeError {
-    refused("cannot log in to the registry", format!("{} {problem}", registry.connection.host))
+fn failed(registry: &LoginTarget<'_>, problem: &str) -> RegistryError {
+    refused(LOGIN_STEP, format!("{} {problem}", registry.connection.host))
 }
+
+pub(crate) const LOGIN_STEP: &str = "cannot log in to the registry";
 
 async fn exchange(
     registry: &LoginTarget<'_>,
@@ -289,15 +292,15 @@ async fn request_token(
 fn request_failed(registry: &LoginTarget<'_>, error: &SendError) -> LoginError {
     let words = base::chain(error).to_string();
     if registry.connection.transport == Transport::VerifiedTls {
-        // The TLS error for a response that is not TLS.
-        if words.contains("InvalidContentType") {
+        let failure = TlsFailure::find(error);
+        if failure == Some(TlsFailure::NotTls) {
             return LoginError::Final(failed(
                 registry,
                 "does not support TLS; if that is intended, add it to insecure_registries on this \
                  node",
             ));
         }
-        if words.contains("invalid peer certificate") {
+        if failure == Some(TlsFailure::UntrustedCertificate) {
             let host = &registry.connection.host;
             let hint = format!(
                 "presented an untrusted certificate ({words}); put its CA certificate in \
@@ -328,6 +331,10 @@ fn check_status(
         return Err(LoginError::Temporary { error, after: retry_after(response) });
     }
     let words = format!("rejected {what} ({status}); log in again");
+    if status == StatusCode::UNAUTHORIZED {
+        let problem = format!("{} {words}", registry.connection.host);
+        return Err(LoginError::Final(RegistryError::LoginRejected { step: LOGIN_STEP, problem }));
+    }
     Err(LoginError::Final(failed(registry, &words)))
 }
 

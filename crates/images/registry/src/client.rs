@@ -17,8 +17,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use interfaces::runtime::{RegistryAuth, RuntimeError};
-use interfaces::runtime_errors::{invalid, refused};
+use interfaces::runtime::RegistryAuth;
 use reqwest::header::{ACCEPT, RANGE};
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
 use tokio::sync::mpsc;
@@ -27,6 +26,7 @@ use types::ImageName;
 use self::auth::{ActiveLogin, RedirectToken, RequestPurpose};
 use crate::auth::LoginError;
 use crate::digest::digest_of;
+use crate::error::{RegistryError, invalid, refused};
 use crate::manifest::{
     Descriptor, Manifest, ManifestIndex, Platform, architecture, check_unambiguous, choose_for,
     is_index,
@@ -45,8 +45,7 @@ pub struct RegistrySession {
     scopes: String,
     /// Scopes for repositories that a push may mount blobs from. The push works without them.
     source_scopes: String,
-    /// The operation that error messages name.
-    step: &'static str,
+    is_push: bool,
     /// A tag or a digest.
     pub(crate) reference: String,
     /// The variant to choose from an index. `None` means this machine's.
@@ -93,7 +92,7 @@ impl RegistrySession {
             repository: name.path.clone(),
             scopes: format!("repository:{}:pull", name.path),
             source_scopes: String::new(),
-            step: "cannot pull the image",
+            is_push: false,
             reference,
             platform: None,
             credentials,
@@ -141,7 +140,7 @@ impl RegistrySession {
         }
     }
 
-    async fn retry_login<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, RuntimeError>
+    async fn retry_login<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, RegistryError>
     where
         F: Future<Output = Result<T, LoginError>>,
     {
@@ -176,7 +175,7 @@ impl RegistrySession {
     }
 
     /// Returns the digest that the registry reports for the session's tag, if it reports one.
-    pub(crate) async fn head_digest(&self) -> Result<Option<String>, RuntimeError> {
+    pub(crate) async fn head_digest(&self) -> Result<Option<String>, RegistryError> {
         let ask = async {
             let url = self.url(&format!("manifests/{}", self.reference)).await?;
             self.send(&url, RequestPurpose::Other, |connection, url| {
@@ -187,7 +186,7 @@ impl RegistrySession {
         let response = tokio::time::timeout(REQUEST_TIMEOUT, ask).await;
         let response =
             response.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()));
-        let response = response.map_err(|error| self.to_runtime_error(error))?;
+        let response = response.map_err(|error| self.to_registry_error(error))?;
         let digest =
             response.headers().get("docker-content-digest").and_then(|it| it.to_str().ok());
         Ok(digest.filter(|digest| crate::is_digest(digest)).map(str::to_owned))
@@ -205,7 +204,7 @@ impl RegistrySession {
     }
 
     /// Lists the repository's tags.
-    pub async fn tags(&self) -> Result<BTreeSet<String>, RuntimeError> {
+    pub async fn tags(&self) -> Result<BTreeSet<String>, RegistryError> {
         #[derive(serde::Deserialize)]
         struct Page {
             tags: Option<Vec<String>>,
@@ -222,7 +221,7 @@ impl RegistrySession {
             let page = tokio::time::timeout(REQUEST_TIMEOUT, fetch).await;
             let page =
                 page.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()));
-            let (bytes, has_more) = page.map_err(|error| self.to_runtime_error(error))?;
+            let (bytes, has_more) = page.map_err(|error| self.to_registry_error(error))?;
             let page = self.parse::<Page>(&bytes)?.tags.unwrap_or_default();
             let known = tags.len();
             path =
@@ -232,14 +231,14 @@ impl RegistrySession {
                 return Ok(tags);
             }
         }
-        Err(refused(self.step, format!("{} has more than {TAGS_MAX} tags", self.display_name)))
+        Err(refused(self.step(), format!("{} has more than {TAGS_MAX} tags", self.display_name)))
     }
 
     /// Returns the manifest for the session's platform, the digest of the requested document, and
     /// the documents that lead from that digest to the manifest.
     pub fn manifest(
         &self,
-    ) -> BoxFuture<'_, Result<(Manifest, String, ManifestChain), RuntimeError>> {
+    ) -> BoxFuture<'_, Result<(Manifest, String, ManifestChain), RegistryError>> {
         Box::pin(async move {
             let (mut bytes, digest) = self.manifest_bytes(&self.reference).await?;
             if let Some(wanted) = self.digest()
@@ -260,7 +259,7 @@ impl RegistrySession {
                 let platform = self.platform.as_ref();
                 let chosen = choose_for(&index.manifests, platform).ok_or_else(|| {
                     let wanted = platform.map_or(architecture(), |wanted| &wanted.architecture);
-                    RuntimeError::ImageMissing {
+                    RegistryError::ImageMissing {
                         reference: self.display_name.clone(),
                         detail: format!(
                             ": it has no variant for linux/{wanted} (no matching manifest for \
@@ -286,7 +285,7 @@ impl RegistrySession {
     pub(crate) async fn manifest_bytes(
         &self,
         reference: &str,
-    ) -> Result<(Bytes, String), RuntimeError> {
+    ) -> Result<(Bytes, String), RegistryError> {
         let path = format!("manifests/{reference}");
         let mut failures = 0;
         let bytes = loop {
@@ -303,7 +302,7 @@ impl RegistrySession {
                 Err(error) => {
                     failures += 1;
                     if failures > self.retries || error.is_final() {
-                        return Err(self.to_runtime_error(error));
+                        return Err(self.to_registry_error(error));
                     }
                     tokio::time::sleep(error.retry_delay(failures)).await;
                 }
@@ -320,7 +319,7 @@ impl RegistrySession {
     pub(crate) fn parse<T: serde::de::DeserializeOwned>(
         &self,
         bytes: &[u8],
-    ) -> Result<T, RuntimeError> {
+    ) -> Result<T, RegistryError> {
         serde_json::from_slice(bytes)
             .map_err(|error| refused("cannot pull the image", format!("invalid manifest: {error}")))
     }
@@ -329,7 +328,7 @@ impl RegistrySession {
     pub fn fetch_document<'a>(
         &'a self,
         descriptor: &'a Descriptor,
-    ) -> BoxFuture<'a, Result<Vec<u8>, RuntimeError>> {
+    ) -> BoxFuture<'a, Result<Vec<u8>, RegistryError>> {
         Box::pin(async move {
             check_descriptor(descriptor)?;
             let (sender, mut receiver) = mpsc::channel::<io::Result<Bytes>>(CHUNKS_MAX);
@@ -374,7 +373,7 @@ impl RegistrySession {
                     Err(DownloadError::Broken(error)) => {
                         failures = if offset > before { 1 } else { failures + 1 };
                         if failures > self.retries || error.is_final() {
-                            return Err(DownloadError::Failed(self.to_runtime_error(error)));
+                            return Err(DownloadError::Failed(self.to_registry_error(error)));
                         }
                         tokio::time::sleep(error.retry_delay(failures)).await;
                     }
@@ -417,7 +416,7 @@ impl RegistrySession {
             if descriptor.size > 0 && *offset + length > descriptor.size {
                 let Descriptor { digest, size, .. } = descriptor;
                 let problem = format!("digest mismatch: {digest} is longer than its {size} bytes");
-                return Err(DownloadError::Failed(refused(self.step, problem)));
+                return Err(DownloadError::Failed(refused(self.step(), problem)));
             }
             if sender.send(Ok(chunk)).await.is_err() {
                 return Err(DownloadError::ReceiverGone);
@@ -433,9 +432,9 @@ impl RegistrySession {
         Ok(())
     }
 
-    fn to_runtime_error(&self, error: RequestError) -> RuntimeError {
-        if error.is_missing() && self.step != upload::PUSH_STEP {
-            return RuntimeError::ImageMissing {
+    fn to_registry_error(&self, error: RequestError) -> RegistryError {
+        if error.is_missing() && !self.is_push {
+            return RegistryError::ImageMissing {
                 reference: self.display_name.clone(),
                 detail: format!(
                     ": the registry {} does not have it (manifest unknown: not found)",
@@ -448,23 +447,38 @@ impl RegistrySession {
         }
         match error {
             RequestError::Login(error) => error,
-            error => refused(self.step, format!("{}: {}", self.display_name, base::chain(&error))),
+            error => {
+                refused(self.step(), format!("{}: {}", self.display_name, base::chain(&error)))
+            }
         }
     }
 
     /// Adds the image's name to an error.
-    fn with_image_name(&self, error: &RuntimeError) -> RuntimeError {
-        refused(self.step, format!("{}: {}", self.display_name, base::chain(error)))
+    fn with_image_name(&self, error: &RegistryError) -> RegistryError {
+        let step = self.step();
+        let problem = format!("{}: {}", self.display_name, base::chain(error));
+        match error {
+            RegistryError::LoginRejected { .. } => RegistryError::LoginRejected { step, problem },
+            _ => refused(step, problem),
+        }
     }
 
-    fn denied(&self, message: &str) -> RuntimeError {
-        if self.step == upload::PUSH_STEP {
+    /// The operation that error messages name.
+    fn step(&self) -> &'static str {
+        if self.is_push { upload::PUSH_STEP } else { "cannot pull the image" }
+    }
+
+    fn denied(&self, message: &str) -> RegistryError {
+        if self.is_push {
             let hint = "push access denied: log in as a user with write access";
             // Scripts look for Docker's words.
             let cause = if self.credentials.is_none() { ": no basic auth credentials" } else { "" };
-            return refused(self.step, format!("{}: {hint} ({message}){cause}", self.display_name));
+            return refused(
+                self.step(),
+                format!("{}: {hint} ({message}){cause}", self.display_name),
+            );
         }
-        RuntimeError::ImageMissing {
+        RegistryError::ImageDenied {
             reference: self.display_name.clone(),
             detail: format!(
                 ": access denied or it does not exist, log in first ({message}): pull access \
@@ -480,12 +494,12 @@ pub enum DownloadError {
     /// The connection or the registry failed, and a retry may help.
     Broken(RequestError),
     /// The retries are used up.
-    Failed(RuntimeError),
+    Failed(RegistryError),
     /// The receiver of the chunks was dropped.
     ReceiverGone,
 }
 
-impl From<DownloadError> for RuntimeError {
+impl From<DownloadError> for RegistryError {
     fn from(download: DownloadError) -> Self {
         match download {
             DownloadError::Failed(error) => error,
@@ -497,7 +511,7 @@ impl From<DownloadError> for RuntimeError {
     }
 }
 
-pub fn check_descriptor(descriptor: &Descriptor) -> Result<(), RuntimeError> {
+pub fn check_descriptor(descriptor: &Descriptor) -> Result<(), RegistryError> {
     if is_digest(&descriptor.digest) {
         return Ok(());
     }

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use interfaces::runtime::RuntimeError;
-use interfaces::runtime_errors::invalid;
 use serde::Deserialize;
 
+use crate::error::{RegistryError, invalid};
 use crate::is_digest;
 
 /// The fields of an image's configuration that Shoal uses.
@@ -49,7 +48,7 @@ pub struct RootFs {
 
 impl ImageConfig {
     /// Parses a configuration, and checks the number of layers and their digests.
-    pub fn parse(json: &[u8]) -> Result<Self, RuntimeError> {
+    pub fn parse(json: &[u8]) -> Result<Self, RegistryError> {
         let config = Self::parse_any_depth(json)?;
         if config.rootfs.diff_ids.len() > LAYERS_MAX {
             return Err(invalid("image configuration", format!("more than {LAYERS_MAX} layers")));
@@ -59,7 +58,7 @@ impl ImageConfig {
 
     /// Like [`Self::parse`], for an image that is being pulled or loaded. Docker and scanners read
     /// a field such as `user` as `User`, so an image with one would run differently here.
-    pub fn parse_new(json: &[u8]) -> Result<Self, RuntimeError> {
+    pub fn parse_new(json: &[u8]) -> Result<Self, RegistryError> {
         let config = Self::parse(json)?;
         let top: serde_json::Value = serde_json::from_slice(json)
             .map_err(|error| invalid("image configuration", error.to_string()))?;
@@ -72,7 +71,7 @@ impl ImageConfig {
     }
 
     /// Like [`Self::parse`], for layers that are never mounted together, as in a build cache.
-    pub fn parse_any_depth(json: &[u8]) -> Result<Self, RuntimeError> {
+    pub fn parse_any_depth(json: &[u8]) -> Result<Self, RegistryError> {
         let config: Self = serde_json::from_slice(json)
             .map_err(|error| invalid("image configuration", error.to_string()))?;
         if let Some(bad) = config.rootfs.diff_ids.iter().find(|id| !is_digest(id)) {
@@ -87,7 +86,7 @@ impl ImageConfig {
     }
 }
 
-fn check_spelling(object: &serde_json::Value, fields: &[&str]) -> Result<(), RuntimeError> {
+fn check_spelling(object: &serde_json::Value, fields: &[&str]) -> Result<(), RegistryError> {
     for (name, _) in object.as_object().into_iter().flatten() {
         let folded = name.to_uppercase().to_lowercase();
         let field = fields.iter().find(|field| field.eq_ignore_ascii_case(&folded));

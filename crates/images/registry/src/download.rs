@@ -8,30 +8,19 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
-use interfaces::runtime::{BoxStream, RuntimeError};
-use interfaces::runtime_errors::{failed, invalid, refused};
+use interfaces::runtime::BoxStream;
 use reqwest::{Url, header};
 
 use crate::RegistryClient;
+use crate::error::{RegistryError, failed, invalid, refused};
 use crate::redirect::{self, RedirectPolicy};
 use crate::transport::{Connection, Transport};
 
 type Body = BoxStream<io::Result<Bytes>>;
 
-fn status_problem(status: reqwest::StatusCode) -> String {
-    format!("the server returned {status}")
-}
-
-/// `true` if a download failed because the server doesn't have the file.
-#[must_use]
-pub fn is_missing_download(error: &RuntimeError) -> bool {
-    let missing = status_problem(reqwest::StatusCode::NOT_FOUND);
-    matches!(error, RuntimeError::Failed { problem, .. } if *problem == missing)
-}
-
 impl RegistryClient {
     /// Streams the file at `url`. A URL without a scheme uses HTTP.
-    pub fn download<'a>(&'a self, url: &'a str) -> BoxFuture<'a, Result<Body, RuntimeError>> {
+    pub fn download<'a>(&'a self, url: &'a str) -> BoxFuture<'a, Result<Body, RegistryError>> {
         Box::pin(async move { Ok(self.download_with(url, None).await?.0) })
     }
 
@@ -41,7 +30,7 @@ impl RegistryClient {
         &'a self,
         url: &'a str,
         authorization: Option<String>,
-    ) -> BoxFuture<'a, Result<(Body, Option<SystemTime>), RuntimeError>> {
+    ) -> BoxFuture<'a, Result<(Body, Option<SystemTime>), RegistryError>> {
         Box::pin(async move {
             let step = "cannot download the file";
             let with_scheme =
@@ -80,7 +69,13 @@ impl RegistryClient {
             let response = redirect::send(url, follow, get).await;
             let response = response.map_err(|error| failed(step, &error))?;
             if !response.status().is_success() {
-                return Err(refused(step, status_problem(response.status())));
+                let problem = format!("the server returned {}", response.status());
+                return Err(match response.status() {
+                    reqwest::StatusCode::NOT_FOUND => {
+                        RegistryError::DownloadMissing { step, problem }
+                    }
+                    _ => refused(step, problem),
+                });
             }
             let modified = response.headers().get(header::LAST_MODIFIED);
             let modified =

@@ -10,6 +10,7 @@ mod client;
 mod config;
 mod digest;
 mod download;
+mod error;
 mod lookup;
 pub mod manifest;
 mod proof;
@@ -18,15 +19,16 @@ mod retry;
 mod search;
 mod transport;
 
-use interfaces::runtime::{RegistryAuth, RuntimeError};
-use interfaces::runtime_errors::invalid;
+use interfaces::runtime::RegistryAuth;
 use types::ImageName;
+
+use crate::error::invalid;
 
 pub use crate::client::upload::{BlobContent, PUSH_STEP};
 pub use crate::client::{CHUNKS_MAX, DownloadError, RegistrySession, check_descriptor};
 pub use crate::config::{ExecutionConfig, ImageConfig, LAYERS_MAX, RootFs};
 pub use crate::digest::{digest_of, format_digest, is_digest};
-pub use crate::download::is_missing_download;
+pub use crate::error::RegistryError;
 pub use crate::lookup::RemoteImage;
 pub use crate::proof::ManifestChain;
 pub use crate::search::SearchResult;
@@ -63,7 +65,7 @@ impl RegistryClient {
 }
 
 /// Parses an image name and fills in its defaults.
-pub fn parse_image_name(text: &str) -> Result<ImageName, RuntimeError> {
+pub fn parse_image_name(text: &str) -> Result<ImageName, RegistryError> {
     ImageName::parse(text)
         .map_err(|fault| invalid("image", format!("{}; {}", fault.message, fault.hint)))
 }

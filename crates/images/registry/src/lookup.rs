@@ -3,13 +3,13 @@
 //! Credentials are sent only to the registry that was named, never to a mirror.
 
 use futures::future::BoxFuture;
-use interfaces::runtime::{RegistryAuth, RuntimeError};
-use interfaces::runtime_errors::refused;
+use interfaces::runtime::RegistryAuth;
 
 use crate::ImageConfig;
 use crate::RegistryClient;
 use crate::auth::{LoginError, check_credentials};
 use crate::client::RegistrySession;
+use crate::error::RegistryError;
 use crate::manifest::{Manifest, ManifestIndex, is_index};
 use crate::parse_image_name;
 use crate::proof::ManifestChain;
@@ -32,7 +32,7 @@ impl RegistryClient {
         &'a self,
         reference: &'a str,
         auth: Option<RegistryAuth>,
-    ) -> BoxFuture<'a, Result<String, RuntimeError>> {
+    ) -> BoxFuture<'a, Result<String, RegistryError>> {
         Box::pin(async move {
             let mut session = self.session(&parse_image_name(reference)?, reference, auth);
             session.retries = 0;
@@ -48,7 +48,7 @@ impl RegistryClient {
         &'a self,
         reference: &'a str,
         auth: Option<RegistryAuth>,
-    ) -> BoxFuture<'a, Result<RemoteImage, RuntimeError>> {
+    ) -> BoxFuture<'a, Result<RemoteImage, RegistryError>> {
         Box::pin(async move {
             let name = parse_image_name(reference)?;
             for session in self.mirror_sessions(&name, reference) {
@@ -69,7 +69,7 @@ impl RegistryClient {
         reference: &'a str,
         platform: Option<&'a crate::manifest::Platform>,
         auth: Option<RegistryAuth>,
-    ) -> BoxFuture<'a, Result<Vec<u8>, RuntimeError>> {
+    ) -> BoxFuture<'a, Result<Vec<u8>, RegistryError>> {
         Box::pin(async move {
             let name = parse_image_name(reference)?;
             let fetch = |session: RegistrySession| async move {
@@ -90,7 +90,7 @@ impl RegistryClient {
         &'a self,
         reference: &'a str,
         auth: Option<RegistryAuth>,
-    ) -> BoxFuture<'a, Result<ManifestChain, RuntimeError>> {
+    ) -> BoxFuture<'a, Result<ManifestChain, RegistryError>> {
         Box::pin(async move {
             let name = parse_image_name(reference)?;
             for session in self.mirror_sessions(&name, reference) {
@@ -110,7 +110,7 @@ impl RegistryClient {
         &'a self,
         registry: &'a str,
         auth: &'a RegistryAuth,
-    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+    ) -> BoxFuture<'a, Result<(), RegistryError>> {
         Box::pin(async move {
             let host = api_host(registry);
             let checked =
@@ -120,7 +120,7 @@ impl RegistryClient {
     }
 }
 
-async fn describe(session: &RegistrySession) -> Result<RemoteImage, RuntimeError> {
+async fn describe(session: &RegistrySession) -> Result<RemoteImage, RegistryError> {
     let (bytes, digest) = session.manifest_bytes(&session.reference).await?;
     let size = bytes.len() as u64;
     let media_type = |value: serde_json::Value| {
@@ -149,10 +149,11 @@ pub(crate) fn api_host(registry: &str) -> &str {
     }
 }
 
-pub(crate) fn login_failed(host: &str, error: LoginError) -> RuntimeError {
+pub(crate) fn login_failed(host: &str, error: LoginError) -> RegistryError {
     match error {
         LoginError::Denied(message) => {
-            refused("cannot log in to the registry", format!("{host}: unauthorized: {message}"))
+            let problem = format!("{host}: unauthorized: {message}");
+            RegistryError::LoginRejected { step: crate::auth::LOGIN_STEP, problem }
         }
         LoginError::Temporary { error, .. } | LoginError::Final(error) => error,
     }

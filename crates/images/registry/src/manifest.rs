@@ -4,10 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use interfaces::runtime::RuntimeError;
-use interfaces::runtime_errors::invalid;
 use serde::Deserialize;
 use serde_json::Value;
+
+use crate::error::{RegistryError, invalid};
 
 /// Points at a blob or another manifest.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -61,7 +61,7 @@ pub fn is_index(bytes: &[u8]) -> bool {
 }
 
 /// Rejects a manifest or index that another program could read as a different image.
-pub fn check_unambiguous(bytes: &[u8]) -> Result<(), RuntimeError> {
+pub fn check_unambiguous(bytes: &[u8]) -> Result<(), RegistryError> {
     let document: Value = serde_json::from_slice(bytes)
         .map_err(|error| invalid("image manifest", error.to_string()))?;
     let mut waiting = vec![&document];

@@ -3,13 +3,13 @@
 //! Credentials are sent only to the registry that the search term names.
 
 use futures::future::BoxFuture;
-use interfaces::runtime::{RegistryAuth, RuntimeError};
-use interfaces::runtime_errors::{failed, invalid, refused};
+use interfaces::runtime::RegistryAuth;
 use serde::{Deserialize, Serialize};
 
 use crate::DOCUMENT_BYTES_MAX;
 use crate::RegistryClient;
 use crate::auth::{ClientAuth, LoginTarget, connect, log_in};
+use crate::error::{RegistryError, failed, invalid, refused};
 use crate::lookup::{api_host, login_failed};
 use crate::redirect;
 use crate::transport::{read_body, route_to};
@@ -36,7 +36,7 @@ impl RegistryClient {
         term: &'a str,
         limit: usize,
         auth: Option<RegistryAuth>,
-    ) -> BoxFuture<'a, Result<Vec<SearchResult>, RuntimeError>> {
+    ) -> BoxFuture<'a, Result<Vec<SearchResult>, RegistryError>> {
         Box::pin(async move { search(term, limit, auth, &self.insecure).await })
     }
 }
@@ -57,7 +57,7 @@ async fn search(
     limit: usize,
     auth: Option<RegistryAuth>,
     insecure: &[String],
-) -> Result<Vec<SearchResult>, RuntimeError> {
+) -> Result<Vec<SearchResult>, RegistryError> {
     if term.is_empty() || term.contains("://") {
         return Err(invalid("term", format!("{term:?}: use WORD or HOST/WORD, without a scheme")));
     }

@@ -7,12 +7,11 @@ use std::time::Duration;
 
 pub(crate) use http_client::Transport;
 use http_client::{ClientSettings, without_port};
-use interfaces::runtime::RuntimeError;
-use interfaces::runtime_errors::refused;
 use ipnet::IpNet;
 use reqwest::{Client, RequestBuilder, Response, StatusCode, Url};
 
 use crate::auth::ClientAuth;
+use crate::error::{RegistryError, refused};
 use crate::redirect::{self, RedirectPolicy, SendError};
 
 /// How to reach a registry.
@@ -81,7 +80,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(crate) fn new(host: &str, transport: Transport) -> Result<Self, RuntimeError> {
+    pub(crate) fn new(host: &str, transport: Transport) -> Result<Self, RegistryError> {
         Self::pinned(host, transport, &[])
     }
 
@@ -90,7 +89,7 @@ impl Connection {
         host: &str,
         transport: Transport,
         addresses: &[IpAddr],
-    ) -> Result<Self, RuntimeError> {
+    ) -> Result<Self, RegistryError> {
         let failed = |problem: String| refused("cannot reach the registry", problem);
         let settings = ClientSettings::new(host, transport, addresses)
             .map_err(|error| failed(error.to_string()))?;

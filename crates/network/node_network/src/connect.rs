@@ -10,6 +10,7 @@ use std::sync::Arc;
 use base::chain;
 use datapath::{AttachedBy, ConnectOptions, LocalContainer};
 use interfaces::runtime::{ContainerBackend, ContainerState, RuntimeError};
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use types::{Attachment, ErrorCode, Fault, LocalNetwork, NetworkId};
@@ -108,7 +109,7 @@ impl NodeNetwork {
         text: &str,
     ) -> Result<(String, LocalContainer), Fault> {
         let (id, container) = self.find_container(text)?;
-        let all = runtime.observe().await.map_err(|error| internal(&error))?;
+        let all = runtime.observe().await.or_fault(FaultStyle::Internal)?;
         let is_running = |item: &&interfaces::runtime::ContainerObservation| {
             item.id == id && matches!(item.state, ContainerState::Running { .. })
         };
@@ -176,7 +177,7 @@ impl NodeNetwork {
         self.path.connect_container(id, options).await?;
         if let Err(error) = self.update_resolver(id).await {
             self.path.disconnect_container(id, network).await?;
-            return Err(internal(&error));
+            return Err(FaultStyle::Internal.fault(error));
         }
         self.sync_dns().await;
         Ok(())
@@ -186,12 +187,8 @@ impl NodeNetwork {
         self.path.disconnect_container(id, network.id).await?;
         self.sync_dns().await;
         self.release_plugin_endpoints(id, PluginRelease::Wait).await;
-        self.update_resolver(id).await.map_err(|error| internal(&error))
+        self.update_resolver(id).await.or_fault(FaultStyle::Internal)
     }
-}
-
-fn internal(error: &RuntimeError) -> Fault {
-    Fault::new(ErrorCode::Internal, chain(error).to_string())
 }
 
 #[cfg(test)]

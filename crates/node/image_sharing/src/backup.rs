@@ -52,6 +52,6 @@ impl ImageSharing {
 
         self.note_received(&SharedImage { id: offer.id.clone(), ..record.clone() }).await?;
         let fetch = move |index| std::future::ready(Ok(fetch(index)));
-        self.runtime.images().receive_image(offer, fetch).await.map(drop)
+        Ok(self.runtime.images().receive_image(offer, fetch).await.map(drop)?)
     }
 }

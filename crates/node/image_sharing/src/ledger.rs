@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use interfaces::images::SharedImages;
 use interfaces::runtime::RuntimeError;
+use interfaces::runtime_errors::failed;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 use types::{ImageKey, ImageOrigin, SharedImage};
@@ -187,12 +188,10 @@ impl LedgerFile {
             content.send_replace(Arc::new(ledger));
             anyhow::Ok(())
         });
-        written.await.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
-            RuntimeError::Failed {
-                step: "cannot record the image's origin",
-                problem: format!("{error:#}"),
-            }
-        })
+        written
+            .await
+            .unwrap_or_else(|error| Err(error.into()))
+            .map_err(|error| failed("cannot record the image's origin", &*error))
     }
 }
 

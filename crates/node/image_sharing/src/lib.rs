@@ -225,9 +225,12 @@ impl ImageSharing {
         }
         self.fetch_shared(&record).await?;
         match reference.contains('@') {
-            true => {
-                self.runtime.images().add_image_digest(&record.id, reference).await.map(|()| true)
-            }
+            true => Ok(self
+                .runtime
+                .images()
+                .add_image_digest(&record.id, reference)
+                .await
+                .map(|()| true)?),
             false => self.take_name(&record).await.map(|()| true),
         }
     }

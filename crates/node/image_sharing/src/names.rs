@@ -7,7 +7,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use interfaces::images::SharedImages;
-use interfaces::runtime::{ContainerBackend, RuntimeError};
+use interfaces::runtime::ContainerBackend;
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use tokio::sync::MutexGuard;
 use tokio::time::timeout;
 use types::{
@@ -38,7 +39,8 @@ impl ImageSharing {
     /// this node is a worker that may not use the name, which then applies only here.
     pub async fn share_image(&self, name: &str, origin: ImageOrigin) -> Result<(), Fault> {
         let Some(name) = ImageName::parse(name)?.tagged() else { return Ok(()) };
-        let Some(image) = self.runtime.find_image(&name).await.map_err(internal)? else {
+        let Some(image) = self.runtime.find_image(&name).await.or_fault(FaultStyle::Internal)?
+        else {
             return Ok(());
         };
         let index = self.index_of(&name)?;
@@ -65,7 +67,7 @@ impl ImageSharing {
             ledger.local.remove(&name);
             ledger.own.insert(name.clone(), OwnName { id: image.id, origin, claim, version });
         });
-        noted.await.map_err(internal)?;
+        noted.await.or_fault(FaultStyle::Internal)?;
         match self.announce_now(guard.ok()).await?.remove(&name) {
             Some(rejection) => Err(not_shared(&rejection.message)),
             None => Ok(()),
@@ -82,7 +84,7 @@ impl ImageSharing {
         let parsed = ImageName::parse(name)?;
         let Some(name) = parsed.tagged() else { return Ok(()) };
         let record = self.table.borrow().as_ref().and_then(|table| table.resolve(&parsed).cloned());
-        let local = self.runtime.find_image(&name).await.map_err(internal)?;
+        let local = self.runtime.find_image(&name).await.or_fault(FaultStyle::Internal)?;
         let noted = self.ledger.change(|ledger| {
             ledger.local.remove(&name);
             let own = ledger.own.remove(&name).filter(|own| own.claim != Claim::Offered);
@@ -96,7 +98,7 @@ impl ImageSharing {
                 }
             }
         });
-        noted.await.map_err(internal)?;
+        noted.await.or_fault(FaultStyle::Internal)?;
         let guard = timeout(REPORT_TIMEOUT, self.announcing.lock()).await;
         self.announce_now(guard.ok()).await.map(drop)
     }
@@ -160,7 +162,7 @@ impl ImageSharing {
                 ledger.offer_local_names();
             }
         });
-        entered.await.map_err(internal)?;
+        entered.await.or_fault(FaultStyle::Internal)?;
         let ledger = file.read();
         for key in &ledger.withdrawn {
             self.cluster
@@ -170,7 +172,9 @@ impl ImageSharing {
                 }))
                 .await?;
             self.wait_for_table(|table| table.find(key).is_none_or(|item| !item.is_current)).await;
-            file.change(|ledger| _ = ledger.withdrawn.remove(key)).await.map_err(internal)?;
+            file.change(|ledger| _ = ledger.withdrawn.remove(key))
+                .await
+                .or_fault(FaultStyle::Internal)?;
         }
         for (name, own) in ledger.own.iter().filter(|(_, own)| own.claim != Claim::Announced) {
             let rejection = self.announce_name(node, name, own).await?;
@@ -181,7 +185,7 @@ impl ImageSharing {
                     ledger.local.extend(held.map(|id| (name.clone(), id)));
                 }
             });
-            noted.await.map_err(internal)?;
+            noted.await.or_fault(FaultStyle::Internal)?;
             rejections.extend(rejection.map(|fault| (name.clone(), fault)));
         }
         let learned = file.change(|ledger| {
@@ -189,12 +193,12 @@ impl ImageSharing {
                 ledger.learn(table);
             }
         });
-        learned.await.map(|()| rejections).map_err(internal)
+        learned.await.map(|()| rejections).or_fault(FaultStyle::Internal)
     }
 
     /// Returns the variants behind a local name, if it has several.
     fn index_of(&self, name: &str) -> Result<Option<ImageIndex>, Fault> {
-        let variants = self.runtime.images().variants(name).map_err(internal)?;
+        let variants = self.runtime.images().variants(name).or_fault(FaultStyle::Internal)?;
         let variants = variants.into_iter().map(|image| {
             let runtime::platform::ImagePlatform { os, architecture, variant } =
                 runtime::platform::of_config(&image.config_json);
@@ -215,7 +219,7 @@ impl ImageSharing {
         name: &str,
         own: &OwnName,
     ) -> Result<Option<Fault>, Fault> {
-        let image = self.runtime.find_image(name).await.map_err(internal)?;
+        let image = self.runtime.find_image(name).await.or_fault(FaultStyle::Internal)?;
         let Some(image) = image.filter(|image| image.id == own.id) else { return Ok(None) };
         let index = match self.index_of(name) {
             Ok(index) => index,
@@ -270,8 +274,4 @@ fn not_shared(reason: &str) -> Fault {
         ErrorCode::PermissionDenied,
         format!("the image is only available on this node: {reason}"),
     )
-}
-
-fn internal(error: RuntimeError) -> Fault {
-    Fault::new(ErrorCode::Internal, error.to_string())
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use interfaces::runtime::{ImageRecord, RuntimeError};
+use interfaces::runtime::{ImageRecord, ImageRemoval, RuntimeError};
 use tokio::time::{Instant, timeout};
 use types::{ErrorCode, Fault, NodeId, SharedImage};
 use wire::v1::image_report::Report;
@@ -26,7 +26,7 @@ impl ImageSharing {
         &self,
         among: &[String],
         all: bool,
-    ) -> Result<(Vec<String>, u64), RuntimeError> {
+    ) -> Result<(Vec<ImageRemoval>, u64), RuntimeError> {
         let mut contact = self.cluster_contact().await;
         let mut asks_need = true;
         let replicas = self.replicas();
@@ -54,7 +54,7 @@ impl ImageSharing {
         }
 
         let pruned = self.runtime.images().prune_images(&released, all).await?;
-        let deleted = pruned.0.iter().filter_map(|line| line.strip_prefix("Deleted: "));
+        let deleted = pruned.0.iter().filter_map(ImageRemoval::deleted);
         let noted = self.ledger.change(|ledger| deleted.for_each(|id| ledger.forget(id)));
         // The images are gone, but a full disk may not have their space back yet.
         if let Err(error) = noted.await {

@@ -78,7 +78,7 @@ impl ImageSharing {
         let completed = async {
             self.fetch_other_variants(&record).await?;
             let ids = record.image_ids().map(str::to_owned).collect();
-            images.group_variants(record.name.clone(), ids).await
+            images.group_variants(record.name.clone(), ids).await.map_err(RuntimeError::from)
         };
         completed.await.map_err(|error| {
             let message = format!("cannot get all platforms of {reference}: {error}");
@@ -140,7 +140,7 @@ impl ImageSharing {
         if self.is_shared(&image) {
             self.note_received(record).await?;
         }
-        self.runtime.images().tag_image(&record.id, &record.name).await.map(drop)
+        Ok(self.runtime.images().tag_image(&record.id, &record.name).await.map(drop)?)
     }
 
     async fn remove_stale_copies(&self) {

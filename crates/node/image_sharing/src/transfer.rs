@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use interfaces::peers::PeerStream;
-use interfaces::runtime::{ContainerBackend, ImageRecord, RuntimeError};
+use interfaces::runtime::{ImageRecord, RuntimeError, StepCause};
+use interfaces::runtime_errors::is_disk_full;
 use peers::PeerLink;
 use peers::protocol::{read_frame, write_frame};
-use runtime::ImageOffer;
+use runtime::{ImageError, ImageOffer};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -61,7 +62,7 @@ impl ImageSharing {
         let mut request = PeerRequest { image: image.to_owned(), ..PeerRequest::default() };
         let started = Instant::now();
         let mut failures = 0;
-        let mut last = None::<String>;
+        let mut last = None::<io::Error>;
         while failures < FAILURES_MAX && started.elapsed() < TRANSFER_TIMEOUT {
             if self.has_verified_image(image).await? {
                 return Ok(());
@@ -69,7 +70,7 @@ impl ImageSharing {
             let fetched = match self.peers.request(None, &request).await {
                 Ok((reply, _)) if reply.again => continue,
                 Ok((reply, _)) if reply.node.is_empty() => {
-                    last.get_or_insert(reply.problem);
+                    last.get_or_insert(io::Error::other(reply.problem));
                     break;
                 }
                 Ok((reply, stream)) => {
@@ -88,13 +89,15 @@ impl ImageSharing {
             tracing::debug!(image, %error, "cannot fetch the image yet");
             failures += 1;
             // A corruption error is more useful than a later node's "not found".
-            if !last.as_ref().is_some_and(|last| last.contains("cannot reproduce layer")) {
-                last = Some(error.to_string());
+            if !matches!(
+                last.as_ref().and_then(image_error),
+                Some(ImageError::Unreproducible { .. })
+            ) {
+                last = Some(error);
             }
         }
-        let problem =
-            format!("{image}: {}", last.as_deref().unwrap_or("the nodes that have it are busy"));
-        Err(RuntimeError::Failed { step: "cannot fetch the image from another node", problem })
+        let last = last.unwrap_or_else(|| io::Error::other("the nodes that have it are busy"));
+        Err(fetch_failed(image, &last))
     }
 
     /// `true` if this node is a manager that names the results of the builds it gives to builders.
@@ -176,7 +179,7 @@ impl ImageSharing {
         Ok(())
     }
 
-    async fn make_offer(&self, image: &str) -> Result<ImageOffer, RuntimeError> {
+    async fn make_offer(&self, image: &str) -> Result<ImageOffer, ImageError> {
         let may_send = |found: &ImageRecord| match found.id == image {
             true => self.is_shared(found),
             // The store also finds a pulled image by the digest of its manifest, which any worker
@@ -185,13 +188,27 @@ impl ImageSharing {
             // The receiver trusts a tag because this node sent it.
             false => image.contains('@') || !self.is_copy_from_worker(found),
         };
-        match self.runtime.find_image(image).await? {
+        match self.runtime.images().find(image)? {
             Some(found) if may_send(&found) => self.runtime.images().offer_image(&found.id).await,
-            _ => Err(RuntimeError::ImageMissing {
-                reference: image.to_owned(),
-                detail: String::new(),
-            }),
+            _ => Err(ImageError::Missing { reference: image.to_owned(), detail: String::new() }),
         }
+    }
+}
+
+fn image_error(error: &io::Error) -> Option<&ImageError> {
+    error.get_ref()?.downcast_ref()
+}
+
+fn fetch_failed(image: &str, error: &io::Error) -> RuntimeError {
+    let step = "cannot fetch the image from another node";
+    let problem = format!("{image}: {error}");
+    let is_store_full = matches!(
+        image_error(error),
+        Some(ImageError::NoSpace { .. } | ImageError::DiskFull { .. })
+    );
+    match is_store_full || is_disk_full(error) {
+        true => RuntimeError::Classified { step, problem, cause: StepCause::DiskFull },
+        false => RuntimeError::Failed { step, problem },
     }
 }
 
@@ -206,7 +223,7 @@ async fn receive(stream: &mut PeerStream) -> io::Result<Vec<u8>> {
 /// Sends keepalives until `work` finishes, and then its result as one frame.
 async fn send_result<T: Serialize>(
     stream: &mut PeerStream,
-    work: impl Future<Output = Result<T, RuntimeError>>,
+    work: impl Future<Output = Result<T, ImageError>>,
 ) -> io::Result<Result<T, String>> {
     let mut work = std::pin::pin!(work);
     let result = loop {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use interfaces::runtime::{ContainerBackend, ImageRecord, RegistryAuth, RuntimeError};
+use runtime::ImageError;
 use tokio::time::{Instant, timeout};
 use types::{ImageName, SharedImage};
 
@@ -72,7 +73,7 @@ impl ImageSharing {
             Some(image)
                 if self.has_name_from_peer(&image, &tag) && self.is_copy_from_worker(&image) =>
             {
-                self.runtime.images().untag_image(&image.id, &tag).await
+                Ok(self.runtime.images().untag_image(&image.id, &tag).await?)
             }
             _ => Ok(()),
         }
@@ -81,8 +82,8 @@ impl ImageSharing {
     /// `true` if this node has the image, and none of its layers is known to differ from it.
     pub(crate) async fn has_verified_image(&self, reference: &str) -> Result<bool, RuntimeError> {
         match self.runtime.images().has_unverified_layer(reference).await {
-            Err(RuntimeError::ImageMissing { .. }) => Ok(false),
-            checked => checked.map(|is_unverified| !is_unverified),
+            Err(ImageError::Missing { .. }) => Ok(false),
+            checked => Ok(!checked?),
         }
     }
 

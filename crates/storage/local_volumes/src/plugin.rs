@@ -15,8 +15,8 @@ use std::time::Duration;
 use base::Timestamp;
 use futures::future::{BoxFuture, join_all};
 use interfaces::KeyedLocks;
-use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::blocking;
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use parking_lot::Mutex;
 use plugin_client::{Plugin, PluginError, PluginRegistry};
 use serde::Deserialize;
@@ -114,7 +114,7 @@ impl PluginVolumes {
         wanted: &'a Volume,
     ) -> BoxFuture<'a, Result<Option<Volume>, Fault>> {
         Box::pin(async move {
-            let known = self.0.store.find(name).map_err(internal)?;
+            let known = self.0.store.find(name).or_fault(FaultStyle::Internal)?;
             let is_other = |known: &&Volume| {
                 !wanted.driver.is_empty() && !is_same_plugin(&wanted.driver, known.driver_name())
             };
@@ -225,7 +225,7 @@ impl PluginVolumes {
                 Some(known) if known.is_from_plugin() => store.remove_directory(&name),
                 _ => Ok(()),
             });
-            removed.await.map_err(internal)
+            removed.await.or_fault(FaultStyle::Internal)
         })
     }
 
@@ -255,7 +255,7 @@ impl PluginVolumes {
         let store = Arc::clone(&self.0.store);
         blocking("cannot record a volume", move || store.get_or_create(&volume))
             .await
-            .map_err(internal)
+            .or_fault(FaultStyle::Internal)
     }
 
     /// Waits until no other call is in progress for the volume.
@@ -336,13 +336,6 @@ async fn remove(plugin: &Plugin, name: &str) -> Result<(), PluginError> {
 fn busy(volume: &Volume) -> Fault {
     let Volume { name, driver, .. } = volume;
     Fault::new(ErrorCode::Internal, format!("plugin {driver} is still busy with volume {name}"))
-}
-
-fn internal(error: RuntimeError) -> Fault {
-    match error {
-        RuntimeError::NoSpace { .. } => Fault::new(ErrorCode::NoSpace, error.to_string()),
-        _ => Fault::new(ErrorCode::Internal, error.to_string()),
-    }
 }
 
 /// Docker's limit for `Create` and `Mount`, which may have to provision or attach a disk.

@@ -8,6 +8,7 @@ use futures::{Stream, StreamExt};
 use interfaces::runtime::{
     ContainerBackend, ContainerState, ImageRecord, PullItem, RegistryAuth, RuntimeError,
 };
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use tonic::{Request, Response, Status, Streaming};
 use types::{Availability, ClusterSpec, Fault, NetworkSpec};
 use wire::fault_to_status;
@@ -22,7 +23,7 @@ use node_network::{
 };
 
 use super::{prune_filter, required, to_response};
-use crate::routes::{fault, run_to_completion};
+use crate::routes::run_to_completion;
 
 /// The service `Local`.
 #[derive(Clone)]
@@ -47,7 +48,7 @@ fn image(record: ImageRecord) -> v1::Image {
 
 fn event(item: Result<PullItem, RuntimeError>) -> Result<v1::ImageEvent, Status> {
     use v1::image_event::Event;
-    let event = match item.map_err(|error| fault_to_status(&fault(&error)))? {
+    let event = match item.map_err(|error| fault_to_status(&FaultStyle::Node.fault(error)))? {
         PullItem::Done(record) => Event::Done(image(record)),
         PullItem::Progress(progress) => Event::Progress(v1::ImageProgress {
             id: progress.id,
@@ -216,11 +217,11 @@ impl Local for LocalApi {
         let wanted = request.into_inner().reference;
         if !wanted.is_empty() {
             let found = self.node.runtime.find_image(&wanted).await;
-            let found = found.map_err(|error| fault_to_status(&fault(&error)))?;
+            let found = found.map_err(|error| fault_to_status(&FaultStyle::Node.fault(error)))?;
             let images = found.into_iter().map(image).collect();
             return Ok(Response::new(v1::ImageList { images }));
         }
-        let images = self.node.runtime.list_images().await.map_err(|error| fault(&error));
+        let images = self.node.runtime.list_images().await.or_fault(FaultStyle::Node);
         to_response(
             images.map(|all| v1::ImageList { images: all.into_iter().map(image).collect() }),
         )
@@ -258,8 +259,10 @@ impl Local for LocalApi {
     ) -> Result<Response<v1::RemoveImageResponse>, Status> {
         let request = request.into_inner();
         let lines = self.node.runtime.remove_image(&request.reference, request.force).await;
-        let lines = lines.map_err(|error| fault(&error));
-        to_response(lines.map(|lines| v1::RemoveImageResponse { lines }))
+        let lines = lines.or_fault(FaultStyle::Node);
+        to_response(lines.map(|lines| v1::RemoveImageResponse {
+            lines: lines.iter().map(ToString::to_string).collect(),
+        }))
     }
 
     async fn create_network(

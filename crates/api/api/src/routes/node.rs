@@ -20,33 +20,10 @@ pub(crate) mod top;
 pub(crate) mod volumes;
 
 use futures::future::BoxFuture;
-use interfaces::runtime::RuntimeError;
 use tracing::Instrument as _;
 use types::{ErrorCode, Fault};
 
 use crate::server::set_object_name;
-
-/// Converts a runtime error for a client.
-pub(crate) fn fault(error: &RuntimeError) -> Fault {
-    let code = match error {
-        RuntimeError::ImageMissing { .. } | RuntimeError::NoContainer { .. } => ErrorCode::NotFound,
-        RuntimeError::Invalid { field, problem } => return Fault::invalid(*field, problem),
-        RuntimeError::NoSpace { .. } => ErrorCode::NoSpace,
-        RuntimeError::NotExecutable { .. } | RuntimeError::Failed { .. } => {
-            ErrorCode::FailedPrecondition
-        }
-    };
-    Fault::new(code, base::chain(error).to_string())
-}
-
-/// Like [`fault`], without the field or step before the message, and with Docker's status.
-fn bare_fault(error: RuntimeError) -> Fault {
-    match error {
-        RuntimeError::Invalid { problem, .. } => Fault::new(ErrorCode::Invalid, problem),
-        RuntimeError::Failed { problem, .. } => Fault::new(ErrorCode::Internal, problem),
-        error => fault(&error),
-    }
-}
 
 /// Runs a change on its own task, so that it completes even if the client disconnects.
 /// It starts at once, without being awaited.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use docker_api::{ApiRequest, ApiResult, Body, HttpConnection};
 use futures::{Stream, StreamExt};
 use http::{Request, StatusCode};
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use manager::api::find;
 use manager::{ClusterApi, ClusterRequest};
 use serde::de::DeserializeOwned;
@@ -71,7 +72,7 @@ pub(crate) async fn usage(cluster: ClusterRequest, request: ApiRequest) -> ApiRe
 
 /// Without their options, which may hold the password of a file server.
 pub(crate) async fn node_volumes(node: Arc<node::Node>, _: ApiRequest) -> ApiResult {
-    let volumes = node.runtime.volumes().list().map_err(|error| super::fault(&error))?;
+    let volumes = node.runtime.volumes().list().or_fault(FaultStyle::Node)?;
     Ok(docker_api::list(volumes.into_iter().map(move |volume| {
         let is_used = node.runtime.is_volume_used(&volume.name);
         json!({ "Name": volume.name, "Created": volume.created_at_ms, "InUse": is_used })

@@ -91,9 +91,11 @@ impl ContainerRuntime {
                                 .map_err(io_failed(STEP, &container.dir))?;
                             let stack = &config.base;
                             let images = &inner.images;
-                            images
-                                .stack_upper(&container.dir, stack, stack)
-                                .map(BuildStepOutcome::Done)
+                            Ok(BuildStepOutcome::Done(images.stack_upper(
+                                &container.dir,
+                                stack,
+                                stack,
+                            )?))
                         }
                         Phase::Exited(exit) => Ok(BuildStepOutcome::Failed {
                             code: exit.code,
@@ -234,7 +236,7 @@ impl MountSources for StepSources<'_> {
     fn image(&self, key: &str) -> Result<Vec<String>, RuntimeError> {
         let source =
             self.step.sources.get(key).ok_or_else(|| refused(STEP, "a mount has no source"))?;
-        self.inner.images.layer_links(&source.layers.names())
+        Ok(self.inner.images.layer_links(&source.layers.names())?)
     }
 
     fn api_socket(&self) -> PathBuf {

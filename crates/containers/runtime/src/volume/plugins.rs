@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use interfaces::runtime::RuntimeError;
-use interfaces::runtime_errors::refused;
+use interfaces::runtime_errors::faulted;
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use local_volumes::{PluginVolumes, Volume, VolumeUse};
 use types::last_copy::DeletionPermit;
-use types::{ContainerSpec, ErrorCode, Fault, MountKind, VolumeOptions};
+use types::{ContainerSpec, Fault, MountKind, VolumeOptions};
 
 use crate::container::{Container, Phase};
 use crate::record::ContainerRecord;
@@ -36,7 +37,7 @@ impl ContainerRuntime {
                 return Ok(volume);
             }
             let local = Volume { driver: String::new(), ..wanted };
-            self.inner.volumes.create(name, local).await.map_err(volume_fault)
+            self.inner.volumes.create(name, local).await.or_fault(FaultStyle::Node)
         })
     }
 
@@ -52,7 +53,7 @@ impl ContainerRuntime {
             match volume.is_from_plugin() {
                 true => self.inner.plugin_volumes.remove(volume, force, permit).await,
                 false => {
-                    self.inner.volumes.remove(&volume.name, permit).await.map_err(volume_fault)
+                    self.inner.volumes.remove(&volume.name, permit).await.or_fault(FaultStyle::Node)
                 }
             }
         })
@@ -84,7 +85,7 @@ impl Inner {
         for mount in named {
             let wanted = requested_volume(&mount.volume.clone().unwrap_or_default());
             let created = self.plugin_volumes.get_or_create(&mount.source, &wanted).await;
-            created.map_err(|fault| refused("cannot create the volume", fault.message))?;
+            created.map_err(|fault| faulted("cannot create the volume", fault))?;
         }
         Ok(())
     }
@@ -94,7 +95,7 @@ impl Inner {
         record: &ContainerRecord,
     ) -> Result<Vec<VolumeUse>, RuntimeError> {
         let mounted = self.plugin_volumes.acquire(&record.volume_names()).await;
-        mounted.map_err(|fault| refused("cannot mount a volume", fault.message))
+        mounted.map_err(|fault| faulted("cannot mount a volume", fault))
     }
 
     /// Counts the containers that are still running as users, and unmounts everything else.
@@ -162,14 +163,6 @@ pub(crate) fn recorded_volume(name: String, options: &VolumeOptions) -> Volume {
     let volume = requested_volume(options);
     let driver = types::volume_plugin(&volume.driver).unwrap_or_default().to_owned();
     Volume { name, driver, ..volume }
-}
-
-fn volume_fault(error: RuntimeError) -> Fault {
-    match error {
-        RuntimeError::Invalid { field, problem } => Fault::invalid(field, problem),
-        RuntimeError::NoSpace { .. } => Fault::new(ErrorCode::NoSpace, error.to_string()),
-        _ => Fault::new(ErrorCode::FailedPrecondition, error.to_string()),
-    }
 }
 
 /// A shim exits within milliseconds of its container.

@@ -117,8 +117,8 @@ async fn layers_are_shared_hidden_and_collected() {
     let error = host.runtime.remove_image("x/y:1", false).await.unwrap_err();
     assert!(error.to_string().contains("container a.1 is using"), "{error}");
     let lines = host.runtime.remove_image("x/y:1", true).await.unwrap();
-    assert_eq!(lines[0], "Untagged: x/y:1");
-    assert!(lines[1].starts_with("Deleted: sha256:"), "{lines:?}");
+    assert_eq!(lines[0].to_string(), "Untagged: x/y:1");
+    assert!(lines[1].to_string().starts_with("Deleted: sha256:"), "{lines:?}");
     assert_eq!(layers(), 4, "the container still holds them");
     host.runtime.remove("a").await.unwrap();
     eventually("unused layers are swept", async || layers() == 2).await;

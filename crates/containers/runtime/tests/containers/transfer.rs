@@ -3,7 +3,7 @@
 use std::fs;
 
 use futures::StreamExt;
-use interfaces::runtime::{ContainerBackend, RuntimeError};
+use interfaces::runtime::ContainerBackend;
 use runtime::ImageOffer;
 use tar::EntryType::Regular;
 
@@ -88,8 +88,7 @@ async fn a_layer_that_differs_from_the_offer_is_refused() {
         (other_layer, format!("cannot reproduce layer {wanted}")),
     ] {
         let fetch = |_| async { Ok(from.runtime.images().send_layer(&id, 2).await.unwrap()) };
-        let error: RuntimeError =
-            to.runtime.images().receive_image(offer, fetch).await.unwrap_err();
+        let error = to.runtime.images().receive_image(offer, fetch).await.unwrap_err();
         assert!(error.to_string().contains(&message), "{error}");
     }
     assert_eq!(to.runtime.find_image(&id).await.unwrap(), None);
@@ -105,6 +104,7 @@ async fn a_node_that_cannot_reproduce_a_layer_is_no_source() {
     let fetch = |_| async { panic!("the layer is known to differ, so it is not fetched") };
     let error = to.runtime.images().receive_image(offer, fetch).await.unwrap_err();
     assert!(error.to_string().contains("cannot reproduce layer"), "{error}");
+    assert!(matches!(error, runtime::ImageError::Unreproducible { .. }));
     let sent: Vec<_> = from.runtime.images().send_layer(&id, 2).await.unwrap().collect().await;
     assert!(matches!(sent[..], [Err(_)]), "{sent:?}");
 }

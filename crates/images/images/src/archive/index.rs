@@ -11,11 +11,10 @@ use std::io::{self, BufReader, Read, Seek, SeekFrom, Take};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use interfaces::runtime::RuntimeError;
-use interfaces::runtime_errors::{invalid, io_failed, refused};
 use registry::{DOCUMENT_BYTES_MAX, digest_of};
 
 use super::blob_path;
+use crate::error::{ImageError, invalid, io_failed, refused};
 use crate::tar::{EntryKind, TarEntry, TarReader, TarSource};
 use crate::unpack::clean_path;
 
@@ -102,15 +101,15 @@ impl ArchiveIndex {
         }
     }
 
-    pub(super) fn size(&self, name: &str) -> Result<u64, RuntimeError> {
+    pub(super) fn size(&self, name: &str) -> Result<u64, ImageError> {
         Ok(self.require(name)?.1)
     }
 
-    fn require(&self, name: &str) -> Result<(u64, u64), RuntimeError> {
+    fn require(&self, name: &str) -> Result<(u64, u64), ImageError> {
         self.locate(name).ok_or_else(|| invalid("archive", format!("{name} is missing")))
     }
 
-    pub(super) fn reader(&self, name: &str) -> Result<Take<File>, RuntimeError> {
+    pub(super) fn reader(&self, name: &str) -> Result<Take<File>, ImageError> {
         let (offset, size) = self.require(name)?;
         let open = || -> io::Result<Take<File>> {
             let mut file = File::open(&self.path)?;
@@ -120,7 +119,7 @@ impl ArchiveIndex {
         open().map_err(io_failed("cannot read the archive", &self.path))
     }
 
-    pub(super) fn document(&self, name: &str) -> Result<Vec<u8>, RuntimeError> {
+    pub(super) fn document(&self, name: &str) -> Result<Vec<u8>, ImageError> {
         let mut reader = self.reader(name)?;
         if reader.limit() > DOCUMENT_BYTES_MAX {
             return Err(invalid("archive", format!("{name} is larger than {DOCUMENT_BYTES_MAX}")));
@@ -138,7 +137,7 @@ impl ArchiveIndex {
     }
 
     /// Reads a document by its digest.
-    pub(super) fn blob(&self, digest: &str) -> Result<Vec<u8>, RuntimeError> {
+    pub(super) fn blob(&self, digest: &str) -> Result<Vec<u8>, ImageError> {
         if !registry::is_digest(digest) {
             return Err(invalid("archive", format!("{digest:?} is not a digest")));
         }

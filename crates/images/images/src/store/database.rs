@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use interfaces::runtime::RuntimeError;
-use interfaces::runtime_errors::{failed, refused};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
 use super::{DATABASE, StoreIndex};
 use crate::StoredImage;
+use crate::error::{ImageError, database_failed, refused};
 
 const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");
 const IMAGES: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("images");
@@ -17,15 +16,16 @@ const LAYERS: TableDefinition<'_, &str, u64> = TableDefinition::new("layers");
 /// The version of the tables. A higher one was written by a later release.
 const FORMAT: u64 = 1;
 
-pub(super) fn open_database(data_dir: &Path) -> Result<Database, RuntimeError> {
+pub(super) fn open_database(data_dir: &Path) -> Result<Database, ImageError> {
     let path = data_dir.join(DATABASE);
-    Database::create(&path).map_err(|error| failed("cannot open the image records", &error))
+    Database::create(&path)
+        .map_err(|error| database_failed("cannot open the image records", &error))
 }
 
-pub(super) fn load(database: &Database) -> Result<StoreIndex, RuntimeError> {
+pub(super) fn load(database: &Database) -> Result<StoreIndex, ImageError> {
     let step = "cannot read the image records";
     read(database)
-        .map_err(|error| failed(step, &*error))?
+        .map_err(|error| database_failed(step, &*error))?
         .ok_or_else(|| refused(step, "they were written by a newer release"))
 }
 

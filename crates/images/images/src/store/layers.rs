@@ -11,8 +11,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use interfaces::runtime::RuntimeError;
-use interfaces::runtime_errors::{io_failed, refused};
 use registry::digest_of;
 use tokio::sync::OwnedMutexGuard;
 
@@ -20,6 +18,7 @@ use super::{DiskStore, FILES_DIR, create_dir_with_mode, remove_or_warn};
 use crate::apply::apply_layer;
 use crate::digest::HashingSink;
 use crate::disk_space::free_bytes;
+use crate::error::{ImageError, io_failed, refused};
 use crate::pack::write_layer;
 use crate::unpack::{LowerDependencies, unpack_with_outline};
 
@@ -127,11 +126,11 @@ impl DiskStore {
     }
 
     /// Call this before fetching layers that need at least `bytes`.
-    pub(crate) fn check_disk_space(&self, bytes: u64) -> Result<(), RuntimeError> {
+    pub(crate) fn check_disk_space(&self, bytes: u64) -> Result<(), ImageError> {
         let free = free_bytes(&self.data_dir)
             .map_err(io_failed("cannot check the free disk space", &self.data_dir))?;
         if bytes > free {
-            return Err(RuntimeError::NoSpace { path: self.data_dir.clone() });
+            return Err(ImageError::NoSpace { path: self.data_dir.clone() });
         }
         Ok(())
     }
@@ -152,8 +151,8 @@ impl DiskStore {
         &self,
         position: &LayerPosition,
         archive: &mut dyn io::Read,
-        check: impl FnOnce() -> Result<(), RuntimeError>,
-    ) -> Result<StagedLayer, RuntimeError> {
+        check: impl FnOnce() -> Result<(), ImageError>,
+    ) -> Result<StagedLayer, ImageError> {
         let (staged, diff_id) = self.unpack_any(archive)?;
         check()?;
         if diff_id != position.diff_id {
@@ -168,7 +167,7 @@ impl DiskStore {
     pub(crate) fn unpack_any(
         &self,
         archive: &mut dyn io::Read,
-    ) -> Result<(StagedLayer, String), RuntimeError> {
+    ) -> Result<(StagedLayer, String), ImageError> {
         let mut staged = StagedLayer {
             ingest: self.ingest_path()?,
             trash: self.trash_dir(),
@@ -186,7 +185,7 @@ impl DiskStore {
     }
 
     /// The digest of a layer's archive as it would be saved.
-    pub(crate) fn digest_of_layer(&self, name: &str) -> Result<String, RuntimeError> {
+    pub(crate) fn digest_of_layer(&self, name: &str) -> Result<String, ImageError> {
         let files = self.files_dir(name);
         let mut measure = HashingSink::default();
         write_layer(&files, &mut measure).map_err(io_failed("cannot read a layer", &files))?;
@@ -194,7 +193,7 @@ impl DiskStore {
     }
 
     /// Turns an overlay's upper directory into a layer, and also returns its digest.
-    pub(crate) fn adopt(&self, upper: &Path) -> Result<(StagedLayer, String), RuntimeError> {
+    pub(crate) fn adopt(&self, upper: &Path) -> Result<(StagedLayer, String), ImageError> {
         let ingest = self.ingest_path()?;
         let trash = self.trash_dir();
         let mut staged = StagedLayer {
@@ -213,7 +212,7 @@ impl DiskStore {
     }
 
     /// Syncs and records the layers that have a name.
-    pub(crate) fn sync_layers(&self) -> Result<(), RuntimeError> {
+    pub(crate) fn sync_layers(&self) -> Result<(), ImageError> {
         self.sync_files()?;
         let _change = self.lock_changes();
         self.write(&[], &[], &self.known().layers)
@@ -221,7 +220,7 @@ impl DiskStore {
 
     /// Syncs all layers at once. Without this, a power cut could leave empty files under a valid
     /// name.
-    pub(super) fn sync_files(&self) -> Result<(), RuntimeError> {
+    pub(super) fn sync_files(&self) -> Result<(), ImageError> {
         let dir = self.layers_dir();
         fs::File::open(&dir)
             .and_then(|dir| nix::unistd::syncfs(&dir).map_err(io::Error::from))
@@ -240,7 +239,7 @@ impl DiskStore {
         &self,
         position: &LayerPosition,
         staged: StagedLayer,
-    ) -> Result<Result<StoredLayer, StagedLayer>, RuntimeError> {
+    ) -> Result<Result<StoredLayer, StagedLayer>, ImageError> {
         match &position.shared_name {
             Some(name) if staged.needs.is_empty() => self.store_as(name, &staged).map(Ok),
             _ => Ok(Err(staged)),
@@ -254,7 +253,7 @@ impl DiskStore {
         position: &LayerPosition,
         mut staged: StagedLayer,
         below: &[String],
-    ) -> Result<StoredLayer, RuntimeError> {
+    ) -> Result<StoredLayer, ImageError> {
         let below: Vec<PathBuf> = below.iter().map(|name| self.files_dir(name)).collect();
         let needs = std::mem::take(&mut staged.needs);
         apply_layer(&staged.ingest.join(FILES_DIR), needs, &below)
@@ -262,7 +261,7 @@ impl DiskStore {
         self.store_as(&position.chained_name, &staged)
     }
 
-    fn store_as(&self, name: &str, staged: &StagedLayer) -> Result<StoredLayer, RuntimeError> {
+    fn store_as(&self, name: &str, staged: &StagedLayer) -> Result<StoredLayer, ImageError> {
         let target = self.layer_dir(name);
         let step = io_failed("cannot store a layer", &target);
         self.create_link(name).map_err(&step)?;

@@ -6,11 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use interfaces::runtime::RuntimeError;
-use interfaces::runtime_errors::refused;
 use registry::parse_image_name;
 
 use super::{DiskStore, StoreIndex};
+use crate::error::{ImageError, refused};
 use crate::{StoredImage, platform};
 
 /// The key of the variants that an image's ID stands for. Builds that differ only in a foreign
@@ -20,7 +19,7 @@ const BY_ID: &str = "";
 impl DiskStore {
     /// Returns all variants behind a name or an ID, starting with the one that has the names. The
     /// result is empty if there is no such image.
-    pub(crate) fn variants_of(&self, text: &str) -> Result<Vec<StoredImage>, RuntimeError> {
+    pub(crate) fn variants_of(&self, text: &str) -> Result<Vec<StoredImage>, ImageError> {
         let Some(image) = self.find(text)? else { return Ok(Vec::new()) };
         let known = self.known();
         let missing =
@@ -37,7 +36,7 @@ impl DiskStore {
         mut images: Vec<StoredImage>,
         references: Vec<String>,
         digests: Vec<String>,
-    ) -> Result<StoredImage, RuntimeError> {
+    ) -> Result<StoredImage, ImageError> {
         let native = platform::choose(&images, &platform::native(), |image| &image.config_json);
         let Some(id) = native.or(images.first()).map(|image| image.id.clone()) else {
             return Err(refused("cannot record the image", "it has no variants"));
@@ -60,10 +59,7 @@ impl DiskStore {
 
     /// Adds a pulled image to the variants that came from the same index. It replaces the one for
     /// its platform. Returns the record that has the names.
-    pub(crate) fn add_pulled_variant(
-        &self,
-        image: StoredImage,
-    ) -> Result<StoredImage, RuntimeError> {
+    pub(crate) fn add_pulled_variant(&self, image: StoredImage) -> Result<StoredImage, ImageError> {
         let _merge = self.variant_merges.lock();
         let own = platform::of_config(&image.config_json);
         let mut variants = Vec::new();
@@ -78,7 +74,7 @@ impl DiskStore {
     }
 
     /// Makes a fully qualified tag stand for all of these stored images, one of which has it.
-    pub(crate) fn group_variants(&self, tag: &str, ids: &[String]) -> Result<(), RuntimeError> {
+    pub(crate) fn group_variants(&self, tag: &str, ids: &[String]) -> Result<(), ImageError> {
         let missing = || refused("cannot record the image", format!("{tag} has just changed"));
         let named = self.find(tag)?.filter(|image| ids.contains(&image.id));
         let mut named = named.ok_or_else(missing)?;

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use interfaces::runtime::{RegistryAuth, RuntimeError};
+use interfaces::runtime::RegistryAuth;
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
 
 use super::RegistrySession;
-use super::upload::PUSH_STEP;
 use crate::auth::{AuthScheme, ClientAuth, LoginTarget, connect, log_in};
+use crate::error::RegistryError;
 use crate::redirect::{self, RedirectPolicy};
 use crate::retry::RequestError;
 use crate::transport::Connection;
@@ -47,7 +47,7 @@ pub(super) enum RequestPurpose {
 
 impl RegistrySession {
     /// Returns the current login, and renews it first if it is about to expire.
-    pub(super) async fn current_login(&self) -> Result<Arc<ActiveLogin>, RuntimeError> {
+    pub(super) async fn current_login(&self) -> Result<Arc<ActiveLogin>, RegistryError> {
         let mut current = self.pass.lock().await;
         let pass = match current.as_ref() {
             Some(pass) if pass.renew_at.is_none_or(|at| Instant::now() < at) => Arc::clone(pass),
@@ -159,7 +159,7 @@ impl RegistrySession {
         &self,
         old: &Arc<ActiveLogin>,
         scheme: AuthScheme,
-    ) -> Result<Arc<ActiveLogin>, RuntimeError> {
+    ) -> Result<Arc<ActiveLogin>, RegistryError> {
         let mut current = self.pass.lock().await;
         if let Some(newer) = current.as_ref().filter(|newer| !Arc::ptr_eq(newer, old)) {
             return Ok(Arc::clone(newer));
@@ -175,7 +175,7 @@ impl RegistrySession {
         connection: &Arc<Connection>,
         scheme: AuthScheme,
         mut more_scopes: &str,
-    ) -> Result<Arc<ActiveLogin>, RuntimeError> {
+    ) -> Result<Arc<ActiveLogin>, RegistryError> {
         let login = loop {
             let scopes = format!("{} {more_scopes}", self.scopes);
             let registry = LoginTarget { connection, scopes: scopes.trim() };
@@ -203,7 +203,7 @@ impl RegistrySession {
         scheme: AuthScheme,
     ) -> Result<bool, RequestError> {
         let AuthScheme::Token(challenge) = &scheme else { return Ok(false) };
-        if self.step == PUSH_STEP {
+        if self.is_push {
             return Ok(false);
         }
         // The repository may have another name on that server.

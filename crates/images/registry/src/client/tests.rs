@@ -30,7 +30,7 @@ fn descriptor(content: &str) -> Descriptor {
 }
 
 /// Uploads all blobs in parallel, and then the manifest.
-async fn push(server: &Server) -> Result<(), RuntimeError> {
+async fn push(server: &Server) -> Result<(), RegistryError> {
     let session = session(server, Some(password())).for_pushing(["base"].into_iter());
     let upload = async |blob: &'static str| {
         let digest = digest_of(blob.as_bytes());
@@ -42,7 +42,7 @@ async fn push(server: &Server) -> Result<(), RuntimeError> {
 }
 
 /// Downloads the manifest, and then all blobs in parallel.
-async fn pull(server: &Server, credentials: Option<RegistryAuth>) -> Result<(), RuntimeError> {
+async fn pull(server: &Server, credentials: Option<RegistryAuth>) -> Result<(), RegistryError> {
     let session = session(server, credentials);
     assert_eq!(session.manifest_bytes("1").await?.0, "{}");
     let descriptors = BLOBS.map(descriptor);

@@ -10,14 +10,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use interfaces::runtime::RuntimeError;
-use interfaces::runtime_errors::refused;
 use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use reqwest::{Body, Response, StatusCode, Url};
 use tokio::sync::watch;
 
 use super::RegistrySession;
 use super::auth::RequestPurpose;
+use crate::error::{RegistryError, refused};
 use crate::redirect::{SendError, location};
 use crate::retry::RequestError;
 use crate::transport::{Connection, STALL_TIMEOUT, Transport};
@@ -59,14 +58,14 @@ impl RegistrySession {
     /// Requests write access to the repository, and read access to `sources`, other repositories of
     /// the same registry.
     pub fn for_pushing<'a>(mut self, sources: impl Iterator<Item = &'a str>) -> Self {
-        self.step = PUSH_STEP;
+        self.is_push = true;
         self.scopes.push_str(",push");
         let scopes = sources.map(|source| format!("repository:{source}:pull"));
         self.source_scopes = Vec::from_iter(scopes).join(" ");
         self
     }
 
-    pub fn has_blob<'a>(&'a self, digest: &'a str) -> BoxFuture<'a, Result<bool, RuntimeError>> {
+    pub fn has_blob<'a>(&'a self, digest: &'a str) -> BoxFuture<'a, Result<bool, RegistryError>> {
         Box::pin(async move {
             let path = format!("blobs/{digest}");
             let head = |connection: &Connection, url: Url| connection.client.head(url);
@@ -115,7 +114,7 @@ impl RegistrySession {
         digest: &'a str,
         content: &'a BlobContent,
         progress: &'a (dyn Fn(u64) + Sync),
-    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+    ) -> BoxFuture<'a, Result<(), RegistryError>> {
         Box::pin(async move { self.retry(|| self.put_once(digest, content, progress)).await })
     }
 
@@ -125,7 +124,7 @@ impl RegistrySession {
         reference: &'a str,
         media_type: &'a str,
         manifest: &'a str,
-    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+    ) -> BoxFuture<'a, Result<(), RegistryError>> {
         Box::pin(async move {
             let path = format!("manifests/{reference}");
             let put = |connection: &Connection, url: Url| {
@@ -191,7 +190,7 @@ impl RegistrySession {
         }
     }
 
-    async fn retry<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, RuntimeError>
+    async fn retry<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, RegistryError>
     where
         F: Future<Output = Result<T, RequestError>>,
     {
@@ -201,7 +200,7 @@ impl RegistrySession {
             match attempt().await {
                 Ok(done) => return Ok(done),
                 Err(error) if failures > self.retries || error.is_final() => {
-                    return Err(self.to_runtime_error(error));
+                    return Err(self.to_registry_error(error));
                 }
                 Err(error) => tokio::time::sleep(error.retry_delay(failures)).await,
             }

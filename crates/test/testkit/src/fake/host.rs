@@ -16,8 +16,8 @@ use interfaces::Clock as _;
 use interfaces::network::{ContainerNetwork, DrainLimits, NetworkSandbox, NodeNetworking};
 use interfaces::runtime::{
     BoxStream, ContainerBackend, ContainerConfig, ContainerExit, ContainerObservation,
-    ContainerState, HealthCounts, ImageRecord, LogLine, LogOptions, MountedSecretOrConfig,
-    PullItem, RegistryAuth, RuntimeError,
+    ContainerState, HealthCounts, ImageRecord, ImageRemoval, LogLine, LogOptions,
+    MountedSecretOrConfig, PullItem, RegistryAuth, RuntimeError,
 };
 use interfaces::volumes::VolumeLease;
 use parking_lot::{Mutex, MutexGuard};
@@ -241,7 +241,7 @@ impl ContainerBackend for FakeHost {
         Ok(Vec::new())
     }
 
-    async fn remove_image(&self, _: &str, _: bool) -> Result<Vec<String>, RuntimeError> {
+    async fn remove_image(&self, _: &str, _: bool) -> Result<Vec<ImageRemoval>, RuntimeError> {
         Ok(Vec::new())
     }
 

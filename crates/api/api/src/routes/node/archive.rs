@@ -10,13 +10,13 @@ use futures::TryStreamExt;
 use http::{HeaderValue, Method};
 use http_body_util::BodyExt;
 use interfaces::runtime::RuntimeError;
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use node::Node;
 use runtime::PathStat;
 use serde_json::json;
 use types::{ErrorCode, Fault};
 
 use super::containers::find;
-use super::{bare_fault, fault};
 
 /// Returns a path as a tar archive. `HEAD` only returns the header that describes it.
 pub(crate) async fn copy_out(node: Arc<Node>, request: ApiRequest) -> ApiResult {
@@ -29,7 +29,7 @@ pub(crate) async fn copy_out(node: Arc<Node>, request: ApiRequest) -> ApiResult 
         false => {
             let archive = node.runtime.copy_out(&facts.id, &path).await;
             node.events.container(&facts, "archive-path", &[]);
-            docker_api::stream("application/x-tar", archive.map_err(|error| fault(&error))?)
+            docker_api::stream("application/x-tar", archive.or_fault(FaultStyle::Node)?)
         }
     };
     let output = STANDARD.encode(path_stat(&found).to_string());
@@ -42,11 +42,11 @@ pub(crate) async fn copy_out(node: Arc<Node>, request: ApiRequest) -> ApiResult 
 /// Uses Docker's message, which clients match on.
 fn path_error(name: &str, path: &str) -> impl FnOnce(RuntimeError) -> Fault {
     move |error| match error {
-        RuntimeError::NoContainer { .. } => {
+        RuntimeError::NoFile { .. } => {
             let message = format!("Could not find the file {path} in container {name}");
             Fault::new(ErrorCode::NotFound, message)
         }
-        error => bare_fault(error),
+        error => FaultStyle::Bare.fault(error),
     }
 }
 

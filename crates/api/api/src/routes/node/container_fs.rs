@@ -9,19 +9,18 @@ use docker_api::object::{ProgressLine, familiar_name};
 use docker_api::{ApiRequest, ApiResult, Query};
 use futures::{StreamExt, TryStreamExt};
 use http_body_util::BodyExt;
-use interfaces::runtime::RuntimeError;
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use node::Node;
 use runtime::{ContainerInfo, NewImage};
 use serde_json::{Value, json};
-use types::{ErrorCode, Fault, ImageOrigin};
+use types::{Fault, ImageOrigin};
 
-use super::bare_fault;
 use super::containers::find;
-use super::{fault, image_sharing, images, run_to_completion, set_object_name};
+use super::{image_sharing, images, run_to_completion, set_object_name};
 
 pub(crate) async fn changes(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let facts = find(&node, &request.parameter)?;
-    let all = node.runtime.changes(&facts.id).await.map_err(|error| fault(&error))?;
+    let all = node.runtime.changes(&facts.id).await.or_fault(FaultStyle::Node)?;
     let all: Vec<Value> =
         all.iter().map(|(path, kind)| json!({ "Path": path, "Kind": kind })).collect();
     Ok(docker_api::json(&(!all.is_empty()).then_some(all)))
@@ -29,7 +28,7 @@ pub(crate) async fn changes(node: Arc<Node>, request: ApiRequest) -> ApiResult {
 
 pub(crate) async fn export(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let facts = find(&node, &request.parameter)?;
-    let archive = node.runtime.export(&facts.id).await.map_err(|error| fault(&error))?;
+    let archive = node.runtime.export(&facts.id).await.or_fault(FaultStyle::Node)?;
     node.events.container(&facts, "export", &[]);
     Ok(docker_api::stream("application/x-tar", archive))
 }
@@ -63,7 +62,7 @@ pub(crate) async fn commit(node: Arc<Node>, mut request: ApiRequest) -> ApiResul
             // Somebody may have stopped it meanwhile.
             let _ = node.containers.unpause(&container).await;
         }
-        let image = created.map_err(bare_fault)?;
+        let image = created.or_fault(FaultStyle::Bare)?;
         let warning =
             image_sharing::announce(&node, reference.as_slice(), Some(ImageOrigin::Built)).await;
         Ok((image.id, warning))
@@ -89,22 +88,14 @@ pub(super) async fn import(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     }
     let archive = match source.as_str() {
         "-" => request.into_body().into_data_stream().map_err(std::io::Error::other).boxed(),
-        url => runtime.images().registry().download(url).await.map_err(download_fault)?,
+        url => runtime.images().registry().download(url).await.or_fault(FaultStyle::Node)?,
     };
-    let image = runtime.images().import_image(archive, image).await.map_err(bare_fault)?;
+    let image = runtime.images().import_image(archive, image).await.or_fault(FaultStyle::Bare)?;
     image.references.iter().for_each(|name| images::emit_with_labels(&node, "tag", &image, name));
     images::emit_with_labels(&node, "import", &image, &image.id);
     let warning = image_sharing::announce(&node, &image.references, Some(ImageOrigin::Built)).await;
     let lines = docker_api::json_lines(futures::stream::iter([ProgressLine::status(image.id)]));
     Ok(image_sharing::with_warning(lines, warning))
-}
-
-/// A URL that leads nowhere is the client's mistake, as in Docker.
-fn download_fault(error: RuntimeError) -> Fault {
-    match runtime::is_missing_download(&error) {
-        true => Fault { code: ErrorCode::NotFound, ..fault(&error) },
-        false => fault(&error),
-    }
 }
 
 /// `comment` is the name of the parameter that holds it.

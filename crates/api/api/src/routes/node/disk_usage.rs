@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use docker_api::object::ImageSummary;
 use docker_api::{ApiRequest, ApiResult};
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use node::Node;
 use serde_json::{Value, json};
 use types::{ErrorCode, Fault};
 
-use super::fault;
 use super::{builds, containers, images, volumes};
 use crate::server::ApiServer;
 
@@ -75,7 +75,7 @@ pub(crate) async fn disk_usage(server: ApiServer, request: ApiRequest) -> ApiRes
 async fn volumes(node: &Node) -> Result<(Vec<Value>, KindUsage), Fault> {
     let mut all = Vec::new();
     let mut usage = KindUsage::default();
-    for volume in node.runtime.volumes().list().map_err(|error| fault(&error))? {
+    for volume in node.runtime.volumes().list().or_fault(FaultStyle::Node)? {
         let is_used = node.runtime.is_volume_used(&volume.name);
         let size = node.runtime.volumes().size(&volume.name).await;
         let mut shown = volumes::to_api(node, &volume);

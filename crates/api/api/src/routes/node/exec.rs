@@ -6,15 +6,15 @@ use std::sync::Arc;
 use docker_api::object::container_id_for_name;
 use docker_api::{ApiRequest, ApiResult};
 use interfaces::runtime::{ContainerState, RuntimeError};
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use node::Node;
 use runtime::{AttachOptions, ExecConfig, InputWriter, OutputReader};
 use serde::Deserialize;
 use serde_json::json;
 use types::{ErrorCode, Fault};
 
-use super::bare_fault;
 use super::containers::{find, find_running, is_named, refuse_paused};
-use super::{fault, set_object_name};
+use super::set_object_name;
 use crate::attach::{self, DetachKeys, OnDisconnect};
 
 /// `true` if the container or exec that a path names is on this node. A service with that name
@@ -60,7 +60,7 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResul
     let program = wanted.cmd.first().map(String::as_str).unwrap_or_default();
     set_object_name(&request, &format!("{}: {program}", facts.name));
     if !wanted.user.is_empty() {
-        node.runtime.check_user(&facts.id, &wanted.user).await.map_err(bare_fault)?;
+        node.runtime.check_user(&facts.id, &wanted.user).await.or_fault(FaultStyle::Bare)?;
     }
     let config = ExecConfig {
         args: wanted.cmd,
@@ -75,7 +75,7 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResul
         window: wanted.console_size,
         detach_keys: wanted.detach_keys,
     };
-    let id = node.runtime.create_exec(&facts.id, config).map_err(|error| fault(&error))?;
+    let id = node.runtime.create_exec(&facts.id, config).or_fault(FaultStyle::Node)?;
     node.events.container(&facts, &action, &[("execID", &id)]);
     Ok(docker_api::created(&json!({ "Id": id })))
 }
@@ -121,7 +121,7 @@ pub(crate) async fn start(node: Arc<Node>, mut request: ApiRequest) -> ApiResult
             RuntimeError::NotExecutable { .. } => {
                 Fault::new(ErrorCode::Invalid, format!("{NOT_STARTED}: {error}"))
             }
-            error => fault(&error),
+            error => FaultStyle::Node.fault(error),
         })?;
         return Ok(docker_api::empty());
     }
@@ -170,7 +170,7 @@ fn respond(
             });
             return Ok(response);
         }
-        Err(error) => return Err(fault(&error)),
+        Err(error) => return Err(FaultStyle::Node.fault(error)),
     };
     let Some(hijack) = hijack else {
         return Ok(docker_api::stream(kind, attach::output(streams, tty)));
@@ -231,14 +231,14 @@ fn window(request: &ApiRequest) -> Result<(u16, u16), Fault> {
 pub(crate) async fn resize(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let (rows, columns) = window(&request)?;
     let resized = node.runtime.resize_exec(&request.parameter, rows, columns).await;
-    resized.map_err(|error| fault(&error))?;
+    resized.or_fault(FaultStyle::Node)?;
     Ok(docker_api::empty())
 }
 
 pub(crate) async fn resize_container(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let (rows, columns) = window(&request)?;
     let facts = find_running(&node, &request.parameter)?;
-    node.runtime.resize(&facts.id, rows, columns).await.map_err(|error| fault(&error))?;
+    node.runtime.resize(&facts.id, rows, columns).await.or_fault(FaultStyle::Node)?;
     let height = rows.to_string();
     let width = columns.to_string();
     node.events.container(&facts, "resize", &[("height", &height), ("width", &width)]);

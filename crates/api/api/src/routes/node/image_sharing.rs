@@ -7,7 +7,7 @@ use std::sync::Arc;
 use docker_api::object::{Descriptor, Distribution, ProgressLine, familiar_name};
 use docker_api::{ApiRequest, ApiResult, Body};
 use http::Response;
-use interfaces::runtime::ImageRecord;
+use interfaces::runtime::{ImageRecord, ImageRemoval};
 use node::Node;
 use serde_json::json;
 use types::{ErrorCode, Fault, ImageOrigin, NodeRole, SharedImage};
@@ -49,8 +49,8 @@ pub(super) async fn loaded(node: &Node, image: &ImageRecord) -> Option<ProgressL
 }
 
 /// Whole names of the `Untagged:` lines of a removal.
-pub(super) fn untagged(lines: &[String]) -> Vec<String> {
-    let names = lines.iter().filter_map(|line| line.strip_prefix("Untagged: "));
+pub(super) fn untagged(lines: &[ImageRemoval]) -> Vec<String> {
+    let names = lines.iter().filter_map(ImageRemoval::untagged);
     names.filter_map(|name| types::ImageName::parse(name).ok()?.tagged()).collect()
 }
 

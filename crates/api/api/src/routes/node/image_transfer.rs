@@ -10,15 +10,17 @@ use docker_api::{ApiRequest, ApiResult, BodyError};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use http_body_util::BodyExt;
-use interfaces::runtime::{ImageRecord, PullItem, RegistryAuth, RuntimeError};
+use interfaces::runtime::{ImageRecord, PullItem, RegistryAuth};
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use node::Node;
+use runtime::ImageError;
 use runtime::platform::ImagePlatform;
 use types::{ErrorCode, Fault};
 
+use super::image_sharing;
 use super::images::{
     complete_variants, emit, emit_with_labels, find, parse_name, platforms, registry_credentials,
 };
-use super::{fault, image_sharing};
 
 pub(crate) async fn pull(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     if !request.query.get("fromSrc").is_empty() {
@@ -38,7 +40,8 @@ pub(crate) async fn pull(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     parse_name(&references[0])?;
     if means_all_tags(&request, &references[0]) {
         let tags = node.runtime.images().remote_tags(image, login.clone()).await;
-        references = tags.map_err(pull_fault)?.iter().map(|tag| format!("{image}:{tag}")).collect();
+        references =
+            tags.or_fault(FaultStyle::Pull)?.iter().map(|tag| format!("{image}:{tag}")).collect();
     }
     let none = || Fault::new(ErrorCode::NotFound, format!("repository {image} has no tags"));
     let first = references.pop_front().ok_or_else(none)?;
@@ -75,7 +78,7 @@ async fn pull_one(
     let before = node.runtime.images().variants(&reference).unwrap_or_default();
     let mut items = node.runtime.images().pull_variant(&reference, platform, login);
     // Clients learn by the status that the registry has no such image, or refuses it.
-    let found = items.next().await.transpose().map_err(pull_fault)?;
+    let found = items.next().await.transpose().or_fault(FaultStyle::Pull)?;
     let items = futures::stream::iter(found.map(Ok)).chain(items);
     let first = ProgressLine {
         id: name.tag.clone().or(name.digest.clone()).unwrap_or_default(),
@@ -106,17 +109,10 @@ async fn pull_one(
                 emit(&node, "pull", &shown, &name.repository());
                 pulled(&record, &before, &shown)
             }
-            Err(error) => vec![ProgressLine::failed(fault(&error).to_string())],
+            Err(error) => vec![ProgressLine::failed(FaultStyle::Node.fault(error).to_string())],
         })
     });
     Ok(futures::stream::iter([first]).chain(lines).boxed())
-}
-
-fn pull_fault(error: RuntimeError) -> Fault {
-    match error {
-        RuntimeError::Failed { .. } => Fault::new(ErrorCode::Internal, error.to_string()),
-        error => fault(&error),
-    }
 }
 
 /// Docker's last lines.
@@ -159,7 +155,7 @@ pub(crate) async fn load(node: Arc<Node>, request: ApiRequest) -> ApiResult {
                     let warning = image_sharing::loaded(&node, &record).await;
                     warning.into_iter().chain(loaded(&record)).collect()
                 }
-                Err(error) => vec![ProgressLine::failed(fault(&error).to_string())],
+                Err(error) => vec![ProgressLine::failed(FaultStyle::Node.fault(error).to_string())],
             })
         }
     });
@@ -192,10 +188,10 @@ pub(crate) async fn save(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     }
     let archive =
         node.runtime.images().save_images(&names, &platforms).map_err(|error| match error {
-            RuntimeError::ImageMissing { reference, .. } => {
+            ImageError::Missing { reference, .. } => {
                 Fault::new(ErrorCode::NotFound, format!("No such image: {reference}"))
             }
-            error => fault(&error),
+            error => FaultStyle::Node.fault(error),
         })?;
     for name in &names {
         if let Ok(image) = find(&node, name).await {

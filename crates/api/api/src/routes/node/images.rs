@@ -6,14 +6,17 @@ use docker_api::object::{
     Descriptor, Distribution, History, Image, ImageSummary, RootFs, familiar_name,
 };
 use docker_api::{ApiRequest, ApiResult};
-use interfaces::runtime::{ContainerBackend, ImageRecord, RegistryAuth, RuntimeError};
+use interfaces::runtime::{
+    ContainerBackend, ImageRecord, ImageRemoval, RegistryAuth, RuntimeError,
+};
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use node::Node;
 use runtime::platform::{self, ImagePlatform};
 use serde_json::{Value, json};
 use types::{ErrorCode, Fault, FaultCause, ImageName};
 
 use super::disk_usage::{self, Layers};
-use super::{fault, image_sharing};
+use super::image_sharing;
 
 const FILTERS: &[&str] = &["before", "dangling", "label", "reference", "since", "until"];
 
@@ -63,7 +66,7 @@ pub(crate) async fn count(node: &Node) -> u64 {
 
 /// The newest first, as Docker's.
 pub(crate) async fn summaries(node: &Node) -> Result<Vec<ImageSummary>, Fault> {
-    let records = node.runtime.list_images().await.map_err(|error| fault(&error))?;
+    let records = node.runtime.list_images().await.or_fault(FaultStyle::Node)?;
     let used = node.runtime.containers();
     let containers = |record: &ImageRecord| {
         let count = used.iter().filter(|item| item.image_id == record.id).count();
@@ -78,7 +81,7 @@ pub(crate) async fn summaries(node: &Node) -> Result<Vec<ImageSummary>, Fault> {
 /// The layers of all images. They are measured, which takes a while.
 pub(crate) async fn layers(node: &Node) -> Result<Layers, Fault> {
     let mut layers = Layers::new();
-    for record in node.runtime.list_images().await.map_err(|error| fault(&error))? {
+    for record in node.runtime.list_images().await.or_fault(FaultStyle::Node)? {
         let ids = config(&record)["rootfs"]["diff_ids"].take();
         let ids: Vec<String> = serde_json::from_value(ids).unwrap_or_default();
         let sizes = node.runtime.images().layer_sizes(&record.id).await;
@@ -103,7 +106,7 @@ pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let mut images = summaries(&node).await?;
     if newer_than.is_some() || older_than.is_some() {
         // A summary has whole seconds only, and several builds can finish within one.
-        let mut records = node.runtime.list_images().await.map_err(|error| fault(&error))?;
+        let mut records = node.runtime.list_images().await.or_fault(FaultStyle::Node)?;
         records.retain(|record| {
             newer_than.is_none_or(|limit| record.created > limit)
                 && older_than.is_none_or(|limit| record.created < limit)
@@ -184,8 +187,8 @@ pub(super) fn parse_name(text: &str) -> Result<ImageName, Fault> {
 
 pub(super) async fn find(node: &Node, name: &str) -> Result<ImageRecord, Fault> {
     let found = node.runtime.find_image(name).await.map_err(|error| match error {
-        RuntimeError::Invalid { .. } => bad_name(fault(&error)),
-        error => fault(&error),
+        RuntimeError::Invalid { .. } => bad_name(FaultStyle::Node.fault(error)),
+        error => FaultStyle::Node.fault(error),
     })?;
     found.ok_or_else(|| {
         let name =
@@ -284,7 +287,7 @@ pub(crate) async fn find_variant(
 ) -> Result<ImageRecord, Fault> {
     let named = find(node, name).await?;
     let Some(wanted) = platforms.pop() else { return Ok(named) };
-    let variants = node.runtime.images().variants(name).map_err(|error| fault(&error))?;
+    let variants = node.runtime.images().variants(name).or_fault(FaultStyle::Node)?;
     let Some(found) = platform::choose(&variants, &wanted, |image| &image.config_json) else {
         let name = parse_name(name).map_or_else(|_| name.to_owned(), |name| name.to_string());
         let message = format!(
@@ -324,11 +327,7 @@ pub(crate) async fn tag(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     }
     let whole_name = parse_name(&name)?.to_string();
     complete_variants(&node, &request.parameter, &[]).await?;
-    node.runtime
-        .images()
-        .tag_image(&request.parameter, &name)
-        .await
-        .map_err(|error| fault(&error))?;
+    node.runtime.images().tag_image(&request.parameter, &name).await.or_fault(FaultStyle::Node)?;
     emit_with_labels(&node, "tag", &image, &whole_name);
     let warning =
         image_sharing::announce(&node, &[whole_name], node.image_sharing.origin_of_image(&image))
@@ -339,10 +338,10 @@ pub(crate) async fn tag(node: Arc<Node>, request: ApiRequest) -> ApiResult {
 }
 
 /// Docker's lines as objects.
-fn removed(lines: &[String]) -> Vec<Value> {
-    let item = |line: &String| {
-        let (what, name) = line.split_once(": ").unwrap_or(("Deleted", line));
-        json!({ what: name })
+fn removed(lines: &[ImageRemoval]) -> Vec<Value> {
+    let item = |line: &ImageRemoval| match line {
+        ImageRemoval::Untagged(name) => json!({ "Untagged": name }),
+        ImageRemoval::Deleted(id) => json!({ "Deleted": id }),
     };
     lines.iter().map(item).collect()
 }
@@ -371,12 +370,12 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let lines = lines.map_err(|error| match error {
         // Docker's status for an image that is in use.
         RuntimeError::Invalid { problem, .. } => Fault::new(ErrorCode::Conflict, problem),
-        error => fault(&error),
+        error => FaultStyle::Node.fault(error),
     })?;
-    for name in lines.iter().filter_map(|line| line.strip_prefix("Untagged: ")) {
+    for name in lines.iter().filter_map(ImageRemoval::untagged) {
         emit(&node, "untag", &image.id, name);
     }
-    if lines.iter().any(|line| line.starts_with("Deleted: ")) {
+    if lines.iter().any(|line| line.deleted().is_some()) {
         emit(&node, "delete", &image.id, &image.id);
     }
     let mut names = image_sharing::untagged(&lines);
@@ -400,13 +399,13 @@ pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     });
     let among: Vec<String> = images.into_iter().map(|image| image.id).collect();
     let pruned = node.image_sharing.prune_images(&among, !only_dangling).await;
-    let (mut lines, bytes) = pruned.map_err(|error| fault(&error))?;
+    let (mut lines, bytes) = pruned.or_fault(FaultStyle::Node)?;
     // In a cluster, a name may be in use on another node.
     if !only_dangling && !node.image_sharing.is_in_cluster() {
         lines.extend(prune_names(&node, &among).await?);
     }
     let report = json!({ "ImagesDeleted": removed(&lines), "SpaceReclaimed": bytes });
-    let ids = lines.iter().filter_map(|line| line.strip_prefix("Deleted: "));
+    let ids = lines.iter().filter_map(ImageRemoval::deleted);
     let ids: Vec<String> = ids.map(str::to_owned).collect();
     ids.iter().for_each(|id| emit(&node, "delete", id, id));
     node.events.pruned("image", bytes);
@@ -415,7 +414,7 @@ pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> ApiResult {
 
 /// Removes the names of images in use that no container was created with, and returns Docker's
 /// lines. An image keeps all of its names if containers only refer to it by ID or digest.
-async fn prune_names(node: &Node, among: &[String]) -> Result<Vec<String>, Fault> {
+async fn prune_names(node: &Node, among: &[String]) -> Result<Vec<ImageRemoval>, Fault> {
     let containers = node.containers.all();
     let requested = containers.iter().flat_map(|container| {
         let settings = container.settings();
@@ -432,7 +431,7 @@ async fn prune_names(node: &Node, among: &[String]) -> Result<Vec<String>, Fault
         }
         for name in image.references.iter().filter(|name| !used.contains(*name)) {
             let removed = node.runtime.remove_image(name, false).await;
-            lines.extend(removed.map_err(|error| fault(&error))?);
+            lines.extend(removed.or_fault(FaultStyle::Node)?);
             emit(node, "untag", &image.id, familiar_name(name));
         }
     }
@@ -462,7 +461,7 @@ pub(crate) async fn distribution(node: Arc<Node>, request: ApiRequest) -> ApiRes
                 Ok(Err(_)) | Err(_) => return Ok(docker_api::json(&of_worker)),
             }
         }
-        None => lookup.await.map_err(|error| fault(&error))?,
+        None => lookup.await.or_fault(FaultStyle::Node)?,
     };
     let platform = |(architecture, os): (String, String)| {
         [("architecture".to_owned(), architecture), ("os".to_owned(), os)].into()

@@ -6,13 +6,12 @@ use std::sync::Arc;
 use docker_api::object::{ProgressLine, familiar_name};
 use docker_api::{ApiRequest, ApiResult};
 use futures::StreamExt;
-use interfaces::runtime::RuntimeError;
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use node::Node;
-use runtime::{PushItem, SearchResult};
+use runtime::{ImageError, PushItem, SearchResult};
 use serde_json::json;
 use types::{ErrorCode, Fault};
 
-use super::fault;
 use super::images::{complete_variants, emit, parse_name, platforms, registry_credentials};
 
 /// Without a tag, pushes all tags of the repository.
@@ -29,11 +28,11 @@ pub(crate) async fn push(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let items =
         node.runtime.images().push_image(&reference, platforms, registry_credentials(&request));
     let items = items.map_err(|error| match error {
-        RuntimeError::ImageMissing { .. } => {
+        ImageError::Missing { .. } => {
             let message = format!("An image does not exist locally with the tag: {reference}");
             Fault::new(ErrorCode::NotFound, message)
         }
-        error => fault(&error),
+        error => FaultStyle::Node.fault(error),
     })?;
     let first =
         json!(ProgressLine::status(format!("The push refers to repository [{repository}]")));
@@ -53,7 +52,9 @@ pub(crate) async fn push(node: Arc<Node>, request: ApiRequest) -> ApiResult {
                     json!({ "progressDetail": {}, "aux": result }),
                 ]
             }
-            Err(error) => vec![json!(ProgressLine::failed(fault(&error).to_string()))],
+            Err(error) => {
+                vec![json!(ProgressLine::failed(FaultStyle::Node.fault(error).to_string()))]
+            }
         })
     });
     Ok(docker_api::json_lines(futures::stream::iter([first]).chain(lines)))
@@ -81,7 +82,7 @@ pub(crate) async fn search(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         .registry()
         .search_images(request.query.get("term"), limit, registry_credentials(&request))
         .await;
-    let mut found = found.map_err(|error| fault(&error))?;
+    let mut found = found.or_fault(FaultStyle::Node)?;
     // Docker's API counts no image as automated any more.
     found.retain(|item| {
         item.star_count >= stars

@@ -9,12 +9,12 @@ use docker_api::object::stats::{
 };
 use docker_api::{ApiRequest, ApiResult};
 use futures::StreamExt;
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use node::Node;
 use runtime::ContainerUsage;
 use types::Fault;
 
 use super::containers::{find, long_id};
-use super::fault;
 
 /// Streams one reading per second, or returns a single one. A single reading includes the one from
 /// a second earlier, unless `one-shot` is set.
@@ -54,7 +54,7 @@ struct Reading {
 }
 
 async fn read(node: &Node, id: &str) -> Result<Reading, Fault> {
-    let usage = node.runtime.usage(id).await.map_err(|error| fault(&error))?;
+    let usage = node.runtime.usage(id).await.or_fault(FaultStyle::Node)?;
     Ok(Reading { at: Some(node.now()), usage })
 }
 

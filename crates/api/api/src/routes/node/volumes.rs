@@ -6,6 +6,7 @@ use std::sync::Arc;
 use base::Timestamp;
 use docker_api::{ApiRequest, ApiResult};
 use interfaces::membership::MembershipView as _;
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use node::Node;
 use runtime::Volume;
 use serde::Deserialize;
@@ -13,7 +14,7 @@ use serde_json::{Value, json};
 use types::last_copy::{self, Deletion, DeletionPermit};
 use types::{ErrorCode, Fault, Labels, VolumePolicy};
 
-use super::{fault, run_to_completion, set_object_name};
+use super::{run_to_completion, set_object_name};
 
 const FILTERS: &[&str] = &["dangling", "driver", "label", "name"];
 const PRUNE_FILTERS: &[&str] = &["all", "label", "label!"];
@@ -42,7 +43,7 @@ pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     };
     let (mut all, warnings) = node.runtime.plugin_volumes().list().await;
     // Where both have a volume of one name, this node's record decides what the name means.
-    all.splice(..0, node.runtime.volumes().list().map_err(|error| fault(&error))?);
+    all.splice(..0, node.runtime.volumes().list().or_fault(FaultStyle::Node)?);
     all.sort_by(|first, second| first.name.cmp(&second.name));
     all.dedup_by(|later, first| later.name == first.name);
     let volumes: Vec<Value> = all.iter().filter(listed).map(|item| to_api(&node, item)).collect();
@@ -53,7 +54,7 @@ pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> ApiResult {
 /// Finds a volume that this node has a record of, or that one of its plugins has.
 async fn find(node: &Node, name: &str) -> Result<Volume, Fault> {
     let missing = || Fault::new(ErrorCode::NotFound, format!("get {name}: no such volume"));
-    match node.runtime.volumes().find(name).map_err(|error| fault(&error))? {
+    match node.runtime.volumes().find(name).or_fault(FaultStyle::Node)? {
         Some(volume) => Ok(volume),
         None => node.runtime.plugin_volumes().search(name).await.ok_or_else(missing),
     }
@@ -161,7 +162,7 @@ pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let all = filters.flag("all")?.unwrap_or(false) || request.version() < (1, 42);
     let mut removed = Vec::new();
     let mut bytes = 0;
-    for volume in node.runtime.volumes().list().map_err(|error| fault(&error))? {
+    for volume in node.runtime.volumes().list().or_fault(FaultStyle::Node)? {
         // While no manager is connected, any volume of the cluster may belong to a service.
         let is_unknown = node
             .status
@@ -178,11 +179,7 @@ pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> ApiResult {
             && (filters.values("label!").is_empty() || !filters.labels("label!", &volume.labels));
         if wanted && !node.runtime.is_volume_used(&volume.name) {
             let size = node.runtime.volumes().size(&volume.name).await;
-            node.runtime
-                .volumes()
-                .remove(&volume.name, permit)
-                .await
-                .map_err(|error| fault(&error))?;
+            node.runtime.volumes().remove(&volume.name, permit).await.or_fault(FaultStyle::Node)?;
             removed.push(volume.name);
             bytes += size;
         }

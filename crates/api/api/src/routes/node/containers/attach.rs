@@ -11,6 +11,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use interfaces::runtime::{ContainerBackend, LogOptions, LogStream};
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use node::Node;
 use runtime::{AttachOptions, ContainerInfo, InputWriter, OutputReader};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -21,7 +22,7 @@ use super::logs::frame_line;
 use super::{find_running, refuse_paused};
 use crate::attach::{self, DetachKeys, OnDisconnect};
 use crate::routes::node::system::is_running;
-use crate::routes::{fault, run_to_completion};
+use crate::routes::run_to_completion;
 
 type Streams = BoxFuture<'static, Option<(OutputReader, InputWriter)>>;
 
@@ -110,7 +111,7 @@ async fn live(node: Arc<Node>, id: String, wanted: AttachOptions) -> Result<Stre
         return Ok(node.containers.attach(&container, wanted).await?.map(Result::ok).boxed());
     }
     find_running(&node, &id)?;
-    let streams = node.runtime.attach(&id, wanted).await.map_err(|error| fault(&error))?;
+    let streams = node.runtime.attach(&id, wanted).await.or_fault(FaultStyle::Node)?;
     Ok(ready(Some(streams)).boxed())
 }
 

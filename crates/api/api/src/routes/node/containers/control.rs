@@ -11,6 +11,7 @@ use docker_api::{ApiRequest, ApiResult, Body};
 use http::{Response, StatusCode};
 use interfaces::runtime::ImageRecord;
 use interfaces::runtime::{ContainerBackend, ContainerState, RuntimeError};
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use node::Node;
 use runtime::platform;
 use serde_json::json;
@@ -25,7 +26,7 @@ use super::{find_running, long_id};
 use crate::routes::cluster::networks::prune_filter;
 use crate::routes::node::images;
 use crate::routes::node::system::is_running;
-use crate::routes::{fault, run_to_completion};
+use crate::routes::run_to_completion;
 use crate::server::set_object_name;
 
 /// Resolves the name for a command that only applies to standalone containers.
@@ -51,7 +52,7 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResul
     let image = node.image_sharing.local_reference(&wanted.config.image);
     let (mut variant, mismatch) = choose_variant(&node, &image, platforms).await?;
     if variant.is_none() && image != wanted.config.image {
-        variant = node.runtime.images().find(&image).map_err(|error| fault(&error))?;
+        variant = node.runtime.images().find(&image).or_fault(FaultStyle::Node)?;
     }
     let source = node.image_sharing.worker_image_warning(&wanted.config.image).await;
     let (id, mut warnings) =
@@ -124,7 +125,7 @@ pub(crate) async fn stop(node: Arc<Node>, request: ApiRequest) -> ApiResult {
             return node.containers.stop(&container, options).await;
         }
         if is_running(&facts.state) {
-            stop_task(&node, &facts.id, options).await.map_err(|error| fault(&error))?;
+            stop_task(&node, &facts.id, options).await.or_fault(FaultStyle::Node)?;
             node.events.container(&facts, "stop", &[]);
         }
         Ok(is_running(&facts.state))
@@ -162,7 +163,7 @@ pub(crate) async fn kill(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         }
         let facts = find_running(&node, &request.parameter)?;
         node.events.container(&facts, "kill", &[("signal", &signal.to_string())]);
-        node.runtime.signal(&facts.id, signal).await.map_err(|error| fault(&error))
+        node.runtime.signal(&facts.id, signal).await.or_fault(FaultStyle::Node)
     });
     killed.await.map(|()| docker_api::no_content()).map_err(with_step(&step))
 }

@@ -7,6 +7,7 @@ use base::Timestamp;
 use docker_api::object::add_settings;
 use docker_api::object::create::EndpointSettings;
 use docker_api::{ApiRequest, ApiResult};
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use node::Node;
 use runtime::{ContainerInfo, HealthReport, MountInfo};
 use serde_json::{Map, Value, json};
@@ -16,7 +17,6 @@ use types::{Fault, TaskId};
 use super::find;
 use super::long_id;
 use super::view::{ContainerView, NEVER, endpoint};
-use crate::routes::fault;
 use crate::server::cluster_of;
 
 pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
@@ -153,14 +153,14 @@ async fn add_configuration(
     shown: &mut Value,
 ) -> Result<(), Fault> {
     let facts = &view.facts;
-    let spec = node.runtime.oci_config(&facts.id).await.map_err(|error| fault(&error))?;
+    let spec = node.runtime.oci_config(&facts.id).await.or_fault(FaultStyle::Node)?;
     let process = &spec["process"];
     let resources = &spec["linux"]["resources"];
     if let Some([path, args @ ..]) = process["args"].as_array().map(Vec::as_slice) {
         shown["Path"] = path.clone();
         shown["Args"] = json!(args);
     }
-    let facts_of_mounts = node.runtime.mounts(&facts.id).await.map_err(|error| fault(&error))?;
+    let facts_of_mounts = node.runtime.mounts(&facts.id).await.or_fault(FaultStyle::Node)?;
     shown["HostConfig"] = json!({
         "NetworkMode": "default",
         "Mounts": facts_of_mounts.iter().map(requested_mount).collect::<Vec<_>>(),
