@@ -20,7 +20,7 @@ use base::Timestamp;
 use interfaces::runtime::{
     ContainerExit, ContainerState, HealthCounts, MountedSecretOrConfig, RuntimeError,
 };
-use interfaces::runtime_errors::{blocking, io_failed, refused};
+use interfaces::runtime_errors::{blocking, io_failed, program_failed, refused};
 use parking_lot::Mutex;
 use shim::cgroup::Cgroups;
 use shim::files::{self, StateRecord};
@@ -499,7 +499,7 @@ impl Container {
             FailureKind::User => RuntimeError::Invalid { field: "user", problem: message },
             FailureKind::Workdir => RuntimeError::Invalid { field: "workdir", problem: message },
             FailureKind::NoSpace => RuntimeError::NoSpace { path: self.dir.clone() },
-            FailureKind::Other => refused("cannot start the container", message),
+            FailureKind::Other => program_failed("cannot start the container", &message),
         }
     }
 

@@ -5,11 +5,11 @@
 use std::io;
 use std::time::{Duration, SystemTime};
 
-use interfaces::runtime::RuntimeError;
 use reqwest::header::RETRY_AFTER;
 use reqwest::{Response, StatusCode};
 use serde::Deserialize;
 
+use crate::error::RegistryError;
 use crate::redirect::SendError;
 use crate::transport::read_body;
 
@@ -32,17 +32,17 @@ pub enum RequestError {
     Io(#[from] io::Error),
     /// The login failed. The error already names the image.
     #[error(transparent)]
-    Login(RuntimeError),
+    Login(RegistryError),
 }
 
 #[derive(Default, Deserialize)]
 struct ErrorResponse {
-    errors: Vec<RegistryError>,
+    errors: Vec<ErrorEntry>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct RegistryError {
+struct ErrorEntry {
     code: String,
     message: String,
 }

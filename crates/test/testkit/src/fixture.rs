@@ -3,6 +3,7 @@
 //! ```text
 //! now     12:00:00                          time of day of the decision
 //! limit   2                                 task history limit
+//! level   4                                 the cluster's format level
 //! node    a ready drain=60s cpu=2 mem=1GiB label.zone=x arch=arm64 role=manager since=90s
 //! node    b ready full                      its disk is full
 //! service web replicas=3 constraint=node.labels.zone==x reserve.cpu=0.5 restart=on-failure …
@@ -93,6 +94,7 @@ pub fn fixture(text: &str) -> Fixture {
 struct Builder {
     now: Timestamp,
     history: Option<i64>,
+    level: Option<u32>,
     nodes: Vec<Node>,
     services: BTreeMap<ServiceId, Service>,
     revisions: Vec<Revision>,
@@ -109,6 +111,7 @@ impl Builder {
         match kind {
             "now" => self.now = clock(words.first()?)?,
             "limit" => self.history = Some(words.first()?.parse().ok()?),
+            "level" => self.level = Some(words.first()?.parse().ok()?),
             "node" => self.nodes.push(node(words, self.now)?),
             "service" => {
                 let id = service_id(words.first()?);
@@ -291,7 +294,8 @@ impl Builder {
             task_history_limit: self.history.unwrap_or(types::limits::TASK_HISTORY_DEFAULT),
             ..ClusterSpec::default()
         };
-        restore.cluster(cluster(spec));
+        let format_level = self.level.unwrap_or(types::limits::FORMAT_LEVEL);
+        restore.cluster(Cluster { format_level, ..cluster(spec) });
         self.nodes.into_iter().for_each(|n| restore.node(n));
         for service in self.services.into_values().filter(|s| !self.gone.contains(&s.id)) {
             restore.service(service);

@@ -406,7 +406,7 @@ async fn a_private_registry_requires_a_password(registry: Registry) {
     for auth in [None, password("hush-wrong"), Some(Credentials::RegistryToken("hush".into()))] {
         let error = collect_images(host.runtime.pull_image(&name, auth)).await.unwrap_err();
         let text = error.to_string();
-        assert!(matches!(error, RuntimeError::ImageMissing { .. }), "{text}");
+        assert!(matches!(error, RuntimeError::ImageDenied { .. }), "{text}");
         assert!(text.contains("log in first") && !text.contains("hush"), "{text}");
     }
     // This registry has no token server.

@@ -400,6 +400,12 @@ fn a_reboot_or_a_full_disk_does_not_fail_an_update() {
     assert!(!plan("full", 2).contains("paused"));
     // An image that fits on no node ends the update eventually.
     assert!(plan("full", 3).contains("update web paused"));
+
+    // A stated cause decides, whatever the error says.
+    assert!(!plan("reworded cause=node-restarted", 3).contains("paused"));
+    assert!(!plan("reworded cause=disk-full", 2).contains("paused"));
+    assert!(plan("rebooted cause=other", 1).contains("update web paused"));
+    assert!(plan("full cause=other", 1).contains("update web paused"));
 }
 
 #[test]
@@ -430,4 +436,31 @@ fn a_global_task_does_not_wait_for_a_predecessor_that_was_never_assigned() {
         format!("{plan:?}").contains("SetDesiredState { desired: Running")
     };
     assert!(starts("pending") && !starts("running"));
+}
+
+#[test]
+fn below_level_5_an_update_stores_only_a_message_that_means_the_same() {
+    let waiting = "now 12:00:00
+         node a ready full
+         service web global
+         change web image=nginx:2
+         update web updating since=11:58:00
+         task web.a running rev=old";
+    for text in [waiting, &failing("restart=none"), &failing("restart=none update.action=rollback")]
+    {
+        let stored_at = |level: u32| {
+            let fixture = testkit::fixture(&format!("{text}\nlevel {level}"));
+            let plan = super::plan(&fixture.view, fixture.now);
+            let mut changes = plan.change_sets.into_iter().flat_map(|set| set.changes);
+            let status = changes.find_map(|change| match change {
+                Change::SetUpdateStatus { status, .. } => status,
+                Change::RollBack { status, .. } => Some(status),
+                _ => None,
+            });
+            status.unwrap()
+        };
+
+        assert_eq!(stored_at(4).stated_detail, None);
+        assert_eq!(stored_at(5).stated_detail, Some(stored_at(4).detail()));
+    }
 }

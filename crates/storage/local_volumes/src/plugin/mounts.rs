@@ -12,6 +12,7 @@ use std::time::Duration;
 use base::Timestamp;
 use futures::future::BoxFuture;
 use interfaces::runtime_errors::{blocking, io_failed};
+use interfaces::runtime_faults::{FaultStyle, OrFault};
 use lifecycle::plugin_mount::{LiveMount, MountRecord, MountStep};
 use plugin_client::{CALL_TIMEOUT, Plugin, PluginError};
 use random::random_name;
@@ -21,7 +22,7 @@ use tokio::time::timeout;
 use types::{ErrorCode, Fault, PluginKind};
 
 use super::bind::{self, BindState};
-use super::{LOCK_TIMEOUT, PluginVolumes, SLOW_CALL_TIMEOUT, busy, ensure_exists, get, internal};
+use super::{LOCK_TIMEOUT, PluginVolumes, SLOW_CALL_TIMEOUT, busy, ensure_exists, get};
 use crate::Volume;
 
 /// Keeps a plugin's volume mounted. When the last one is dropped, the volume is unmounted.
@@ -97,7 +98,7 @@ impl PluginVolumes {
         Box::pin(async move {
             let mut uses = Vec::new();
             for name in names {
-                let found = self.0.store.find(name).map_err(internal)?;
+                let found = self.0.store.find(name).or_fault(FaultStyle::Internal)?;
                 let Some(volume) = found.filter(Volume::is_from_plugin) else { continue };
                 // A cancelled caller must not interrupt a call, or its result would be lost.
                 let mounting = tokio::spawn(self.clone().mount_for_user(volume.clone()));
@@ -264,7 +265,7 @@ impl PluginVolumes {
         let path = self.0.store.path(&volume.name);
         let failed = io_failed("cannot unmount a volume", &path);
         let unbound = bind::on_own_thread(move || bind::unbind(&path)).await.flatten();
-        unbound.map_err(|error| internal(failed(error)))?;
+        unbound.map_err(|error| FaultStyle::Internal.fault(failed(error)))?;
         if record.live.is_some() {
             record.retire();
             self.save_if_possible(volume, record).await;
@@ -338,7 +339,8 @@ impl PluginVolumes {
             Err(error) if matches!(error.kind(), InvalidData | UnexpectedEof) => {
                 Ok(MountRecord::default())
             }
-            Err(error) => Err(internal(io_failed("cannot read a volume's record", &path)(error))),
+            Err(error) => Err(FaultStyle::Internal
+                .fault(io_failed("cannot read a volume's record", &path)(error))),
         }
     }
 
@@ -347,7 +349,7 @@ impl PluginVolumes {
         let path = self.mount_record_path(volume);
         let record = record.clone();
         let write = move || safefs::write_record(&path, &record).map_err(io_failed(STEP, &path));
-        blocking(STEP, write).await.map_err(internal)
+        blocking(STEP, write).await.or_fault(FaultStyle::Internal)
     }
 
     /// A full disk must not keep a volume mounted. The stale record only repeats an `Unmount`.
