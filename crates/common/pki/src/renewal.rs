@@ -2,6 +2,7 @@
 //! spread the nodes out.
 
 use base::{Millis, Timestamp};
+use supervision::Backoff;
 
 use crate::limits::{CERTIFICATE_BACKDATE, RENEWAL_RETRY_CAP, RENEWAL_RETRY_FLOOR};
 
@@ -19,8 +20,8 @@ pub fn renew_at(not_before: Timestamp, not_after: Timestamp, jitter: f64) -> Tim
 /// each time, at most an hour. `jitter` in `0.0..1.0` takes up to a quarter off.
 #[must_use]
 pub fn retry_after(failures: u32, jitter: f64) -> Millis {
-    let doublings = failures.saturating_sub(1).min(32);
-    let full = RENEWAL_RETRY_FLOOR.saturating_mul(1 << doublings).min(RENEWAL_RETRY_CAP);
+    let backoff = Backoff::from_millis(RENEWAL_RETRY_FLOOR, RENEWAL_RETRY_CAP);
+    let full = backoff.millis_after(failures.saturating_sub(1));
     Millis((full.0 as f64 * (1.0 - 0.25 * jitter.clamp(0.0, 1.0))) as u64)
 }
 

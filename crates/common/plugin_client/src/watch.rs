@@ -12,6 +12,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use supervision::Backoff;
 use tokio::net::unix::pipe;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -28,7 +29,7 @@ impl PluginRegistry {
             let mut probes = FuturesUnordered::new();
             let mut probing = BTreeSet::new();
             let mut failing = BTreeSet::new();
-            let mut period = PERIOD_MIN;
+            let mut period = Backoff::new(PERIOD_MIN, PERIOD_MAX);
             let mut next_scan = Some(Instant::now());
             loop {
                 let scan_at = next_scan.unwrap_or_else(Instant::now);
@@ -45,13 +46,13 @@ impl PluginRegistry {
                         failing.retain(|name| names.contains(name));
                         // A plugin can start or stop listening without touching its file.
                         let needs_polling = !names.is_empty() || watcher.is_none();
-                        next_scan = needs_polling.then(|| Instant::now() + period);
-                        period = (period * 2).min(PERIOD_MAX);
+                        next_scan = needs_polling.then(|| Instant::now() + period.delay());
+                        period.grow();
                         let due = names.into_iter().filter(|name| probing.insert(name.clone()));
                         probes.extend(due.map(|name| self.probe(name)));
                     }
                     Some(()) = async { watcher.as_ref()?.changed().await.ok() } => {
-                        period = PERIOD_MIN;
+                        period.reset();
                         next_scan = Some(Instant::now());
                     }
                 }

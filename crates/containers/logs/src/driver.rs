@@ -20,6 +20,7 @@ use futures::future::BoxFuture;
 use http_client::TlsSettings;
 use interfaces::runtime::LogLine;
 use rustls::ClientConfig;
+use supervision::Backoff;
 
 use shim::files;
 use shim::oci::OciConfig;
@@ -61,7 +62,7 @@ pub fn forward(
         if !forwarder.position.resume(&*forwarder.container) {
             return;
         }
-        let mut pause = BACKOFF_MIN;
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
             let started = Instant::now();
             match forwarder.run().await {
@@ -72,12 +73,12 @@ pub fn forward(
             if !forwarder.container.dir().exists() || forwarder.container.is_replaced() {
                 return;
             }
-            pause = if started.elapsed() > BACKOFF_MAX {
-                BACKOFF_MIN
+            if started.elapsed() > BACKOFF_MAX {
+                backoff.reset();
             } else {
-                (pause * 2).min(BACKOFF_MAX)
-            };
-            tokio::time::sleep(pause).await;
+                backoff.grow();
+            }
+            tokio::time::sleep(backoff.delay()).await;
         }
     })
 }

@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use interfaces::runtime_errors::blocking;
+use supervision::Backoff;
 use tokio::time::{Instant, sleep};
 
 use crate::container::{Container, Phase};
@@ -27,7 +28,7 @@ const LISTEN: &str = "0A";
 /// running.
 pub(crate) async fn wait_for_listeners(container: &Container, ports: &[u16]) {
     let wanted: BTreeSet<u16> = ports.iter().copied().collect();
-    let mut period = POLL_PERIOD_MIN;
+    let mut period = Backoff::new(POLL_PERIOD_MIN, POLL_PERIOD_MAX);
     let started = Instant::now();
     while let Phase::Running { pid, .. } = container.phase() {
         let found = blocking("cannot list the container's listening ports", move || {
@@ -37,9 +38,11 @@ pub(crate) async fn wait_for_listeners(container: &Container, ports: &[u16]) {
         if found.is_ok_and(|found| wanted.is_subset(&found)) {
             return;
         }
-        sleep(period).await;
-        let is_late = started.elapsed() > PATIENCE;
-        period = (period * 2).min(if is_late { LATE_POLL_PERIOD } else { POLL_PERIOD_MAX });
+        sleep(period.delay()).await;
+        if started.elapsed() > PATIENCE {
+            period.set_max(LATE_POLL_PERIOD);
+        }
+        period.grow();
     }
     std::future::pending().await
 }

@@ -11,6 +11,7 @@ use base::{IdGenerator, Millis, Timestamp};
 use parking_lot::Mutex;
 use problems::{Problem, ProblemTimeline};
 use state::{AlertChange, Snapshot};
+use supervision::Backoff;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use types::{AlertFormat, AlertMessage, AlertTarget, Fault};
@@ -161,7 +162,7 @@ async fn run_sender<C: AlertCluster>(cluster: C, log: DeliveryLog, target: Alert
     let name = &target.name;
     let is_heartbeat = target.format == AlertFormat::Heartbeat;
     let period = target.period.as_duration();
-    let mut retry = RETRY_FIRST;
+    let mut retry = Backoff::new(RETRY_FIRST, RETRY_LONGEST);
     // A delivered message that could not be taken off the queue yet must not be sent again.
     let mut delivered = None;
     loop {
@@ -181,13 +182,12 @@ async fn run_sender<C: AlertCluster>(cluster: C, log: DeliveryLog, target: Alert
         if let Err(error) = &result {
             tracing::warn!(alert = name, %error, is_expired, "cannot deliver an alert");
             if !is_expired {
-                let pause = pause_after(error, retry);
+                let pause = pause_after(error, retry.next_delay());
                 sleep(if is_heartbeat { pause.min(period) } else { pause }).await;
-                retry = (retry * 2).min(RETRY_LONGEST);
                 continue;
             }
         }
-        retry = RETRY_FIRST;
+        retry.reset();
         delivered = id;
         let Some(message) = id else {
             sleep(period).await;

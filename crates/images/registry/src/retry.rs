@@ -139,7 +139,8 @@ pub(crate) fn retry_delay(failures: u32, after: Option<Duration>) -> Duration {
 
 /// Doubles up to ten seconds, plus up to 25% of jitter so that nodes do not retry in step.
 fn backoff(failures: u32) -> Duration {
-    let base = BACKOFF_MIN.saturating_mul(1 << failures.saturating_sub(1).min(6)).min(BACKOFF_MAX);
+    let base =
+        supervision::Backoff::new(BACKOFF_MIN, BACKOFF_MAX).after(failures.saturating_sub(1));
     let noise = clock::now_ms().wrapping_mul(0x9E37_79B9) % 1_000;
     base + base.mul_f64(noise as f64 / 4_000.0)
 }

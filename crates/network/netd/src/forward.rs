@@ -11,6 +11,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrStorage, connect, socket};
+use supervision::Backoff;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -137,14 +138,13 @@ async fn query_server(
         Transport::Datagram => {
             let socket = UdpSocket::from_std(fd.into())?;
             socket.send(&sent).await?;
-            let mut patience = RESEND_FIRST;
-            let mut again = Instant::now() + RESEND_FIRST;
+            let mut patience = Backoff::new(RESEND_FIRST, Duration::MAX);
+            let mut again = Instant::now() + patience.next_delay();
             loop {
                 // The query or its response may be lost.
                 let Ok(readable) = timeout_at(again, socket.readable()).await else {
                     socket.send(&sent).await?;
-                    patience *= 2;
-                    again += patience;
+                    again += patience.next_delay();
                     continue;
                 };
                 readable?;

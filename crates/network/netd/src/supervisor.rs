@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::io;
 use std::time::Duration;
 
+use supervision::Backoff;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
@@ -412,7 +413,7 @@ impl NetdSupervisor {
         let unanswered = std::mem::take(&mut self.waiting);
         self.outbox.clear();
         self.resync_pending = 0;
-        let mut pause = BACKOFF_MIN;
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         let connection = loop {
             match self.connect().await {
                 Ok(connection) => break connection,
@@ -421,8 +422,7 @@ impl NetdSupervisor {
             if self.commands.is_closed() {
                 return None;
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(BACKOFF_MAX);
+            tokio::time::sleep(backoff.next_delay()).await;
         };
         // No request is lost, as the desired state that was just resent includes them all.
         let mut unanswered: Vec<(u32, PendingRequest)> = unanswered.into_iter().collect();

@@ -1,6 +1,7 @@
 //! Chooses which manager to connect to, and how long to back off.
 
 use base::{IdGenerator, Millis};
+use supervision::Backoff;
 
 /// Bounds of the back-off between attempts when no manager accepts the node.
 const BACKOFF_FLOOR: Millis = Millis(100);
@@ -113,7 +114,7 @@ impl ManagerChoice {
     pub fn failed(&mut self, ids: &mut IdGenerator) -> Millis {
         self.failures = self.failures.saturating_add(1);
         // The first round is quick, because one of the managers is probably up.
-        let wait = BACKOFF_FLOOR.saturating_mul(1 << self.rounds().min(10)).min(BACKOFF_CAP);
+        let wait = Backoff::from_millis(BACKOFF_FLOOR, BACKOFF_CAP).millis_after(self.rounds());
         Millis(wait.0 / 2 + ids.random_below(wait.0 / 2 + 1))
     }
 }

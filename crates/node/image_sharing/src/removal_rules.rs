@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use supervision::Backoff;
+
 use crate::ledger::Ledger;
 
 /// The leader's answer on whether the cluster needs an image.
@@ -56,7 +58,8 @@ pub(crate) enum EvictionStep {
 #[derive(Debug, Default)]
 pub(crate) struct EvictionPacing {
     tried: BTreeSet<String>,
-    pause: Duration,
+    /// `None` before the first attempt.
+    pause: Option<Backoff>,
 }
 
 /// Decides about an image that no container uses.
@@ -94,11 +97,14 @@ impl EvictionPacing {
     /// Returns `true`, and counts an attempt, if these candidates should be tried now.
     pub(crate) fn admit(&mut self, candidates: BTreeSet<String>, since_last: Duration) -> bool {
         let has_new = !candidates.is_subset(&self.tried);
-        if !has_new && since_last < self.pause {
+        if !has_new && self.pause.as_ref().is_some_and(|pause| since_last < pause.delay()) {
             return false;
         }
 
-        self.pause = if has_new { PAUSE_MIN } else { (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX) };
+        match &mut self.pause {
+            Some(pause) if !has_new => pause.grow(),
+            pause => *pause = Some(Backoff::new(PAUSE_MIN, PAUSE_MAX)),
+        }
         self.tried = candidates;
         true
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use node_network::{NodeNetwork, TcpRelay};
 use pki::{ExpectedPeer, NodeTls};
+use supervision::Backoff;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -68,8 +69,7 @@ async fn resolve(entries: &[String]) -> Vec<SocketAddr> {
 
 async fn keep_connected(relay: TcpRelay, tls: Arc<NodeTls>, mut addresses: Vec<String>) {
     addresses.push(relay.address.to_string());
-    let mut pause = RETRY_MIN;
-    let mut has_worked = false;
+    let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     loop {
         match connect(&relay, &tls, &addresses).await {
             Ok(stream) => {
@@ -77,16 +77,15 @@ async fn keep_connected(relay: TcpRelay, tls: Arc<NodeTls>, mut addresses: Vec<S
                 let ended = peers::datagrams::bridge(stream, relay.netd, Some(relay.announcement));
                 let ended = ended.await;
                 tracing::debug!(relay = %relay.address, ?ended, "a relay's connection has closed");
-                has_worked = true;
+                // A relay that has worked is probably restarting, and traffic is waiting for it.
+                backoff.set_max(RETRY_MIN * 5);
                 if opened.elapsed() > RETRY_MIN * 5 {
-                    pause = RETRY_MIN;
+                    backoff.reset();
                 }
             }
             Err(error) => tracing::debug!(relay = %relay.address, %error, "cannot reach a relay"),
         }
-        sleep(pause).await;
-        // A relay that has worked is probably restarting, and traffic is waiting for it.
-        pause = (pause * 2).min(if has_worked { RETRY_MIN * 5 } else { RETRY_MAX });
+        sleep(backoff.next_delay()).await;
     }
 }
 

@@ -12,6 +12,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use plugin_client::{PluginError, PluginRegistry};
 use serde_json::{Value, json};
+use supervision::Backoff;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 use types::{LogDriver, PluginKind};
@@ -71,7 +72,7 @@ impl PluginForwarder {
         mut lines: LogLines,
         position: &mut ForwardPosition,
     ) {
-        let mut pause = BACKOFF_MIN;
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         let mut plugins = self.registry.subscribe();
         let mut last_session = Instant::now();
         loop {
@@ -88,7 +89,7 @@ impl PluginForwarder {
                         return self.log_failure(&error);
                     }
                     if started.elapsed() > BACKOFF_MAX {
-                        pause = BACKOFF_MIN;
+                        backoff.reset();
                     }
                     last_session = Instant::now();
                     lines = position.follow(&self.container);
@@ -101,8 +102,7 @@ impl PluginForwarder {
                 return;
             }
             sleep(BACKOFF_MIN).await;
-            let _ = timeout(pause, plugins.changed()).await;
-            pause = (pause * 2).min(BACKOFF_MAX);
+            let _ = timeout(backoff.next_delay(), plugins.changed()).await;
             opened = self.open(position).await;
         }
     }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use supervision::Backoff;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, timeout};
@@ -188,7 +189,7 @@ enum StopReason {
 
 impl TunnelSupervisor {
     async fn run(mut self) {
-        let mut pause = BACKOFF_MIN;
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
             let order = self.orders.borrow_and_update().clone();
             let TunnelCommand::Serve(tunnel) = order else { return };
@@ -198,7 +199,7 @@ impl TunnelSupervisor {
             let failure = match RunningTunnel::start(&self.shared.namespaces, tunnel).await {
                 Ok(running) => match self.serve(running).await {
                     StopReason::Requested => {
-                        pause = BACKOFF_MIN;
+                        backoff.reset();
                         continue;
                     }
                     StopReason::Failed(failure) => failure,
@@ -207,13 +208,13 @@ impl TunnelSupervisor {
             };
             self.record_failure(failure);
             if started.elapsed() >= STABLE_AFTER {
-                pause = BACKOFF_MIN;
+                backoff.reset();
             }
             // If the configuration changes, retry at once.
-            match timeout(pause, self.orders.changed()).await {
-                Ok(Ok(())) => pause = BACKOFF_MIN,
+            match timeout(backoff.delay(), self.orders.changed()).await {
+                Ok(Ok(())) => backoff.reset(),
                 Ok(Err(_)) => return,
-                Err(_) => pause = (pause * 2).min(BACKOFF_MAX),
+                Err(_) => backoff.grow(),
             }
         }
     }

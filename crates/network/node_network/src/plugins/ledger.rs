@@ -11,6 +11,7 @@ use plugin_client::detached::{DetachedOutcome, read_outcome};
 use plugin_client::{CALL_TIMEOUT, Plugin, PluginError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use supervision::Backoff;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{sleep, timeout};
 use types::{ErrorCode, Fault, NetworkId, PluginKind};
@@ -135,12 +136,11 @@ impl PluginResources {
         tokio::spawn(async move {
             let _retrying = retrying;
             let mut plugins = this.registry.subscribe();
-            let mut delay = RETRY_DELAY_MIN;
+            let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
             while let Err(error) = this.try_undo(&key).await {
                 tracing::warn!(%error, "cannot release a network plugin's resources yet");
                 sleep(RETRY_DELAY_MIN).await;
-                let _ = timeout(delay, plugins.changed()).await;
-                delay = (delay * 2).min(RETRY_DELAY_MAX);
+                let _ = timeout(backoff.next_delay(), plugins.changed()).await;
             }
         });
     }

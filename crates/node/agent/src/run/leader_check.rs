@@ -10,6 +10,7 @@ use futures::FutureExt as _;
 use interfaces::network::NodeNetworking;
 use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
+use supervision::Backoff;
 use wire::v1::{ManagerMessage, NodeMessage};
 
 use super::{Agent, Connection, Session};
@@ -28,7 +29,8 @@ pub(super) enum NamedLeader {
 impl Session {
     pub(super) fn next_leader_check(&self) -> Millis {
         let Some(sent) = self.heartbeat_sent else { return Millis::MAX };
-        let wait = FIRST_CHECK.saturating_mul(1 << self.leader_checks.min(16));
+        let wait =
+            Backoff::from_millis(FIRST_CHECK, Millis::MAX).millis_after(self.leader_checks.min(16));
         Millis(sent.max(self.last_received).0 + wait.0)
     }
 }

@@ -11,6 +11,7 @@ use interfaces::network::NodeNetworking;
 use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
 use parking_lot::Mutex;
+use supervision::Backoff;
 use tokio::sync::{Notify, watch};
 use types::NetworkMapUpdate;
 use wire::v1::node_message::Message as Out;
@@ -26,8 +27,7 @@ const QUEUE_MAX: usize = 256;
 /// Larger updates are not merged with others.
 const JOINED_PARTS_MAX: usize = 1_000;
 /// Initial and maximum delay before retrying a failed update.
-const RETRY_FLOOR: Millis = Millis(100);
-const RETRY_CAP: Millis = Millis::from_secs(5);
+const RETRY: Backoff = Backoff::from_millis(Millis(100), Millis::from_secs(5));
 
 /// A queued update.
 struct Item {
@@ -113,7 +113,7 @@ async fn try_until_done<R: ContainerBackend, N: NodeNetworking, C: Clock>(
     loop {
         let Err(error) = node.network.update(update.clone()).await else { return true };
         tracing::warn!(error = %chain(&error), failures, "cannot configure the networks; retrying");
-        let wait = RETRY_FLOOR.saturating_mul(1 << failures.min(10)).min(RETRY_CAP);
+        let wait = RETRY.millis_after(failures);
         failures += 1;
         let at = Millis(node.clock.monotonic().0 + wait.0);
         node.clock.sleep_until(at).await;

@@ -18,6 +18,7 @@ use plugin_client::{CALL_TIMEOUT, Plugin, PluginError};
 use random::random_name;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use supervision::Backoff;
 use tokio::time::timeout;
 use types::{ErrorCode, Fault, PluginKind};
 
@@ -290,10 +291,9 @@ impl PluginVolumes {
     /// Retries for as long as the plugin is down, but only a few times if it says no.
     async fn retry_unmount(self, volume: Volume) {
         let mut plugins = self.0.registry.subscribe();
-        let mut delay = RETRY_DELAY_MIN;
+        let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
         loop {
-            let _ = timeout(delay, plugins.changed()).await;
-            delay = (delay * 2).min(RETRY_DELAY_MAX);
+            let _ = timeout(backoff.next_delay(), plugins.changed()).await;
             let before = self.0.retries.lock().get(&volume.name).copied();
             let result = self.try_unmount(&volume).await;
             let mut retries = self.0.retries.lock();
