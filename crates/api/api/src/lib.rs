@@ -21,5 +21,6 @@ mod websocket;
 pub use connections::TlsPort;
 pub use server::ApiServer;
 pub use socket::{
-    InheritedSocket, bind, bind_for_proxy, report_ready_to_systemd, store_with_systemd,
+    InheritedSocket, bind, bind_for_proxy, feed_systemd_watchdog, report_ready_to_systemd,
+    store_with_systemd,
 };

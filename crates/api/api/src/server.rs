@@ -140,15 +140,24 @@ impl ApiServer {
                 let line = found
                     .as_ref()
                     .and_then(|found| AuditEntry::for_request(caller, found, request.headers()));
-                let responded = match from {
-                    RequestSource::Client => {
-                        self.route_client_request(caller, &path, found, request).await
+                let handling = async {
+                    supervision::faults::point(&path);
+                    match from {
+                        RequestSource::Client => {
+                            self.route_client_request(caller, &path, found, request).await
+                        }
+                        RequestSource::Follower(_) => {
+                            self.handle_leader_part(caller, found, request).await
+                        }
+                        RequestSource::Leader => {
+                            self.handle_container_request(found, request).await
+                        }
                     }
-                    RequestSource::Follower(_) => {
-                        self.handle_leader_part(caller, found, request).await
-                    }
-                    RequestSource::Leader => self.handle_container_request(found, request).await,
                 };
+                let responded = supervision::catch_future(handling).await.unwrap_or_else(|panic| {
+                    tracing::error!(path, %panic, "a request failed");
+                    Err(Fault::new(ErrorCode::Internal, panic.summary()))
+                });
                 if let Some(line) = line {
                     line.log(&object, &responded);
                 }

@@ -124,6 +124,14 @@ pub fn report_ready_to_systemd() {
     }
 }
 
+/// Tells systemd that the daemon is still making progress.
+pub fn feed_systemd_watchdog() {
+    let Some(manager) = std::env::var_os(NOTIFY_SOCKET) else { return };
+    if let Err(error) = notify(&manager, "WATCHDOG=1", None) {
+        tracing::warn!(%error, "cannot feed systemd's watchdog");
+    }
+}
+
 fn notify(manager: &OsString, words: &str, file: Option<BorrowedFd<'_>>) -> nix::Result<()> {
     let name = manager.as_bytes();
     let to = match name.strip_prefix(b"@") {

@@ -13,6 +13,7 @@ use node::Node;
 use node_network::NodeNetwork;
 use plugin_client::PluginRegistry;
 use runtime::ContainerRuntime;
+use supervision::{LogTarget, TaskGroup};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
@@ -33,6 +34,7 @@ pub(crate) fn main(args: &DaemonArgs) -> Result<()> {
         let text = crate::config::docker::convert_file(path, args)?;
         return Ok(std::io::stdout().write_all(text.as_bytes())?);
     }
+    let watchdog = crate::watchdog::take_timeout();
     let config = DaemonConfig::load(args)?;
     if args.validate {
         log_filter(&config)?;
@@ -48,6 +50,13 @@ pub(crate) fn main(args: &DaemonArgs) -> Result<()> {
         tracing::warn!(%error, "cannot raise the open file limit");
     }
     let kept = api::InheritedSocket::take();
+
+    supervision::install(LogTarget::Tracing, &config.run_dir.join("daemon.faults"));
+    if let Some(timeout) = watchdog {
+        supervision::start_watchdog(timeout, api::feed_systemd_watchdog)
+            .context("cannot start the watchdog")?;
+    }
+
     let workers = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(workers.clamp(1, WORKERS_MAX))
@@ -55,7 +64,8 @@ pub(crate) fn main(args: &DaemonArgs) -> Result<()> {
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
-    let result = runtime.block_on(run(config, kept));
+    let result = supervision::essential_blocking("main", || runtime.block_on(run(config, kept)));
+    supervision::begin_exit();
     runtime.shutdown_timeout(BLOCKING_WORK_LIMIT);
     result
 }
@@ -75,7 +85,8 @@ async fn run(mut config: DaemonConfig, kept: api::InheritedSocket) -> Result<()>
     let cache = builder::BuildCache::open(&containers, &config.data_dir, config.builds)
         .await
         .context("build cache")?;
-    let caching = tokio::spawn(Arc::clone(&cache).run_maintenance());
+    let mut serving = TaskGroup::default();
+    serving.spawn("build-cache", Arc::clone(&cache).run_maintenance());
     let plugins = containers.options().plugins.clone();
     let network = NodeNetwork::open(network_options(&config, &instance, plugins)).await?;
     let port = api::TlsPort::bind(config.api.as_ref()).await?;
@@ -92,27 +103,28 @@ async fn run(mut config: DaemonConfig, kept: api::InheritedSocket) -> Result<()>
     let builder = builder::Builder::new(node.build_host(), Arc::clone(&cache), builds);
     let server = api::ApiServer::new(Arc::clone(&node), builder, remote_exec);
     server.serve_managers();
-    let measuring =
-        metrics.map(|server| tokio::spawn(crate::metrics::serve(Arc::clone(&node), server)));
-    let serving = tokio::spawn(server.clone().serve(listener));
-    let serving_tokens = tokio::spawn(server.clone().serve_tokens(proxied));
-    let serving_port = port.map(|port| tokio::spawn(server.serve_port(port)));
+
+    let mut measuring = TaskGroup::default();
+    if let Some(server) = metrics {
+        measuring.spawn("metrics", crate::metrics::serve(Arc::clone(&node), server));
+    }
+    serving.spawn("api-socket", server.clone().serve(listener));
+    serving.spawn("api-tokens", server.clone().serve_tokens(proxied));
+    if let Some(port) = port {
+        serving.spawn("api-port", server.serve_port(port));
+    }
     // The socket answers while the membership starts: it may have to wait for other managers.
     let resuming = tokio::spawn({
         let node = Arc::clone(&node);
-        async move { node.membership.resume().await }
+        supervision::essential("resume", async move { node.membership.resume().await })
     });
     report_ready_and_wait_for_stop().await?;
+
     tracing::info!("daemon stopping; containers keep running");
     resuming.abort();
-    measuring.inspect(|task| task.abort());
+    measuring.abort();
     tasks.stop(&node).await;
     serving.abort();
-    serving_tokens.abort();
-    if let Some(serving) = serving_port {
-        serving.abort();
-    }
-    caching.abort();
     cache.maintain().await;
     node.membership.release_all().await;
     if !is_kept {

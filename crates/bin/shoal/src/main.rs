@@ -15,6 +15,8 @@ mod instance;
 mod log_filter;
 #[cfg(feature = "daemon")]
 mod metrics;
+#[cfg(feature = "daemon")]
+mod watchdog;
 
 use std::process::ExitCode;
 

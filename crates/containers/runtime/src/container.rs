@@ -25,6 +25,7 @@ use parking_lot::Mutex;
 use shim::cgroup::Cgroups;
 use shim::files::{self, StateRecord};
 use shim::proto::{FailureKind, FrameDecoder, HealthReport, ShimReport, ShimRequest};
+use supervision::Restarts;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
@@ -314,7 +315,7 @@ impl Container {
         let this = Arc::clone(self);
         tokio::spawn(async move {
             let mut child = child;
-            this.follow(ours).await;
+            this.follow(Some(ours)).await;
             // The shim's exit status adds nothing to its records.
             let _ = child.wait().await;
         });
@@ -359,10 +360,7 @@ impl Container {
     pub(crate) fn adopt(self: &Arc<Self>) {
         let this = Arc::clone(self);
         tokio::spawn(async move {
-            match connect(&this.run_dir).await {
-                Ok(stream) => this.follow(stream).await,
-                Err(_) => this.reconnect().await,
-            }
+            this.follow(connect(&this.run_dir).await.ok()).await;
         });
     }
 
@@ -388,9 +386,17 @@ impl Container {
         }
     }
 
-    async fn follow(self: &Arc<Self>, stream: UnixStream) {
-        self.serve_connection(stream).await;
-        self.reconnect().await;
+    async fn follow(self: &Arc<Self>, mut stream: Option<UnixStream>) {
+        let follow = || {
+            let stream = stream.take();
+            async move {
+                if let Some(stream) = stream {
+                    self.serve_connection(stream).await;
+                }
+                self.reconnect().await;
+            }
+        };
+        Restarts::new("shim-connection", self.run_dir.display()).run(follow).await;
     }
 
     /// Handles a lost connection: the shim's records explain it, or else the daemon connects again.

@@ -9,6 +9,7 @@ use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::refused;
 use logs::{ContainerMetadata, LogSource, PluginForwarder};
 use plugin_client::PluginError;
+use supervision::Restarts;
 use tokio::sync::oneshot;
 
 use crate::container::{Container, Phase};
@@ -83,6 +84,7 @@ fn spawn_forwarder(
     // The previous run may still be sending. All runs share one log file, so they take turns.
     let shared = Arc::clone(&container.shared);
     let metadata = metadata(&container.record);
+    let restarts = Restarts::new("log-forwarder", &metadata.id);
     let container: Arc<dyn LogSource> = container.clone();
     if driver.plugin().is_some() {
         let registry = inner.options.plugins.clone();
@@ -90,13 +92,28 @@ fn spawn_forwarder(
         let forwarder = PluginForwarder { container, metadata, driver, registry, fifo_dir };
         tokio::spawn(async move {
             let _forwarding = shared.forwarding.lock().await;
-            forwarder.run(reject, launched).await;
+            // Only the first attempt takes part in the container's start.
+            let mut start = Some((reject, launched));
+            let forward = move || {
+                let closed = || (oneshot::channel().0, oneshot::channel().1);
+                let (reject, launched) = start.take().unwrap_or_else(closed);
+                forwarder.clone().run(reject, launched)
+            };
+            restarts.run(forward).await;
         });
     } else if let Ok(Some(address)) = driver.address() {
         tokio::spawn(async move {
             if launched.await.is_ok() {
                 let _forwarding = shared.forwarding.lock().await;
-                logs::forward(container, metadata, driver, address).await;
+                let forward = move || {
+                    logs::forward(
+                        container.clone(),
+                        metadata.clone(),
+                        driver.clone(),
+                        address.clone(),
+                    )
+                };
+                restarts.run(forward).await;
             }
         });
     }

@@ -9,6 +9,7 @@ use std::thread::JoinHandle;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use supervision::{LoopProgress, faults};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::applied_index::AppliedIndex;
@@ -74,9 +75,9 @@ impl<M: Machine> Applier<M> {
         let view = Arc::new(ArcSwap::from_pointee(machine.view()));
         let (applied, applied_seen) = watch::channel(0);
         let worker = Worker { machine, hook, view: Arc::clone(&view), applied, progress };
-        let thread = std::thread::Builder::new()
-            .name("state".to_owned())
-            .spawn(move || worker.run(commands))?;
+        let thread = std::thread::Builder::new().name("state".to_owned()).spawn(move || {
+            supervision::essential_blocking("raft-state", || worker.run(commands))
+        })?;
         let _thread = Arc::new(ThreadGuard(Some(thread)));
         Ok(Self { queue, view, applied: applied_seen, _thread })
     }
@@ -132,10 +133,13 @@ struct Worker<M: Machine> {
 
 impl<M: Machine> Worker<M> {
     fn run(mut self, mut commands: mpsc::Receiver<Command>) {
+        let progress = LoopProgress::new("raft-state");
         while let Some(command) = commands.blocking_recv() {
+            faults::point("raft-state");
             // The sender may be gone, but the state has changed regardless.
             match command {
                 Command::Apply { entries, last, reply } => {
+                    let _turn = progress.begin_turn();
                     drop(reply.send(self.apply(entries, &last)));
                 }
                 Command::Restore { index, source, reply } => {
@@ -155,8 +159,7 @@ impl<M: Machine> Worker<M> {
             let reply = match payload {
                 None => None,
                 Some(payload) => Some(
-                    self.machine
-                        .apply(index, &payload)
+                    self.apply_entry(index, &payload)
                         .map_err(|halt| format!("log entry {index} cannot be applied: {halt}"))?,
                 ),
             };
@@ -175,8 +178,19 @@ impl<M: Machine> Worker<M> {
         Ok(replies.into_iter().map(|(_, reply)| erase(reply)).collect())
     }
 
+    /// A panic halts the store, as an unreadable entry does. Exiting would crash every manager at
+    /// each start, and skipping the entry would let managers of different releases diverge.
+    fn apply_entry(&mut self, index: u64, payload: &[u8]) -> Result<M::Reply, String> {
+        let applied = supervision::catch(|| {
+            faults::point("apply");
+            self.machine.apply(index, payload)
+        });
+        applied.map_err(|panic| panic.summary())?.map_err(|halt| halt.to_string())
+    }
+
     fn restore(&mut self, index: u64, mut source: Box<dyn Read + Send>) -> Result<(), String> {
-        let machine = M::restore(&mut *source);
+        let machine = supervision::catch(|| M::restore(&mut *source))
+            .map_err(|panic| format!("snapshot cannot be restored: {}", panic.summary()))?;
         self.machine = machine.map_err(|error| format!("snapshot cannot be restored: {error}"))?;
         self.view.store(Arc::new(self.machine.view()));
         (self.hook)(ApplyEvent::Restored { index });

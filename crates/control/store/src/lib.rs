@@ -25,6 +25,7 @@ mod log_store;
 mod machine;
 mod membership;
 mod options;
+mod raft_runtime;
 mod raft_types;
 mod replicated;
 mod server;

@@ -61,6 +61,7 @@ openraft::declare_raft_types!(
         R = ErasedReply,
         NodeId = u64,
         Node = Peer,
+        AsyncRuntime = crate::raft_runtime::SupervisedRuntime,
 );
 
 pub(crate) type LogId = openraft::alias::LogIdOf<Types>;

@@ -86,7 +86,8 @@ impl ReplicatedStore {
         });
         let store = RaftStore::open(options(StateMachine::default(), on_apply)).await?;
         let (tx, leadership) = watch::channel(Leadership::default());
-        tokio::spawn(forward_leadership(store.leadership(), tx));
+        let forwarding = forward_leadership(store.leadership(), tx);
+        tokio::spawn(supervision::essential("leadership", forwarding));
         Ok(Self { store, changes, leadership })
     }
 

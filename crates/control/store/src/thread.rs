@@ -26,7 +26,7 @@ impl RaftThread {
         let handle = runtime.handle().clone();
         let thread = std::thread::Builder::new().name("raft".to_owned()).spawn(move || {
             raise_priority();
-            runtime.block_on(until(stopped));
+            supervision::essential_blocking("raft", || runtime.block_on(until(stopped)));
             // openraft has already shut down, so cancel whatever is still running.
             runtime.shutdown_background();
         })?;

@@ -20,6 +20,8 @@ pub(crate) const READY: &[u8] = b"ready\n";
 
 /// Starts netd, and returns once it is listening.
 pub(crate) async fn start(executable: &Path, dir: &Path, build: &str) -> io::Result<()> {
+    // The previous log may say why the last process exited.
+    let _ = std::fs::rename(dir.join(LOG), dir.join(LOG).with_extension("log.1"));
     let log = OpenOptions::new()
         .write(true)
         .create(true)

@@ -17,6 +17,7 @@ use nix::sys::socket::{
     Backlog, ControlMessage, ControlMessageOwned, MsgFlags, Shutdown, SockaddrIn6, listen, recvmsg,
     sendmsg, setsockopt, shutdown, sockopt,
 };
+use supervision::Restarts;
 use tokio::io::{Interest, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::{JoinHandle, JoinSet, spawn_local};
@@ -45,17 +46,22 @@ impl Forwarder {
     ) -> io::Result<Self> {
         let socket = fd.try_clone()?;
         let shared = shared.clone();
+        let restarts = Restarts::new("loopback", format_args!("port {port}"));
         let task = match protocol {
             PortProtocol::Tcp => {
                 // Connections inherit this, so closed ones don't block the port's next user.
                 setsockopt(&fd, sockopt::ReuseAddr, &true)?;
                 listen(&fd, Backlog::new(BACKLOG)?)?;
-                spawn_local(forward_streams(shared, TcpListener::from_std(fd.into())?, port))
+                let listener = Rc::new(TcpListener::from_std(fd.into())?);
+                let forward = move || forward_streams(shared.clone(), listener.clone(), port);
+                spawn_local(restarts.run(forward))
             }
             PortProtocol::Udp => {
                 setsockopt(&fd, sockopt::Ipv6RecvPacketInfo, &true)?;
                 setsockopt(&fd, sockopt::RcvBuf, &RECEIVE_BYTES)?;
-                spawn_local(forward_datagrams(shared, UdpSocket::from_std(fd.into())?, port))
+                let socket = Rc::new(UdpSocket::from_std(fd.into())?);
+                let forward = move || forward_datagrams(shared.clone(), socket.clone(), port);
+                spawn_local(restarts.run(forward))
             }
             PortProtocol::Sctp => return Err(io::ErrorKind::Unsupported.into()),
         };
@@ -111,7 +117,7 @@ impl Drop for ConnectionPermit {
     }
 }
 
-async fn forward_streams(shared: Rc<Shared>, listener: TcpListener, port: u16) {
+async fn forward_streams(shared: Rc<Shared>, listener: Rc<TcpListener>, port: u16) {
     let mut connections = JoinSet::new();
     loop {
         let accepted = listener.accept().await;
@@ -150,8 +156,7 @@ fn reset(stream: &TcpStream) {
 type Flow = (SocketAddrV6, Ipv6Addr);
 type Senders = Rc<RefCell<HashMap<Flow, Rc<UdpSocket>>>>;
 
-async fn forward_datagrams(shared: Rc<Shared>, socket: UdpSocket, port: u16) {
-    let socket = Rc::new(socket);
+async fn forward_datagrams(shared: Rc<Shared>, socket: Rc<UdpSocket>, port: u16) {
     let senders = Senders::default();
     let mut answers = JoinSet::new();
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];

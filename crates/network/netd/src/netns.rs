@@ -34,10 +34,9 @@ impl NamespaceRunner {
         let host_netns = File::open(OWN_NAMESPACE)?;
         let there = host_netns.try_clone()?;
         // The thread exits when the last sender is dropped, which is when the process exits.
-        std::thread::Builder::new()
-            .name("netns".into())
-            .stack_size(STACK_BYTES)
-            .spawn(move || serve(&receiver, &there))?;
+        std::thread::Builder::new().name("netns".into()).stack_size(STACK_BYTES).spawn(
+            move || supervision::essential_blocking("namespaces", || serve(&receiver, &there)),
+        )?;
         Ok(Self { jobs, host_netns })
     }
 

@@ -15,6 +15,7 @@ use nix::sys::socket::{
     AddressFamily, Backlog, SockFlag, SockType, SockaddrIn, bind, getsockname, listen, setsockopt,
     socket, sockopt,
 };
+use supervision::Restarts;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::{JoinHandle, JoinSet, spawn_local};
@@ -185,8 +186,8 @@ impl ServedContainer {
         });
         let mut loops = Vec::new();
         for (udp, tcp) in pairs {
-            loops.push(spawn_local(answer_datagrams(shared.clone(), resolver.clone(), udp.into())));
-            loops.push(spawn_local(answer_streams(shared.clone(), resolver.clone(), tcp)));
+            loops.push(spawn_loop(shared, &resolver, udp, answer_datagrams));
+            loops.push(spawn_loop(shared, &resolver, tcp, answer_streams));
         }
         Ok(Self { resolver, namespace, port, loops })
     }
@@ -285,6 +286,20 @@ fn open(kind: SockType, address: Ipv4Addr, port: u16) -> io::Result<OwnedFd> {
     Ok(fd)
 }
 
+/// Serves one socket. A query that causes a panic must not interrupt DNS for other containers.
+fn spawn_loop<S: 'static, F: Future<Output = ()> + 'static>(
+    shared: &Rc<Shared>,
+    resolver: &Rc<ContainerResolver>,
+    socket: S,
+    serve: fn(Rc<Shared>, Rc<ContainerResolver>, Rc<S>) -> F,
+) -> JoinHandle<()> {
+    let restarts = Restarts::new("dns", resolver.container.borrow().netns.display());
+    let shared = shared.clone();
+    let resolver = resolver.clone();
+    let socket = Rc::new(socket);
+    spawn_local(restarts.run(move || serve(shared.clone(), resolver.clone(), socket.clone())))
+}
+
 async fn answer_datagrams(
     shared: Rc<Shared>,
     resolver: Rc<ContainerResolver>,
@@ -355,7 +370,7 @@ fn answer_batch(
 async fn answer_streams(
     shared: Rc<Shared>,
     resolver: Rc<ContainerResolver>,
-    listener: TcpListener,
+    listener: Rc<TcpListener>,
 ) {
     let mut connections = JoinSet::new();
     loop {

@@ -146,7 +146,7 @@ impl NetdSupervisor {
             progress: Instant::now(),
         };
         let connection = supervisor.connect().await.map_err(|error| unreachable(&error))?;
-        tokio::spawn(supervisor.run(connection));
+        tokio::spawn(supervision::essential("netd-supervisor", supervisor.run(connection)));
         Ok(())
     }
 

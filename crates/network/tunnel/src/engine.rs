@@ -167,7 +167,10 @@ impl TunnelEngine {
             // The WireGuard library logs events that we count instead, and logs idle peers as
             // errors.
             let silence = tracing::subscriber::NoSubscriber::default();
-            let ended = tracing::subscriber::with_default(silence, || work(&shared));
+            let run = || tracing::subscriber::with_default(silence, || work(&shared));
+            // The owner restarts a tunnel that has failed.
+            let ended = supervision::catch(run)
+                .unwrap_or_else(|panic| Err(std::io::Error::other(panic.summary())));
             if let Err(error) = ended {
                 let mut failure = shared.failure.lock();
                 *failure = Some(error.to_string());

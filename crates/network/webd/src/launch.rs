@@ -70,6 +70,8 @@ impl WorkDir {
         control.set_nonblocking(true)?;
         hello.socket = fs::metadata(&path)?.ino();
         let (mut ours, theirs) = UnixStream::pair()?;
+        // The previous log may say why the last process exited.
+        let _ = fs::rename(self.log(), self.log().with_extension("log.1"));
         let child = Command::new("/proc/self/exe")
             .arg0("shoal")
             .arg(crate::process::SUBCOMMAND)

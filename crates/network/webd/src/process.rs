@@ -14,6 +14,7 @@ use std::time::Duration;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::unistd::{Gid, Uid, setgid, setgroups, setsid, setuid};
+use supervision::{LogTarget, TaskGroup};
 use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -68,9 +69,14 @@ fn run(dir: &Path, namespace: &Path) -> io::Result<()> {
     setuid(Uid::from_raw(NOBODY))?;
     let daemon = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     daemon.set_nonblocking(true)?;
+
+    supervision::install(LogTarget::Stderr, Path::new("webd.faults"));
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
-    let result = runtime.block_on(async { serve(UnixStream::from_std(daemon)?).await });
+    let serving =
+        supervision::essential("webd", async { serve(UnixStream::from_std(daemon)?).await });
+    let result = runtime.block_on(serving);
+    supervision::begin_exit();
     runtime.shutdown_background();
     result
 }
@@ -82,10 +88,10 @@ async fn serve(mut daemon: UnixStream) -> io::Result<()> {
     let proxy = Proxy::new(API_SOCKET.into());
     // The previous webd keeps accepting until this one has its routes.
     serve_request(&proxy, &mut daemon).await?;
-    let mut tasks = JoinSet::new();
+    let mut tasks = TaskGroup::default();
     for (port, socket) in hello.ports.iter().zip(&sockets) {
         let listener = TcpListener::from_std(socket.try_clone()?.into())?;
-        tasks.spawn(Arc::clone(&proxy).serve(listener, *port == HTTPS_PORT));
+        tasks.spawn("web-listener", Arc::clone(&proxy).serve(listener, *port == HTTPS_PORT));
     }
     let own = Arc::new((hello, sockets));
     let mut daemons = JoinSet::new();

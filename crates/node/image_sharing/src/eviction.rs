@@ -33,9 +33,6 @@ impl ImageSharing {
     /// it is dropped, or returns at once if the threshold is 100.
     pub async fn run_eviction(&self, dir: &Path, threshold: u8) {
         let is_above = |percent: u8| DiskUsage::of(dir).is_ok_and(|disk| disk.percent > percent);
-        if threshold >= 100 {
-            return;
-        }
         let mut pacing = EvictionPacing::default();
         let mut tried_at = Instant::now();
         loop {

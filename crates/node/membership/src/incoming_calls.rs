@@ -84,7 +84,7 @@ impl Handlers {
         let connector = pki::connector_for(tls, ExpectedPeer::default(), manager::CALL_PROTOCOL)?;
         let (calls, mut wanted) = mpsc::channel::<ManagerCall>(WAITING_MAX);
         let taker = self.clone();
-        tokio::spawn(async move {
+        tokio::spawn(supervision::essential("incoming-calls", async move {
             let mut answering = JoinSet::new();
             while let Some(call) = wanted.recv().await {
                 while answering.len() >= CALLS_MAX {
@@ -117,7 +117,7 @@ impl Handlers {
                     }
                 });
             }
-        });
+        }));
         Ok(calls)
     }
 }

@@ -31,7 +31,7 @@ impl Membership {
         }
         active.member.as_ref().map_or(Ok(()), |member| check_leave(member, force))?;
         let permit = checks::check_log(&self.dir, force)?;
-        if let Some(member) = &active.member {
+        if let Some(member) = &mut active.member {
             self.parts.volumes.sync_volumes_before_stop().await;
             member.background.abort();
             self.parts.networks.release_external_endpoints().await;

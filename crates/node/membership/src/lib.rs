@@ -47,8 +47,8 @@ use node_volumes::VolumeService;
 use peers::Peers;
 use pki::NodeTls;
 use runtime::ContainerRuntime;
+use supervision::{Restarts, TaskGroup};
 use tokio::sync::{Mutex, watch};
-use tokio::task::JoinHandle;
 use types::{ConditionCode, ErrorCode, Fault, NodeCondition, NodeDescription, NodeId};
 use wiring::{ManagerOptions, RunningManager};
 
@@ -138,9 +138,9 @@ struct Member {
     tls: Arc<NodeTls>,
     manager: Option<RunningManager>,
     agent: AgentHandle,
-    agent_task: JoinHandle<()>,
+    background: TaskGroup,
+    agent_task: TaskGroup,
     stop_agent: watch::Sender<bool>,
-    background: JoinHandle<()>,
 }
 
 impl Membership {
@@ -306,25 +306,49 @@ impl Membership {
         handle.halt.send_replace(self.has_condition(ConditionCode::ShuttingDown));
         let managers = handle.directives.borrow().managers.clone();
         self.block_manager_ports(&settings, &managers).await;
-        let agent_task = tokio::spawn(agent);
-        let this = Arc::clone(self);
-        let orders = handle.directives.clone();
-        let volumes = self.parts.volumes.run(NodeId(tls.identity().node), handle.volumes.clone());
-        let own_tls = Arc::clone(&tls);
-        let entries = settings.named_remotes().collect();
-        let background = tokio::spawn(async move {
-            tokio::join!(
-                run_renewal(Arc::clone(&this), orders),
-                this.parts.networks.reconcile_external_endpoints(),
-                this.parts.image_sharing.run(),
-                tcp_relays::run(this.network(), &own_tls, entries),
-                this.run_cluster_backups(),
-                volumes
-            );
-        });
+
+        let mut agent_task = TaskGroup::default();
+        agent_task.spawn("agent", agent);
+        let background = self.start_background(&settings, &tls, &handle);
         let binding = ManagerBinding::of(&settings);
         let agent = handle;
         Ok(Member { settings, binding, tls, manager, agent, agent_task, stop_agent, background })
+    }
+
+    fn start_background(
+        self: &Arc<Self>,
+        settings: &MemberSettings,
+        tls: &Arc<NodeTls>,
+        agent: &AgentHandle,
+    ) -> TaskGroup {
+        let mut tasks = TaskGroup::default();
+        tasks.spawn("certificate-renewal", run_renewal(Arc::clone(self), agent.directives.clone()));
+        let node = NodeId(tls.identity().node);
+        tasks.spawn("volumes", self.parts.volumes.run(node, agent.volumes.clone()));
+
+        let networks = Arc::clone(&self.parts.networks);
+        tasks.spawn(
+            "external-endpoints",
+            async move { networks.reconcile_external_endpoints().await },
+        );
+
+        // Many nodes share the image table and the backup schedule, and must not all exit over them.
+        let images = Arc::clone(&self.parts.image_sharing);
+        tasks.spawn("image-sharing", async move {
+            Restarts::new("image-replicas", "this node").run(|| images.run()).await;
+        });
+        let this = Arc::clone(self);
+        tasks.spawn("cluster-backups", async move {
+            Restarts::new("backup-schedule", "the cluster")
+                .run(|| this.run_cluster_backups())
+                .await;
+        });
+
+        let network = self.network().clone();
+        let tls = Arc::clone(tls);
+        let entries = settings.named_remotes().collect();
+        tasks.spawn("tcp-relays", async move { tcp_relays::run(&network, &tls, entries).await });
+        tasks
     }
 
     /// Stops everything that the membership started. Containers keep running.
@@ -367,10 +391,9 @@ impl Membership {
     }
 }
 
-async fn stop_member(member: Member) {
+async fn stop_member(mut member: Member) {
     member.background.abort();
-    member.stop_agent.send_replace(true);
-    let _ = member.agent_task.await;
+    member.agent_task.stop(|| _ = member.stop_agent.send_replace(true)).await;
     if let Some(manager) = member.manager {
         manager.stop().await;
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use node_network::{NodeNetwork, TcpRelay};
 use pki::{ExpectedPeer, NodeTls};
-use supervision::Backoff;
+use supervision::{Backoff, Restarts};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -31,7 +31,13 @@ pub(crate) async fn run(network: &NodeNetwork, tls: &Arc<NodeTls>, entries: Vec<
     loop {
         let relays = wanted.borrow_and_update().clone();
         for relay in &relays {
-            let start = || tasks.spawn(keep_connected(*relay, Arc::clone(tls), entries.clone()));
+            let start = || {
+                let relay = *relay;
+                let tls = Arc::clone(tls);
+                let entries = entries.clone();
+                let connect = move || keep_connected(relay, Arc::clone(&tls), entries.clone());
+                tasks.spawn(Restarts::new("tcp-relay", relay.address).run(connect))
+            };
             let key = (relay.node, relay.address, relay.netd);
             let handle = open.remove(&key).map_or_else(start, |known| known.0);
             open.insert(key, (handle, Instant::now()));

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use interfaces::runtime::ContainerBackend as _;
 use node_network::NodeNetwork;
+use supervision::TaskGroup;
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, JoinSet};
 use types::NodeCondition;
 
 use crate::Node;
@@ -16,9 +16,9 @@ const DESCRIBE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The background tasks of a [`Node`].
 pub struct NodeTasks {
+    network: TaskGroup,
     stop_network: watch::Sender<bool>,
-    network: JoinHandle<()>,
-    reporting: JoinSet<()>,
+    reporting: TaskGroup,
 }
 
 impl NodeTasks {
@@ -27,52 +27,61 @@ impl NodeTasks {
         conditions: watch::Sender<Vec<NodeCondition>>,
     ) -> Self {
         let (stop_network, stopped) = watch::channel(false);
-        let network = tokio::spawn(async move {
-            let path = network.path().clone();
-            let until = || {
-                let mut stopped = stopped.clone();
-                async move { drop(stopped.wait_for(|stop| *stop).await) }
-            };
-            tokio::join!(
-                network.clone().run(conditions, stopped.clone()),
-                network.run_suspicion(until()),
-                network.run_encryption(until()),
-                path.run(until()),
-                path.watch_peers(until()),
-            );
-        });
-        Self { stop_network, network, reporting: JoinSet::new() }
+        let until = || {
+            let mut stopped = stopped.clone();
+            async move { drop(stopped.wait_for(|stop| *stop).await) }
+        };
+        let handles = || (network.clone(), until());
+
+        let mut tasks = TaskGroup::default();
+        tasks.spawn("network-ports", network.clone().run(conditions, stopped.clone()));
+        let (own, stop) = handles();
+        tasks.spawn("network-suspicion", async move { own.run_suspicion(stop).await });
+        let (own, stop) = handles();
+        tasks.spawn("network-encryption", async move { own.run_encryption(stop).await });
+        let (own, stop) = handles();
+        tasks.spawn("network-repair", async move { own.path().run(stop).await });
+        let (own, stop) = handles();
+        tasks.spawn("network-probes", async move { own.path().watch_peers(stop).await });
+
+        Self { network: tasks, stop_network, reporting: TaskGroup::default() }
     }
 
     pub(crate) fn start_reporting(&mut self, node: &Arc<Node>) {
-        self.reporting.spawn(refresh_description(Arc::clone(node)));
-        self.reporting.spawn(Arc::clone(&node.usage).run());
-        self.reporting.spawn(run_leader_work(Arc::clone(node)));
+        let tasks = &mut self.reporting;
+        tasks.spawn("description", refresh_description(Arc::clone(node)));
+        tasks.spawn("usage", Arc::clone(&node.usage).run());
+        tasks.spawn("leader-work", run_leader_work(Arc::clone(node)));
         let web = node.network.web().clone();
-        self.reporting.spawn(async move { web.run().await });
-        self.reporting.spawn(Arc::clone(&node.membership).watch_host());
-        self.reporting.spawn(node.runtime.options().plugins.clone().watch());
-        self.reporting.spawn(crate::plugins::follow_cluster(Arc::clone(node)));
-        self.reporting.spawn(crate::plugins::restart_users_of_lost_volumes(Arc::clone(node)));
-        let node = Arc::clone(node);
-        self.reporting.spawn(async move {
-            node.image_sharing
-                .run_eviction(&node.options.data_dir, node.options.disk.image_gc)
-                .await;
-        });
+        tasks.spawn("webd-supervisor", async move { web.run().await });
+        tasks.spawn("host-checks", Arc::clone(&node.membership).watch_host());
+        tasks.spawn("plugin-discovery", node.runtime.options().plugins.clone().watch());
+        tasks.spawn("cluster-plugins", crate::plugins::follow_cluster(Arc::clone(node)));
+        tasks.spawn(
+            "plugin-volumes",
+            crate::plugins::restart_users_of_lost_volumes(Arc::clone(node)),
+        );
+
+        // A threshold of 100% turns eviction off.
+        let threshold = node.options.disk.image_gc;
+        if threshold < 100 {
+            let node = Arc::clone(node);
+            tasks.spawn("image-eviction", async move {
+                node.image_sharing.run_eviction(&node.options.data_dir, threshold).await;
+            });
+        }
     }
 
     /// Stops everything that the daemon runs for the node. Containers keep running.
     pub async fn stop(mut self, node: &Node) {
-        self.reporting.abort_all();
+        self.reporting.abort();
         node.usage.save().await;
         node.containers.close().await;
         node.plugins.close();
         // The last sync needs the membership's peer streams, and the agent needs the network.
         node.volumes.sync_volumes_before_stop().await;
         node.membership.stop().await;
-        self.stop_network.send_replace(true);
-        let _ = self.network.await;
+        self.network.stop(|| _ = self.stop_network.send_replace(true)).await;
     }
 }
 

@@ -36,6 +36,7 @@ use interfaces::Clock;
 use interfaces::volumes::{OpenPeer, StandbyAck, VolumeOrder, VolumeWorkerChannels};
 use parking_lot::Mutex;
 use runtime::ContainerRuntime;
+use supervision::{TaskGroup, essential};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use types::{NodeId, NodeVolumes, VolumeId};
@@ -97,11 +98,14 @@ async fn run(
     for (id, found) in blocking(move || Ok(own.scan_disk())).await.unwrap_or_default() {
         loops.add(id, found.name.clone(), Some(found), None);
     }
+
+    let mut tasks = TaskGroup::default();
+    tasks.spawn("volume-reports", report::refresh_periodically(Arc::clone(&node)));
+    tasks.spawn("volume-sizes", report::measure_sizes(Arc::clone(&node)));
+    tasks.spawn("standby-ports", ports.run(Arc::clone(&node)));
     let mut helpers = JoinSet::new();
-    helpers.spawn(report::refresh_periodically(Arc::clone(&node)));
-    helpers.spawn(report::measure_sizes(Arc::clone(&node)));
-    helpers.spawn(ports.run(Arc::clone(&node)));
-    helpers.spawn(shutdown::sync_before_stop(Arc::clone(&node), stop));
+    helpers.spawn(essential("last-sync", shutdown::sync_before_stop(Arc::clone(&node), stop)));
+
     loop {
         let all = orders.borrow_and_update().clone();
         loops.distribute_orders(all);

@@ -11,6 +11,7 @@ use base::Millis;
 use futures::StreamExt;
 use interfaces::peers::PeerStream;
 use peers::Peers;
+use supervision::Restarts;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
@@ -53,8 +54,11 @@ impl StandbyPorts {
                 is_awaited
             });
             for primary in awaited {
-                open.entry(primary)
-                    .or_insert_with(|| listeners.spawn(self.clone().listen(primary)));
+                open.entry(primary).or_insert_with(|| {
+                    let ports = self.clone();
+                    let listen = move || ports.clone().listen(primary);
+                    listeners.spawn(Restarts::new("standby-port", primary).run(listen))
+                });
             }
             while listeners.try_join_next().is_some() {}
         }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use interfaces::volumes::VolumeOrder;
 use interfaces::volumes::volume_data::{VolumeRole, decide_role};
+use supervision::Restarts;
 use tokio::sync::mpsc;
 use types::{Volume, VolumeId, VolumePhase};
 
@@ -35,12 +36,20 @@ pub(crate) struct VolumeWorker {
 pub(crate) async fn run(
     node: Arc<VolumeHost>,
     slot: Arc<SharedVolume>,
-    streams: mpsc::Receiver<IncomingStream>,
+    mut streams: mpsc::Receiver<IncomingStream>,
 ) -> VolumeId {
+    let following = async {
+        let mut restarts = Restarts::new("volume", &slot.name);
+        while let Err(panic) = restarts.attempt(follow_orders(&node, &slot, &mut streams)).await {
+            slot.status().problem = Some(panic.summary());
+        }
+    };
+    let jobs = Restarts::new("volume-jobs", &slot.name).run(|| jobs::run(&node, &slot));
+
     tokio::select! {
         biased;
-        () = follow_orders(&node, &slot, streams) => {}
-        () = jobs::run(&node, &slot) => {}
+        () = following => {}
+        () = jobs => {}
     }
     slot.id
 }
@@ -48,7 +57,7 @@ pub(crate) async fn run(
 async fn follow_orders(
     host: &Arc<VolumeHost>,
     shared: &Arc<SharedVolume>,
-    mut streams: mpsc::Receiver<IncomingStream>,
+    streams: &mut mpsc::Receiver<IncomingStream>,
 ) {
     let mut orders = shared.orders.clone();
     let source = SyncSource::default();
@@ -69,7 +78,7 @@ async fn follow_orders(
         let shared = Arc::clone(shared);
         let worker =
             VolumeWorker { host, shared, volume: Arc::new(volume), is_same_work: has_same_roles };
-        if let Err(error) = worker.perform(&source, &mut streams).await {
+        if let Err(error) = worker.perform(&source, streams).await {
             worker.report_and_back_off(&error).await;
         }
         if worker.check_current().is_err() {

@@ -20,8 +20,8 @@ use manager::{
 use pki::{DataKey, NodeTls, ProtocolDivert, TlsConn};
 use state::Snapshot;
 use store::{Machine, OnApply, ReplicatedStore, StateMachine, StoreOptions, StoreTuning};
+use supervision::TaskGroup;
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
 use tonic::service::Routes;
 use types::{Fault, ManagerStatus, NodeCondition, NodeId};
 use wire::v1::{self};
@@ -42,8 +42,8 @@ const ANSWER_POLL: Duration = Duration::from_millis(20);
 pub struct RunningManager {
     pub cluster: ClusterApi,
     store: ReplicatedStore,
+    tasks: TaskGroup,
     stop: watch::Sender<bool>,
-    tasks: JoinSet<()>,
 }
 
 /// The settings, keys and identity for starting a manager.
@@ -108,28 +108,28 @@ impl RunningManager {
             forwarded_handler: parts.forwarded_handler,
             relay: manager::relay::PeerRelay::new(cluster.clone(), parts.node, parts.peer_handler),
         };
-        let mut tasks = JoinSet::new();
-        tasks.spawn(manager::reconcile::run(
-            store.clone(),
-            clock,
-            source(),
-            timing,
-            stopped.clone(),
-        ));
-        tasks.spawn(manager::membership::run(
+        let mut tasks = TaskGroup::default();
+        let deciders =
+            manager::reconcile::run(store.clone(), clock, source(), timing, stopped.clone());
+        tasks.spawn("deciders", deciders);
+        let members = manager::membership::run(
             store.clone(),
             clock,
             timing,
             managers.dispatcher.clone(),
             stopped.clone(),
-        ));
-        tasks.spawn(dispatcher.run(stopped.clone()));
+        );
+        tasks.spawn("raft-members", members);
+        tasks.spawn("dispatcher", dispatcher.run(stopped.clone()));
         follow_settings(&mut tasks, &store, parts.keys.clone(), timing, &stopped);
         let data_dir = parts.data_dir.clone();
         let reported = parts.conditions.clone();
-        tasks.spawn(conditions::run(store.clone(), data_dir, reported, stopped.clone()));
-        tasks.spawn(cluster.events().clone().run(store.clone(), stopped.clone()));
-        tasks.spawn(run_until_stopped(stopped.clone(), cluster.clone().run_alerts()));
+        tasks.spawn(
+            "manager-conditions",
+            conditions::run(store.clone(), data_dir, reported, stopped.clone()),
+        );
+        tasks.spawn("cluster-events", cluster.events().clone().run(store.clone(), stopped.clone()));
+        tasks.spawn("alerts", run_until_stopped(stopped.clone(), cluster.clone().run_alerts()));
         open_port(&mut tasks, listener, &parts.tls, managers, stopped)?;
         Ok(Self { cluster, store, stop, tasks })
     }
@@ -151,10 +151,9 @@ impl RunningManager {
             let _ =
                 tokio::time::timeout(HANDOVER_TIMEOUT, self.store.raft().transfer_leader()).await;
         }
-        self.stop.send_replace(true);
-        let all = async { while self.tasks.join_next().await.is_some() {} };
+        let all = self.tasks.stop(|| _ = self.stop.send_replace(true));
         if tokio::time::timeout(STOP_TIMEOUT, all).await.is_err() {
-            self.tasks.abort_all();
+            self.tasks.abort();
         }
         self.store().raft().shutdown().await;
     }
@@ -187,39 +186,42 @@ impl RunningManager {
 
 /// Starts a task for each protocol of the managers' port.
 fn open_port(
-    tasks: &mut JoinSet<()>,
+    tasks: &mut TaskGroup,
     listener: tokio::net::TcpListener,
     tls: &Arc<NodeTls>,
     managers: ManagerServices<ReplicatedStore, SystemClock>,
     stopped: watch::Receiver<bool>,
 ) -> Result<()> {
     let (taker, passed_on) = diverted(tls, manager::ENGINE_PROTOCOL)?;
-    tasks.spawn(run_until_stopped(
-        stopped.clone(),
-        manager::serve_managers(passed_on, managers.clone()),
-    ));
+    tasks.spawn(
+        "forwarded-requests",
+        run_until_stopped(stopped.clone(), manager::serve_managers(passed_on, managers.clone())),
+    );
     let (called, answers) = diverted(tls, manager::CALL_PROTOCOL)?;
     let answers = manager::accept_callbacks(answers, managers.dispatcher.calls().clone());
-    tasks.spawn(run_until_stopped(stopped.clone(), answers));
+    tasks.spawn("node-callbacks", run_until_stopped(stopped.clone(), answers));
     let (met, streams) = diverted(tls, peers::protocol::PROTOCOL)?;
-    tasks.spawn(run_until_stopped(stopped.clone(), managers.relay.clone().serve(streams)));
+    tasks.spawn(
+        "peer-relay",
+        run_until_stopped(stopped.clone(), managers.relay.clone().serve(streams)),
+    );
     let api = managers.relay.cluster();
     // A node that is joining has no certificate yet.
     let (detoured, detours) = mpsc::channel(DIVERTED_MAX);
     let detoured = ProtocolDivert::new(pki::detour::PROTOCOL, detoured);
     let detours = pki::divert::diverted_stream_for_anyone(detours, tls, pki::detour::PROTOCOL)?;
-    tasks.spawn(run_until_stopped(
-        stopped.clone(),
-        manager::passage::serve_detours(api.clone(), detours),
-    ));
+    tasks.spawn(
+        "site-detours",
+        run_until_stopped(stopped.clone(), manager::passage::serve_detours(api.clone(), detours)),
+    );
     let (bridged, bridges) = diverted(tls, peers::datagrams::PROTOCOL)?;
     let bridges =
         manager::passage::serve_datagrams(api.clone(), bridges, listener.local_addr()?.port());
-    tasks.spawn(run_until_stopped(stopped.clone(), bridges));
+    tasks.spawn("site-datagrams", run_until_stopped(stopped.clone(), bridges));
     let incoming = pki::accept_stream(listener, tls)?.divert(detoured).divert(bridged);
     let incoming =
         incoming.divert(managers.store.raft().divert()).divert(taker).divert(called).divert(met);
-    tasks.spawn(serve(manager::router(managers), incoming, stopped));
+    tasks.spawn("manager-port", serve(manager::router(managers), incoming, stopped));
     Ok(())
 }
 
@@ -310,7 +312,7 @@ fn options<M: Machine>(
 /// Starts the tasks that watch the cluster's state for this manager's eligibility to lead and for
 /// its Raft settings.
 fn follow_settings(
-    tasks: &mut JoinSet<()>,
+    tasks: &mut TaskGroup,
     store: &ReplicatedStore,
     keys: ManagerKeys,
     timing: ManagerTiming,
@@ -319,7 +321,8 @@ fn follow_settings(
     let clock = SystemClock::new();
     let raft = store.raft().clone();
     let stand = move |stands| raft.set_may_lead(stands);
-    tasks.spawn(manager::may_lead::run(store.clone(), stand, stopped.clone()));
+    tasks
+        .spawn("leader-eligibility", manager::may_lead::run(store.clone(), stand, stopped.clone()));
     let raft = store.raft().clone();
     let tell = move |cluster: &types::Cluster| {
         raft.set_snapshot_entries(cluster.spec.snapshot_interval);
@@ -333,7 +336,10 @@ fn follow_settings(
         }
         locked.is_ok()
     };
-    tasks.spawn(manager::raft_settings::run(store.clone(), clock, timing, tell, stopped.clone()));
+    tasks.spawn(
+        "raft-settings",
+        manager::raft_settings::run(store.clone(), clock, timing, tell, stopped.clone()),
+    );
 }
 
 async fn open_store(parts: &ManagerOptions) -> Result<ReplicatedStore> {

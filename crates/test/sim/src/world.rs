@@ -130,7 +130,12 @@ fn in_virtual_time<T>(play: impl Future<Output = T>) -> T {
         .start_paused(true)
         .build()
         .expect("a runtime without I/O can always be built");
-    runtime.block_on(play)
+
+    // Tokio catches the panics of tasks, and the cluster may well recover from them.
+    let before = supervision::panics_on_this_thread();
+    let output = runtime.block_on(play);
+    assert_eq!(supervision::panics_on_this_thread(), before, "a simulated loop panicked");
+    output
 }
 
 struct HostState {

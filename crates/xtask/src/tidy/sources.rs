@@ -233,6 +233,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 const TEST_LINES_MAX: usize = 140;
 /// The only code that may use `unsafe`.
 const UNSAFE_ALLOWED: &[&str] = &[
+    "crates/bin/shoal/src/watchdog.rs",
     "crates/common/nss",
     "crates/containers/logs/src/driver",
     "crates/containers/runtime",

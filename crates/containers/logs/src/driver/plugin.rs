@@ -23,6 +23,7 @@ use super::{ACK_POLL_PERIOD, BACKOFF_MAX, BACKOFF_MIN, SAVE_PERIOD, environment}
 use crate::{ContainerMetadata, LogSource};
 
 /// Sends the log of one run to a plugin. Only one may be active for each container.
+#[derive(Clone)]
 pub struct PluginForwarder {
     pub container: Arc<dyn LogSource>,
     pub metadata: ContainerMetadata,

@@ -7,6 +7,7 @@ use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::RaftLogStorage;
 use pki::DivertedConnection;
+use supervision::essential;
 use tokio::sync::{mpsc, watch};
 use tonic::service::interceptor::InterceptedService;
 use wire::raft_v1::raft_server::RaftServer;
@@ -74,7 +75,10 @@ impl<M: Machine> Parts<M> {
         if self.halt.reason().is_some() {
             drop(raft.shutdown().await);
         }
-        tokio::spawn(wait_until_caught_up(raft.clone(), end, self.progress.clone()));
+        tokio::spawn(essential(
+            "raft-catch-up",
+            wait_until_caught_up(raft.clone(), end, self.progress.clone()),
+        ));
         wait_for_membership(&raft, self.tuning).await;
         let last_leader_contact = Arc::default();
         let timers = RaftTimers {
@@ -93,13 +97,15 @@ impl<M: Machine> Parts<M> {
             last_heartbeat: Arc::clone(&timers.last_heartbeat),
         };
         serve(server, self.diverted, &tls, self.tuning)?;
-        tokio::spawn(leadership::watch_metrics(
+        let watching = leadership::watch_metrics(
             raft.clone(),
             self.tuning.timing,
             self.halt,
             Arc::clone(&last_leader_contact),
             self.leadership,
-        ));
+        );
+        // These loops end when the store halts. That is reported, and a restart would not help.
+        tokio::spawn(essential("raft-leadership", watching));
         let space = DiskMonitor {
             raft: raft.clone(),
             disk: self.disk,
@@ -111,9 +117,12 @@ impl<M: Machine> Parts<M> {
             may_campaign: Arc::clone(&timers.may_campaign),
             last_leader_contact,
         };
-        tokio::spawn(space.run());
-        tokio::spawn(timers.run());
-        tokio::spawn(snapshot_trigger::run(raft.clone(), self.snapshot_entries));
+        tokio::spawn(essential("raft-disk", space.run()));
+        tokio::spawn(essential("raft-timers", timers.run()));
+        tokio::spawn(essential(
+            "raft-snapshots",
+            snapshot_trigger::run(raft.clone(), self.snapshot_entries),
+        ));
         Ok(raft)
     }
 }
@@ -145,11 +154,11 @@ fn serve<M: Machine>(
         .add_service(server)
         .serve_with_incoming(incoming);
     // The thread owns these tasks: they end with it.
-    tokio::spawn(async move {
+    tokio::spawn(essential("raft-server", async move {
         if let Err(error) = serving.await {
-            tracing::error!(error = %base::chain(&error), "raft server stopped");
+            supervision::fail("raft-server", &base::chain(&error));
         }
-    });
+    }));
     Ok(())
 }
 

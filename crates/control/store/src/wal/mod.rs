@@ -181,7 +181,7 @@ impl Wal {
         let writer = Writer::open(disk, key, options, Arc::clone(&shared), start)?;
         let thread = std::thread::Builder::new()
             .name("log".to_owned())
-            .spawn(move || writer.run(&items))
+            .spawn(move || supervision::essential_blocking("raft-log", || writer.run(&items)))
             .map_err(WalError::Thread)?;
         Ok(Self { queue, shared, _thread: Arc::new(ThreadGuard(Some(thread))) })
     }

@@ -168,6 +168,7 @@ impl Writer {
                     Err(TryRecvError::Empty | TryRecvError::Disconnected) => break,
                 }
             }
+            supervision::faults::point("raft-log");
             self.collect_spare(had_stalled);
             self.write(items);
             self.publish_free_bytes();

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use supervision::Backoff;
+use supervision::{Backoff, Restarts};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, timeout};
@@ -189,6 +189,13 @@ enum StopReason {
 
 impl TunnelSupervisor {
     async fn run(mut self) {
+        let mut restarts = Restarts::new("tunnel", "this node");
+        while let Err(panic) = restarts.attempt(self.follow_orders()).await {
+            self.record_failure(panic.summary());
+        }
+    }
+
+    async fn follow_orders(&mut self) {
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
             let order = self.orders.borrow_and_update().clone();

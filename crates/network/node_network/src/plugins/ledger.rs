@@ -11,7 +11,7 @@ use plugin_client::detached::{DetachedOutcome, read_outcome};
 use plugin_client::{CALL_TIMEOUT, Plugin, PluginError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use supervision::Backoff;
+use supervision::{Backoff, Restarts};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{sleep, timeout};
 use types::{ErrorCode, Fault, NetworkId, PluginKind};
@@ -135,14 +135,18 @@ impl PluginResources {
         let this = Arc::clone(self);
         tokio::spawn(async move {
             let _retrying = retrying;
-            let mut plugins = this.registry.subscribe();
-            let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
-            while let Err(error) = this.try_undo(&key).await {
-                tracing::warn!(%error, "cannot release a network plugin's resources yet");
-                sleep(RETRY_DELAY_MIN).await;
-                let _ = timeout(backoff.next_delay(), plugins.changed()).await;
-            }
+            Restarts::new("plugin-release", &key).run(|| this.retry_undo(&key)).await;
         });
+    }
+
+    async fn retry_undo(self: &Arc<Self>, key: &str) {
+        let mut plugins = self.registry.subscribe();
+        let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
+        while let Err(error) = self.try_undo(key).await {
+            tracing::warn!(%error, "cannot release a network plugin's resources yet");
+            sleep(RETRY_DELAY_MIN).await;
+            let _ = timeout(backoff.next_delay(), plugins.changed()).await;
+        }
     }
 
     /// Returns `false` if there is no such record.

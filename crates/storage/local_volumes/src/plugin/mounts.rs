@@ -18,7 +18,7 @@ use plugin_client::{CALL_TIMEOUT, Plugin, PluginError};
 use random::random_name;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use supervision::Backoff;
+use supervision::{Backoff, Restarts};
 use tokio::time::timeout;
 use types::{ErrorCode, Fault, PluginKind};
 
@@ -283,7 +283,8 @@ impl PluginVolumes {
             let is_new =
                 self.0.retries.lock().insert(volume.name.clone(), REJECTIONS_MAX).is_none();
             if is_new {
-                tokio::spawn(self.retry_unmount(volume));
+                let restarts = Restarts::new("unmount", &volume.name);
+                tokio::spawn(restarts.run(move || self.clone().retry_unmount(volume.clone())));
             }
         })
     }

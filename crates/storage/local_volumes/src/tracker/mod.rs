@@ -119,7 +119,9 @@ impl WriteTracker {
             is_stopped: AtomicBool::new(false),
         });
         let own = Arc::clone(&shared);
-        let thread = std::thread::Builder::new().name("tracker".into()).spawn(move || own.run())?;
+        // A panic may lose write events, and only a new daemon would scan for those writes.
+        let track = move || supervision::essential_blocking("write-tracker", || own.run());
+        let thread = std::thread::Builder::new().name("tracker".into()).spawn(track)?;
         Ok(Arc::new(Self { shared, thread: Some(thread) }))
     }
 
