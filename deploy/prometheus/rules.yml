@@ -138,6 +138,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A certificate of {{ $labels.object }} cannot be issued or renewed"
+      - alert: ShoalSetAside
+        expr: max by (job, object) (shoal_problem{kind="set-aside"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "The managers have set {{ $labels.object }} aside after an internal error"
       - alert: ShoalTagCheckFailed
         expr: max by (job, object) (shoal_problem{kind="tag-check-failed"}) > 0
         for: 30s

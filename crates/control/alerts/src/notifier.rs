@@ -10,8 +10,8 @@ use std::time::Duration;
 use base::{IdGenerator, Millis, Timestamp};
 use parking_lot::Mutex;
 use problems::{Problem, ProblemTimeline};
-use state::{AlertChange, Snapshot};
-use supervision::Backoff;
+use state::{AlertChange, Snapshot, StoredObject};
+use supervision::{Backoff, Restarts};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use types::{AlertFormat, AlertMessage, AlertTarget, Fault};
@@ -126,8 +126,10 @@ impl<C: AlertCluster> Notifier<C> {
         let took = started.elapsed();
         self.timeline.observe(problems, is_leader, self.cluster.clocks());
         for alert in view.alerts() {
-            let messages = self.timeline.due_messages(alert, &mut self.ids).into_iter();
             let target = &alert.target.name;
+            let due = || self.timeline.due_messages(alert, &mut self.ids);
+            let due = view.isolate("alert-messages", StoredObject::Alert(target.clone()), due);
+            let messages = due.into_iter().flatten();
             let queue = |it| AlertChange::Queue { target: target.clone(), message: Arc::new(it) };
             let changes: Vec<AlertChange> = messages.map(queue).collect();
             if !changes.is_empty()
@@ -151,11 +153,22 @@ impl<C: AlertCluster> Notifier<C> {
         for alert in view.alerts().filter(|_| is_leader) {
             self.senders.entry(alert.target.name.clone()).or_insert_with(|| {
                 let target = alert.target.clone();
-                let sending = run_sender(self.cluster.clone(), self.log.clone(), target.clone());
+                let sending =
+                    supervise_sender(self.cluster.clone(), self.log.clone(), target.clone());
                 Sender { target, task: tokio::spawn(sending) }
             });
         }
     }
+}
+
+async fn supervise_sender<C: AlertCluster>(cluster: C, log: DeliveryLog, target: AlertTarget) {
+    const STEP: &str = "alert-delivery";
+    let own = cluster.clone();
+    let object = StoredObject::Alert(target.name.clone());
+    let restarts = Restarts::new(STEP, &target.name)
+        .reporting(move |error| own.snapshot().record_step(STEP, object.clone(), error));
+
+    restarts.run(|| run_sender(cluster.clone(), log.clone(), target.clone())).await;
 }
 
 async fn run_sender<C: AlertCluster>(cluster: C, log: DeliveryLog, target: AlertTarget) {

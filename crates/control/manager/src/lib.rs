@@ -23,6 +23,7 @@ pub mod reconcile;
 pub mod relay;
 pub mod request_limits;
 mod server;
+mod set_aside;
 
 pub use api::{
     ClusterApi, ClusterEventLog, ClusterRequest, Freshness, LegacyLeader, LogBroker, new_unlock_key,
@@ -36,3 +37,4 @@ pub use leader::{LeaderClient, PROTOCOL as ENGINE_PROTOCOL, not_leader, proposal
 pub use options::ManagerTiming;
 pub use peers::trial::dial as check_reachable;
 pub use server::{ForwardedHandler, ManagerServices, router, serve_managers};
+pub use set_aside::SetAsideObjects;

@@ -4,7 +4,7 @@
 
 use cluster::may_campaign;
 use interfaces::store::Store;
-use state::StateEvent;
+use state::{StateEvent, StoredObject};
 use tokio::sync::watch;
 
 /// Calls `tell` whenever the permission changes, until shutdown.
@@ -16,7 +16,11 @@ pub async fn run<S: Store>(
     let mut reported = true;
     let mut changes = store.watch();
     loop {
-        let stands = may_campaign(&store.snapshot(), store.raft_id());
+        let stands = {
+            let view = store.snapshot();
+            let decide = || may_campaign(&view, store.raft_id());
+            view.isolate("eligibility", StoredObject::Cluster, decide).unwrap_or(true)
+        };
         if stands != reported {
             tracing::warn!(stands, "this manager's eligibility for leadership changed");
             tell(stands);

@@ -7,7 +7,7 @@ use base::Millis;
 use cluster::{MembershipStep, decide_ca_rotation, decide_format_level, decide_membership};
 use interfaces::Clock;
 use interfaces::store::{ProposeError, Store};
-use state::{Proposal, StateEvent};
+use state::{Proposal, StateEvent, StoredObject};
 use tokio::sync::watch;
 use types::NodeId;
 
@@ -26,13 +26,13 @@ pub async fn run<S: Store, C: Clock>(
     let mut changes = store.watch();
     loop {
         let leads = leadership.borrow_and_update().is_leader;
-        let is_settled = !leads || cluster::is_settled(&store.snapshot(), &store.members());
+        let is_settled = !leads || is_settled(&store);
         let at = Millis(clock.monotonic().0 + timing.membership_period.0);
         let concerns = |event: &_| matches!(event, StateEvent::Node(_) | StateEvent::Cluster);
         tokio::select! {
             biased;
             _ = shutdown.wait_for(|stop| *stop) => return,
-            _ = leadership.changed() => {}
+            Ok(()) = leadership.changed() => {}
             () = changes.wait_for(concerns), if leads && is_settled => continue,
             () = clock.sleep_until(at), if !is_settled => {}
         }
@@ -67,14 +67,22 @@ pub(crate) async fn wait_until_demoted<S: Store, C: Clock>(
 const DEMOTION_WAIT_MAX: Millis = Millis::from_secs(20);
 const DEMOTION_POLL_PERIOD: Millis = Millis(50);
 
+fn is_settled(store: &impl Store) -> bool {
+    let view = store.snapshot();
+    let check = || cluster::is_settled(&view, &store.members());
+    view.isolate("membership-check", StoredObject::Cluster, check).unwrap_or(false)
+}
+
 async fn step<S: Store, C: Clock>(store: &S, clock: &C, dispatcher: &DispatcherHandle) {
     let view = store.snapshot();
     let members = store.members();
-    let step = decide_membership(&view, &members, store.raft_id())
-        .or_else(|| decide_format_level(&view, &members, &dispatcher.format_levels()))
-        .or_else(|| decide_ca_rotation(&view, clock.now()))
-        .or_else(|| expired_node(&view, clock, dispatcher));
-    let Some(step) = step else { return };
+    let step = view.isolate("membership", StoredObject::Cluster, || {
+        decide_membership(&view, &members, store.raft_id())
+            .or_else(|| decide_format_level(&view, &members, &dispatcher.format_levels()))
+            .or_else(|| decide_ca_rotation(&view, clock.now()))
+            .or_else(|| expired_node(&view, clock, dispatcher))
+    });
+    let Some(step) = step.flatten() else { return };
     tracing::info!(?step, "changing the cluster's members");
     if let Err(error) = perform(store, clock, step).await {
         tracing::warn!(%error, "cannot change the cluster's members; retrying");

@@ -2,7 +2,7 @@
 
 use base::Timestamp;
 use interfaces::store::{ProposeError, Store};
-use state::{ChangeSet, Proposal};
+use state::{ChangeSet, Proposal, Snapshot};
 
 /// How many change sets of a batch had no effect.
 #[derive(Debug, Default)]
@@ -38,4 +38,11 @@ pub(crate) async fn propose_in_parts<S: Store>(
         }
     }
     Ok(skipped)
+}
+
+/// Applies a proposal to a copy of the state. If that panics, only the caller fails. Once it is in
+/// the log, the same proposal would halt every manager's store.
+pub(crate) fn dry_run(mut view: Snapshot, proposal: &Proposal) {
+    supervision::faults::point("dry-run");
+    view.apply_proposal(view.index() + 1, proposal, &mut Vec::new());
 }

@@ -9,7 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use base::{IdGenerator, Millis, Timestamp};
 use interfaces::store::{ProposeError, Store};
 use interfaces::{ChangeBatch, ChangeCursor, Clock};
-use state::{ChangeSet, Decider, DecisionContext, EntryStamp, Plan, Snapshot, StateEvent};
+use state::{
+    ChangeSet, Decider, DecisionContext, EntryStamp, Plan, Snapshot, StateEvent, StoredObject,
+};
+use supervision::LoopProgress;
 use tokio::sync::watch;
 use types::NodeId;
 
@@ -37,6 +40,7 @@ pub async fn run<S: Store, C: Clock>(
 ) {
     let mut leadership = store.leadership();
     let mut cluster = Reconciler::new(store, clock, ids, timing);
+    let progress = LoopProgress::new("deciders");
     loop {
         cluster.set_leading(leadership.borrow_and_update().led_term());
         let leads = cluster.led_term.is_some();
@@ -46,10 +50,12 @@ pub async fn run<S: Store, C: Clock>(
         let cause = tokio::select! {
             biased;
             _ = shutdown.wait_for(|stop| *stop) => WakeCause::Shutdown,
-            _ = leadership.changed() => WakeCause::Leadership,
+            Ok(()) = leadership.changed() => WakeCause::Leadership,
             batch = changes.next() => WakeCause::Changes(batch),
             () = clock.sleep_until(at), if leads => WakeCause::Timer,
         };
+
+        let _turn = progress.begin_turn();
         match cause {
             WakeCause::Shutdown | WakeCause::Changes(ChangeBatch::Closed) => return,
             WakeCause::Leadership => continue,
@@ -75,6 +81,10 @@ impl<D: Decider> Default for Queue<D> {
 }
 
 impl<D: Decider> Queue<D> {
+    fn mark_all(&mut self, view: &Snapshot, step: &'static str) {
+        view.isolate(step, StoredObject::Cluster, || D::mark_all(view, &mut self.dirty));
+    }
+
     fn mark_due(&mut self, now: Timestamp) {
         while let Some(key) = self.wakes.take_due(now) {
             self.dirty.insert(key);
@@ -245,10 +255,12 @@ impl<S: Store, C: Clock> Reconciler<S, C> {
         if let StateEvent::Node(id) = event {
             self.track_down_time(view, *id);
         }
-        allocator::Allocator::mark(view, event, &mut self.allocator.dirty);
-        orchestrator::Orchestrator::mark(view, event, &mut self.orchestrator.dirty);
-        dispatch::OrphanDecider::mark(view, event, &mut self.orphans.dirty);
-        scheduler::Scheduler::mark(view, event, &mut self.scheduler.dirty);
+        view.isolate("change-tracking", event, || {
+            allocator::Allocator::mark(view, event, &mut self.allocator.dirty);
+            orchestrator::Orchestrator::mark(view, event, &mut self.orchestrator.dirty);
+            dispatch::OrphanDecider::mark(view, event, &mut self.orphans.dirty);
+            scheduler::Scheduler::mark(view, event, &mut self.scheduler.dirty);
+        });
     }
 
     fn mark_everything(&mut self, view: &Snapshot) {
@@ -256,10 +268,11 @@ impl<S: Store, C: Clock> Reconciler<S, C> {
         self.silent.retain(|id, _| removed.contains(id) || view.node(*id).is_some());
         let nodes = view.nodes().map(|node| node.id).chain(removed);
         nodes.for_each(|id| self.track_down_time(view, id));
-        allocator::Allocator::mark_all(view, &mut self.allocator.dirty);
-        orchestrator::Orchestrator::mark_all(view, &mut self.orchestrator.dirty);
-        dispatch::OrphanDecider::mark_all(view, &mut self.orphans.dirty);
-        scheduler::Scheduler::mark_all(view, &mut self.scheduler.dirty);
+
+        self.allocator.mark_all(view, "allocator-scan");
+        self.orchestrator.mark_all(view, "orchestrator-scan");
+        self.orphans.mark_all(view, "orphans-scan");
+        self.scheduler.mark_all(view, "scheduler-scan");
     }
 
     /// Runs one pass: decides the dirty keys on the working copy, and proposes their changes.
@@ -339,17 +352,22 @@ impl<S: Store, C: Clock> Reconciler<S, C> {
     ) -> bool {
         let Some(key) = queue(self).dirty.pop_first() else { return false };
         let view = self.working_copy.clone();
-        let mut ctx = DecisionContext { view: &view, now, silent, ids: &mut self.ids };
-        let plan = D::decide(&mut ctx, key);
-        trace_plan::<D>(key, &plan);
-        let queue = queue(self);
-        queue.wakes.set(key, plan.wake_at);
-        if plan.more {
-            queue.dirty.insert(key);
-        }
-        for change_set in plan.change_sets {
-            self.apply_to_copy::<D>(now, change_set, change_sets);
-        }
+
+        // Each change set is applied whole or not at all, so a panic leaves the copy consistent.
+        view.isolate(D::NAME, key, || {
+            let mut ctx = DecisionContext { view: &view, now, silent, ids: &mut self.ids };
+            let plan = D::decide(&mut ctx, key);
+            trace_plan::<D>(key, &plan);
+            for change_set in plan.change_sets {
+                self.apply_to_copy::<D>(now, change_set, change_sets);
+            }
+
+            let queue = queue(self);
+            queue.wakes.set(key, plan.wake_at);
+            if plan.more {
+                queue.dirty.insert(key);
+            }
+        });
         true
     }
 

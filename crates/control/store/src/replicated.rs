@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use interfaces::store::{AppliedProposal, Leadership, ProposeError, Store};
 use interfaces::{ChangeCursor, ChangeLog, Latencies};
-use state::{Proposal, RaftMember, Snapshot, StateEvent};
+use state::{PanicGuard, Proposal, RaftMember, Snapshot, StateEvent};
 use tokio::sync::watch;
 
 use crate::{
@@ -68,6 +68,7 @@ pub struct ReplicatedStore {
     store: RaftStore<StateMachine>,
     changes: ChangeLog,
     leadership: watch::Receiver<Leadership>,
+    guard: Option<Arc<dyn PanicGuard>>,
 }
 
 impl ReplicatedStore {
@@ -88,7 +89,13 @@ impl ReplicatedStore {
         let (tx, leadership) = watch::channel(Leadership::default());
         let forwarding = forward_leadership(store.leadership(), tx);
         tokio::spawn(supervision::essential("leadership", forwarding));
-        Ok(Self { store, changes, leadership })
+        Ok(Self { store, changes, leadership, guard: None })
+    }
+
+    /// Gives this guard to every snapshot that readers get. Entries are applied without it.
+    #[must_use]
+    pub fn with_guard(self, guard: Arc<dyn PanicGuard>) -> Self {
+        Self { guard: Some(guard), ..self }
     }
 
     /// The store itself: bootstrap, members, figures, shutdown.
@@ -120,7 +127,7 @@ async fn forward_leadership(
 
 impl Store for ReplicatedStore {
     fn snapshot(&self) -> Snapshot {
-        self.store.view()
+        self.store.view().with_guard(self.guard.clone())
     }
 
     fn is_caught_up(&self) -> bool {

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use base::Timestamp;
 use manager::ClusterApi;
-use state::{Change, ChangeAuthor, Snapshot};
+use state::{Change, ChangeAuthor, Snapshot, StoredObject};
 use tokio::task::{Id, JoinSet};
 use types::{Fault, RecordKind};
 use web::certificates::WantedCertificate;
@@ -56,7 +56,8 @@ impl IssueError {
 /// Runs until the manager stops. `dns_hook` is the program that publishes DNS challenges.
 pub async fn run(cluster: ClusterApi, dns_hook: Option<PathBuf>) {
     let issuer = Issuer { cluster: cluster.clone(), dns_hook };
-    cluster.while_leading(|| lead(issuer.clone())).await;
+    let restarts = || cluster.restarts("certificates", StoredObject::Cluster);
+    cluster.while_leading(|| restarts().run(|| lead(issuer.clone()))).await;
 }
 
 async fn lead(issuer: Issuer) {
@@ -85,7 +86,7 @@ async fn lead(issuer: Issuer) {
             if due > now {
                 next = next.into_iter().chain([due]).min();
             } else if !must_wait && !busy.contains_key(&name) {
-                let task = tasks.spawn(issuer.clone().attempt(name.clone(), wanted));
+                let task = tasks.spawn(issue(issuer.clone(), name.clone(), wanted));
                 busy.insert(name, (task.id(), is_order));
             }
         }
@@ -108,6 +109,17 @@ async fn lead(issuer: Issuer) {
             }
             () = affected => {}
             () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
+        }
+    }
+}
+
+/// Makes one attempt, and repeats it after a panic for as long as the certificate is wanted.
+async fn issue(issuer: Issuer, name: String, wanted: WantedCertificate) {
+    let cluster = &issuer.cluster;
+    let mut restarts = cluster.restarts("issuer", StoredObject::Certificate(name.clone()));
+    while restarts.attempt(issuer.clone().attempt(name.clone(), wanted.clone())).await.is_err() {
+        if WebPlan::new(&cluster.snapshot()).certificates.get(&name) != Some(&wanted) {
+            return;
         }
     }
 }

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 
 use state::{
     Change, ChangeAuthor, ChangeSet, Decider, DecisionContext, Plan, Snapshot, StateEvent,
+    StoredObject,
 };
 use types::{NetworkDriver, NetworkId, NodeId, Service, ServiceId};
 
@@ -32,6 +33,16 @@ pub enum AllocatorKey {
     Node(NodeId),
     Network(NetworkId),
     Service(ServiceId),
+}
+
+impl From<AllocatorKey> for StoredObject {
+    fn from(key: AllocatorKey) -> Self {
+        match key {
+            AllocatorKey::Node(id) => Self::Node(id),
+            AllocatorKey::Network(id) => Self::Network(id),
+            AllocatorKey::Service(id) => Self::Service(id),
+        }
+    }
 }
 
 impl Decider for Allocator {

@@ -43,6 +43,12 @@ impl SentAssignments {
         self.outdated.extend(self.tasks.contains_key(&task).then_some(task));
     }
 
+    /// Takes back a task that was counted as sent, so that the next update has it and its revision.
+    pub fn mark_unsent(&mut self, task: &Task) {
+        self.revisions.remove(&(task.service, task.revision));
+        self.resend(task.id);
+    }
+
     /// Computes the changes and records them as sent. If `holds` returns `true` for a running task,
     /// its stop is being delayed for connection draining and is not sent yet.
     pub fn update(

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::Millis;
-use state::{Change, Snapshot};
+use state::{Change, Snapshot, StoredObject};
 use types::limits::IMAGE_REPLICAS;
 use types::{ImageName, Node, NodeId, NodeRole, SharedImage};
 
@@ -37,7 +37,9 @@ pub fn decide_images(view: &Snapshot) -> Vec<Change> {
             changes.push(Change::RemoveImage(image.key()));
             continue;
         }
-        let replicas = wanted_replicas(view, image, &kept);
+        let object = StoredObject::Image(image.name.clone());
+        let wanted = view.isolate("images", object, || wanted_replicas(view, image, &kept));
+        let Some(replicas) = wanted else { continue };
         replicas.iter().for_each(|node| _ = kept.entry(*node).or_default().insert(&image.id));
         if replicas != image.replicas {
             changes.push(Change::SetImageReplicas { key: image.key(), keepers: replicas });

@@ -13,7 +13,7 @@ mod web_table;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use state::{Snapshot, StateEvent};
+use state::{Snapshot, StateEvent, StoredObject};
 use types::{
     LocalNodePart, NetworkId, NetworkMapUpdate, NodeId, PeerPart, ServiceId, ServicePart, TaskId,
 };
@@ -22,6 +22,9 @@ use web::WebAudience;
 use self::journal::Journal;
 use self::site_table::{SentSites, SiteTable};
 use self::web_table::{WebParts, WebTable};
+
+/// An object for which this step fails keeps the parts that it has.
+const STEP: &str = "network-map";
 
 /// The parts of all networks, and the nodes on each.
 #[derive(Debug, Default)]
@@ -223,6 +226,11 @@ impl NetworkMap {
         if status.is_some_and(|it| it.address.is_empty() && it.state == types::NodeState::Unknown) {
             return None;
         }
+        // A full update without the routes would remove them from the node's proxy.
+        if self.web.is_missing {
+            return None;
+        }
+
         let none = BTreeSet::new();
         let wanted = self.memberships.get(&node).unwrap_or(&none);
         let missed = |(id, reported): (&NetworkId, &u64)| {
@@ -281,6 +289,10 @@ impl NetworkMap {
     }
 
     fn refresh_network(&mut self, view: &Snapshot, id: NetworkId) {
+        view.isolate(STEP, StoredObject::Network(id), || self.derive_network(view, id));
+    }
+
+    fn derive_network(&mut self, view: &Snapshot, id: NetworkId) {
         let part = view.network(id).and_then(|network| parts::network(network));
         let Some(part) = part else {
             if self.journals.remove(&id).is_some() {
@@ -333,6 +345,10 @@ impl NetworkMap {
     }
 
     fn refresh_node(&mut self, view: &Snapshot, id: NodeId) {
+        view.isolate(STEP, id, || self.derive_node(view, id));
+    }
+
+    fn derive_node(&mut self, view: &Snapshot, id: NodeId) {
         self.dirty_nodes.insert(id);
         self.sites.refresh_node(view, id);
         let is_there = view.node(id).is_some_and(|node| node.number != 0);
@@ -383,6 +399,10 @@ impl NetworkMap {
     }
 
     fn refresh_service(&mut self, view: &Snapshot, id: ServiceId) {
+        view.isolate(STEP, id, || self.derive_service(view, id));
+    }
+
+    fn derive_service(&mut self, view: &Snapshot, id: ServiceId) {
         let parts =
             view.service(id).map(|service| parts::services(service, self.ingress, self.dialect));
         let parts = parts.unwrap_or_default();
@@ -412,6 +432,10 @@ impl NetworkMap {
     }
 
     fn refresh_task(&mut self, view: &Snapshot, id: TaskId) {
+        view.isolate(STEP, StoredObject::Task(id), || self.derive_task(view, id));
+    }
+
+    fn derive_task(&mut self, view: &Snapshot, id: TaskId) {
         let seat = parts::locate(view, id);
         let wanted = seat.as_ref().map(|seat| seat.networks.clone()).unwrap_or_default();
         let old = self.tasks.get(&id).cloned().unwrap_or_default();

@@ -10,6 +10,7 @@ mod requests;
 mod restore;
 mod schedules;
 mod services;
+mod set_aside;
 mod tokens;
 mod volume_health;
 mod volumes;
@@ -17,7 +18,7 @@ mod volumes;
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Millis, Timestamp};
-use state::Snapshot;
+use state::{Snapshot, StoredObject};
 use types::{NodeId, ServiceId, ServiceReason, VolumeCondition, VolumeId};
 
 pub use notify::ProblemTimeline;
@@ -32,6 +33,7 @@ pub enum ProblemKind {
     Rehearsal,
     NodeDown,
     QuorumAtRisk,
+    SetAside,
     VolumeUnavailable,
     WritesLost,
     UpdatePaused,
@@ -56,11 +58,12 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 26] = [
         Self::NoLeader,
         Self::Rehearsal,
         Self::NodeDown,
         Self::QuorumAtRisk,
+        Self::SetAside,
         Self::VolumeUnavailable,
         Self::WritesLost,
         Self::UpdatePaused,
@@ -92,6 +95,7 @@ impl ProblemKind {
             Self::Rehearsal => "rehearsal",
             Self::NodeDown => "node-down",
             Self::QuorumAtRisk => "quorum-at-risk",
+            Self::SetAside => "set-aside",
             Self::VolumeUnavailable => "volume-unavailable",
             Self::WritesLost => "writes-lost",
             Self::UpdatePaused => "update-paused",
@@ -120,7 +124,7 @@ impl ProblemKind {
 /// The object that has a problem.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Subject {
-    /// `cluster`, `node`, `service`, `volume`, `certificate`, `token` or `alert`.
+    /// The type of object, such as `cluster`, `node`, `service` or `volume`.
     pub kind: &'static str,
     pub name: String,
     /// The name again if the object has no ID.
@@ -191,18 +195,41 @@ pub struct LiveFacts {
 /// Returns everything that is wrong at `now`, the most important first.
 #[must_use]
 pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Problem> {
-    let mut found = nodes::find(view, facts, now);
-    found.extend(restore::find(view));
+    let mut found = Vec::new();
+    let mut add = |step, find: &dyn Fn(&mut Vec<Problem>)| {
+        view.isolate(step, StoredObject::Cluster, || find(&mut found));
+    };
+    add("node-problems", &|found| found.extend(nodes::find(view, facts, now)));
+    add("restore-problems", &|found| found.extend(restore::find(view)));
+    add("service-problems", &|found| add_services(view, facts, now, found));
+    add("volume-problems", &|found| {
+        found.extend(volumes::find(view, facts, now));
+        volume_health::add(view, facts, now, found);
+    });
+    add("certificate-problems", &|found| found.extend(certificates::find(view)));
+    add("token-problems", &|found| {
+        found.extend(view.tokens().filter_map(|token| tokens::expiry(token, now)))
+    });
+    add("alert-problems", &|found| add_alerts(view, now, found));
+
+    // This comes last, to include the steps above.
+    found.extend(set_aside::find(view));
+    found.sort();
+    found
+}
+
+fn add_services(view: &Snapshot, facts: &LiveFacts, now: Timestamp, found: &mut Vec<Problem>) {
     for service in view.services() {
-        let of_service = services::find(view, facts, service, now);
-        found.extend(requests::failing(facts, service, &of_service));
-        found.extend(of_service);
+        view.isolate("problems", service.id, || {
+            let of_service = services::find(view, facts, service, now);
+            found.extend(requests::failing(facts, service, &of_service));
+            found.extend(of_service);
+        });
     }
-    found.extend(volumes::find(view, facts, now));
-    volume_health::add(view, facts, now, &mut found);
-    found.extend(certificates::find(view));
     found.extend(services::failed_tag_checks(view));
-    found.extend(view.tokens().filter_map(|token| tokens::expiry(token, now)));
+}
+
+fn add_alerts(view: &Snapshot, now: Timestamp, found: &mut Vec<Problem>) {
     for alert in view.alerts().filter(|_| !view.is_rehearsal()) {
         let name = &alert.target.name;
         let oldest = alert.queue.first().map(|message| message.created);
@@ -215,6 +242,4 @@ pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<
             ));
         }
     }
-    found.sort();
-    found
 }

@@ -17,16 +17,19 @@ pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Pr
     let mut found = Vec::from_iter(quorum(view, facts));
     let has_sites = view.nodes().any(|node| node.site() != Some(DEFAULT_SITE));
     for node in view.nodes() {
-        if view.is_unheard(node.id) {
-            found.push(unheard(view, node));
-        } else if !node.is_lost() {
-            found.extend(node.status.conditions.iter().filter_map(|item| condition(node, item)));
-            found.extend(certificate(view, node, now));
-            found.extend(has_sites.then(|| lacks_sites(node)).flatten());
-        } else if !node.is_drained() {
-            // A drained node is down for maintenance.
-            found.push(down(view, node, now));
-        }
+        view.isolate("problems", node.id, || {
+            if view.is_unheard(node.id) {
+                found.push(unheard(view, node));
+            } else if !node.is_lost() {
+                found
+                    .extend(node.status.conditions.iter().filter_map(|item| condition(node, item)));
+                found.extend(certificate(view, node, now));
+                found.extend(has_sites.then(|| lacks_sites(node)).flatten());
+            } else if !node.is_drained() {
+                // A drained node is down for maintenance.
+                found.push(down(view, node, now));
+            }
+        });
     }
     if let Some(expires) = facts.ca_expires.filter(|expires| *expires < now + CA_WARNING) {
         found.push(Problem::new(

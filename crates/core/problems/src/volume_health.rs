@@ -1,7 +1,7 @@
 //! The problems of a volume's data: lost writes, a full disk, and waiting for a user.
 
 use base::Timestamp;
-use state::Snapshot;
+use state::{Snapshot, StoredObject};
 use types::{LossCause, Volume, VolumeCondition, WriteLoss};
 
 use crate::{LiveFacts, Problem, ProblemKind, Subject};
@@ -9,11 +9,13 @@ use crate::{LiveFacts, Problem, ProblemKind, Subject};
 /// Adds these problems to `found`, and corrects those of services that their volume explains.
 pub(crate) fn add(view: &Snapshot, facts: &LiveFacts, now: Timestamp, found: &mut Vec<Problem>) {
     for volume in view.volumes() {
-        let losses = volume.losses.iter().filter(|loss| loss.is_problem(now));
-        found.extend(losses.map(|loss| writes_lost(view, &volume.name, loss)));
-        if let Some(condition) = facts.volume_conditions.get(&volume.id) {
-            add_condition(view, volume, condition, found);
-        }
+        view.isolate("volume-health", StoredObject::Volume(volume.name.clone()), || {
+            let losses = volume.losses.iter().filter(|loss| loss.is_problem(now));
+            found.extend(losses.map(|loss| writes_lost(view, &volume.name, loss)));
+            if let Some(condition) = facts.volume_conditions.get(&volume.id) {
+                add_condition(view, volume, condition, found);
+            }
+        });
     }
 }
 

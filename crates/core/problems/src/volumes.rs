@@ -1,7 +1,7 @@
 //! The problems of standbys, and of the backups of volumes and of the cluster.
 
 use base::{Millis, Timestamp};
-use state::Snapshot;
+use state::{Snapshot, StoredObject};
 use types::{NodeId, Schedule, Volume, VolumePhase};
 
 use crate::{LiveFacts, Problem, ProblemKind, Subject};
@@ -15,8 +15,10 @@ const BACKUP: &str = "backup";
 pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Problem> {
     let mut found = Vec::from_iter(cluster_backup(view, now));
     for volume in view.volumes().filter(|volume| volume.primary.is_some()) {
-        found.extend(standby(view, facts, volume));
-        found.extend(volume_backup(view, volume, now));
+        view.isolate("problems", StoredObject::Volume(volume.name.clone()), || {
+            found.extend(standby(view, facts, volume));
+            found.extend(volume_backup(view, volume, now));
+        });
     }
     found
 }

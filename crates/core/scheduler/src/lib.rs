@@ -117,14 +117,20 @@ pub fn decide_queue(ctx: &mut DecisionContext<'_>, limit: usize) -> Plan {
         tasks.clear();
         tasks.extend(std::iter::from_fn(&mut of_group).take(room));
         let group = TaskGroup { service, revision, tasks: &tasks };
-        if let Some((count, misses)) = decide_group(
-            view,
-            &group,
-            &mut nodes,
-            &mut filters,
-            (&mut ports, &mut claims),
-            &mut pairs,
-        ) {
+
+        let placed = pairs.len();
+        let decided = view.isolate("scheduler", service.id, || {
+            let scarce = (&mut ports, &mut claims);
+            decide_group(view, &group, &mut nodes, &mut filters, scarce, &mut pairs)
+        });
+        let Some(unplaced) = decided else {
+            // Its reservations stay in this plan's tables, which can't overcommit a node.
+            pairs.truncate(placed);
+            filters = FilterCache::default();
+            while of_group().is_some() {}
+            continue;
+        };
+        if let Some((count, misses)) = unplaced {
             // If one replica can't be placed, neither can the others.
             let others = std::iter::from_fn(of_group).count();
             waiting.insert(service.id);

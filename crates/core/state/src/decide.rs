@@ -10,7 +10,7 @@ use std::fmt::Debug;
 use base::{IdGenerator, Millis, Timestamp};
 use types::{NodeId, ServiceId, ServiceReason};
 
-use crate::{ChangeSet, Snapshot, StateEvent};
+use crate::{ChangeSet, Snapshot, StateEvent, StoredObject};
 
 /// How often the text of a reason may change while its code stays.
 const REASON_REWRITE_PERIOD: Millis = Millis::from_secs(5);
@@ -86,7 +86,7 @@ pub struct DecisionNote {
 
 /// A decider. One loop drives all of them.
 pub trait Decider {
-    type Key: Ord + Copy + Debug;
+    type Key: Ord + Copy + Debug + Into<StoredObject>;
     const NAME: &'static str;
 
     /// Adds every key: at start-up and at each periodic full scan.

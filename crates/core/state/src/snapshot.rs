@@ -47,6 +47,7 @@ pub struct Snapshot {
     pub(crate) history: crate::history::HistoryTables,
     pub(crate) alerts: OrdMap<String, Arc<types::Alert>>,
     pub(crate) records: OrdMap<types::RecordKey, Arc<types::Record>>,
+    pub(crate) guard: crate::isolation::AttachedGuard,
 }
 
 impl Snapshot {

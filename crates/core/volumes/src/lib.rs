@@ -20,8 +20,8 @@ mod timers;
 use std::collections::BTreeMap;
 
 use base::{Millis, Timestamp};
-use state::{Change, ChangeAuthor, ChangeSet, Snapshot};
-use types::{NodeId, ScrubStatus, Volume, VolumeId, VolumePhase, limits};
+use state::{Change, ChangeAuthor, ChangeSet, Snapshot, StoredObject};
+use types::{NodeId, ScrubStatus, ServiceId, Volume, VolumeId, VolumePhase, limits};
 
 pub use condition::condition;
 pub use group::group_of;
@@ -57,32 +57,43 @@ pub fn decide(input: VolumeInput<'_>, memory: &mut VolumeTimers) -> Vec<ChangeSe
     memory.timers.begin_turn();
     let mut atoms = Vec::new();
     let mut balancing = Vec::new();
-    for mut group in group::groups(input.view, records::updated_records(input)) {
-        // Steps are decided only on stored records, because nodes report by record version.
-        if group.volumes.iter().all(|volume| is_stored(input.view, volume))
-            && !input.view.is_settling(input.now)
-        {
-            jobs::decide(input, memory, &mut group);
-            failover::decide_missing(input, &mut group);
-            moves::decide(input, memory, &mut group, &mut balancing);
-            failover::decide(input, &mut group);
-            // Again, so that a restore can take over a volume before it admits tasks.
-            jobs::decide(input, memory, &mut group);
-            standby::decide(input, memory, &mut group);
-            group.volumes.iter_mut().for_each(|volume| loss_guard::decide(input, volume));
-            group.volumes.iter_mut().for_each(|volume| losses::decide(input, volume));
-        } else if input.view.is_settling(input.now) {
-            // This has to be stored before the first task is created.
-            let outdated = group.volumes.iter_mut().filter(|item| input.newer_copy(item).is_some());
-            outdated.for_each(|volume| volume.phase = VolumePhase::Missing);
-        }
-        let changes: Vec<Change> =
-            group.volumes.into_iter().filter_map(|volume| change(input, volume)).collect();
+    for group in group::groups(input.view, records::updated_records(input)) {
+        let Some(first) = group.volumes.first() else { continue };
+        let object = StoredObject::Volume(first.name.clone());
+        let decide = || decide_group(input, memory, group, &mut balancing);
+        let changes = input.view.isolate("volumes", object, decide).unwrap_or_default();
         if !changes.is_empty() {
             atoms.push(ChangeSet { author: ChangeAuthor::Dispatch, changes });
         }
     }
     atoms
+}
+
+fn decide_group(
+    input: VolumeInput<'_>,
+    memory: &mut VolumeTimers,
+    mut group: group::VolumeGroup,
+    balancing: &mut Vec<ServiceId>,
+) -> Vec<Change> {
+    // Steps are decided only on stored records, because nodes report by record version.
+    if group.volumes.iter().all(|volume| is_stored(input.view, volume))
+        && !input.view.is_settling(input.now)
+    {
+        jobs::decide(input, memory, &mut group);
+        failover::decide_missing(input, &mut group);
+        moves::decide(input, memory, &mut group, balancing);
+        failover::decide(input, &mut group);
+        // Again, so that a restore can take over a volume before it admits tasks.
+        jobs::decide(input, memory, &mut group);
+        standby::decide(input, memory, &mut group);
+        group.volumes.iter_mut().for_each(|volume| loss_guard::decide(input, volume));
+        group.volumes.iter_mut().for_each(|volume| losses::decide(input, volume));
+    } else if input.view.is_settling(input.now) {
+        // This has to be stored before the first task is created.
+        let outdated = group.volumes.iter_mut().filter(|item| input.newer_copy(item).is_some());
+        outdated.for_each(|volume| volume.phase = VolumePhase::Missing);
+    }
+    group.volumes.into_iter().filter_map(|volume| change(input, volume)).collect()
 }
 
 fn is_stored(view: &Snapshot, volume: &Volume) -> bool {

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{IdGenerator, Millis};
-use state::Snapshot;
+use state::{Snapshot, StoredObject};
 use types::{
     Labels, LocalVolume, LossGuard, Node, NodeId, ReplicaReport, Service, Slot, Task, TaskState,
     Volume, VolumeId, VolumePhase, VolumePolicy, limits,
@@ -21,7 +21,7 @@ type MountingService<'a> = (&'a Service, &'a Labels);
 /// Returns all records, brought up to date with the services and the nodes' reports.
 pub(crate) fn updated_records(input: VolumeInput<'_>) -> Vec<Volume> {
     let mut ids = IdGenerator::new(u128::from(input.now.0) << 64 | u128::from(input.view.index()));
-    let record = |(name, users): (String, Vec<MountingService<'_>>)| {
+    let mut record = |name: String, users: Vec<MountingService<'_>>| {
         let stored = input.view.volume(&name).map(|stored| Volume::clone(stored));
         let mut volume = match stored {
             Some(stored) if !should_replace_record(input, &stored, &users) => stored,
@@ -40,7 +40,15 @@ pub(crate) fn updated_records(input: VolumeInput<'_>) -> Vec<Volume> {
         bind_services(input, &mut volume, &users);
         Some(volume)
     };
-    mounting_services(input).into_iter().filter_map(record).collect()
+
+    // A record that can't be updated stays in its group, which must only move as a whole.
+    let isolated = |(name, users): (String, _)| {
+        let stored = input.view.volume(&name);
+        let object = StoredObject::Volume(name.clone());
+        let updated = input.view.isolate("volume-record", object, || record(name, users));
+        updated.unwrap_or_else(|| stored.map(|stored| Volume::clone(stored)))
+    };
+    mounting_services(input).into_iter().filter_map(isolated).collect()
 }
 
 fn mounting_services<'a>(input: VolumeInput<'a>) -> BTreeMap<String, Vec<MountingService<'a>>> {

@@ -8,7 +8,7 @@ use types::web::{
     CertificateSource, LabelDialect, ProxyRoute, RouteAction, RouteGuard, RouteTarget, UserList,
     WebRoute, WebSpec, is_private_name,
 };
-use types::{Fault, IssuedPair, RedactedString, ServiceId, ServiceSpec, limits};
+use types::{ErrorCode, Fault, IssuedPair, RedactedString, ServiceId, ServiceSpec, limits};
 
 use crate::certificates::WantedCertificate;
 use crate::priorities::{self, Correction};
@@ -74,8 +74,17 @@ impl WebPlan {
         let mut served = Served::new();
         let mut guards = Vec::new();
         for owner in services.iter().map(|it| Owner { id: it.id, spec: &it.spec }).chain(change) {
-            let web = owner.spec.public_web(dialect, &settings);
-            let web = web.unwrap_or_else(|fault| invalid_labels(owner.spec, &fault));
+            let parse = || {
+                let web = owner.spec.public_web(dialect, &settings);
+                web.unwrap_or_else(|fault| invalid_labels(owner.spec, &fault))
+            };
+            // A spec that isn't stored yet must fail its request instead of being set aside.
+            let web = match change.is_some_and(|changed| changed.id == owner.id) {
+                true => parse(),
+                false => view
+                    .isolate("routes", owner.id, parse)
+                    .unwrap_or_else(|| set_aside(view, owner)),
+            };
             web.warnings.into_iter().for_each(|it| plan.report(owner.id, WebProblem::IGNORED, it));
             for message in web.rejections {
                 plan.report(owner.id, WebProblem::NOT_SERVED, message);
@@ -261,6 +270,13 @@ fn invalid_labels(spec: &ServiceSpec, fault: &Fault) -> WebSpec {
     web.routes.iter_mut().for_each(|route| route.action = RouteAction::Block);
     web.rejections.push(fault.to_string());
     web
+}
+
+/// Treats labels that cause a panic like invalid ones.
+fn set_aside(view: &Snapshot, owner: Owner<'_>) -> WebSpec {
+    let fault = Fault::new(ErrorCode::Internal, "its labels cause an internal error");
+    view.isolate("blocked-routes", owner.id, || invalid_labels(owner.spec, &fault))
+        .unwrap_or_default()
 }
 
 fn automatic(host: &str) -> WantedCertificate {

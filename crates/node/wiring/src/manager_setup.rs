@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use interfaces::{AnyClock, AnyStore, Clock as _, Store as _};
 use manager::{
     CertificateApi, ClusterApi, Dispatcher, ForwardedHandler, LogBroker, ManagerServices,
-    ManagerTiming,
+    ManagerTiming, SetAsideObjects,
 };
 use pki::{DataKey, NodeTls, ProtocolDivert, TlsConn};
 use state::Snapshot;
@@ -81,7 +81,7 @@ impl RunningManager {
         let listener = pki::listen(parts.listen)
             .await
             .with_context(|| format!("--listen-addr {}: cannot listen", parts.listen))?;
-        let store = open_store(&parts).await?;
+        let store = open_store(&parts).await?.with_guard(Arc::new(SetAsideObjects::default()));
         let clock = SystemClock::new();
         let (stop, stopped) = watch::channel(false);
         let timing = ManagerTiming::default();

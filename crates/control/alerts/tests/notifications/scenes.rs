@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use base::{Millis, Timestamp};
 use problems::{LiveFacts, ProblemKind};
-use state::{AlertChange, Change, ChangeAuthor, Snapshot};
+use state::{AlertChange, Change, ChangeAuthor, FailedStep, PanicGuard, Snapshot, StoredObject};
 use testkit::{apply, fixture, node_id, service_id};
 use types::site::SiteOrigin;
 use types::{
@@ -161,6 +161,10 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
         ProblemKind::TokenExpiring => {
             with_token(now - Millis::from_secs(3_600), now + Millis::from_secs(600))
         }
+        ProblemKind::SetAside => {
+            let scene = healthy();
+            Scene { view: scene.view.with_guard(Some(Arc::new(WebIsSetAside))), ..scene }
+        }
         ProblemKind::AlertUndelivered => undelivered(now),
         ProblemKind::CertificateFailed => {
             let failed = types::WebCertificate {
@@ -179,6 +183,25 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
             };
             with_record("shoal.follow-tag=5m", types::Record::FollowedTag(failed))
         }
+    }
+}
+
+#[derive(Debug)]
+struct WebIsSetAside;
+
+impl PanicGuard for WebIsSetAside {
+    fn run(&self, _: &Snapshot, _: &'static str, _: StoredObject, work: &mut dyn FnMut()) {
+        work();
+    }
+
+    fn record(&self, _: &Snapshot, step: &'static str, _: StoredObject, error: Option<String>) {
+        assert_eq!(error, None, "{step}");
+    }
+
+    fn failed_steps(&self, _: &Snapshot) -> Vec<FailedStep> {
+        let failed =
+            |step| FailedStep { object: service_id("web").into(), step, error: "a bug".into() };
+        vec![failed("orchestrator"), failed("scheduler")]
     }
 }
 

@@ -5,7 +5,7 @@ use base::{IdGenerator, Millis, Timestamp};
 use interfaces::Clock;
 use interfaces::store::Store;
 use problems::Problem;
-use state::{AlertChange, Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
+use state::{AlertChange, Change, ChangeAuthor, ChangeSet, Proposal, Snapshot, StoredObject};
 use types::{AlertTarget, ErrorCode, Fault, limits};
 
 use super::{ClusterApi, ClusterRequest, cluster_record};
@@ -49,9 +49,11 @@ impl ClusterApi {
     /// Watches for problems, and sends alerts while this manager leads. It runs until it is
     /// dropped.
     pub async fn run_alerts(self) {
-        let ids = IdGenerator::new(self.new_id().as_u128());
-        let log = self.deliveries.clone();
-        Notifier::new(self, log, ids).run().await;
+        let notify = || {
+            let ids = IdGenerator::new(self.new_id().as_u128());
+            Notifier::new(self.clone(), self.deliveries.clone(), ids).run()
+        };
+        self.restarts("notifier", StoredObject::Cluster).run(notify).await;
     }
 }
 
@@ -75,6 +77,7 @@ impl AlertCluster for ClusterApi {
     async fn store(&self, changes: Vec<AlertChange>) -> Result<(), Fault> {
         let alone = |change| ChangeSet::one(ChangeAuthor::Cluster, Change::Alert(change));
         let proposal = Proposal::new(self.now(), changes.into_iter().map(alone).collect());
+        crate::proposals::dry_run(self.store.snapshot(), &proposal);
         self.store.propose(proposal).await.map(drop).map_err(|error| proposal_fault(&error))
     }
 }

@@ -125,7 +125,7 @@ impl ClusterEventLog {
         }
         let change = StateDiff { before, now };
         for (event, caller) in touched {
-            let reported = match event {
+            let reported = now.isolate("events", &event, || match event {
                 state::StateEvent::Cluster
                 | state::StateEvent::ExternalEndpoint(_)
                 | state::StateEvent::Images
@@ -136,8 +136,8 @@ impl ClusterEventLog {
                 state::StateEvent::Network(id) => change.network(id),
                 state::StateEvent::SecretOrConfig(id) => change.secret_or_config(id),
                 state::StateEvent::Task { task, .. } => change.task(task),
-            };
-            let Some(mut event) = reported else { continue };
+            });
+            let Some(mut event) = reported.flatten() else { continue };
             if !caller.is_empty() {
                 event.attributes.insert("caller".to_owned(), caller.to_owned());
             }

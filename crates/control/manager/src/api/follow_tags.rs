@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use interfaces::runtime::RegistryAuth;
 use registry::RegistryClient;
-use state::{Change, ChangeAuthor, Snapshot, StateEvent};
+use state::{Change, ChangeAuthor, Snapshot, StateEvent, StoredObject};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use types::{ImageName, RecordKind, Service, ServiceId, labels, limits};
 use web::follow_tag::{decide, followed_name};
@@ -27,7 +27,8 @@ type Lookup = (String, String);
 impl ClusterApi {
     /// Runs until the store stops, and works only while this manager leads.
     pub async fn follow_tags(&self, registries: &RegistryClient) {
-        self.while_leading(|| self.poll_tags(registries)).await;
+        let restarts = || self.restarts("follow-tags", StoredObject::Cluster);
+        self.while_leading(|| restarts().run(|| self.poll_tags(registries))).await;
     }
 
     async fn poll_tags(&self, registries: &RegistryClient) {
@@ -96,7 +97,8 @@ impl ClusterApi {
             let is_same =
                 |it: &&Arc<Service>| follower(it).is_some_and(|(_, _, now)| now == lookup);
             let Some(service) = view.service(id).filter(is_same) else { continue };
-            let changes = decide(&view, service, found.as_deref().map_err(String::as_str));
+            let decide = || decide(&view, service, found.as_deref().map_err(String::as_str));
+            let changes = view.isolate("tag-update", id, decide).unwrap_or_default();
             let service = service.spec.name.as_str();
             let is_update = matches!(changes.first(), Some(Change::UpdateService { .. }));
             if changes.is_empty() {
@@ -121,7 +123,9 @@ fn followers(view: &Snapshot) -> Vec<(&Service, Duration, Lookup)> {
     // A new image would start a rehearsal's jobs.
     let is_on = view.format_level() >= limits::WEB_LEVEL && !view.is_rehearsal();
     let services = view.services().filter(|_| is_on);
-    services.filter_map(|service| follower(service)).collect()
+    services
+        .filter_map(|service| view.isolate("tag-check", service.id, || follower(service))?)
+        .collect()
 }
 
 fn follower(service: &Service) -> Option<(&Service, Duration, Lookup)> {

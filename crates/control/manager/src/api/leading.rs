@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use interfaces::ChangeCursor;
 use interfaces::store::Store;
-use state::{Change, ChangeAuthor, ChangeSet, Proposal};
+use state::{Change, ChangeAuthor, ChangeSet, Proposal, StoredObject};
+use supervision::Restarts;
 use types::Fault;
 
 use super::ClusterApi;
@@ -14,6 +15,16 @@ const BARRIER_RETRY: Duration = Duration::from_millis(200);
 const PROGRESS_POLL: Duration = Duration::from_millis(25);
 
 impl ClusterApi {
+    /// Supervises a loop that works on stored objects. While it keeps panicking, `object` is
+    /// reported as set aside.
+    #[must_use]
+    pub fn restarts(&self, step: &'static str, object: StoredObject) -> Restarts {
+        let store = self.store.clone();
+        let name = object.label(&store.snapshot()).map(|label| label.name).unwrap_or_default();
+        Restarts::new(step, name)
+            .reporting(move |error| store.snapshot().record_step(step, object.clone(), error))
+    }
+
     /// Runs `work` during each term that this manager leads, once its state is current, and drops
     /// it when the term ends. Returns when the store has stopped.
     pub async fn while_leading<F: Future<Output = ()>>(&self, work: impl Fn() -> F) {
@@ -50,6 +61,7 @@ impl ClusterApi {
     ) -> Result<u64, Fault> {
         let mut proposal = Proposal::new(self.now(), vec![ChangeSet { author, changes }]);
         caller.clone_into(&mut proposal.caller);
+        crate::proposals::dry_run(self.snapshot(), &proposal);
         let applied = self.store.propose(proposal).await.map_err(|error| proposal_fault(&error))?;
         applied.results.into_iter().try_for_each(|result| result.map_err(|it| it.to_fault()))?;
         Ok(applied.index)

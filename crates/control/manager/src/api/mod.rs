@@ -242,6 +242,7 @@ impl ClusterRequest {
         if self.view.format_level() >= limits::HISTORY_LEVEL {
             proposal.deploy.clone_from(&self.deploy);
         }
+        crate::proposals::dry_run(self.api.snapshot(), &proposal);
         let applied = match self.api.store.propose(proposal).await {
             Err(ProposeError::NotLeader { .. }) => return Err(self.api.leader.redirection().await),
             result => result.map_err(|error| proposal_fault(&error))?,

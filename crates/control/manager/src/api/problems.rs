@@ -2,7 +2,7 @@
 
 use interfaces::store::Store;
 use problems::{LiveFacts, Problem, find_problems};
-use state::Snapshot;
+use state::{Snapshot, StoredObject};
 
 use super::ClusterApi;
 
@@ -11,7 +11,9 @@ impl ClusterApi {
     #[must_use]
     pub fn problems(&self, view: &Snapshot, is_leaderless: bool) -> Vec<Problem> {
         let reachability = self.dispatcher.reachability(view);
-        let reasons = view.services().map(|service| (service.id, reachability.reasons(service)));
+        let reasons = view.services().filter_map(|service| {
+            view.isolate("reachability", service.id, || (service.id, reachability.reasons(service)))
+        });
         let ca = view
             .cluster()
             .and_then(|it| pki::RootCa::from_pem(&it.ca_certificate, &it.ca_key).ok());
@@ -30,13 +32,20 @@ impl ClusterApi {
                 node.manager.as_ref().is_some_and(|manager| is_silent(manager.raft_id))
             });
             facts.unreachable_managers = silent.map(|node| node.id).collect();
-            facts.volume_conditions = self.with_volumes(|input| {
-                let all = input.view.volumes();
-                all.filter_map(|item| Some((item.id, volumes::condition(input, item)?))).collect()
-            });
-            facts.copy_ages = self.with_volumes(|input| {
-                let volumes = input.view.volumes();
-                volumes.filter_map(|volume| Some((volume.id, input.copy_age(volume)?))).collect()
+            self.with_volumes(|input| {
+                for volume in input.view.volumes() {
+                    let id = volume.id;
+                    view.isolate(
+                        "volume-status",
+                        StoredObject::Volume(volume.name.clone()),
+                        || {
+                            facts
+                                .volume_conditions
+                                .extend(volumes::condition(input, volume).map(|it| (id, it)));
+                            facts.copy_ages.extend(input.copy_age(volume).map(|age| (id, age)));
+                        },
+                    );
+                }
             });
         }
         find_problems(view, &facts, self.now())

@@ -4,7 +4,7 @@
 
 use interfaces::store::Store;
 use interfaces::{ChangeBatch, Clock};
-use state::StateEvent;
+use state::{Snapshot, StateEvent, StoredObject};
 use types::{NodeId, NodeRole};
 
 use super::event_loop::{Dispatcher, down_grace};
@@ -20,16 +20,23 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         match batch {
             ChangeBatch::Events(batches) => {
                 self.networks.view = self.view.clone();
+                let view = self.view.clone();
+                let events = || batches.iter().flat_map(|events| events.iter());
+                let has_service = events().any(|event| matches!(event, StateEvent::Service(_)));
+                let retries = if has_service { set_aside_tasks(&view) } else { Vec::new() };
+
                 let mut last_service = None;
-                for event in batches.iter().flat_map(|events| events.iter()) {
-                    self.networks.mark(event);
+                for event in events().chain(&retries) {
                     // Tasks change in long runs of one service, which all have the same volumes.
                     let is_repeated = matches!(event, StateEvent::Task { service, .. }
                         if last_service.replace(*service) == Some(*service));
-                    if !is_repeated {
-                        self.mark_volumes(event);
-                    }
-                    self.mark_event(event);
+                    view.isolate("dispatch", event, || {
+                        self.networks.mark(event);
+                        if !is_repeated {
+                            self.mark_volumes(event);
+                        }
+                        self.mark_event(event);
+                    });
                 }
                 self.resend_changed_ports();
             }
@@ -118,4 +125,13 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             self.follow_shutdown(&node);
         }
     }
+}
+
+/// Returns an event for each task that is set aside. A change to its service may have fixed it.
+fn set_aside_tasks(view: &Snapshot) -> Vec<StateEvent> {
+    let tasks = view.failed_steps().into_iter().filter_map(|failed| match failed.object {
+        StoredObject::Task(id) => view.task(id),
+        _ => None,
+    });
+    tasks.map(|it| StateEvent::Task { task: it.id, service: it.service, node: it.node }).collect()
 }

@@ -9,6 +9,7 @@ use dispatch::{ClockReadings, HeartbeatTracker};
 use interfaces::store::Store;
 use interfaces::{ChangeBatch, ChangeCursor, Clock};
 use state::{Change, ChangeAuthor, ChangeSet, Snapshot};
+use supervision::LoopProgress;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use types::DataPath;
@@ -117,6 +118,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     /// Serves until shutdown.
     pub async fn run(mut self, mut shutdown: watch::Receiver<bool>) {
         let mut leadership = self.store.leadership();
+        let progress = LoopProgress::new("dispatcher");
         loop {
             let now_leads = leadership.borrow_and_update().clone();
             self.set_leading(now_leads.led_term(), now_leads.leader.map(|(_, address)| address));
@@ -127,11 +129,13 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             let cause = tokio::select! {
                 biased;
                 _ = shutdown.wait_for(|stop| *stop) => WakeCause::Shutdown,
-                _ = leadership.changed() => WakeCause::Leadership,
+                Ok(()) = leadership.changed() => WakeCause::Leadership,
                 batch = changes.next() => WakeCause::Changes(batch),
                 () = sleep_unless_due(&clock, at) => WakeCause::Timer,
                 Some(message) = inbox.recv() => WakeCause::Message(message),
             };
+
+            let _turn = progress.begin_turn();
             match cause {
                 WakeCause::Shutdown | WakeCause::Changes(ChangeBatch::Closed) => return,
                 WakeCause::Leadership => {}
@@ -167,6 +171,13 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             return;
         }
         self.led_term = term;
+        if term.is_none() {
+            // A follower doesn't run the leader's steps, so it would never see them succeed.
+            for failed in self.view.failed_steps() {
+                self.view.record_step(failed.step, failed.object, None);
+            }
+        }
+
         self.liveness = HeartbeatTracker::default();
         self.clocks = ClockReadings::default();
         self.rescan();
@@ -222,7 +233,10 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                 if let Some(known) = self.sessions.get_mut(&node).filter(|it| it.number == session)
                 {
                     known.last_received = self.clock.monotonic();
-                    self.handle_node_message(node, *message);
+                    let view = self.view.clone();
+                    view.isolate(step_of(&message), node, || {
+                        self.handle_node_message(node, *message)
+                    });
                 }
             }
             DispatcherCommand::Detached { node, session } => {
@@ -387,6 +401,19 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         if overdue || self.volumes.is_due(now) || self.flush.due_at().is_some_and(|at| at <= now) {
             self.flush().await;
         }
+    }
+}
+
+/// Each kind is a step of its own, so that the next heartbeat doesn't hide a failed report.
+fn step_of(message: &NodeMessage) -> &'static str {
+    match message.message {
+        Some(In::Hello(_)) => "hello",
+        Some(In::Heartbeat(_)) => "heartbeat",
+        Some(In::Report(_)) => "task-report",
+        Some(In::Description(_)) => "node-description",
+        Some(In::Volumes(_)) => "volume-report",
+        Some(In::Survivors(_)) => "restore-report",
+        Some(In::Programmed(_) | In::Checked(_) | In::Probe(_)) | None => "node-reply",
     }
 }
 

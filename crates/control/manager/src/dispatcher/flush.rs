@@ -6,13 +6,13 @@
 use base::Millis;
 use interfaces::Clock;
 use interfaces::store::{ProposeError, Store};
-use state::{Change, ChangeSet, Snapshot};
+use state::{Change, ChangeSet, Proposal, Snapshot, StoredObject};
 use types::TaskState;
 
 use super::event_loop::{Dispatcher, dispatch_change_set};
 use super::session::Inventory;
 use crate::options::{CHANGE_SETS_PER_PROPOSAL_MAX, FLUSH_PAUSE_MAX, NODES_PER_PAUSE_MS};
-use crate::proposals::propose_in_parts;
+use crate::proposals::{dry_run, propose_in_parts};
 
 /// When the next flush is due.
 #[derive(Debug, Default)]
@@ -132,17 +132,32 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let reports = self.batch.take_reports();
         self.record_latencies(view, reports.as_ref());
         change_sets.extend(reports);
-        self.adopt_unknown_tasks(view, &mut change_sets);
+        view.isolate("adoption", StoredObject::Cluster, || {
+            self.adopt_unknown_tasks(view, &mut change_sets)
+        });
         change_sets.extend(self.decide_volumes(view));
         if std::mem::take(&mut self.images_are_due) {
             // The events from these changes trigger the next batch.
             let changes =
-                dispatch::decide_images(view).into_iter().take(CHANGE_SETS_PER_PROPOSAL_MAX);
+                view.isolate("images", StoredObject::Cluster, || dispatch::decide_images(view));
+            let changes = changes.into_iter().flatten().take(CHANGE_SETS_PER_PROPOSAL_MAX);
             change_sets.extend(changes.map(dispatch_change_set));
         }
         if self.batch.has_reports() {
             self.flush_soon();
         }
+        change_sets.retain(|change_set| survives_dry_run(view, change_set));
         change_sets
     }
+}
+
+/// Task reports are exempt, because there are too many to apply them twice.
+fn survives_dry_run(view: &Snapshot, change_set: &ChangeSet) -> bool {
+    let object = match change_set.changes.first() {
+        Some(Change::ReportTasks(_)) => return true,
+        Some(Change::SetVolume(volume)) => StoredObject::Volume(volume.name.clone()),
+        _ => StoredObject::Cluster,
+    };
+    let proposal = Proposal::new(view.time(), vec![change_set.clone()]);
+    view.isolate("report-storage", object, || dry_run(view.clone(), &proposal)).is_some()
 }

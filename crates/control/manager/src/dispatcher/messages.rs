@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use dispatch::{AssignmentChanges, SecretChanges};
 use prost::Message;
-use state::Snapshot;
+use state::{Snapshot, StoredObject};
 use types::{
     EndpointMode, HostPort, NetworkMapUpdate, NodeId, NodeRole, PortProtocol, PortSpec,
     SecretOrConfigId, Service, ServiceId, Task, TaskId, limits,
@@ -73,25 +73,44 @@ impl<M: Message + Clone> MessageList<M> {
 const FIELD_BYTES: usize = 6;
 
 /// Builds the messages for these assignment changes. A task follows the revision that it runs.
+///
+/// Also returns the tasks that were left out because they are set aside.
 pub(crate) fn assignments(
     view: &Snapshot,
     difference: &AssignmentChanges,
     full: bool,
     node_level: u32,
-) -> Vec<Assignments> {
+) -> (Vec<Assignments>, Vec<TaskId>) {
+    let mut revisions = Vec::new();
+    let mut unsent: BTreeSet<_> = difference.revisions.iter().copied().collect();
+    let mut tasks = Vec::new();
+    let mut left_out = Vec::new();
+    for id in &difference.tasks {
+        let added = view.isolate("assignment", StoredObject::Task(*id), || {
+            if !unsent.is_empty()
+                && let Some(task) = view.task(*id)
+                && unsent.contains(&(task.service, task.revision))
+            {
+                revisions.extend(revision(view, task.service, task.revision));
+                unsent.remove(&(task.service, task.revision));
+            }
+            tasks.extend(assignment(view, *id, node_level));
+        });
+        left_out.extend(added.is_none().then_some(*id));
+    }
+
+    // The node would remove the containers of tasks that a full set doesn't list.
+    let full = full && left_out.is_empty();
     let epoch = view.cluster().map_or(0, |cluster| cluster.epoch);
     let head = Assignments { epoch, index: view.index(), full, ..Assignments::default() };
     let mut filled = MessageList::new(head.clone(), head);
-    let revisions = difference.revisions.iter();
-    let revisions = revisions.filter_map(|(service, number)| revision(view, *service, *number));
     filled.push_all(revisions, |to| &mut to.revisions);
     for id in &difference.removed {
         let id = id_bytes(id.0);
         filled.with_room(id.len() + FIELD_BYTES).removed.push(id);
     }
-    let tasks = difference.tasks.iter().filter_map(|id| assignment(view, *id, node_level));
     filled.push_all(tasks, |to| &mut to.tasks);
-    filled.finish(|message| &mut message.more)
+    (filled.finish(|message| &mut message.more), left_out)
 }
 
 fn revision(view: &Snapshot, service: types::ServiceId, number: u64) -> Option<AssignedRevision> {
@@ -316,7 +335,7 @@ mod tests {
             tasks: view.tasks().map(|task| task.id).collect(),
             removed: vec![TaskId::MAX],
         };
-        let messages = assignments(&view, &difference, true, limits::FORMAT_LEVEL);
+        let (messages, _) = assignments(&view, &difference, true, limits::FORMAT_LEVEL);
         let bytes: Vec<usize> = messages.iter().map(Message::encoded_len).collect();
         assert!(bytes.iter().sum::<usize>() > wire::MESSAGE_BYTES_MAX, "{bytes:?}");
         assert!(bytes.iter().all(|bytes| *bytes <= PART_BYTES_MAX), "{bytes:?}");

@@ -73,8 +73,15 @@ impl NetworkSync {
         let holds = |task: &Task| {
             departures.should_delay_stop(task.id, network_map.networks_of(task.id), index, now)
         };
-        session.update_network_map(&self.view, node, network_map, now)
-            && session.update(&self.view, node, holds)
+
+        let keeps_up = self.view.isolate("node-updates", node, || {
+            session.update_network_map(&self.view, node, network_map, now)
+                && session.update(&self.view, node, holds)
+        });
+        if keeps_up.is_none() {
+            session.forget_sent();
+        }
+        keeps_up.unwrap_or(true)
     }
 
     /// Releases the stops that no longer have to wait, and returns their tasks' nodes.
@@ -178,22 +185,24 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             let template = self.view.service(id).and_then(|it| self.view.revision(id, it.revision));
             let Some(template) = template else { continue };
 
-            for task in self.view.tasks_of_service(id).filter(|task| task.is_active()) {
-                // The new ports aren't meant for a task that an update is about to replace.
-                let host = self.view.node_of(task).map(|node| &**node);
-                let is_current = task.revision == template.number
-                    || self
-                        .view
-                        .revision(id, task.revision)
-                        .is_some_and(|it| it.satisfies(template, host));
-                if is_current
-                    && let Some(node) = task.node
-                    && let Some(session) = self.sessions.get_mut(&node)
-                {
-                    session.resend_task(task.id);
-                    self.dirty.insert(node);
+            self.view.isolate("port-changes", id, || {
+                for task in self.view.tasks_of_service(id).filter(|task| task.is_active()) {
+                    // The new ports aren't meant for a task that an update is about to replace.
+                    let host = self.view.node_of(task).map(|node| &**node);
+                    let is_current = task.revision == template.number
+                        || self
+                            .view
+                            .revision(id, task.revision)
+                            .is_some_and(|it| it.satisfies(template, host));
+                    if is_current
+                        && let Some(node) = task.node
+                        && let Some(session) = self.sessions.get_mut(&node)
+                    {
+                        session.resend_task(task.id);
+                        self.dirty.insert(node);
+                    }
                 }
-            }
+            });
         }
     }
 

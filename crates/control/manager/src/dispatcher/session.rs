@@ -62,6 +62,8 @@ pub(crate) struct Session {
     /// The tasks that have changed since the last update. `None` if any of them may have.
     changed_tasks: Option<BTreeSet<TaskId>>,
     has_sent_assignments: bool,
+    /// The first assignments left out a task that is set aside, so they were not a full set.
+    owes_full_set: bool,
     sent_images: Option<state::ImageTable>,
     directive: Option<Directive>,
 }
@@ -92,6 +94,7 @@ impl Session {
             sent_secrets: SentSecrets::default(),
             changed_tasks: None,
             has_sent_assignments: false,
+            owes_full_set: false,
             sent_images: None,
             directive: None,
         }
@@ -136,6 +139,18 @@ impl Session {
 
     pub(crate) fn needs_secret(&self, id: SecretOrConfigId) -> bool {
         self.sent_secrets.is_needed(id)
+    }
+
+    /// Makes the next update resend everything, because the last one was interrupted.
+    pub(crate) fn forget_sent(&mut self) {
+        self.reset_network_map();
+        self.sent_assignments = SentAssignments::default();
+        self.sent_secrets = SentSecrets::default();
+        self.changed_tasks = None;
+        self.has_sent_assignments = false;
+        self.owes_full_set = false;
+        self.sent_images = None;
+        self.directive = None;
     }
 
     /// Makes the next network map update a full one.
@@ -209,7 +224,17 @@ impl Session {
             return true;
         }
         self.has_sent_assignments = true;
-        let messages = messages::assignments(view, &difference, full, self.format_level);
+        let (messages, left_out) =
+            messages::assignments(view, &difference, full, self.format_level);
+
+        for task in left_out.iter().filter_map(|id| view.task(*id)) {
+            self.sent_assignments.mark_unsent(task);
+        }
+        if !left_out.is_empty() {
+            self.owes_full_set |= full;
+        } else if self.owes_full_set {
+            self.forget_sent();
+        }
         messages.into_iter().all(|message| self.send(Out::Assignments(message)))
     }
 }

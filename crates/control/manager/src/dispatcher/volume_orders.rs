@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use interfaces::volumes::BackupKeys;
-use state::Snapshot;
+use state::{Snapshot, StoredObject};
 use types::volume_policy::{BACKUP_SECRET, VERIFY_COMMAND};
 use types::{
     Mount, NodeId, RedactedString, SecretOrConfigKind, Service, Slot, VerifyContainer, VerifyMount,
@@ -28,17 +28,28 @@ pub(super) fn orders(input: VolumeInput<'_>) -> BTreeMap<NodeId, v1::VolumeOrder
         let mut nodes = having.remove(&volume.id).unwrap_or_default();
         nodes.extend(volume.primary.into_iter().chain(volume.standby));
         nodes.extend(volume.job.as_ref().map(|job| job.node));
-        for node in
-            nodes.into_iter().filter(|node| volumes::should_send_record(input, volume, *node))
-        {
-            let mut order = order(input.view, volume, node);
-            // The lineage changes with each sync, so only nodes without a role get it.
-            if ![volume.primary, volume.standby].contains(&Some(node))
-                && let Some(primary) = input.replica(volume, volume.primary)
+
+        let object = StoredObject::Volume(volume.name.clone());
+        let added = input.view.isolate("volume-orders", object, || {
+            for node in nodes
+                .iter()
+                .copied()
+                .filter(|node| volumes::should_send_record(input, volume, *node))
             {
-                order.lineage = primary.lineage.to_bytes().into();
+                let mut order = order(input.view, volume, node);
+                // The lineage changes with each sync, so only nodes without a role get it.
+                if ![volume.primary, volume.standby].contains(&Some(node))
+                    && let Some(primary) = input.replica(volume, volume.primary)
+                {
+                    order.lineage = primary.lineage.to_bytes().into();
+                }
+                orders.entry(node).and_modify(|known| known.orders.push(order));
             }
-            orders.entry(node).and_modify(|known| known.orders.push(order));
+        });
+        if added.is_none() {
+            // These nodes keep their last orders, because a list without the volume would end
+            // their roles for it.
+            orders.retain(|node, _| !nodes.contains(node));
         }
     }
     orders

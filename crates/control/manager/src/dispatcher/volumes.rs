@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::Millis;
 use interfaces::{Clock, Store};
-use state::{Change, ChangeSet, Snapshot, StateEvent};
+use state::{Change, ChangeSet, Snapshot, StateEvent, StoredObject};
 use tokio::task::JoinSet;
 use types::volume_policy::LEASE_PROMISE;
 use types::{NodeId, NodeVolumes, RedactedString, VolumeId, limits};
@@ -163,7 +163,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
         let facts = known.borrow();
         let input = VolumeInput { view, facts: &facts, now: self.clock.now(), monotonic };
-        let mut atoms = volumes::decide(input, &mut self.volumes.memory);
+        let decide = || volumes::decide(input, &mut self.volumes.memory);
+        let mut atoms = view.isolate("volumes", StoredObject::Cluster, decide).unwrap_or_default();
         let orders = orders(input);
         let has_any = view.volumes().next().is_some()
             || view.services().any(|service| service.spec.follows_volumes())
@@ -222,7 +223,12 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     fn confirm_leadership(&mut self, view: &Snapshot, now: Millis) {
         let volumes = &mut self.volumes;
         volumes.replicated.clear();
-        for volume in view.volumes().filter(|volume| volume.policy().is_replicated) {
+        for volume in view.volumes() {
+            // A volume whose policy can't be read may need its lease.
+            let object = StoredObject::Volume(volume.name.clone());
+            if view.isolate("lease", object, || volume.policy().is_replicated) == Some(false) {
+                continue;
+            }
             volume.primary.into_iter().for_each(|primary| {
                 volumes.replicated.entry(primary).or_default().push(volume.name.clone())
             });

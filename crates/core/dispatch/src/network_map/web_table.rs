@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use state::{Snapshot, StateEvent};
+use state::{Snapshot, StateEvent, StoredObject};
 use types::web::{WebChanges, WebPart};
 use web::{WebAudience, WebPlan, WebWatch};
 
@@ -15,16 +15,27 @@ pub(super) struct WebTable {
     parts: BTreeMap<WebAudience, WebParts>,
     watch: WebWatch,
     pub(super) is_stale: bool,
+    /// The parts have never been derived completely, because that fails.
+    pub(super) is_missing: bool,
 }
 
 impl WebTable {
     pub(super) fn mark(&mut self, view: &Snapshot, event: &StateEvent) {
-        self.is_stale = self.is_stale || self.watch.is_affected_by(view, event);
+        self.is_stale = self.is_stale || self.is_missing || self.watch.is_affected_by(view, event);
     }
 
     /// Derives the parts again. Returns `true` if they have changed.
     pub(super) fn refresh(&mut self, view: &Snapshot) -> bool {
         self.is_stale = false;
+        let is_first = self.is_missing || self.parts.is_empty();
+        let has_changed = view.isolate("routes", StoredObject::Cluster, || self.derive(view));
+
+        let was_missing =
+            std::mem::replace(&mut self.is_missing, is_first && has_changed.is_none());
+        has_changed.is_some_and(|has_changed| has_changed || was_missing)
+    }
+
+    fn derive(&mut self, view: &Snapshot) -> bool {
         self.watch = WebWatch::new(view);
         let plan = WebPlan::new(view);
 
