@@ -10,9 +10,10 @@ use std::time::Duration;
 use docker_api::object::plugin::{ClusterPluginState as State, ClusterPluginStatus};
 use futures::future::BoxFuture;
 use interfaces::runtime::RegistryAuth;
+use supervision::{Backoff, Restarts};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use types::{ClusterPlugin, Fault, ImageName, is_same_plugin};
+use types::{ClusterPlugin, ErrorCode, Fault, ImageName, is_same_plugin};
 
 use crate::errors::conflict;
 use crate::install::{PullRequest, Unpacked};
@@ -40,7 +41,9 @@ impl ManagedPlugins {
         let names =
             installed.map(|record| record.plugin.name).chain(wanted.into_iter().map(|it| it.name));
         for name in names.collect::<BTreeSet<String>>() {
-            tasks.spawn(self.clone().converge(name));
+            let this = self.clone();
+            let restarts = Restarts::new("cluster-plugin", &name);
+            tasks.spawn(restarts.run(move || this.clone().converge(name.clone())));
         }
         tasks
     }
@@ -89,12 +92,16 @@ impl ManagedPlugins {
             let mut status =
                 ClusterPluginStatus { name: name.clone(), ..ClusterPluginStatus::default() };
             status.revision.extend(wanted.map(|plugin| plugin.revision));
-            let mut delay = RETRY_DELAY_MIN;
+            let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
             let mut unpacked = None;
             loop {
                 // Its own task finishes the step even if the cluster's list changes meanwhile.
-                let step = tokio::spawn(self.clone().step(name.clone(), unpacked.take()));
-                let Ok((result, kept)) = step.await else { return };
+                let step =
+                    supervision::catch_future(self.clone().step(name.clone(), unpacked.take()));
+                let Ok(ended) = tokio::spawn(step).await else { return };
+                let (result, kept) = ended.unwrap_or_else(|panic| {
+                    (Err(Fault::new(ErrorCode::Internal, panic.summary())), None)
+                });
                 unpacked = kept;
                 let pause;
                 (status.state, status.message, pause) = match result {
@@ -102,8 +109,8 @@ impl ManagedPlugins {
                     Ok(Outcome::InUse(message)) => (State::Waiting, message, IN_USE_POLL_PERIOD),
                     Err(fault) => {
                         tracing::warn!(plugin = name, error = %fault, "cannot set up a plugin");
-                        delay = (delay * 2).min(RETRY_DELAY_MAX);
-                        (State::Failed, fault.to_string(), delay)
+                        backoff.grow();
+                        (State::Failed, fault.to_string(), backoff.delay())
                     }
                 };
                 self.0.progress.lock().insert(name.clone(), status.clone());

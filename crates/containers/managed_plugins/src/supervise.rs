@@ -9,6 +9,7 @@ use interfaces::runtime::{
     BoxStream, ContainerBackend as _, ContainerState, LogLine, LogOptions, RuntimeError,
 };
 use interfaces::runtime_faults::{FaultStyle, OrFault};
+use supervision::{Backoff, Restarts};
 use tokio::time::{Instant, sleep};
 use types::{ErrorCode, Fault};
 
@@ -122,7 +123,10 @@ impl ManagedPlugins {
     }
 
     pub(crate) fn spawn_supervisor(&self, id: &str) {
-        let task = tokio::spawn(self.clone().supervise(id.to_owned()));
+        let this = self.clone();
+        let plugin = id.to_owned();
+        let supervise = move || this.clone().supervise(plugin.clone());
+        let task = tokio::spawn(Restarts::new("plugin", id).run(supervise));
         if let Some(installed) = self.0.plugins.lock().get_mut(id) {
             installed.supervisor.replace(task.abort_handle()).inspect(|earlier| earlier.abort());
         }
@@ -161,7 +165,7 @@ impl ManagedPlugins {
     /// `plugin disable`.
     fn supervise(self, id: String) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let mut delay = RESTART_DELAY_MIN;
+            let mut backoff = Backoff::new(RESTART_DELAY_MIN, RESTART_DELAY_MAX);
             while let Ok((record, turn)) = self.lock(&id).await {
                 let name = &record.plugin.name;
                 if !record.plugin.enabled {
@@ -185,10 +189,9 @@ impl ManagedPlugins {
                 tracing::warn!(plugin = name, problem, "a plugin is not running; restarting it");
                 self.set_problem(&id, Some(PluginProblem::Failed(problem)));
                 if since.elapsed() > RESTART_DELAY_MAX {
-                    delay = RESTART_DELAY_MIN;
+                    backoff.reset();
                 }
-                sleep(delay).await;
-                delay = (delay * 2).min(RESTART_DELAY_MAX);
+                sleep(backoff.next_delay()).await;
             }
         })
     }

@@ -386,17 +386,12 @@ impl Container {
         }
     }
 
-    async fn follow(self: &Arc<Self>, mut stream: Option<UnixStream>) {
-        let follow = || {
-            let stream = stream.take();
-            async move {
-                if let Some(stream) = stream {
-                    self.serve_connection(stream).await;
-                }
-                self.reconnect().await;
-            }
-        };
-        Restarts::new("shim-connection", self.run_dir.display()).run(follow).await;
+    async fn follow(self: &Arc<Self>, stream: Option<UnixStream>) {
+        let mut restarts = Restarts::new("shim-connection", self.run_dir.display());
+        if let Some(stream) = stream {
+            let _ = restarts.attempt(self.serve_connection(stream)).await;
+        }
+        restarts.run(|| self.reconnect()).await;
     }
 
     /// Handles a lost connection: the shim's records explain it, or else the daemon connects again.

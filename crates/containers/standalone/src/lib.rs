@@ -25,6 +25,7 @@ use interfaces::runtime_faults::{FaultStyle, OrFault};
 use node_network::{NetworkAttacher, PluginRelease};
 use parking_lot::Mutex;
 use runtime::ContainerRuntime;
+use supervision::Restarts;
 use tokio::task::JoinSet;
 use types::Fault;
 
@@ -168,7 +169,10 @@ impl Supervisor {
     fn spawn_loop(&self, container: Arc<StandaloneContainer>) {
         let mut loops = self.0.loops.lock();
         while loops.try_join_next().is_some() {}
-        loops.spawn(self.clone().reconcile(container));
+
+        let this = self.clone();
+        let restarts = Restarts::new("container", &container.settings().name);
+        loops.spawn(restarts.run(move || this.clone().reconcile(Arc::clone(&container))));
     }
 }
 

@@ -296,8 +296,8 @@ impl RaftNetworkV2<Types> for Client {
     fn backoff(&self) -> Option<Backoff> {
         let floor = self.factory.timing.heartbeat();
         let cap = self.factory.timing.election_max();
-        let doubling = std::iter::successors(Some(floor), move |last| Some((*last * 2).min(cap)));
-        Some(Backoff::new(doubling))
+        let mut delays = supervision::Backoff::new(floor, cap);
+        Some(Backoff::new(std::iter::repeat_with(move || delays.next_delay())))
     }
 }
 

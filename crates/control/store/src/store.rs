@@ -23,6 +23,7 @@ use openraft::raft::ClientWriteResult;
 use openraft::{Raft, ReadPolicy};
 use parking_lot::Mutex;
 use pki::{DivertedConnection, ProtocolDivert};
+use supervision::Backoff;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
@@ -321,7 +322,7 @@ impl<M: Machine> RaftStore<M> {
         let payload = Bytes::from(payload);
         let started = Instant::now();
         let deadline = started + self.inner.tuning.proposal_timeout.as_duration();
-        let mut pause = PROPOSE_RETRY;
+        let mut backoff = Backoff::new(PROPOSE_RETRY, self.inner.tuning.timing.heartbeat());
         loop {
             self.check_writable(room, payload.len())?;
             // Unconstrained: it is handed over at the first poll, whatever else the task polls.
@@ -342,8 +343,7 @@ impl<M: Machine> RaftStore<M> {
             if started.elapsed() > self.quorum_timeout() {
                 return Err(ProposeError::NoQuorum);
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(self.inner.tuning.timing.heartbeat());
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 

@@ -92,7 +92,7 @@ impl DataPath {
         add(&mut state.requests);
         if !std::mem::replace(&mut state.running, true) {
             let path = self.clone();
-            tokio::spawn(async move { path.scan_until_idle().await });
+            tokio::spawn(supervision::essential("connection-scans", path.scan_until_idle()));
         }
     }
 

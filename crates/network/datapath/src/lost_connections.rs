@@ -63,7 +63,8 @@ impl DataPath {
         for is_mesh in [false, true] {
             let queue = queues.queue(is_mesh);
             if !queue.lost.is_empty() && !std::mem::replace(&mut queue.is_running, true) {
-                tokio::spawn(self.clone().reset_until_idle(is_mesh));
+                let resetting = self.clone().reset_until_idle(is_mesh);
+                tokio::spawn(supervision::essential("connection-resets", resetting));
             }
         }
     }

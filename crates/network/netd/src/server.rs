@@ -57,12 +57,14 @@ pub(crate) fn run(dir: PathBuf, build: String) -> Result<(), RunError> {
         // Each container and each port needs two sockets.
         let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
     }
+    supervision::install(supervision::LogTarget::Stderr, &dir.join("netd.faults"));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .max_blocking_threads(1)
         .build()
         .map_err(RunError::Start)?;
-    let result = LocalSet::new().block_on(&runtime, serve(&dir, build)).map_err(RunError::Start);
+    let serving = supervision::essential("netd", serve(&dir, build));
+    let result = LocalSet::new().block_on(&runtime, serving).map_err(RunError::Start);
     runtime.shutdown_background();
     result
 }

@@ -205,7 +205,8 @@ where
         let map_queue = Arc::new(Queue::default());
         let (carried_tx, applied_maps) = watch::channel(0);
         let mut loops = JoinSet::new();
-        loops.spawn(apply_queued(Arc::clone(&node), Arc::clone(&map_queue), carried_tx));
+        let applying = apply_queued(Arc::clone(&node), Arc::clone(&map_queue), carried_tx);
+        loops.spawn(supervision::essential("network-updates", applying));
         let hostname = if stored.name.is_empty() { options.hostname } else { stored.name.clone() };
         let (volumes, ends) = volumes::Volumes::new(&stored.volumes);
         let halt = watch::Sender::new(false);

@@ -14,6 +14,7 @@ use interfaces::images::{self, ImageLinks};
 use interfaces::network::{NetworkSandbox, NodeNetworking};
 use interfaces::runtime::{ContainerBackend, ContainerState, HealthCounts, RuntimeError};
 use lifecycle::{DesiredTask, Health, TaskObservation, TaskStep, decide_failure, decide_step};
+use supervision::{Backoff, Restarts};
 use template::TemplateContext;
 use tokio::sync::{mpsc, watch};
 use types::{
@@ -25,8 +26,7 @@ use crate::readiness::PortReadiness;
 use crate::secrets::{self, SecretsAndConfigs};
 
 /// Initial and maximum retry delay for steps that must eventually succeed (stop and remove).
-const RETRY_FLOOR: Millis = Millis(200);
-const RETRY_CAP: Millis = Millis::from_secs(30);
+const RETRY: Backoff = Backoff::from_millis(Millis(200), Millis::from_secs(30));
 /// How long a task waits for its networks to appear in the network map.
 const MAP_WAIT_MAX: Millis = Millis::from_secs(60);
 
@@ -94,6 +94,18 @@ enum StepOutcome {
 impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     /// Runs until the task is forgotten or the agent stops.
     pub(crate) async fn run(mut self) {
+        let mut restarts = Restarts::new("task", self.identity.id);
+        while let Err(panic) = restarts.attempt(self.perform_steps()).await {
+            // A running container is left alone. A task that can't start fails, so that the user
+            // sees the error and the restart policy applies.
+            if self.is_starting() && self.status.state < TaskState::Running {
+                let now = self.node.clock.now();
+                self.report(decide_failure(&self.status, &panic.summary(), None, now)).await;
+            }
+        }
+    }
+
+    async fn perform_steps(&mut self) {
         let mut failures = 0;
         self.recover_connections().await;
         self.recover_ports().await;
@@ -262,7 +274,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     /// Waits before a retry. Stopping and removing must eventually succeed.
     async fn retry_later(&mut self, error: &RuntimeError, failures: u32) {
         tracing::warn!(task.id = %self.identity.id, %error, failures, "task step failed; retrying");
-        let wait = RETRY_FLOOR.saturating_mul(1 << failures.min(10)).min(RETRY_CAP);
+        let wait = RETRY.millis_after(failures);
         let at = Millis(self.node.clock.monotonic().0 + wait.0);
         tokio::select! {
             biased;
@@ -446,7 +458,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         };
         tracing::warn!(task.id = %self.identity.id, %error, failures, "cannot connect task");
         self.unconnected = Some(failures.saturating_add(1));
-        let wait = RETRY_FLOOR.saturating_mul(1 << failures.min(10)).min(RETRY_CAP);
+        let wait = RETRY.millis_after(failures);
         let at = Millis(self.node.clock.monotonic().0 + wait.0);
         let mut connected = self.connected.clone();
         tokio::select! {

@@ -332,7 +332,7 @@ impl Membership {
             async move { networks.reconcile_external_endpoints().await },
         );
 
-        // Many nodes share the image table and the backup schedule, and must not all exit over them.
+        // Many nodes share the images and the backup schedule, and must not all exit over them.
         let images = Arc::clone(&self.parts.image_sharing);
         tasks.spawn("image-sharing", async move {
             Restarts::new("image-replicas", "this node").run(|| images.run()).await;

@@ -121,7 +121,9 @@ impl NamespacePool {
             });
         };
         let thread = std::thread::Builder::new().name("netns".into()).stack_size(STACK_BYTES);
-        if let Err(error) = thread.spawn(serve) {
+        if let Err(error) =
+            thread.spawn(|| supervision::essential_blocking("namespace-pool", serve))
+        {
             tracing::warn!(%error, "cannot create spare network namespaces");
         }
         let inherited = enter(&host, || Ok(sysctl::inherited()))?;

@@ -297,12 +297,15 @@ impl MonitorTask {
         let watch = Arc::clone(&self.watch);
         let ears = Arc::clone(&asker);
         let reader = self.readers.spawn(async move {
-            while let Ok(answers) = ears.replies().await {
-                let mut watch = lock(&watch);
-                for echo in answers {
-                    watch.record_reply(scope, echo.number, echo.size);
+            let read = || async {
+                while let Ok(answers) = ears.replies().await {
+                    let mut watch = lock(&watch);
+                    for echo in answers {
+                        watch.record_reply(scope, echo.number, echo.size);
+                    }
                 }
-            }
+            };
+            supervision::Restarts::new("probe-replies", format!("{scope:?}")).run(read).await;
         });
         self.sockets.insert(scope, (asker, reader));
         true

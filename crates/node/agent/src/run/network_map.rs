@@ -111,8 +111,13 @@ async fn try_until_done<R: ContainerBackend, N: NodeNetworking, C: Clock>(
 ) -> bool {
     let mut failures: u32 = 0;
     loop {
-        let Err(error) = node.network.update(update.clone()).await else { return true };
-        tracing::warn!(error = %chain(&error), failures, "cannot configure the networks; retrying");
+        // Many nodes get the same map, so one that causes a panic must not make them exit.
+        let error = match supervision::catch_future(node.network.update(update.clone())).await {
+            Ok(Ok(_)) => return true,
+            Ok(Err(error)) => chain(&error).to_string(),
+            Err(panic) => panic.to_string(),
+        };
+        tracing::warn!(%error, failures, "cannot configure the networks; retrying");
         let wait = RETRY.millis_after(failures);
         failures += 1;
         let at = Millis(node.clock.monotonic().0 + wait.0);

@@ -10,8 +10,9 @@ use interfaces::network::NodeNetworking;
 use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
 use lifecycle::TaskObservation;
+use template::TemplateContext;
 use tokio::sync::watch;
-use types::{ServiceId, TaskId, TaskSpec};
+use types::{ErrorCode, Fault, ServiceId, TaskId, TaskSpec};
 use wire::agent_v1::StoredTask;
 use wire::v1::{ManagerMessage, NodeMessage};
 
@@ -101,6 +102,13 @@ where
 
     /// Spawns a task's loop.
     pub(super) fn start_task(&mut self, id: TaskId, stored: StoredTask, observed: TaskObservation) {
+        // The task is on disk, so the next daemon would panic on it too.
+        if let Err(panic) = supervision::catch(|| self.spawn_loop(id, stored, observed)) {
+            tracing::error!(task.id = %id, %panic, "skipping invalid task");
+        }
+    }
+
+    fn spawn_loop(&mut self, id: TaskId, stored: StoredTask, observed: TaskObservation) {
         let (Some(assignment), Some(revision)) = (&stored.assignment, &stored.revision) else {
             tracing::error!(task.id = %id, "skipping a task without a template");
             return;
@@ -117,7 +125,7 @@ where
         let identity = self.identity(id, service, &revision.service_name, assignment.slot);
         let platform = self.description.borrow().platform.clone();
         let scope = scope(&identity, revision.service_labels.clone(), &platform);
-        let rejected = scope.expand_spec(&mut spec.container).err();
+        let rejected = expand_templates(&scope, &mut spec);
         let spec = Arc::new(spec);
         let status = self.initial_status(&stored);
         let network = match TaskNetworking::new(&identity, &spec, assignment.network.as_ref()) {
@@ -170,6 +178,12 @@ where
         };
         self.tasks.insert(id, task);
     }
+}
+
+/// Returns the reason to reject the task, if there is one.
+fn expand_templates(scope: &TemplateContext, spec: &mut TaskSpec) -> Option<Fault> {
+    supervision::catch(|| scope.expand_spec(&mut spec.container).err())
+        .unwrap_or_else(|panic| Some(Fault::new(ErrorCode::Internal, panic.summary())))
 }
 
 fn host_name() -> Option<String> {
