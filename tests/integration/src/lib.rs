@@ -10,6 +10,7 @@ mod cleanup;
 mod command;
 mod containers;
 mod database_load;
+mod faults;
 mod fixture;
 mod history;
 mod host;

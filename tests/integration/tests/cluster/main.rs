@@ -71,6 +71,7 @@ mod ssh;
 mod standalone;
 mod standalone_networks;
 mod storm;
+mod supervision;
 mod task_containers;
 mod tls;
 mod tokens;

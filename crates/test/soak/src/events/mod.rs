@@ -3,6 +3,7 @@
 //! To add an event, write a function in one of these modules and add a row to its table. The
 //! function leaves every host on and every fault repaired. `checks` does the rest.
 
+mod bugs;
 mod disasters;
 mod failures;
 mod maintenance;
@@ -56,9 +57,16 @@ impl Event {
 }
 
 pub(crate) fn all() -> impl Iterator<Item = &'static Event> {
-    [routine::EVENTS, maintenance::EVENTS, failures::EVENTS, network::EVENTS, disasters::EVENTS]
-        .into_iter()
-        .flatten()
+    [
+        routine::EVENTS,
+        maintenance::EVENTS,
+        failures::EVENTS,
+        network::EVENTS,
+        bugs::EVENTS,
+        disasters::EVENTS,
+    ]
+    .into_iter()
+    .flatten()
 }
 
 /// An event, and the routine work that happens at the same time.
