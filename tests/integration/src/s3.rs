@@ -21,13 +21,19 @@ pub fn serve_s3(lab: &Lab, host: &Host) -> Result<Option<String>> {
     }
     let dir = lab.folder().join("s3");
     fs::create_dir(&dir)?;
+
+    // The server's parts talk through sockets with fixed names in /tmp, where they would reach the
+    // server of another test. The program is opened first, because it may be below /tmp itself.
+    let private_tmp = r#"exec 3<"$0"; mount --bind . /tmp; cd /tmp; exec /proc/self/fd/3 "$@""#;
     let mut command = Command::new("nsenter");
-    command.arg(format!("--net={}", host.netns().display())).arg("env").args(S3_KEY).arg(weed);
+    command.arg(format!("--net={}", host.netns().display())).arg("env").args(S3_KEY);
+    command.args(["unshare", "--mount", "sh", "-ec", private_tmp]).arg(weed);
     command.args("server -s3 -ip=127.0.0.1 -master.telemetry=false -master.peers=none".split(' '));
-    command.args(["-master.volumeSizeLimitMB=64", "-volume.max=32", "-dir"]).arg(&dir);
+    command.args(["-master.volumeSizeLimitMB=64", "-volume.max=32", "-dir=/tmp"]);
     command.args(["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]).current_dir(&dir);
     let mut server = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     std::thread::spawn(move || server.wait());
+
     let make = format!(
         "-sf --noproxy * --aws-sigv4 aws:amz:us-east-1:s3 -u someone:secret-word -X PUT \
          -H x-amz-content-sha256:UNSIGNED-PAYLOAD {S3_ENDPOINT}/vault"
