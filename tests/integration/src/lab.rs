@@ -124,7 +124,7 @@ impl Lab {
     fn keep_logs(&self) {
         let test = std::thread::current().name().unwrap_or("test").replace("::", "-");
         let dir = std::env::current_exe().ok().and_then(|own| {
-            let target = own.ancestors().find(|path| path.join("CACHEDIR.TAG").exists())?;
+            let target = own.ancestors().find(|path| path.join("deps").exists())?.parent()?;
             Some(target.join("test-logs/hosts").join(test))
         });
         for host in &self.hosts {
