@@ -5,6 +5,7 @@
 
 use std::future::Future;
 use std::io::Read;
+use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -65,7 +66,9 @@ impl RaftNetworkFactory<Types> for ClientFactory {
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> Client {
-        self.client(target, node)
+        // openraft sends no further heartbeat until this one ends, and a manager of release 0.2
+        // doesn't respond while its disk is busy.
+        Client { response_timeout: Some(self.timing.heartbeat() * 2), ..self.client(target, node) }
     }
 
     async fn new_snapshot_client(&mut self, target: u64, node: &Peer) -> Client {
@@ -79,7 +82,7 @@ impl ClientFactory {
             tracing::error!(raft.peer = target, %reason, "cannot connect to a Raft member");
             reason
         });
-        Client { target, peer: node.clone(), factory: self.clone(), client }
+        Client { target, peer: node.clone(), factory: self.clone(), client, response_timeout: None }
     }
 
     /// Returns a member's entry if it differs from `known`.
@@ -119,13 +122,16 @@ pub(crate) struct Client {
     peer: Peer,
     factory: ClientFactory,
     client: Result<RaftClient<Channel>, String>,
+    /// How long to wait for the first response of a stream.
+    response_timeout: Option<Duration>,
 }
 
 impl Client {
     /// openraft keeps a member's clients when its address changes, so they follow it themselves.
     fn client(&mut self) -> Result<RaftClient<Channel>, RpcError> {
         if let Some(peer) = self.factory.moved(self.target, &self.peer) {
-            *self = self.factory.client(self.target, &peer);
+            let response_timeout = self.response_timeout;
+            *self = Self { response_timeout, ..self.factory.client(self.target, &peer) };
         }
         match &self.client {
             Ok(client) => Ok(client.clone()),
@@ -158,7 +164,7 @@ impl Client {
 impl RaftNetworkV2<Types> for Client {
     type SnapshotData = SnapshotFile;
 
-    /// Used for heartbeats: see [`Self::stream_append`].
+    /// The trait requires this, although openraft only calls [`Self::stream_append`].
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Types>,
@@ -197,6 +203,13 @@ impl RaftNetworkV2<Types> for Client {
                 .map_err(|_| self.timed_out(RPCTypes::AppendEntries, limit))?
                 .map_err(|status| rpc_error(&status))?
                 .into_inner();
+
+            let mut answers = answers.peekable();
+            if let Some(limit) = self.response_timeout {
+                let first = tokio::time::timeout(limit, Pin::new(&mut answers).peek()).await;
+                first.map_err(|_| self.timed_out(RPCTypes::AppendEntries, limit))?;
+            }
+
             let results = answers.map(|response| match response {
                 Ok(response) => convert::stream_result(response).map_err(|error| malformed(&error)),
                 Err(status) => Err(rpc_error(&status)),

@@ -331,7 +331,10 @@ impl<M: Machine> RaftStore<M> {
                 let retry = forward.reason == ForwardReason::LeaseExpired;
                 (!retry).then(|| MembershipError::NotLeader { leader: leader_of(&forward) })
             }
-            ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => None,
+            ClientWriteError::ChangeMembershipError(
+                ChangeMembershipError::InProgress(_)
+                | ChangeMembershipError::UncommittedLeaderLog(_),
+            ) => None,
             ClientWriteError::ChangeMembershipError(ChangeMembershipError::LearnerNotFound(_)) => {
                 Some(MembershipError::NotFound)
             }

@@ -41,9 +41,15 @@ impl<M: Machine> RaftTimers<M> {
         let mut metrics = self.raft.server_metrics();
         loop {
             let now = metrics.borrow_and_update().clone();
+            // The metrics also change with every call from the leader.
+            let differs = |new: &RaftServerMetrics<Types>| {
+                (new.state, new.vote, new.current_leader)
+                    != (now.state, now.vote, now.current_leader)
+                    || new.membership_config != now.membership_config
+            };
             tokio::select! {
                 biased;
-                changed = metrics.changed() => if changed.is_err() { return },
+                changed = metrics.wait_until(differs) => if changed.is_err() { return },
                 () = self.drive(&now) => return,
             }
         }
