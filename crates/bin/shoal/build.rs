@@ -13,7 +13,7 @@ fn main() {
 /// Sources outside Git have no commit, unless `SHOAL_COMMIT` names one.
 fn embed_commit() {
     println!("cargo::rerun-if-env-changed=SHOAL_COMMIT");
-    // Without this check, sources that were unpacked inside another repository would get its commit.
+    // Sources that were unpacked inside another repository must not get its commit.
     let is_checkout = Path::new("../../../.git").exists();
     if var("SHOAL_COMMIT").is_ok() || !is_checkout {
         return;
@@ -21,7 +21,7 @@ fn embed_commit() {
     let Some(commit) = git(&["rev-parse", "--short=8", "HEAD"]) else { return };
     println!("cargo::rustc-env=SHOAL_COMMIT={commit}");
 
-    // A commit changes the branch or the reflog. Cargo would treat a missing file as always changed.
+    // A commit changes the branch or the reflog. Cargo treats a missing file as always changed.
     let branch = git(&["symbolic-ref", "--quiet", "HEAD"]);
     for name in ["HEAD", "logs/HEAD"].into_iter().chain(branch.as_deref()) {
         let path = git(&["rev-parse", "--git-path", name]);

@@ -10,6 +10,10 @@ use serde_json::Value as Json;
 /// `SHOAL_PAGE` names another script: `long`, `measure` or `picture`.
 #[test]
 fn chromium_drives_the_dashboard() {
+    if Command::new("chromium").arg("--version").output().is_err() {
+        return testkit::skip("chromium is not installed");
+    }
+
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../page");
     assert!(Command::new(dir.join("tools")).status().unwrap().success());
     let script = std::env::var("SHOAL_PAGE").unwrap_or_else(|_| "short".to_owned());
