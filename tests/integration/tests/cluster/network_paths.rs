@@ -86,7 +86,9 @@ fn a_node_avoids_a_peer_that_it_cannot_reach_although_the_managers_can() {
     wait_for_backends(2);
 
     block("add");
+    let blocked = std::time::Instant::now();
     wait_for_backends(1);
+    println!("the peer was avoided after {:?}", blocked.elapsed());
     for _ in 0..20 {
         lab.whoami_from(client, vip).unwrap();
     }

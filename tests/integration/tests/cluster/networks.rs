@@ -203,9 +203,9 @@ fn a_node_that_is_cut_off_gets_no_new_connections_and_comes_back() {
     let leader = manager.leader().unwrap();
     let lost = lab.hosts()[1..].iter().find(|host| host.name() != leader).unwrap();
     lost.cut().unwrap();
-    std::thread::sleep(Duration::from_secs(5));
-    let left = nodes().unwrap();
-    assert!(!left.contains(lost.name()), "{left:?}");
+    // The managers would only mark the node as down after 15 s.
+    let is_avoided = || Ok(!nodes()?.contains(lost.name()));
+    wait_until("the mesh to avoid the node", Duration::from_secs(8), is_avoided).unwrap();
     lost.reconnect().unwrap();
     wait_until("all nodes answer again", LONG, || Ok(nodes()?.len() == 3)).unwrap();
 }
