@@ -12,18 +12,11 @@ pub fn reports_full_disk(output: &str) -> bool {
     output.contains("No space left on device")
 }
 
-/// Finds the file error in a message of the form `operation path: error`.
+/// Finds the file error in a message, by the rule of Docker's CLI. The text may be anywhere,
+/// because plugins and hooks wrap it in their own ways.
 #[must_use]
 pub fn file_error(message: &str) -> FaultCause {
-    // Users choose the paths and commands, which are quoted or come before the error.
-    let mut clauses = message.rsplit(": ");
-    let found = clauses.find_map(|clause| {
-        let is_stated = |text: &str| {
-            let rest = clause.strip_prefix(text);
-            rest.is_some_and(|rest| !rest.starts_with(['"', '`', '\'']))
-        };
-        FILE_ERRORS.iter().find(|(text, _)| is_stated(text))
-    });
+    let found = FILE_ERRORS.iter().find(|(text, _)| message.contains(text));
     found.map_or(FaultCause::Other, |(_, cause)| *cause)
 }
 
@@ -39,13 +32,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_name_does_not_pass_for_the_error() {
+    fn file_errors_are_found_as_dockers_cli_finds_them() {
         for (message, cause) in [
             (r#"exec: "x": executable file not found in $PATH"#, FaultCause::FileNotFound),
             ("stat /permission denied: no such file or directory", FaultCause::FileNotFound),
-            ("exec /: no such file or directory: permission denied", FaultCause::FileNotAccessible),
-            ("exec /no such file or directory: exec format error", FaultCause::Other),
-            ("`a: permission denied` is not a valid name", FaultCause::Other),
+            ("mount failed (permission denied)", FaultCause::FileNotAccessible),
+            ("/x is a directory", FaultCause::FileNotAccessible),
+            ("exec /x: exec format error", FaultCause::Other),
         ] {
             assert_eq!(file_error(message), cause, "{message}");
         }

@@ -65,7 +65,14 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Run) -> Result<(), CliError>
 
 /// Gives a failure of `run` an exit code that can't be mistaken for the container's.
 pub(super) fn with_run_exit_code(error: CliError) -> CliError {
-    let exit = match error.cause {
+    // Docker applies its rule to every error from the daemon, whichever part it comes from.
+    let cause = match error.cause {
+        FaultCause::Other if error.code.is_some() => {
+            types::foreign_text::file_error(&error.message)
+        }
+        cause => cause,
+    };
+    let exit = match cause {
         _ if error.exit == ExitKind::Success => ExitKind::Success,
         FaultCause::CommandNotFound | FaultCause::FileNotFound => ExitKind::Program(127),
         FaultCause::CommandNotExecutable | FaultCause::FileNotAccessible => ExitKind::Program(126),
@@ -137,11 +144,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_exit_code_follows_the_cause_and_not_the_message() {
+    fn the_exit_code_follows_the_cause_or_else_dockers_rule() {
         for (cause, exit) in [
             (FaultCause::CommandNotFound, ExitKind::Program(127)),
             (FaultCause::CommandNotExecutable, ExitKind::Program(126)),
-            (FaultCause::Other, ExitKind::Usage),
+            (FaultCause::DiskFull, ExitKind::Usage),
+            (FaultCause::Other, ExitKind::Program(126)),
         ] {
             let fault = types::Fault::invalid("name", "permission denied").cause(cause);
             assert_eq!(with_run_exit_code(CliError::from_daemon(fault)).exit, exit);
