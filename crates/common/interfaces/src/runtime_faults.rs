@@ -80,6 +80,15 @@ impl FaultStyle {
     }
 }
 
+/// Reports any other error as an internal one, and keeps a full disk as its cause.
+pub fn internal(error: impl std::error::Error + 'static) -> Fault {
+    let cause = match crate::runtime_errors::is_disk_full(&error) {
+        true => FaultCause::DiskFull,
+        false => FaultCause::Other,
+    };
+    Fault::new(ErrorCode::Internal, base::chain(&error).to_string()).cause(cause)
+}
+
 /// Adds the conversion to results.
 pub trait OrFault<T> {
     fn or_fault(self, style: FaultStyle) -> Result<T, Fault>;

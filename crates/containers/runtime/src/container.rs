@@ -498,7 +498,10 @@ impl Container {
         match kind {
             FailureKind::NotExecutable => RuntimeError::NotExecutable { message, code },
             FailureKind::User => RuntimeError::Invalid { field: "user", problem: message },
-            FailureKind::Workdir => RuntimeError::Invalid { field: "workdir", problem: message },
+            FailureKind::Workdir => match program_failed("workdir", &message) {
+                full @ RuntimeError::Classified { .. } => full,
+                _ => RuntimeError::Invalid { field: "workdir", problem: message },
+            },
             FailureKind::NoSpace => RuntimeError::NoSpace { path: self.dir.clone() },
             FailureKind::Other => program_failed("cannot start the container", &message),
         }

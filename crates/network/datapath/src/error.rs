@@ -5,7 +5,7 @@ use std::io;
 use base::chain;
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::failed;
-use types::{ErrorCode, Fault};
+use types::Fault;
 
 /// Why the data path could not do what it was asked. Each message includes its causes.
 #[derive(Debug, thiserror::Error)]
@@ -45,7 +45,7 @@ impl From<DataPathError> for RuntimeError {
 impl From<DataPathError> for Fault {
     /// Even an invalid ID is an internal error, because the daemon chooses the IDs.
     fn from(error: DataPathError) -> Self {
-        Self::new(ErrorCode::Internal, error.to_string())
+        interfaces::runtime_faults::internal(RuntimeError::from(error))
     }
 }
 

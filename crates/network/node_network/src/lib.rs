@@ -38,6 +38,7 @@ use interfaces::network::{
     ContainerNetwork, DrainLimits, NetworkSandbox, NodeNetworking, PathLinks,
 };
 use interfaces::runtime::RuntimeError;
+use interfaces::runtime_errors::{failed, faulted};
 use netd::Forwarding;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{oneshot, watch};
@@ -387,20 +388,16 @@ impl NodeNetwork {
 
     async fn try_attach(&self, wanted: &ContainerNetwork) -> Result<NetworkSandbox, RuntimeError> {
         let networks = wanted.attachments.iter().map(|item| item.network).collect();
-        self.ensure_local(networks).await.map_err(|fault| RuntimeError::Failed {
-            step: "cannot set up the network on this node",
-            problem: fault.message,
-        })?;
+        self.ensure_local(networks)
+            .await
+            .map_err(|fault| faulted("cannot set up the network on this node", fault))?;
         let requests = wanted.attachments.iter().chain(&wanted.connected).map(Into::into).collect();
-        let _plugins =
-            self.prepare_plugin_endpoints(&wanted.id, requests).await.map_err(|fault| {
-                RuntimeError::Failed { step: "cannot join a network", problem: fault.message }
-            })?;
+        let _plugins = self
+            .prepare_plugin_endpoints(&wanted.id, requests)
+            .await
+            .map_err(|fault| faulted("cannot join a network", fault))?;
         let hosts = self.resolve_host_gateway(&wanted.hosts).await;
-        let hosts = hosts.map_err(|fault| RuntimeError::Failed {
-            step: "cannot resolve host-gateway",
-            problem: fault.message,
-        })?;
+        let hosts = hosts.map_err(|fault| faulted("cannot resolve host-gateway", fault))?;
         let wanted = &ContainerNetwork { hosts, ..wanted.clone() };
         // Start the resolver while the links are being created.
         let (started, container) = oneshot::channel();
@@ -559,10 +556,6 @@ impl NodeNetworking for NodeNetwork {
     async fn list_attached(&self) -> Result<Vec<String>, RuntimeError> {
         self.path.list_attached().await
     }
-}
-
-fn failed(step: &'static str, error: &netd::NetdError) -> RuntimeError {
-    RuntimeError::Failed { step, problem: chain(error).to_string() }
 }
 
 /// The conditions that the data path reports.

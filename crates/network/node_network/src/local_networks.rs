@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use base::{Timestamp, chain};
+use base::Timestamp;
 use clock::SystemClock;
 use interfaces::{Clock, KeyedLocks};
 use parking_lot::{Mutex, MutexGuard};
@@ -233,7 +233,7 @@ impl NodeNetwork {
         if let Err(error) = self.local_networks.db.put(&network) {
             // A network that is not on disk must not stay in the kernel.
             self.path.remove_local(network.id).await?;
-            return Err(Fault::new(ErrorCode::Internal, chain(&error).to_string()));
+            return Err(interfaces::runtime_faults::internal(error));
         }
         self.local_networks.lock().insert(network.id, network);
         self.sync_dns().await;
@@ -272,7 +272,7 @@ impl NodeNetwork {
         if let Err(error) = self.local_networks.db.remove(network.id) {
             // It is still listed, so create it in the kernel again.
             self.create_in_kernel(network).await?;
-            return Err(Fault::new(ErrorCode::Internal, chain(&error).to_string()));
+            return Err(interfaces::runtime_faults::internal(error));
         }
         self.local_networks.lock().remove(&network.id);
         self.announce_routes();

@@ -6,12 +6,12 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use base::chain;
 use datapath::{
     AttachedBy, HostPortPlan, LocalContainer, LocalLink, NamespaceReset, PortRequest,
     StandaloneNetworking,
 };
 use interfaces::network::NetworkSandbox;
+use interfaces::runtime_faults::internal;
 use types::daemon::NESTED_RESOLVER;
 use types::limits::NETWORKS_PER_CONTAINER_MAX;
 use types::{DnsConfig, ErrorCode, Fault, NetworkId, is_valid_endpoint_name};
@@ -327,8 +327,4 @@ fn check_combination(
         return Ok(());
     };
     Err(Fault::new(code, message))
-}
-
-fn internal(error: impl std::error::Error + 'static) -> Fault {
-    Fault::new(ErrorCode::Internal, chain(&error).to_string())
 }

@@ -262,9 +262,9 @@ pub(crate) fn change(
     interfaces: &[Interface],
 ) -> Result<MemberSettings, Fault> {
     let rename = |fault: Fault| match fault.field.as_str() {
-        "--advertise-addr" => {
-            Fault::invalid("ADDRESS", fault.message).hint("name an address or an interface")
-        }
+        "--advertise-addr" => Fault::invalid("ADDRESS", fault.message)
+            .cause(fault.cause)
+            .hint("name an address or an interface"),
         _ => fault,
     };
     let old = known.advertise;

@@ -322,9 +322,7 @@ impl RecordGuard {
                 .map_err(|error| io_failed(STEP, &dir)(io::Error::other(error)))?;
             safefs::write_record(&path, &record).map_err(io_failed(STEP, &path))
         };
-        blocking(STEP, write)
-            .await
-            .map_err(|error| Fault::new(ErrorCode::Internal, error.to_string()))
+        blocking(STEP, write).await.map_err(interfaces::runtime_faults::internal)
     }
 
     fn record_file(&self) -> PathBuf {

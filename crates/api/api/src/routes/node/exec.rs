@@ -120,6 +120,7 @@ pub(crate) async fn start(node: Arc<Node>, mut request: ApiRequest) -> ApiResult
         runtime.start_exec(&facts.id, None).await.map_err(|error| match error {
             RuntimeError::NotExecutable { .. } => {
                 Fault::new(ErrorCode::Invalid, format!("{NOT_STARTED}: {error}"))
+                    .cause(FaultStyle::Node.fault(error).cause)
             }
             error => FaultStyle::Node.fault(error),
         })?;

@@ -190,6 +190,7 @@ pub(crate) async fn save(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         node.runtime.images().save_images(&names, &platforms).map_err(|error| match error {
             ImageError::Missing { reference, .. } => {
                 Fault::new(ErrorCode::NotFound, format!("No such image: {reference}"))
+                    .cause(types::FaultCause::ImageMissing)
             }
             error => FaultStyle::Node.fault(error),
         })?;

@@ -30,7 +30,7 @@ pub(crate) async fn push(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let items = items.map_err(|error| match error {
         ImageError::Missing { .. } => {
             let message = format!("An image does not exist locally with the tag: {reference}");
-            Fault::new(ErrorCode::NotFound, message)
+            Fault::new(ErrorCode::NotFound, message).cause(types::FaultCause::ImageMissing)
         }
         error => FaultStyle::Node.fault(error),
     })?;
