@@ -22,6 +22,7 @@ impl DataPath {
         let mut in_use = self.inner.in_use.subscribe();
         let mut compared_at = Instant::now();
         let mut is_settled = false;
+        let progress = supervision::LoopProgress::new("network-repair");
         loop {
             let is_idle = is_settled && !*in_use.borrow_and_update();
             tokio::select! {
@@ -42,6 +43,8 @@ impl DataPath {
                 continue;
             }
             let thoroughly = is_idle || is_due;
+            // This needs the data path's lock, so the watchdog also notices a holder that hangs.
+            let _turn = progress.begin_turn();
             let repaired = self.reconcile(thoroughly).await;
             match &repaired {
                 Ok(0) => {}

@@ -28,7 +28,7 @@ pub struct TaskDb {
 
 /// The database file and the writes that are still pending.
 struct OpenFile {
-    /// `None` after the disk was full. The file must be reopened before the next write.
+    /// `None` after a failed write. The file must be reopened before the next write.
     db: Option<Database>,
     late: Batch,
 }
@@ -184,6 +184,11 @@ impl TaskDb {
                     %error,
                     "cannot write the task database; waiting for free disk space"
                 );
+                *db = None;
+            }
+            // Exiting would not repair the disk, and would take this node's manager down too.
+            Err(error @ (redb::Error::Io(_) | redb::Error::PreviousIo)) => {
+                tracing::error!(%error, "cannot write the task database; check the disk");
                 *db = None;
             }
             Err(error) => return Err(self.failed(error)),

@@ -30,7 +30,7 @@ const LOGINS_MAX: usize = 256;
 
 impl ImageSharing {
     /// Evicts images whenever the disk of `dir` is fuller than `threshold` percent. It runs until
-    /// it is dropped, or returns at once if the threshold is 100.
+    /// it is dropped.
     pub async fn run_eviction(&self, dir: &Path, threshold: u8) {
         let is_above = |percent: u8| DiskUsage::of(dir).is_ok_and(|disk| disk.percent > percent);
         let mut pacing = EvictionPacing::default();

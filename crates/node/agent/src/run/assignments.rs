@@ -69,7 +69,7 @@ where
         if full {
             named.sort();
             let gone = |id: &&TaskId| named.binary_search(id).is_err() && !self.is_survivor(**id);
-            removed.extend(self.tasks.keys().filter(gone));
+            removed.extend(self.tasks.keys().chain(&self.skipped).filter(gone));
         }
         self.confirm_survivors(&named, &mut batch);
         self.db.write(&batch)?;
@@ -118,10 +118,16 @@ where
                         other
                     });
                 }
-                None => self.start_task(*id, stored.clone(), TaskObservation::Absent),
+                None => {
+                    self.start_task(*id, stored.clone(), TaskObservation::Absent);
+                    if !crate::task::is_wanted(desired_task(desired)) {
+                        self.remove_if_skipped(*id);
+                    }
+                }
             }
         }
         for id in removed {
+            self.remove_if_skipped(*id);
             if let Some(task) = self.tasks.get(id) {
                 task.wanted.send_replace(DesiredTask::Deleted);
             }

@@ -21,7 +21,7 @@ use crate::container::{TaskIdentity, TaskNetworking, scope};
 use crate::db::DbError;
 use crate::logs::LogUplink;
 use crate::readiness::{PortReadiness, assigned_ports};
-use crate::task::{TaskLoop, assigned, observed};
+use crate::task::{TaskLoop, TaskUpdate, assigned, observed};
 
 /// Delay before listing containers again, if that failed at startup.
 const OBSERVE_RETRY: Millis = Millis::from_secs(1);
@@ -76,7 +76,9 @@ where
     async fn detach_unknown(&mut self) {
         let attached = self.node.network.list_attached().await.unwrap_or_default();
         for id in attached {
-            let known = id.parse().is_ok_and(|id: TaskId| self.tasks.contains_key(&id));
+            let known = id
+                .parse()
+                .is_ok_and(|id: TaskId| self.tasks.contains_key(&id) || self.skipped.contains(&id));
             if !known && let Err(error) = self.node.network.detach(&id).await {
                 tracing::warn!(task.id = id, %error, "cannot remove an orphaned task network");
             }
@@ -106,6 +108,31 @@ where
         if let Err(panic) = supervision::catch(|| self.spawn_loop(id, stored, observed)) {
             tracing::error!(task.id = %id, %panic, "skipping invalid task");
         }
+        match self.tasks.contains_key(&id) {
+            true => self.skipped.remove(&id),
+            false => self.skipped.insert(id),
+        };
+    }
+
+    /// Removes what is left of a task that has no loop to do so.
+    pub(super) fn remove_if_skipped(&mut self, id: TaskId) {
+        if !self.skipped.remove(&id) {
+            return;
+        }
+
+        let node = Arc::clone(&self.node);
+        self.loops.spawn(async move {
+            let name = id.to_string();
+            let removal = async {
+                node.runtime.remove(&name).await?;
+                node.network.detach(&name).await
+            };
+            match removal.await {
+                Ok(()) => drop(node.updates.send(TaskUpdate::Forgotten(id)).await),
+                // Its record stays, so the next daemon tries again.
+                Err(error) => tracing::warn!(task.id = %id, %error, "cannot remove a skipped task"),
+            }
+        });
     }
 
     fn spawn_loop(&mut self, id: TaskId, stored: StoredTask, observed: TaskObservation) {
