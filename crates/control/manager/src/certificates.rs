@@ -64,6 +64,7 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
     async fn write(&self, author: ChangeAuthor, change: Change) -> Result<(), Fault> {
         let atoms = vec![ChangeSet::one(author, change)];
         let proposal = Proposal::new(self.clock.now(), atoms);
+        crate::proposals::dry_run(self.store.snapshot(), &proposal);
         let applied = self.store.propose(proposal).await.map_err(|error| proposal_fault(&error))?;
         match applied.results.into_iter().next() {
             Some(Err(rejection)) => Err(rejection.to_fault()),

@@ -126,6 +126,10 @@ async fn issue(issuer: Issuer, name: String, wanted: WantedCertificate) {
 
 /// Removes the certificates of names that are no longer served. Returns when the next is due.
 async fn remove_unused(cluster: &ClusterApi, view: &Snapshot, plan: &WebPlan) -> Option<Timestamp> {
+    if plan.is_incomplete {
+        return None;
+    }
+
     let unused = || view.web_certificates().filter(|it| !plan.certificates.contains_key(&it.name));
     let now = cluster.now();
     let policy = KeyPolicy::new(view);

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use base::{IdGenerator, Millis};
 use state::{Snapshot, StoredObject};
 use types::{
-    Labels, LocalVolume, LossGuard, Node, NodeId, ReplicaReport, Service, Slot, Task, TaskState,
-    Volume, VolumeId, VolumePhase, VolumePolicy, limits,
+    Labels, LocalVolume, LossGuard, Node, NodeId, ReplicaReport, Service, ServiceId, Slot, Task,
+    TaskState, Volume, VolumeId, VolumePhase, VolumePolicy, limits,
 };
 
 use crate::VolumeInput;
@@ -18,7 +18,8 @@ use crate::VolumeInput;
 /// A service that mounts a name, with the mount's labels.
 type MountingService<'a> = (&'a Service, &'a Labels);
 
-/// Returns all records, brought up to date with the services and the nodes' reports.
+/// Returns all records, brought up to date with the services and the nodes' reports. It leaves out
+/// those of services that are set aside, which then stay as they are stored.
 pub(crate) fn updated_records(input: VolumeInput<'_>) -> Vec<Volume> {
     let mut ids = IdGenerator::new(u128::from(input.now.0) << 64 | u128::from(input.view.index()));
     let mut record = |name: String, users: Vec<MountingService<'_>>| {
@@ -42,9 +43,13 @@ pub(crate) fn updated_records(input: VolumeInput<'_>) -> Vec<Volume> {
     };
 
     // A record that can't be updated stays in its group, which must only move as a whole.
-    let isolated = |(name, users): (String, _)| {
+    let isolated = |(name, users): (String, Vec<MountingService<'_>>)| {
         let stored = input.view.volume(&name);
-        let object = StoredObject::Volume(name.clone());
+        // Until a volume has a record, users only know it by its service.
+        let object = match users.first().filter(|_| stored.is_none()) {
+            Some((service, _)) => StoredObject::Service(service.id),
+            None => StoredObject::Volume(name.clone()),
+        };
         let updated = input.view.isolate("volume-record", object, || record(name, users));
         updated.unwrap_or_else(|| stored.map(|stored| Volume::clone(stored)))
     };
@@ -55,13 +60,22 @@ fn mounting_services<'a>(input: VolumeInput<'a>) -> BTreeMap<String, Vec<Mountin
     let view = input.view;
     let mut users: BTreeMap<_, Vec<MountingService<'a>>> =
         view.volumes().map(|volume| (volume.name.clone(), Vec::new())).collect();
-    for service in view.services().filter(|service| service.spec.follows_volumes()) {
-        for (name, mount) in
-            slots(view, service).into_iter().flat_map(|slot| service.spec.followed_volumes(slot))
-        {
-            users.entry(name).or_default().push((service, mount.volume_labels()));
-        }
+    let mut set_aside = BTreeSet::new();
+    for service in view.services() {
+        let added = view.isolate("mounts", service.id, || {
+            if !service.spec.follows_volumes() {
+                return;
+            }
+            for (name, mount) in slots(view, service)
+                .into_iter()
+                .flat_map(|slot| service.spec.followed_volumes(slot))
+            {
+                users.entry(name).or_default().push((service, mount.volume_labels()));
+            }
+        });
+        set_aside.extend(added.is_none().then_some(service.id));
     }
+
     // A volume's own labels ask for backups or copies, with or without a service.
     let mut unused = BTreeMap::<Option<NodeId>, usize>::new();
     for volume in view.volumes().filter(|volume| volume.services.is_empty()) {
@@ -81,8 +95,24 @@ fn mounting_services<'a>(input: VolumeInput<'a>) -> BTreeMap<String, Vec<Mountin
             users.entry(local.name.clone()).or_default();
         }
     }
+    remove_volumes_of(view, set_aside, &mut users);
     users.values_mut().for_each(|list| list.sort_by_key(|(service, _)| service.meta.created));
     users
+}
+
+/// Also removes the volumes that share a service with these, because a group only moves as a whole.
+fn remove_volumes_of<T>(
+    view: &Snapshot,
+    mut services: BTreeSet<ServiceId>,
+    users: &mut BTreeMap<String, T>,
+) {
+    while let Some(service) = services.pop_first() {
+        for volume in view.volumes().filter(|volume| volume.services.contains(&service)) {
+            if users.remove(&volume.name).is_some() {
+                services.extend(&volume.services);
+            }
+        }
+    }
 }
 
 /// The slots that have a task, or the first slot if the service is stopped.

@@ -8,7 +8,7 @@ use types::web::{
     CertificateSource, LabelDialect, ProxyRoute, RouteAction, RouteGuard, RouteTarget, UserList,
     WebRoute, WebSpec, is_private_name,
 };
-use types::{ErrorCode, Fault, IssuedPair, RedactedString, ServiceId, ServiceSpec, limits};
+use types::{Fault, IssuedPair, RedactedString, ServiceId, ServiceSpec, limits};
 
 use crate::certificates::WantedCertificate;
 use crate::priorities::{self, Correction};
@@ -42,6 +42,8 @@ pub struct WebPlan {
     problems: BTreeMap<ServiceId, Vec<WebProblem>>,
     /// Describes the routes that are blocked because of another router.
     pub(crate) outranked: BTreeSet<String>,
+    /// A service is set aside, so some of its names may be missing.
+    pub is_incomplete: bool,
 }
 
 /// The service that a route or a guard belongs to.
@@ -73,39 +75,52 @@ impl WebPlan {
 
         let mut served = Served::new();
         let mut guards = Vec::new();
-        for owner in services.iter().map(|it| Owner { id: it.id, spec: &it.spec }).chain(change) {
-            let parse = || {
-                let web = owner.spec.public_web(dialect, &settings);
-                web.unwrap_or_else(|fault| invalid_labels(owner.spec, &fault))
-            };
+        let mut set_aside = Vec::new();
+        let mut isolate = |step, owner: Owner<'_>, work: &mut dyn FnMut()| {
             // A spec that isn't stored yet must fail its request instead of being set aside.
-            let web = match change.is_some_and(|changed| changed.id == owner.id) {
-                true => parse(),
-                false => view
-                    .isolate("routes", owner.id, parse)
-                    .unwrap_or_else(|| set_aside(view, owner)),
-            };
-            web.warnings.into_iter().for_each(|it| plan.report(owner.id, WebProblem::IGNORED, it));
-            for message in web.rejections {
-                plan.report(owner.id, WebProblem::NOT_SERVED, message);
+            if change.is_some_and(|changed| changed.id == owner.id) {
+                work();
+            } else if view.isolate(step, owner.id, work).is_none() {
+                set_aside.push(owner.id);
             }
-            guards.extend(web.guards.into_iter().map(|guard| (owner, guard)));
-            for route in web.routes {
-                match plan.add(view, owner, &route, api_name.as_deref()) {
-                    Ok(()) => {
-                        served.entry(domain(&route.host).into()).or_default().push((owner, route))
-                    }
-                    Err(reason) => {
-                        let message =
-                            format!("{}{} is not served: {reason}", route.host, route.path);
-                        plan.report(owner.id, WebProblem::NOT_SERVED, message);
+        };
+        for owner in services.iter().map(|it| Owner { id: it.id, spec: &it.spec }).chain(change) {
+            isolate("routes", owner, &mut || {
+                let web = owner.spec.public_web(dialect, &settings);
+                let web = web.unwrap_or_else(|fault| invalid_labels(owner.spec, &fault));
+                web.warnings
+                    .into_iter()
+                    .for_each(|it| plan.report(owner.id, WebProblem::IGNORED, it));
+                for message in web.rejections {
+                    plan.report(owner.id, WebProblem::NOT_SERVED, message);
+                }
+                guards.extend(web.guards.into_iter().map(|guard| (owner, guard)));
+                for route in web.routes {
+                    match plan.add(view, owner, &route, api_name.as_deref()) {
+                        Ok(()) => served
+                            .entry(domain(&route.host).into())
+                            .or_default()
+                            .push((owner, route)),
+                        Err(reason) => {
+                            let message =
+                                format!("{}{} is not served: {reason}", route.host, route.path);
+                            plan.report(owner.id, WebProblem::NOT_SERVED, message);
+                        }
                     }
                 }
-            }
+            });
         }
 
         guards.retain(|(_, guard)| guard.host.is_none() || guard.host != api_name);
-        guards.iter().for_each(|(owner, guard)| plan.enforce(*owner, guard, &served));
+        for of_service in guards.chunk_by(|a, b| a.0.id == b.0.id) {
+            isolate("route-guards", of_service[0].0, &mut || {
+                of_service.iter().for_each(|(owner, guard)| plan.enforce(*owner, guard, &served));
+            });
+        }
+        for service in set_aside.into_iter().filter_map(|id| view.service(id)) {
+            plan.block_hosts_of(Owner { id: service.id, spec: &service.spec }, &served);
+        }
+
         if let Some(host) = api_name {
             plan.certificates.insert(host.clone(), automatic(&host));
             let route = ProxyRoute { host, target: RouteTarget::Api, ..ProxyRoute::default() };
@@ -114,6 +129,35 @@ impl WebPlan {
         }
         plan.report_certificates(view);
         plan
+    }
+
+    /// Blocks every route that might take the requests of a service that is set aside, without its
+    /// restrictions. The labels are only searched as text, because parsing them may panic.
+    fn block_hosts_of(&mut self, failed: Owner<'_>, served: &Served<'_>) {
+        self.is_incomplete = true;
+        let labels = &failed.spec.labels;
+        let is_named = |name: &str| labels.values().any(|it| it.to_lowercase().contains(name));
+        let mut rules = labels.iter().filter(|(key, _)| key.to_lowercase().ends_with(".rule"));
+        let may_cover_any_host = rules.any(|(_, it)| !it.starts_with("Host(") || it.contains("||"));
+        let stack = failed.spec.stack();
+
+        for (owner, route) in served.values().flatten() {
+            let is_peer = route.rank.is_some() && (stack.is_none() || owner.spec.stack() == stack);
+            let is_affected = owner.id == failed.id
+                || may_cover_any_host && is_peer
+                || is_named(route.host.trim_start_matches('*'))
+                || is_named(&format!("*.{}", domain(&route.host)));
+            let key = (route.host.clone(), route.path.clone());
+            let Some(planned) = self.routes.get_mut(&key).filter(|_| is_affected) else { continue };
+
+            planned.route.target = RouteTarget::Blocked;
+            planned.route.options.skips_https = false;
+            let message = format!(
+                "{}{} is not served: service {} is set aside, and may restrict access",
+                route.host, route.path, failed.spec.name
+            );
+            self.report(owner.id, WebProblem::NOT_SERVED, message);
+        }
     }
 
     fn report(&mut self, service: ServiceId, code: &'static str, message: String) {
@@ -270,13 +314,6 @@ fn invalid_labels(spec: &ServiceSpec, fault: &Fault) -> WebSpec {
     web.routes.iter_mut().for_each(|route| route.action = RouteAction::Block);
     web.rejections.push(fault.to_string());
     web
-}
-
-/// Treats labels that cause a panic like invalid ones.
-fn set_aside(view: &Snapshot, owner: Owner<'_>) -> WebSpec {
-    let fault = Fault::new(ErrorCode::Internal, "its labels cause an internal error");
-    view.isolate("blocked-routes", owner.id, || invalid_labels(owner.spec, &fault))
-        .unwrap_or_default()
 }
 
 fn automatic(host: &str) -> WantedCertificate {

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::net::UnixDatagram;
 
 use anyhow::ensure;
-use integration::steps::web::wait_for_status;
+use integration::steps::web::{status, wait_for_status};
 use integration::{Host, IMAGE, LONG, Lab, SHORT, containers, load_image, wait_for, wait_until};
 use testkit::is_long_run;
 
@@ -196,6 +196,27 @@ fn the_next_leader_sets_the_same_service_aside_and_keeps_its_tasks() {
     second.stop().unwrap();
     first.run("version").unwrap();
     assert_no_loop_failed(&lab);
+}
+
+#[test]
+fn the_requests_of_a_service_that_is_set_aside_reach_no_other_route() {
+    let Some(mut lab) = cluster(1) else { return };
+    lab.add_client().unwrap();
+    let host = lab.host(1);
+    fs::write(lab.folder().join("ca.pem"), host.run("web ca").unwrap()).unwrap();
+    host.run(&format!("service create --name shop --http shop.test --http blog.test {IMAGE}"))
+        .unwrap();
+    wait_for_status(&lab, host, "https://shop.test/", "200");
+
+    host.inject("panic routes admin").unwrap();
+    host.run(&format!("service create -d --name admin --http shop.test/admin {IMAGE}")).unwrap();
+    wait_for_set_aside(host, &["admin"]);
+    wait_until("the block", SHORT, || Ok(status(&lab, host, "https://shop.test/")? != "200"))
+        .unwrap();
+    wait_for_status(&lab, host, "https://blog.test/", "200");
+
+    host.run("service rm admin").unwrap();
+    wait_for_status(&lab, host, "https://shop.test/", "200");
 }
 
 #[test]

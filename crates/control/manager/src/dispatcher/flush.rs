@@ -67,6 +67,10 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             let before = session.sent_messages;
             let keeps_up = self.networks.send_updates(node, session, now);
             reached += usize::from(session.sent_messages > before);
+            // This waits for the next flush, because an update that panics would otherwise spin.
+            if std::mem::take(&mut session.must_resend) {
+                self.dirty.insert(node);
+            }
             if !keeps_up {
                 self.disconnect_slow_node(node);
             }
@@ -135,29 +139,33 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         view.isolate("adoption", StoredObject::Cluster, || {
             self.adopt_unknown_tasks(view, &mut change_sets)
         });
+        change_sets.retain(|change_set| survives_dry_run(view, change_set));
+
         change_sets.extend(self.decide_volumes(view));
         if std::mem::take(&mut self.images_are_due) {
             // The events from these changes trigger the next batch.
             let changes =
                 view.isolate("images", StoredObject::Cluster, || dispatch::decide_images(view));
             let changes = changes.into_iter().flatten().take(CHANGE_SETS_PER_PROPOSAL_MAX);
-            change_sets.extend(changes.map(dispatch_change_set));
+            change_sets
+                .extend(changes.map(dispatch_change_set).filter(|it| survives_dry_run(view, it)));
         }
         if self.batch.has_reports() {
             self.flush_soon();
         }
-        change_sets.retain(|change_set| survives_dry_run(view, change_set));
         change_sets
     }
 }
 
 /// Task reports are exempt, because there are too many to apply them twice.
-fn survives_dry_run(view: &Snapshot, change_set: &ChangeSet) -> bool {
-    let object = match change_set.changes.first() {
+pub(super) fn survives_dry_run(view: &Snapshot, change_set: &ChangeSet) -> bool {
+    let (step, object) = match change_set.changes.first() {
         Some(Change::ReportTasks(_)) => return true,
-        Some(Change::SetVolume(volume)) => StoredObject::Volume(volume.name.clone()),
-        _ => StoredObject::Cluster,
+        Some(Change::DescribeNode { id, .. }) => ("description-storage", StoredObject::Node(*id)),
+        Some(Change::SetNodeStatus { id, .. }) => ("status-storage", StoredObject::Node(*id)),
+        Some(Change::SetVolume(it)) => ("storage", StoredObject::Volume(it.name.clone())),
+        _ => ("storage", StoredObject::Cluster),
     };
     let proposal = Proposal::new(view.time(), vec![change_set.clone()]);
-    view.isolate("report-storage", object, || dry_run(view.clone(), &proposal)).is_some()
+    view.isolate(step, object, || dry_run(view.clone(), &proposal)).is_some()
 }

@@ -64,6 +64,8 @@ pub(crate) struct Session {
     has_sent_assignments: bool,
     /// The first assignments left out a task that is set aside, so they were not a full set.
     owes_full_set: bool,
+    /// The node needs an update even if nothing changes for it.
+    pub must_resend: bool,
     sent_images: Option<state::ImageTable>,
     directive: Option<Directive>,
 }
@@ -95,6 +97,7 @@ impl Session {
             changed_tasks: None,
             has_sent_assignments: false,
             owes_full_set: false,
+            must_resend: false,
             sent_images: None,
             directive: None,
         }
@@ -149,6 +152,7 @@ impl Session {
         self.changed_tasks = None;
         self.has_sent_assignments = false;
         self.owes_full_set = false;
+        self.must_resend = true;
         self.sent_images = None;
         self.directive = None;
     }

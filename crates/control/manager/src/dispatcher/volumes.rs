@@ -11,12 +11,13 @@ use interfaces::{Clock, Store};
 use state::{Change, ChangeSet, Snapshot, StateEvent, StoredObject};
 use tokio::task::JoinSet;
 use types::volume_policy::LEASE_PROMISE;
-use types::{NodeId, NodeVolumes, RedactedString, VolumeId, limits};
+use types::{NodeId, NodeVolumes, RedactedString, Service, VolumeId, limits};
 use volumes::{CONFIRMATION_MAX, NodeVolumeReport, VolumeInput, VolumeReports, VolumeTimers};
 use wire::v1;
 use wire::v1::manager_message::Message as Out;
 
 use super::event_loop::{Dispatcher, dispatch_change_set};
+use super::flush::survives_dry_run;
 use super::volume_orders::orders;
 use crate::options::CHANGE_SETS_PER_PROPOSAL_MAX;
 
@@ -167,7 +168,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let mut atoms = view.isolate("volumes", StoredObject::Cluster, decide).unwrap_or_default();
         let orders = orders(input);
         let has_any = view.volumes().next().is_some()
-            || view.services().any(|service| service.spec.follows_volumes())
+            || view.services().any(|service| follows_volumes(view, service))
             || facts
                 .reports
                 .values()
@@ -193,6 +194,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
         self.confirm_leadership(view, monotonic);
         atoms.truncate(CHANGE_SETS_PER_PROPOSAL_MAX);
+        atoms.retain(|atom| survives_dry_run(view, atom));
         // Any entry that is stored settles those before it.
         if atoms.is_empty() && !self.volumes.undecided.is_empty() {
             atoms.push(dispatch_change_set(Change::ReportTasks(Vec::new())));
@@ -241,4 +243,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             volumes.confirming.spawn(async move { store.read_barrier().await.ok().map(|()| now) });
         }
     }
+}
+
+fn follows_volumes(view: &Snapshot, service: &Service) -> bool {
+    view.isolate("volume-use", service.id, || service.spec.follows_volumes()).unwrap_or(true)
 }
