@@ -204,8 +204,7 @@ fn the_requests_of_a_service_that_is_set_aside_reach_no_other_route() {
     lab.add_client().unwrap();
     let host = lab.host(1);
     fs::write(lab.folder().join("ca.pem"), host.run("web ca").unwrap()).unwrap();
-    host.run(&format!("service create --name shop --http shop.test --http blog.test {IMAGE}"))
-        .unwrap();
+    host.run(&format!("service create --name shop --http shop.test,blog.test {IMAGE}")).unwrap();
     wait_for_status(&lab, host, "https://shop.test/", "200");
 
     host.inject("panic routes admin").unwrap();
