@@ -99,6 +99,14 @@ pub(crate) fn assignments(
         left_out.extend(added.is_none().then_some(*id));
     }
 
+    for task in left_out.iter().filter_map(|id| view.task(*id)) {
+        unsent.remove(&(task.service, task.revision));
+    }
+    for (service, number) in unsent {
+        let built = view.isolate("assignment", service, || revision(view, service, number));
+        revisions.extend(built.flatten());
+    }
+
     // The node would remove the containers of tasks that a full set doesn't list.
     let full = full && left_out.is_empty();
     let epoch = view.cluster().map_or(0, |cluster| cluster.epoch);
