@@ -6,6 +6,7 @@
 
 mod events;
 mod secret_files;
+mod start_error;
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -20,11 +21,11 @@ use base::Timestamp;
 use interfaces::runtime::{
     ContainerExit, ContainerState, HealthCounts, MountedSecretOrConfig, RuntimeError,
 };
-use interfaces::runtime_errors::{blocking, io_failed, program_failed, refused};
+use interfaces::runtime_errors::{blocking, io_failed, refused};
 use parking_lot::Mutex;
 use shim::cgroup::Cgroups;
 use shim::files::{self, StateRecord};
-use shim::proto::{FailureKind, FrameDecoder, HealthReport, ShimReport, ShimRequest};
+use shim::proto::{FrameDecoder, HealthReport, ShimReport, ShimRequest};
 use supervision::Restarts;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -492,19 +493,6 @@ impl Container {
             }
         };
         self.advance(next);
-    }
-
-    fn start_error(&self, kind: FailureKind, code: i32, message: String) -> RuntimeError {
-        match kind {
-            FailureKind::NotExecutable => RuntimeError::NotExecutable { message, code },
-            FailureKind::User => RuntimeError::Invalid { field: "user", problem: message },
-            FailureKind::Workdir => match program_failed("workdir", &message) {
-                full @ RuntimeError::Classified { .. } => full,
-                _ => RuntimeError::Invalid { field: "workdir", problem: message },
-            },
-            FailureKind::NoSpace => RuntimeError::NoSpace { path: self.dir.clone() },
-            FailureKind::Other => program_failed("cannot start the container", &message),
-        }
     }
 
     /// Applies the exit record on disk. Returns `false` if there is none.
