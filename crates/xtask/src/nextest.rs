@@ -59,7 +59,8 @@ impl TestOptions {
 }
 
 pub(crate) fn run(root: &Path, options: &TestOptions) -> Result<()> {
-    let built = crate::cargo().arg("build").args(TARGETS).current_dir(root).status();
+    let build = ["build", "--workspace", "--lib", "--bins", "--tests"];
+    let built = crate::cargo().args(build).current_dir(root).status();
     ensure!(built.context("cannot start cargo")?.success(), "the tests do not compile");
 
     // An earlier report must not stand in for a run that doesn't get to write one.
@@ -70,8 +71,7 @@ pub(crate) fn run(root: &Path, options: &TestOptions) -> Result<()> {
 
     let status = nextest(root)?
         .args(["nextest", "run", "--ignore-default-filter", "--profile", options.profile()])
-        .args(TARGETS)
-        .args(["--filterset", &options.filter()])
+        .args(["--workspace", "--tests", "--filterset", &options.filter()])
         .args(&options.args)
         .status()
         .context("cannot start cargo-nextest; `./test packages` installs it")?;
@@ -106,5 +106,3 @@ fn summarize(root: &Path, report: &Report) -> Result<()> {
     }
     Ok(())
 }
-
-const TARGETS: [&str; 4] = ["--workspace", "--lib", "--bins", "--tests"];
