@@ -7,4 +7,5 @@ mod managed;
 mod mock;
 mod networks;
 mod rclone;
+mod recorded;
 mod volumes;

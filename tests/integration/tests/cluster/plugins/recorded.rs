@@ -1,0 +1,107 @@
+//! Starts the daemon on a data directory that release 0.2.0 (format 4) left behind in a power cut.
+//! It has a Raft log, an image, tasks, containers, volumes and the records of each kind of plugin.
+//!
+//! The sample never changes. To record one for a later release, set `SHOAL_BIN` to that release and
+//! `SHOAL_RECORD_DIR` to an empty directory.
+
+use std::path::{Path, PathBuf};
+
+use integration::{Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, import_machine, wait_until};
+
+use super::mock::{SocketPlugin, assert_has, managed_mock, write_plugin};
+
+const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/recorded/format-4.tar.gz");
+
+fn tar(host: &Host, action: &str, archive: &Path) {
+    let data = host.data_dir();
+    std::fs::create_dir_all(&data).unwrap();
+    let paths = ["--file", archive.to_str().unwrap(), "--directory", data.to_str().unwrap(), "."];
+    let options = [action, "--gzip", "--numeric-owner", "--xattrs", "--xattrs-include=*"];
+    host.inside("tar", &[options, paths].concat()).unwrap().ok().unwrap();
+}
+
+/// Containers' records have absolute paths, and each lab has another directory.
+fn relocate(host: &Host) {
+    let script = r#"sed -i "s|[^\"]*/shoal-it-[^/]*/1/|$0/|g" "$1"/containers/*/*.json"#;
+    let paths = [host.folder(), &host.data_dir()].map(|path| path.display().to_string());
+    host.inside("sh", &["-c", script, &paths[0], &paths[1]]).unwrap().ok().unwrap();
+}
+
+fn record(dir: &Path) -> PathBuf {
+    let lab = Lab::new(1).unwrap();
+    let host = lab.host(1);
+    host.start().unwrap();
+    let _mock = SocketPlugin::mock(host);
+    host.run(&format!("swarm init --cert-expiry 87600h --advertise-addr {}", host.address()))
+        .unwrap();
+    import_machine(&lab).unwrap();
+
+    let plugin = write_plugin(&lab.folder().join("plugin"), managed_mock("recorded"));
+    let secret = lab.folder().join("secret");
+    std::fs::write(&secret, "sesame").unwrap();
+    let idle = format!("--stop-signal KILL {MACHINE_MOUNT} {MACHINE_IMAGE} /bin/sleep 1d");
+    for command in [
+        format!("plugin create managed {plugin}"),
+        "plugin set managed DEBUG=1".into(),
+        "plugin enable managed".into(),
+        "volume create -d managed inner".into(),
+        "volume create -d mock outer".into(),
+        "network create -d mock --ipam-driver mock lan".into(),
+        "network create --subnet 10.66.0.0/24 local".into(),
+        "network create -d overlay --subnet 10.67.0.0/24 wide".into(),
+        format!("secret create key {}", secret.display()),
+        "token create viewer --role view".into(),
+        format!(
+            "service create --name db --network wide --secret key --mount src=db,dst=/db {idle}"
+        ),
+        "service update --env-add VERSION=2 db".into(),
+        format!("run -d --name plugged --network lan -v outer:/outer {idle}"),
+        format!("run -d --name kept --restart always --network local -v db:/db {idle}"),
+        "exec kept /bin/touch /db/row /written".into(),
+    ] {
+        host.run(&command).unwrap();
+    }
+
+    host.power_off().unwrap();
+    let sample = dir.join("sample.tar.gz");
+    tar(host, "--create", &sample);
+    sample
+}
+
+#[test]
+fn a_node_of_format_4_opens_whole() {
+    let recorded = std::env::var_os("SHOAL_RECORD_DIR").map(|dir| record(dir.as_ref()));
+    let lab = Lab::new(1).unwrap();
+    let host = lab.host(1);
+    tar(host, "--extract", &recorded.unwrap_or_else(|| SAMPLE.into()));
+    relocate(host);
+    let mock = SocketPlugin::mock(host);
+
+    host.start().unwrap();
+
+    let task = "ps -q --filter label=com.docker.swarm.service.name=db";
+    let in_task = |command: &str| host.run(&format!("exec {} {command}", host.run(task)?.trim()));
+    wait_until("the task", LONG, || Ok(in_task("/bin/cat /run/secrets/key")? == "sesame")).unwrap();
+    assert_eq!(in_task("/bin/ls /db").unwrap(), "row\n");
+    assert_eq!(in_task("/bin/printenv VERSION").unwrap(), "2\n");
+    wait_until("the container", LONG, || host.run("exec kept /bin/ls /written").map(|_| true))
+        .unwrap();
+    wait_until("the plugin", LONG, || Ok(host.run("info")?.contains("managed:latest"))).unwrap();
+    for (command, expected) in [
+        ("plugin inspect managed", "DEBUG=1"),
+        ("volume inspect -f {{.Driver}} inner", "managed"),
+        ("network inspect -f {{.Driver}}/{{.IPAM.Driver}} lan", "mock/mock"),
+        ("network inspect local", "10.66.0.0/24"),
+        ("network inspect wide", "10.67.0.0/24"),
+        ("service inspect db", "PreviousSpec"),
+        ("token ls", "viewer"),
+        ("inspect -f {{.State.Status}} plugged", "exited"),
+    ] {
+        assert_has(&host.run(command).unwrap(), expected);
+    }
+
+    // Only the plugin records say what the container still held when the power failed.
+    for call in ["Unmount", "DeleteEndpoint", "ReleaseAddress"] {
+        wait_until(call, LONG, || Ok(mock.calls().contains(call))).unwrap();
+    }
+}
