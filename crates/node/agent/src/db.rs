@@ -125,6 +125,14 @@ impl TaskDb {
         Ok((tasks, node))
     }
 
+    /// Returns the addresses of the managers that the agent last knew.
+    ///
+    /// # Errors
+    /// When the record cannot be read.
+    pub fn managers(&self) -> Result<Vec<String>, DbError> {
+        Ok(self.load()?.1.managers)
+    }
+
     /// Makes the next agent follow these managers, whatever their epoch.
     ///
     /// # Errors

@@ -207,11 +207,20 @@ impl Membership {
         self.start_member(self.follow_host(settings)?).await
     }
 
-    async fn start_member(self: &Arc<Self>, settings: MemberSettings) -> Result<Member> {
+    async fn start_member(self: &Arc<Self>, mut settings: MemberSettings) -> Result<Member> {
         let stored = self.dir.identity().load()?.context("this node's certificate is missing")?;
         let tls = NodeTls::new(&stored.key, &stored.chain_pem, &stored.roots_pem)?;
         let manager = match tls.identity().role {
-            pki::CertificateRole::Manager => Some(self.start_manager(&settings, &tls).await?),
+            pki::CertificateRole::Manager => {
+                if store::stored_raft_id(&self.dir.raft())?.is_none() {
+                    // The settings lack the managers that joined after this node.
+                    let mut managers = TaskDb::open(&self.dir.tasks())?.managers()?;
+                    settings.remotes.retain(|address| !managers.contains(address));
+                    managers.append(&mut settings.remotes);
+                    settings.remotes = managers;
+                }
+                Some(self.start_manager(&settings, &tls).await?)
+            }
             pki::CertificateRole::Worker => None,
         };
         self.start_data_path(&settings).await;

@@ -45,3 +45,15 @@ fn damaged_databases_are_set_aside_and_a_log_needs_force() {
     let old = entries.find(|path| path.to_string_lossy().contains("swarm.orphaned-")).unwrap();
     assert!(fs::read_dir(old.join("raft")).unwrap().count() > 0);
 }
+
+#[test]
+fn the_first_manager_rejoins_without_its_log() {
+    let lab = running(3, 0, "web", 3).unwrap();
+    let host = lab.host(1);
+
+    host.stop().unwrap();
+    fs::rename(host.data_dir().join("swarm/raft"), host.folder().join("damaged")).unwrap();
+    host.start().unwrap();
+
+    wait_until("a write", LONG, || host.run("service scale -d web=1").map(|_| true)).unwrap();
+}
