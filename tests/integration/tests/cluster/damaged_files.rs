@@ -1,9 +1,10 @@
 //! Damage to a node's own files neither keeps it out of the cluster nor costs the Raft log.
 
 use std::fs;
+use std::os::unix::net::UnixDatagram;
 
 use integration::steps::cli::run;
-use integration::{LONG, containers, load_image, running, wait_until};
+use integration::{LONG, Lab, SHORT, containers, load_image, running, wait_until};
 
 #[test]
 fn damaged_databases_are_set_aside_and_a_log_needs_force() {
@@ -56,4 +57,30 @@ fn the_first_manager_rejoins_without_its_log() {
     host.start().unwrap();
 
     wait_until("a write", LONG, || host.run("service scale -d web=1").map(|_| true)).unwrap();
+}
+
+#[test]
+fn a_log_that_hangs_and_a_store_that_stops_are_reported() {
+    let lab = Lab::new(1).unwrap();
+    let host = lab.host(1);
+    let path = lab.folder().join("notify");
+    let systemd = UnixDatagram::bind(&path).unwrap();
+    // The daemon blocks if nothing reads its messages.
+    std::thread::spawn(move || while systemd.recv(&mut [0; 64]).is_ok() {});
+    let socket = format!("NOTIFY_SOCKET={}", path.display());
+    host.set_wrapper_command(&["env", &socket, "WATCHDOG_USEC=600000"]);
+    if !host.start_with_faults().unwrap() {
+        testkit::skip("only debug builds have fault injection");
+        return;
+    }
+    run(host, &format!("swarm init --advertise-addr {}", host.address()));
+    let write = |label: &str| format!("node update --label-add {label}=1 {}", host.name());
+
+    host.inject("hang raft-log").unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| host.attempt(&write("hang")).unwrap());
+        let is_report = |line: &str| line.contains("not feeding") && line.contains("raft-log");
+        wait_until("the watchdog", SHORT, || Ok(host.log().lines().any(is_report))).unwrap();
+        host.inject("").unwrap();
+    });
 }

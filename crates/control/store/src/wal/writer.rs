@@ -143,6 +143,7 @@ impl Writer {
 
     /// Writes until the other end of `queue` is dropped and everything is on disk.
     pub(crate) fn run(mut self, queue: &Receiver<WriteRequest>) {
+        let progress = supervision::LoopProgress::new("raft-log");
         loop {
             // While disk space is short, wake up periodically to retry even if nothing is queued.
             let waiting = !self.stalled.is_empty() || self.lacks_spare();
@@ -168,6 +169,9 @@ impl Writer {
                     Err(TryRecvError::Empty | TryRecvError::Disconnected) => break,
                 }
             }
+
+            // Records wait for space between turns, so a full disk doesn't look like a hang.
+            let _turn = progress.begin_turn();
             supervision::faults::point("raft-log");
             self.collect_spare(had_stalled);
             self.write(items);
