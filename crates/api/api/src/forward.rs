@@ -41,6 +41,10 @@ pub(crate) async fn handle(
     found: &RouteMatch<'_>,
     request: Request<Body>,
 ) -> Response<Body> {
+    if let Err(fault) = cluster.check_store() {
+        return error_response(&fault, ErrorOrigin::Cluster);
+    }
+
     let responded = match found.is_read() {
         true => read(cluster, found, request).await,
         false => write(cluster, found, request).await,

@@ -83,4 +83,15 @@ fn a_log_that_hangs_and_a_store_that_stops_are_reported() {
         wait_until("the watchdog", SHORT, || Ok(host.log().lines().any(is_report))).unwrap();
         host.inject("").unwrap();
     });
+
+    host.inject("panic apply").unwrap();
+    for command in [write("panic").as_str(), "service ls", "status"] {
+        wait_until(&format!("{command} to give the reason"), SHORT, || {
+            let error = host.attempt(command)?.failure()?;
+            let parts = ["this manager's store stopped", "cannot be applied", "another manager"];
+            anyhow::ensure!(parts.iter().all(|part| error.contains(part)), "{error}");
+            Ok(true)
+        })
+        .unwrap();
+    }
 }

@@ -40,7 +40,7 @@ use parking_lot::Mutex;
 use pki::NodeTls;
 use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
 use tokio::sync::watch;
-use types::{Caller, ErrorCode, Fault, NodeCondition, limits};
+use types::{Caller, ConditionCode, ErrorCode, Fault, NodeCondition, limits};
 
 use crate::dispatcher::DispatcherHandle;
 use crate::leader::{LeaderClient, not_leader, proposal_fault};
@@ -174,6 +174,19 @@ impl ClusterApi {
         self.store.is_caught_up()
     }
 
+    /// Fails if this manager's store has stopped, which says nothing about the other managers.
+    pub fn check_store(&self) -> Result<(), Fault> {
+        let conditions = self.conditions.borrow();
+        let stopped = conditions.iter().find(|it| it.code == ConditionCode::StoreStopped);
+        let Some(stopped) = stopped else { return Ok(()) };
+
+        // Clients get the same status as from any other manager that is cut off from the quorum.
+        let message = format!("this manager's {}", stopped.message);
+        Err(Fault::new(ErrorCode::NoQuorum, message).hint(
+            "use another manager, since the cluster may still be working, and restart this daemon",
+        ))
+    }
+
     #[must_use]
     pub fn now(&self) -> Timestamp {
         self.clock.now()
@@ -186,6 +199,8 @@ impl ClusterApi {
     /// Returns the state for a read: confirmed by a quorum on the leader, otherwise the local copy.
     /// Fails on a follower that has not caught up.
     pub async fn read(&self) -> Result<(Snapshot, Freshness), Fault> {
+        self.check_store()?;
+
         let leads = self.is_leader();
         let confirmed = leads && self.store.read_barrier().await.is_ok();
         if !leads && !self.store.is_caught_up() {
