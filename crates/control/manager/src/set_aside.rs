@@ -106,7 +106,11 @@ fn is_outdated(view: &Snapshot, object: &StoredObject, failure: &Failure) -> boo
 /// Returns `None` if the object is gone, and 0 for kinds whose steps always run again.
 fn spec_version(view: &Snapshot, object: &StoredObject) -> Option<u64> {
     match object {
-        StoredObject::Service(id) => view.service(*id).map(|it| it.meta.spec_version),
+        StoredObject::Service(id) => match view.service(*id) {
+            Some(service) => Some(service.meta.spec_version),
+            // Removal is a service's last change, after which its tasks still have to be stopped.
+            None => object.label(view).map(|_| u64::MAX),
+        },
         StoredObject::Node(id) => view.node(*id).map(|it| it.meta.spec_version),
         _ => object.label(view).map(|_| 0),
     }

@@ -2,24 +2,27 @@
 
 use std::collections::BTreeMap;
 
-use state::{FailedStep, ObjectLabel, Snapshot, StoredObject};
+use state::{ObjectLabel, Snapshot, StoredObject};
 
 use crate::{Problem, ProblemKind, Subject};
 
 /// Returns one problem for each object, however many of its steps and tasks are failing.
 pub(crate) fn find(view: &Snapshot) -> impl Iterator<Item = Problem> {
     let mut found = BTreeMap::new();
-    for FailedStep { object, step, error } in view.failed_steps() {
-        let Some(ObjectLabel { kind, name, id }) = object.label(view) else { continue };
-        let (message, remedy) = match object {
-            StoredObject::Cluster => (
-                format!("the cluster's {step} step is failing: {error}"),
-                "undo the last change to the cluster".to_owned(),
-            ),
-            _ => (
-                format!("{kind} {name} is set aside because its {step} step is failing: {error}"),
-                format!("update or remove the {kind}"),
-            ),
+    for failed in view.failed_steps() {
+        let Some(ObjectLabel { kind, name, id }) = failed.object.label(view) else { continue };
+        let Some(message) = failed.describe(view) else { continue };
+        let service = match failed.object {
+            StoredObject::Service(service) => Some(service),
+            StoredObject::Task(task) => view.task(task).map(|task| task.service),
+            _ => None,
+        };
+        let remedy = if failed.object == StoredObject::Cluster {
+            "undo the last change to the cluster".to_owned()
+        } else if service.is_some_and(|service| view.service(service).is_none()) {
+            "stop the removed service's containers on their nodes".to_owned()
+        } else {
+            format!("update or remove the {kind}")
         };
 
         let hint = format!("this is a bug in Shoal: {remedy}, and report it with the leader's log");

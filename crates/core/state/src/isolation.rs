@@ -43,6 +43,19 @@ pub struct FailedStep {
     pub error: String,
 }
 
+impl FailedStep {
+    /// Returns `None` if the object is gone.
+    #[must_use]
+    pub fn describe(&self, view: &Snapshot) -> Option<String> {
+        let Self { object, step, error } = self;
+        let ObjectLabel { kind, name, .. } = object.label(view)?;
+        Some(match object {
+            StoredObject::Cluster => format!("the cluster's {step} step is failing: {error}"),
+            _ => format!("{kind} {name} is set aside because its {step} step is failing: {error}"),
+        })
+    }
+}
+
 /// Catches panics, and remembers them until the step succeeds.
 pub trait PanicGuard: Debug + Send + Sync {
     fn run(
@@ -115,13 +128,18 @@ impl Snapshot {
 
 impl StoredObject {
     /// Returns `None` if the object is gone. A task has its service's label, because that is what
-    /// a user can change.
+    /// a user can change. A removed service goes by its ID until its last task is gone.
     #[must_use]
     pub fn label(&self, view: &Snapshot) -> Option<ObjectLabel> {
         let (kind, name, id): (_, &str, _) = match self {
             Self::Cluster => ("cluster", "cluster", None),
             Self::Node(id) => ("node", view.node(*id)?.hostname(), Some(id.0)),
             Self::Network(id) => ("network", &view.network(*id)?.spec.name, Some(id.0)),
+            Self::Service(id) if view.service(*id).is_none() => {
+                let label =
+                    ObjectLabel { kind: "service", name: id.to_string(), id: id.to_string() };
+                return view.tasks_of_service(*id).next().map(|_| label);
+            }
             Self::Service(id) => ("service", view.service(*id)?.spec.name.as_str(), Some(id.0)),
             Self::Task(id) => return Self::Service(view.task(*id)?.service).label(view),
             Self::Volume(name) => ("volume", &view.volume(name)?.name, None),
