@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use base::{Millis, Timestamp};
 use types::{
-    JobRun, RestartCondition, Service, ServiceMode, SlotKey, Task, TaskCause, TaskSpec, TaskState,
-    UpdateState,
+    JobRun, RestartCondition, Service, ServiceMode, ServiceReason, SlotKey, Task, TaskCause,
+    TaskSpec, TaskState, UpdateState,
 };
 
 /// A task of the service, as the daemon shows it.
@@ -69,6 +69,7 @@ pub(crate) struct ConvergenceTracker {
     stuck_from: Option<Duration>,
     /// Tasks are being stopped, and since when.
     leaving_from: Option<Duration>,
+    set_aside_from: Option<Duration>,
     best: u64,
     /// The job has just been told to run, so its schedule is no reason to stop waiting.
     expects_run: bool,
@@ -82,6 +83,7 @@ impl ConvergenceTracker {
             stable_from: None,
             stuck_from: None,
             leaving_from: None,
+            set_aside_from: None,
             best: 0,
             expects_run,
         }
@@ -114,6 +116,19 @@ impl ConvergenceTracker {
                 Outcome::Failed(with_failure(update.message.clone(), tasks, self.since));
             return verdict;
         }
+
+        // The tasks may look as wanted although their nodes have not been told.
+        if let Some(found) = service.reasons.iter().find(|it| it.code == ServiceReason::SET_ASIDE) {
+            self.stable_from = None;
+            let from = *self.set_aside_from.get_or_insert(elapsed);
+            // The managers retry the failed step after a change, which may have fixed it.
+            if elapsed.saturating_sub(from) >= DECISION_MAX {
+                verdict.outcome = Outcome::Failed(found.message.clone());
+            }
+            return verdict;
+        }
+        self.set_aside_from = None;
+
         let is_running = self.expects_run && !service.run.as_ref().is_some_and(JobRun::has_ended);
         if is_running && service.spec.is_stopped() {
             verdict.outcome = Outcome::Failed("the job was stopped before it completed".to_owned());

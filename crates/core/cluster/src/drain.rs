@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use state::{RaftMember, Snapshot};
+use state::{RaftMember, SetAsideReasons, Snapshot};
 use types::{Node, SharedImage, Task, Volume, VolumePhase};
 
 use crate::down_nodes::sole_volumes;
@@ -37,9 +37,10 @@ impl<'a> DrainProgress<'a> {
         let tasks = view.tasks_on_node(node.id).map(|task| &**task).filter(is_left).collect();
         let mut progress = Self { tasks, ..Self::default() };
 
+        let set_aside = SetAsideReasons::blocking_moves(view);
         for volume in view.volumes() {
             if volume.primary == Some(node.id) {
-                progress.check_primary(view, node, volume);
+                progress.check_primary(view, node, volume, &set_aside);
             } else {
                 progress.check_copy(view, node, volume, has_data(volume));
             }
@@ -66,12 +67,23 @@ impl<'a> DrainProgress<'a> {
         self.tasks.is_empty() && self.waiting.is_empty() && self.blocked.is_empty()
     }
 
-    fn check_primary(&mut self, view: &Snapshot, node: &Node, volume: &Volume) {
+    fn check_primary(
+        &mut self,
+        view: &Snapshot,
+        node: &Node,
+        volume: &Volume,
+        set_aside: &SetAsideReasons<'_>,
+    ) {
         if volume.services.is_empty() {
             return;
         }
 
         let name = &volume.name;
+        if let Some(reason) = set_aside.of_volume_or_services(volume) {
+            self.blocked.push(format!("volume {name} cannot move: {reason}"));
+            return;
+        }
+
         let failure = volume.outcome.as_ref().filter(|outcome| outcome.number == 0);
         let failure = failure.and_then(|outcome| outcome.result.as_ref().err());
         match (volume.target, failure) {

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use base::Timestamp;
-use state::{ChangeAuthor, Snapshot};
+use state::{ChangeAuthor, SetAsideReasons, Snapshot};
 use types::web::FailedRequests;
 use types::{
     BadPath, ConditionCode, Network, NetworkId, Node, NodeId, PortBinding, PortProtocol, PortSpec,
@@ -35,6 +35,7 @@ pub struct ReachabilityProblems<'a> {
     failed: BTreeMap<ServiceId, BTreeMap<NodeId, FailedRequests>>,
     /// Derived when the first service with routes is asked about.
     web: std::sync::OnceLock<web::WebPlan>,
+    set_aside: SetAsideReasons<'a>,
 }
 
 impl<'a> ReachabilityProblems<'a> {
@@ -50,7 +51,8 @@ impl<'a> ReachabilityProblems<'a> {
                 }
             }
         }
-        Self { view, taken, bad, failed: BTreeMap::new(), web: Default::default() }
+        let set_aside = SetAsideReasons::blocking_updates(view);
+        Self { view, taken, bad, failed: BTreeMap::new(), web: Default::default(), set_aside }
     }
 
     /// Adds what the nodes' HTTP proxies report.
@@ -67,6 +69,14 @@ impl<'a> ReachabilityProblems<'a> {
     /// The reasons to show in addition to those stored on the service.
     #[must_use]
     pub fn reasons(&self, service: &Service) -> Vec<ServiceReason> {
+        let set_aside = self.set_aside.of_service(service.id);
+        let set_aside = set_aside.map(|message| reason(ServiceReason::SET_ASIDE, message, 0));
+        set_aside.into_iter().chain(self.reachability_reasons(service)).collect()
+    }
+
+    /// Like [`Self::reasons`], without internal errors, which are a problem of their own.
+    #[must_use]
+    pub fn reachability_reasons(&self, service: &Service) -> Vec<ServiceReason> {
         let network = self.ports(service).into_iter().chain(self.paths(service));
         network.chain(self.routes(service)).chain(self.followed_tag(service)).collect()
     }

@@ -276,3 +276,8 @@ pub struct ServiceReason {
     pub count: u64,
     pub since: Timestamp,
 }
+
+impl ServiceReason {
+    /// The code for an internal error that keeps changes to the service from taking effect.
+    pub const SET_ASIDE: &'static str = "set-aside";
+}

@@ -49,6 +49,11 @@ fn wait_for_set_aside(host: &Host, expected: &[&str]) {
     .unwrap();
 }
 
+fn assert_fails_in_step(host: &Host, command: &str, step: &str) {
+    let error = host.attempt(command).unwrap().failure().unwrap();
+    assert!(error.contains(&format!("set aside because its {step} step")), "{command}: {error}");
+}
+
 fn assert_no_loop_failed(lab: &Lab) {
     for host in lab.hosts() {
         assert!(!host.log().contains("exiting because"), "{}", host.log_tail(20));
@@ -173,6 +178,51 @@ fn a_service_that_causes_a_panic_is_set_aside_until_it_is_updated_or_removed() {
     wait_for_set_aside(host, &[]);
     wait_until("its task to stop", LONG, || Ok(containers(host)?.len() == running - 1)).unwrap();
     assert_no_loop_failed(&lab);
+}
+
+#[test]
+fn the_tasks_of_a_removed_service_are_stopped_or_stay_reported() {
+    let Some(lab) = cluster(1) else { return };
+    let host = lab.host(1);
+    for name in ["a", "b"] {
+        host.run(&format!("service create -d --name {name} {IMAGE}")).unwrap();
+        host.wait_for_running(name, 1, LONG).unwrap();
+    }
+    let id = host.run("service inspect --format {{.ID}} a").unwrap();
+    let id = id.trim();
+    host.inject(&format!("panic assignment b\npanic assignment {id}")).unwrap();
+
+    assert_fails_in_step(host, "service scale b=0", "assignment");
+    host.run("service rm b").unwrap();
+    wait_until("its task to stop", LONG, || Ok(containers(host)?.len() == 1)).unwrap();
+
+    // A removed service goes by its ID, so this fault begins with the removal.
+    host.run("service rm a").unwrap();
+    wait_for_set_aside(host, &[id]);
+    assert_eq!(containers(host).unwrap().len(), 1);
+}
+
+#[test]
+fn commands_name_the_step_that_holds_them_up() {
+    let Some(lab) = cluster(2) else { return };
+    let host = lab.host(1);
+    let [from, to] = [host.name(), lab.host(2).name()];
+    let mount = "--mount type=volume,source=data,target=/data";
+    host.run(&format!("node update --availability pause {to}")).unwrap();
+    host.run(&format!("service create --name db {mount} {IMAGE}")).unwrap();
+    host.run(&format!("node update --availability active {to}")).unwrap();
+
+    host.inject("panic scheduler new\npanic orchestrator db\npanic volumes data").unwrap();
+    assert_fails_in_step(host, &format!("service create --name new {IMAGE}"), "scheduler");
+    assert_fails_in_step(host, "service update --force db", "orchestrator");
+    assert_fails_in_step(host, &format!("volume move data {to}"), "volumes");
+
+    host.run(&format!("node update --availability drain {from}")).unwrap();
+    for object in ["service db".to_owned(), format!("node {from}")] {
+        let text = host.run(&format!("explain {object}")).unwrap();
+        assert!(text.contains("service db is set aside"), "{text}");
+        assert!(text.contains("volume data is set aside"), "{text}");
+    }
 }
 
 #[test]

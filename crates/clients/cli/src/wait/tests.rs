@@ -227,3 +227,15 @@ fn a_rollback_is_recognized_by_its_cause() {
     assert_eq!(outcome(UpdateCause::TasksFailed, "reworded").as_deref(), Some("reworded"));
     assert_eq!(outcome(UpdateCause::Other, "rollback completed; update rolled back"), None);
 }
+
+#[test]
+fn a_service_that_stays_set_aside_fails_although_its_tasks_look_as_wanted() {
+    let mut judge = ConvergenceTracker::new(Timestamp(0));
+    let mut set_aside = service(0, &["web is set aside"]);
+    set_aside.reasons[0].code = ServiceReason::SET_ASIDE.into();
+
+    assert_eq!(look(&mut judge, &set_aside, &[], 0), "wait");
+    assert_eq!(look(&mut judge, &service(0, &[]), &[], 1), "wait");
+    assert_eq!(look(&mut judge, &set_aside, &[], 10), "wait");
+    assert_eq!(look(&mut judge, &set_aside, &[], 12), "web is set aside");
+}

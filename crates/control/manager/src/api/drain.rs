@@ -3,7 +3,7 @@
 use cluster::DrainProgress;
 use docker_api::object::DrainStatus;
 use interfaces::store::Store;
-use state::Snapshot;
+use state::{SetAsideReasons, Snapshot};
 use types::{Node, Task};
 
 use super::tasks::pending_reason;
@@ -21,12 +21,24 @@ impl ClusterRequest {
         }
 
         let members = self.api.store.members();
-        let progress = self.api.with_volumes(|input| {
+        let mut progress = self.api.with_volumes(|input| {
             let has_data = |volume: &_| input.replica(volume, Some(node.id)).is_some();
             DrainProgress::of(&self.view, node, &members, has_data)
         });
 
-        let tasks = progress.tasks.iter().take(ITEMS_SHOWN).map(|it| task_status(&self.view, it));
+        let set_aside = SetAsideReasons::blocking_moves(&self.view);
+        let mut leaving = Vec::new();
+        for &task in &progress.tasks {
+            match set_aside.of(task.service).or_else(|| set_aside.of(node.id)) {
+                Some(reason) => {
+                    let name = find::task_name(&self.view, task);
+                    progress.blocked.push(format!("{name} cannot leave: {reason}"));
+                }
+                None => leaving.push(task),
+            }
+        }
+
+        let tasks = leaving.into_iter().take(ITEMS_SHOWN).map(|it| task_status(&self.view, it));
         Some(DrainStatus {
             complete: progress.is_complete(),
             tasks_left: progress.tasks.len(),

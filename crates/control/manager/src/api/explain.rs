@@ -9,7 +9,7 @@ use base::{Millis, Timestamp};
 use docker_api::object::DrainStatus;
 use futures::StreamExt;
 use interfaces::Clock;
-use state::Snapshot;
+use state::{SetAsideReasons, Snapshot};
 use types::{
     Availability, ConditionCode, Constraint, Node, Service, ServiceMode, ServiceReason, Task,
     TaskState, UpdateState,
@@ -27,6 +27,9 @@ impl ClusterRequest {
     pub async fn explain_service(&self, service: &Service) -> Vec<String> {
         let reasons = self.reachability_problems().reasons(service);
         let mut lines = service_lines(&self.view, service, reasons, self.api.now());
+        let set_aside = SetAsideReasons::all(&self.view).of(service.id);
+        let set_aside = set_aside.filter(|line| !lines.contains(line));
+        lines.extend(set_aside);
         lines.extend(self.explain_volumes(|volume| volume.services.contains(&service.id)));
         let apart =
             self.view.volumes().filter(|volume| volume.unrelated_services.contains(&service.id));
@@ -50,13 +53,16 @@ impl ClusterRequest {
 
     #[must_use]
     pub fn explain_task(&self, task: &Task) -> Vec<String> {
-        task_lines(&self.view, task)
+        let mut lines = task_lines(&self.view, task);
+        lines.extend(SetAsideReasons::all(&self.view).of(task.service));
+        lines
     }
 
     /// `drain` is the result of [`Self::drain_status`].
     #[must_use]
     pub fn explain_node(&self, node: &Node, drain: Option<&DrainStatus>) -> Vec<String> {
         let mut lines = node_lines(&self.view, node);
+        lines.extend(SetAsideReasons::all(&self.view).of(node.id));
         lines.extend(drain.into_iter().flat_map(|status| self.explain_drain(node, status)));
         lines.extend(self.explain_volumes(|volume| volume.primary == Some(node.id)));
         if self.view.awaited_workers().contains(&node.id) {
@@ -218,6 +224,7 @@ fn remedy(code: &str) -> Option<&'static str> {
              requirements"
         }
         "task-failing" => "run `shoal service logs` to see the task's output before it exited",
+        ServiceReason::SET_ASIDE => "this is a bug in Shoal: run `shoal status` to see what to do",
         "waits-for-service" => "it will start automatically when that condition is met",
         _ => return None,
     })

@@ -12,7 +12,9 @@ impl ClusterApi {
     pub fn problems(&self, view: &Snapshot, is_leaderless: bool) -> Vec<Problem> {
         let reachability = self.dispatcher.reachability(view);
         let reasons = view.services().filter_map(|service| {
-            view.isolate("reachability", service.id, || (service.id, reachability.reasons(service)))
+            view.isolate("reachability", service.id, || {
+                (service.id, reachability.reachability_reasons(service))
+            })
         });
         let ca = view
             .cluster()

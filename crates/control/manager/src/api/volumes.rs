@@ -10,7 +10,7 @@ use base::Timestamp;
 use docker_api::object::ClusterVolume;
 use interfaces::volumes::BackupKeys;
 use interfaces::{Clock, Store};
-use state::{Change, Snapshot};
+use state::{Change, SetAsideReasons, Snapshot};
 use tokio::time::{Instant, timeout};
 use types::{
     ErrorCode, Fault, Node, NodeId, ReplicaReport, TaskState, Volume, VolumeAction, VolumePhase,
@@ -27,6 +27,8 @@ const START_MAX: Duration = Duration::from_secs(90);
 const TRIES_MAX: usize = 10;
 /// Polling is needed because losing leadership emits no store event.
 const POLL_PERIOD: Duration = Duration::from_secs(1);
+/// Gives the leader time to retry a failed step after the command's own change.
+const SET_ASIDE_MAX: Duration = Duration::from_secs(3);
 
 fn refusal(message: String) -> Fault {
     Fault::new(ErrorCode::FailedPrecondition, message)
@@ -45,6 +47,16 @@ fn find(view: &Snapshot, name: &str) -> Result<Arc<Volume>, Fault> {
 fn is_lost(view: &Snapshot, volume: &Volume) -> bool {
     let is_down = |node: NodeId| view.node(node).is_none_or(|node| node.is_lost());
     volume.phase == VolumePhase::Missing || volume.primary.is_some_and(is_down)
+}
+
+/// The internal error that holds up the work on a volume.
+fn set_aside_reason(view: &Snapshot, volume: &Volume) -> Option<String> {
+    let reasons = SetAsideReasons::blocking_moves(view);
+    // A job such as a backup leaves the tasks alone.
+    match volume.job.is_some() && volume.phase.admits_tasks() {
+        true => reasons.of_volume(volume),
+        false => reasons.of_volume_or_services(volume),
+    }
 }
 
 /// After a cluster restore, a volume is left alone while a worker that hasn't reconnected may have
@@ -153,11 +165,14 @@ impl ClusterRequest {
 
     pub(super) fn explain_volumes(&self, is_meant: impl Fn(&Volume) -> bool) -> Vec<String> {
         self.api.with_volumes(|input| {
+            let set_aside = SetAsideReasons::all(input.view);
             input
                 .view
                 .volumes()
                 .filter(|volume| is_meant(volume))
-                .flat_map(|volume| volumes::explain(input, volume))
+                .flat_map(|volume| {
+                    volumes::explain(input, volume).into_iter().chain(set_aside.of_volume(volume))
+                })
                 .collect()
         })
     }
@@ -421,6 +436,7 @@ impl ClusterRequest {
         is_met: impl Fn(&Snapshot, &Volume) -> bool,
     ) -> Result<Arc<Volume>, Fault> {
         let started = Instant::now();
+        let mut last_unblocked = started;
         let mut changes = self.api.store.watch();
         loop {
             let view = self.api.snapshot();
@@ -428,6 +444,16 @@ impl ClusterRequest {
             if is_met(&view, &volume) {
                 return Ok(volume);
             }
+
+            match set_aside_reason(&view, &volume) {
+                None => last_unblocked = Instant::now(),
+                Some(reason) if last_unblocked.elapsed() >= SET_ASIDE_MAX => {
+                    let hint = "see `shoal status`; work that has begun resumes once that is fixed";
+                    return Err(refusal(reason).hint(hint));
+                }
+                Some(_) => {}
+            }
+
             let is_closed = matches!(
                 timeout(POLL_PERIOD, changes.next()).await,
                 Ok(interfaces::ChangeBatch::Closed)
