@@ -5,6 +5,7 @@
 //! must also be intact and within `shoal.max-loss`.
 
 use base::Millis;
+use state::SetAsideReasons;
 use types::limits::{BEAT_PERIOD_MAX, SUSPICION_PERIOD};
 use types::loss_bound::{self, Outage};
 use types::volume_policy::LEASE_PROMISE;
@@ -294,10 +295,19 @@ pub(crate) fn failover_blocker(input: VolumeInput<'_>, group: &VolumeGroup) -> O
                 seconds(loss),
                 seconds(policy.max_loss)
             )),
-            Some(_) => None,
+            Some(_) => set_aside_services(input, volume),
         }
     });
     of_member.or_else(|| inconsistency(input, group))
+}
+
+/// A failover gives up the latest writes, which gains nothing if no task can start afterwards.
+/// Only the orchestrator counts, because it is retried even while the volume stays where it is.
+fn set_aside_services(input: VolumeInput<'_>, volume: &Volume) -> Option<String> {
+    let reasons = SetAsideReasons::for_steps(input.view, |step| step == "orchestrator");
+    let is_pointless =
+        !volume.services.is_empty() && volume.services.iter().all(|id| reasons.of(*id).is_some());
+    is_pointless.then(|| format!("every service that uses {} is set aside", volume.name))
 }
 
 /// Volumes of one task fail over only together, and only to copies of the same moment. Otherwise a

@@ -1,5 +1,6 @@
 //! The loss bound, the choice of standbys, and ways back from a move or a dead disk.
 
+use state::{FailedStep, PanicGuard, StoredObject};
 use types::retained::RetainReason;
 use types::{LossGuard, ScrubStatus};
 
@@ -304,4 +305,34 @@ fn accepting_the_loss_warns_of_a_copy_that_is_not_verified() {
         let volume = scene.settle();
         assert_eq!(volumes::start_warnings(scene.input(), &volume).len(), warnings);
     }
+}
+
+#[derive(Debug)]
+struct DbIsSetAside;
+
+impl PanicGuard for DbIsSetAside {
+    fn run(&self, _: &Snapshot, _: &'static str, _: StoredObject, work: &mut dyn FnMut()) {
+        work();
+    }
+
+    fn record(&self, _: &Snapshot, step: &'static str, _: StoredObject, error: Option<String>) {
+        assert_eq!(error, None, "{step}");
+    }
+
+    fn failed_steps(&self, _: &Snapshot) -> Vec<FailedStep> {
+        let object = service_id("db").into();
+        vec![FailedStep { object, step: "orchestrator", error: "a bug".into() }]
+    }
+}
+
+#[test]
+fn a_failover_waits_while_no_task_could_start() {
+    let mut scene = Scene::stranded(16_000, 20_000);
+    scene.view = scene.view.with_guard(Some(Arc::new(DbIsSetAside)));
+    let volume = scene.settle();
+    assert_eq!(volume.primary, Some(node_id("a")));
+    assert!(status(scene.input(), &volume)[0].contains("is set aside"));
+
+    scene.view = scene.view.with_guard(None);
+    assert_eq!(scene.settle().primary, Some(node_id("c")));
 }
