@@ -20,6 +20,7 @@ use wire::raft_v1::{self as pb, raft_server};
 use crate::codec;
 use crate::convert::{self, ConvertError};
 use crate::disk::is_full;
+use crate::halt::Halt;
 use crate::limits::SNAPSHOT_IDLE;
 use crate::machine::Machine;
 use crate::raft_types::{Ballot, SnapshotMeta, Types};
@@ -33,6 +34,7 @@ type Snapshot = openraft::alias::SnapshotOf<Types, SnapshotFile>;
 pub(crate) struct RaftService<M: Machine> {
     pub(crate) own: u64,
     pub(crate) raft: Raft<Types, StateMachine<M>>,
+    pub(crate) halt: Halt,
     pub(crate) snapshots: SnapshotStore,
     /// Tells concurrent receptions apart.
     pub(crate) receptions: AtomicU64,
@@ -55,6 +57,12 @@ impl<M: Machine> RaftService<M> {
                 self.own, route.to
             )));
         }
+
+        // openraft logs an error for every call that reaches a stopped core.
+        if let Some(reason) = self.halt.reason() {
+            return Err(Status::unavailable(format!("the store has stopped: {reason}")));
+        }
+
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         match metrics.membership_config.membership().get_node(&route.from) {

@@ -90,6 +90,7 @@ impl<M: Machine> Parts<M> {
         let server = RaftService {
             own: self.raft_id,
             raft: raft.clone(),
+            halt: self.halt.clone(),
             snapshots: self.snapshots,
             receptions: AtomicU64::new(0),
             last_leader_contact: Arc::clone(&last_leader_contact),

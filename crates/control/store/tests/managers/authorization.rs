@@ -124,3 +124,22 @@ async fn damaged_messages_are_refused_and_change_nothing() {
         node.kill().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_that_has_stopped_rejects_every_call() {
+    let cluster = Cluster::new(small_floor());
+    let mut nodes = cluster.managers(1).await;
+    let mut halted = nodes[0].store().halted();
+    assert!(nodes[0].store().propose(b"halt".to_vec()).await.is_err());
+    halted.wait_for(Option::is_some).await.unwrap();
+
+    let own = nodes[0].number;
+    let route = Some(pb::Route { from: own, to: own });
+    let mut client = connect(connector(&cluster.tls(own, CertificateRole::Manager)), &nodes[0]);
+    for name in CALLS {
+        let status = call(&mut client, name, route).await.unwrap_err();
+        assert_eq!(status.code(), Code::Unavailable, "{name}: {status}");
+        assert!(status.message().starts_with("the store has stopped"), "{name}: {status}");
+    }
+    nodes[0].kill().await;
+}
