@@ -194,11 +194,6 @@ impl TaskDb {
                 );
                 *db = None;
             }
-            // Exiting would not repair the disk, and would take this node's manager down too.
-            Err(error @ (redb::Error::Io(_) | redb::Error::PreviousIo)) => {
-                tracing::error!(%error, "cannot write the task database; check the disk");
-                *db = None;
-            }
             Err(error) => return Err(self.failed(error)),
         }
         Ok(())
