@@ -91,7 +91,9 @@ impl<'a> SetAsideReasons<'a> {
     pub fn of_volume(&self, volume: &Volume) -> Option<String> {
         let nodes = [volume.primary, volume.standby, volume.target];
         let is_shared = |failed: &&FailedStep| {
-            let StoredObject::Volume(name) = &failed.object else { return false };
+            let StoredObject::Volume(name) = &failed.object else {
+                return failed.object == StoredObject::Cluster && failed.step == "volumes";
+            };
             self.view.volume(name).is_some_and(|other| match failed.step {
                 "volumes" => other.services.iter().any(|id| volume.services.contains(id)),
                 "volume-orders" => [other.primary, other.standby]

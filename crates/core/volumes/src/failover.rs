@@ -295,7 +295,7 @@ pub(crate) fn failover_blocker(input: VolumeInput<'_>, group: &VolumeGroup) -> O
                 seconds(loss),
                 seconds(policy.max_loss)
             )),
-            Some(_) => set_aside_services(input, volume),
+            Some(_) => set_aside_services(input, group, name),
         }
     });
     of_member.or_else(|| inconsistency(input, group))
@@ -303,11 +303,11 @@ pub(crate) fn failover_blocker(input: VolumeInput<'_>, group: &VolumeGroup) -> O
 
 /// A failover gives up the latest writes, which gains nothing if no task can start afterwards.
 /// Only the orchestrator counts, because it is retried even while the volume stays where it is.
-fn set_aside_services(input: VolumeInput<'_>, volume: &Volume) -> Option<String> {
+fn set_aside_services(input: VolumeInput<'_>, group: &VolumeGroup, name: &str) -> Option<String> {
     let reasons = SetAsideReasons::for_steps(input.view, |step| step == "orchestrator");
-    let is_pointless =
-        !volume.services.is_empty() && volume.services.iter().all(|id| reasons.of(*id).is_some());
-    is_pointless.then(|| format!("every service that uses {} is set aside", volume.name))
+    let mut services = group.volumes.iter().flat_map(|volume| &volume.services).peekable();
+    let is_pointless = services.peek().is_some() && services.all(|id| reasons.of(*id).is_some());
+    is_pointless.then(|| format!("every service that uses {name} is set aside"))
 }
 
 /// Volumes of one task fail over only together, and only to copies of the same moment. Otherwise a

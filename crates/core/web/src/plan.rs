@@ -136,7 +136,13 @@ impl WebPlan {
     fn block_hosts_of(&mut self, failed: Owner<'_>, served: &Served<'_>) {
         self.is_incomplete = true;
         let labels = &failed.spec.labels;
-        let is_named = |name: &str| labels.values().any(|it| it.to_lowercase().contains(name));
+        let is_named = |name: &str| {
+            labels.iter().any(|(key, value)| {
+                let key = key.to_lowercase();
+                (key.starts_with("shoal.") || key.starts_with("traefik."))
+                    && value.to_lowercase().contains(name)
+            })
+        };
         let mut rules = labels.iter().filter(|(key, _)| key.to_lowercase().ends_with(".rule"));
         let may_cover_any_host = rules.any(|(_, it)| !it.starts_with("Host(") || it.contains("||"));
         let stack = failed.spec.stack();
