@@ -47,8 +47,7 @@ fn both_directions_are_heavy_and_quiet_in_turn() {
         });
         // One of the threads always reads the device.
         for _ in 0..50 {
-            let limit = Duration::from_secs(1);
-            assert!(ping(&near.inside, inner(1).into(), echo.address, limit).is_some());
+            assert!(ping(&near.inside, inner(1).into(), echo.address, BEFORE_RETRY).is_some());
         }
     }
     for node in [&near, &far] {
@@ -144,14 +143,14 @@ fn a_changed_endpoint_is_learned_or_configured() {
     near.set_peers(&[far.config()]);
     eventually("the other port", || far.peer().endpoint == near.config().endpoint);
     let echo = Echo::start(&near.inside, inner(1).into());
-    assert!(ping(&far.inside, inner(2).into(), echo.address, Duration::from_secs(1)).is_some());
+    assert!(ping(&far.inside, inner(2).into(), echo.address, BEFORE_RETRY).is_some());
     // A new address is configured before any packet has come from it.
     near.host.run("ip addr add 192.0.2.51/24 dev eth0");
     let endpoint = Some(([192, 0, 2, 51], PORT + 1).into());
     far.set_peers(&[PeerConfig { endpoint, ..near.config() }]);
     assert_eq!(far.peer().endpoint, endpoint);
     assert!(far.peer().has_session, "the session ended with the endpoint");
-    assert!(ping(&far.inside, inner(2).into(), echo.address, Duration::from_secs(1)).is_some());
+    assert!(ping(&far.inside, inner(2).into(), echo.address, BEFORE_RETRY).is_some());
 }
 
 #[test]
@@ -159,15 +158,15 @@ fn a_removed_peer_is_cut_off_at_once() {
     let [near, far] = Node::pair(Offload::Tunnel);
     near.await_sessions();
     let echo = Echo::start(&far.inside, inner(2).into());
-    assert!(ping(&near.inside, inner(1).into(), echo.address, Duration::from_secs(2)).is_some());
+    assert!(ping(&near.inside, inner(1).into(), echo.address, BEFORE_RETRY).is_some());
     far.set_peers(&[]);
     let answer = ping(&near.inside, inner(1).into(), echo.address, Duration::from_millis(300));
     assert_eq!(answer, None);
-    assert!(far.observe().drops.get(DropCause::UnknownPeer) > 0);
+    eventually("an unknown peer", || far.observe().drops.get(DropCause::UnknownPeer) > 0);
     assert!(far.observe().peers.is_empty());
     // Switching back needs no action from the other side.
     far.set_peers(&[near.config()]);
-    assert!(ping(&near.inside, inner(1).into(), echo.address, Duration::from_secs(1)).is_some());
+    assert!(ping(&near.inside, inner(1).into(), echo.address, BEFORE_RETRY).is_some());
 }
 
 #[test]

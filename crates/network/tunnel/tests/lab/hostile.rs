@@ -101,13 +101,19 @@ fn repeated_altered_and_cut_messages_are_dropped_by_cause() {
     near.await_sessions();
     far.await_sessions();
     let echo = Echo::start(&far.inside, inner(2).into());
-    let trip = || ping(&near.inside, inner(1).into(), echo.address, Duration::from_secs(5));
-    trip().unwrap();
+
+    // `ping` repeats its datagram, and a late copy would be counted below.
+    near.inside.enter(|| {
+        UdpSocket::bind((inner(1), 0)).unwrap().send_to(&[7; 1200], (inner(2), 9)).unwrap();
+    });
+    let received = || far.observe().traffic.received_packets;
+    eventually("the datagram arrives", || received() == 1);
+
     let data = middle.kept(4);
     let initiations = middle.kept(1);
-    let data = data.last().unwrap();
+    // The shorter ones are keepalives.
+    let data = data.iter().find(|message| message.len() > 1200).unwrap();
     let initiation = initiations.last().unwrap();
-    let received = far.observe().traffic.received_packets;
     let drops = |cause| far.peer().drops.get(cause);
     let counter = &(1_u64 << 40).to_le_bytes();
     let cases: [(DropCause, Vec<u8>); 5] = [
@@ -140,8 +146,8 @@ fn repeated_altered_and_cut_messages_are_dropped_by_cause() {
         middle.inject(message);
         eventually(cause.name(), || all(*cause) > before);
     }
-    assert_eq!(far.observe().traffic.received_packets, received);
-    trip().unwrap();
+    assert_eq!(received(), 1);
+    ping(&near.inside, inner(1).into(), echo.address, Duration::from_secs(5)).unwrap();
 }
 
 /// Builds an initiation from someone who knows only the node's public key.

@@ -49,7 +49,7 @@ fn descriptors_are_handed_to_a_successor() {
     near.engine = Some(TunnelEngine::start(&near.key, tun, socket, options).unwrap());
     near.set_peers(&[far.config()]);
     let echo = Echo::start(&near.inside, inner(1).into());
-    assert!(ping(&far.inside, inner(2).into(), echo.address, Duration::from_secs(1)).is_some());
+    assert!(ping(&far.inside, inner(2).into(), echo.address, BEFORE_RETRY).is_some());
     assert_eq!(near.inside.run("ip -o link show wg0"), link);
     // A file that is not a TUN device is rejected.
     let file = std::fs::File::open("/dev/null").unwrap();
@@ -208,7 +208,7 @@ fn keys_are_rotated_without_a_lost_packet() {
     far_engine.set_peers(&[config(&near, &near_key)]).unwrap();
     let socket = near.inside.enter(|| UdpSocket::bind((inner(1), 0)).unwrap());
     socket.connect(echo.address).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+    socket.set_read_timeout(Some(BEFORE_RETRY)).unwrap();
     let answers = socket.try_clone().unwrap();
     let responded = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&responded);
