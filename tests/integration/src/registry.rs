@@ -2,7 +2,7 @@
 //! registry serve the same files.
 
 use std::fs;
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -47,7 +47,7 @@ impl Registry {
     /// # Errors
     /// Fails if it does not listen in time.
     pub fn on_this_machine(dir: &Path) -> Result<Self> {
-        let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+        let port = testkit::ports::reserve()?.port();
         let mut registry = Self::new(dir, port, None)?;
         registry.start(&mut Command::new(PROGRAM))?;
         wait_until("the registry", SHORT, || Ok(TcpStream::connect(("127.0.0.1", port)).is_ok()))?;

@@ -126,7 +126,7 @@ fn malformed_requests_are_rejected() {
 #[test]
 fn nginx_rejects_the_same_requests() {
     let dir = tempfile::tempdir().unwrap();
-    let port = listen().1;
+    let port = testkit::ports::reserve().unwrap().port();
     let task = start_task();
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|kind| format!("{kind}_temp_path {kind};"))

@@ -256,7 +256,7 @@ impl TestManager {
         let dir = SwarmDir::new(directory.path());
         dir.abandon().unwrap();
         std::fs::create_dir(dir.certificates()).unwrap();
-        let address = free_address();
+        let address = testkit::ports::reserve().unwrap();
         let part = RunningManager::start(ManagerOptions {
             peer_handler: Arc::new(|_, _| Box::pin(async {})),
             data_dir: directory.path().to_owned(),
@@ -461,10 +461,6 @@ fn node(id: NodeId, role: NodeRole) -> Node {
         certificate_expires: base::Timestamp::ZERO,
         available_since: base::Timestamp::ZERO,
     }
-}
-
-fn free_address() -> SocketAddr {
-    std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
 }
 
 /// A codec that passes raw bytes, because the contents don't matter here.

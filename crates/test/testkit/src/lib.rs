@@ -12,6 +12,8 @@ mod fixture;
 mod harness;
 #[cfg(target_os = "linux")]
 pub mod netns;
+#[cfg(target_os = "linux")]
+pub mod ports;
 mod print;
 pub mod servers;
 mod skip;

@@ -514,7 +514,7 @@ async fn lines_are_sent() {
     assert!(got.starts_with("<134>1 20") && got.contains(" syslog.1 "), "{got}");
 
     // A receiver that starts late still gets the earlier output.
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let free = testkit::ports::reserve().unwrap();
     let config = with(shell("fluentd", "echo early; sleep 1000"), |c| {
         c.log_driver = driver("fluentd", &[("fluentd-address", &free.to_string())]);
     });

@@ -70,7 +70,7 @@ fn serve<F: Future<Output = ()>>(is_private: bool, test: fn(Registry) -> F) {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = testkit::ports::reserve().unwrap().port();
     let config = dir.path().join("config.yml");
     let passwords = dir.path().join("htpasswd");
     std::fs::write(&passwords, format!("{USER}:{PASSWORD_HASH}\n")).unwrap();
@@ -298,7 +298,7 @@ async fn a_mirror_is_tried_first(registry: Registry) {
     registry.push("library/mirrored:1", &[base_layer()]).await;
     let dir = tempfile::tempdir().unwrap();
     let instance = format!("{}-mirror", host.instance);
-    let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let nobody = testkit::ports::reserve().unwrap().port();
     let mirrors = [nobody, registry.port].map(|port| format!("http://127.0.0.1:{port}"));
     let options = runtime::RuntimeOptions {
         registry_mirrors: mirrors.to_vec(),

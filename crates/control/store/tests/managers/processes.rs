@@ -111,10 +111,8 @@ impl Manager {
         let roots_pem = root.certificate_pem();
         let files = IdentityFiles::new(dir.path().join("id"));
         files.save(&StoredIdentity { key, chain_pem, roots_pem }).unwrap();
-        let probe = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let addr = probe.local_addr().unwrap();
+        let addr = testkit::ports::reserve().unwrap();
         let mut manager = Self { number, addr, dir, running: None };
-        drop(probe);
         manager.start();
         manager
     }

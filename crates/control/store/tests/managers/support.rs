@@ -119,9 +119,7 @@ impl Cluster {
     }
 
     pub async fn node_in(&self, number: u64, dir: TempDir) -> Node {
-        let probe = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let addr = probe.local_addr().unwrap();
-        drop(probe);
+        let addr = testkit::ports::reserve().unwrap();
         let tls = self.tls(number, CertificateRole::Manager);
         let mut node = Node { number, addr, dir, tls, running: None };
         node.start(self).await;
@@ -173,7 +171,9 @@ impl Node {
         let store = RaftStore::open(options).await.unwrap();
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.set_reuseaddr(true).unwrap();
-        socket.bind(self.addr).unwrap();
+        // The previous listener closes a moment after a kill.
+        let addr = self.addr;
+        wait("the port to be free", || socket.bind(addr).is_ok()).await;
         let listener: TcpListener = socket.listen(128).unwrap();
         let mut incoming = accept_stream(listener, &self.tls).unwrap().divert(store.divert());
         let listener =
