@@ -15,6 +15,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use interfaces::network::NodeNetworking;
 use linux_net::netns::enter;
+use nix::sys::socket::{setsockopt, sockopt};
 use parking_lot::Mutex;
 use tunnel::{
     DeviceLifetime, Offload, PeerConfig, PrivateKey, PublicKey, Tun, TunnelEngine, TunnelOptions,
@@ -426,7 +427,7 @@ pub(super) struct Flow {
     stop: Arc<AtomicBool>,
     sent: Arc<AtomicUsize>,
     received: Arc<AtomicUsize>,
-    threads: Vec<JoinHandle<()>>,
+    receiver: JoinHandle<()>,
 }
 
 impl Flow {
@@ -435,6 +436,8 @@ impl Flow {
         let stop = Arc::new(AtomicBool::new(false));
         let capture = enter(&namespace_of(to), || UdpSocket::bind("0.0.0.0:7777")).unwrap();
         capture.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
+        // The default buffer overflows if the receiver gets no CPU for about 50 ms.
+        setsockopt(&capture, sockopt::RcvBufForce, &(16_usize << 20)).unwrap();
         let mouth = enter(from, || UdpSocket::bind("0.0.0.0:0")).unwrap();
         let count = Arc::clone(&sent);
         let ended = Arc::clone(&stop);
@@ -446,17 +449,24 @@ impl Flow {
             }
         });
         let count = Arc::clone(&received);
-        let ended = Arc::clone(&stop);
+        let expected = Arc::clone(&sent);
         let receiver = std::thread::spawn(move || {
+            let mut stopped_at = None;
             loop {
-                match capture.recv(&mut [0; 2000]) {
-                    Ok(_) => drop(count.fetch_add(1, Ordering::Relaxed)),
-                    Err(_) if ended.load(Ordering::Relaxed) => return,
-                    Err(_) => {}
+                if capture.recv(&mut [0; 2000]).is_ok() {
+                    count.fetch_add(1, Ordering::Relaxed);
+                } else if sender.is_finished() {
+                    // The last datagrams may still be queued in a tunnel.
+                    let waited = stopped_at.get_or_insert_with(Instant::now).elapsed();
+                    let has_all = count.load(Ordering::Relaxed) >= expected.load(Ordering::Relaxed);
+                    if has_all || waited > Duration::from_secs(20) {
+                        break;
+                    }
                 }
             }
+            sender.join().unwrap();
         });
-        Self { stop, sent, received, threads: vec![sender, receiver] }
+        Self { stop, sent, received, receiver }
     }
 
     pub(super) fn received(&self) -> usize {
@@ -464,12 +474,10 @@ impl Flow {
     }
 
     /// Returns how many datagrams were sent and received.
-    pub(super) fn finish(mut self) -> (usize, usize) {
+    pub(super) fn finish(self) -> (usize, usize) {
         self.stop.store(true, Ordering::Relaxed);
-        for thread in self.threads.drain(..) {
-            thread.join().unwrap();
-        }
-        (self.sent.load(Ordering::Relaxed), self.received())
+        self.receiver.join().unwrap();
+        (self.sent.load(Ordering::Relaxed), self.received.load(Ordering::Relaxed))
     }
 }
 
