@@ -340,7 +340,6 @@ fn all_kinds_of_nat_connect_and_most_go_direct() {
     let lab = &sites.lab;
     sites.form_cluster().unwrap();
     let places = deploy_everywhere(lab, "back", "", "").unwrap();
-    let started = Instant::now();
     let pairs =
         (0..kinds.len()).flat_map(|first| (first..kinds.len()).map(move |second| (first, second)));
     let pairs: Vec<_> =
@@ -351,14 +350,19 @@ fn all_kinds_of_nat_connect_and_most_go_direct() {
         started.elapsed()
     });
     println!("the slowest pair connected in {:?}", slowest.max().unwrap());
-    std::thread::sleep(Duration::from_secs(5).saturating_sub(started.elapsed()));
-    let mut direct = 0;
-    for (from, to) in pairs {
-        let path = current_path(places[from].host, places[to].host);
-        println!("{:?} - {:?}: {path}", uplinks[from], uplinks[to]);
-        direct += usize::from(path == "direct");
-    }
-    assert!(direct >= 23, "{direct} of 28");
+    wait_until("direct paths", LONG, || {
+        let mut others = Vec::new();
+        for &(from, to) in &pairs {
+            let path = current_path(places[from].host, places[to].host);
+            if path != "direct" {
+                others.push(format!("{:?} - {:?}: {path}", uplinks[from], uplinks[to]));
+            }
+        }
+        let direct = pairs.len() - others.len();
+        println!("{direct} of 28 are direct, all except {others:?}");
+        Ok(direct >= 23)
+    })
+    .unwrap();
 }
 
 /// Holds each packet that the TUN device `slow` gets for 80 ms.

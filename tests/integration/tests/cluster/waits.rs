@@ -30,8 +30,8 @@ fn a_task_gets_traffic_once_it_listens_and_says_when_it_does_not() {
     let create = ["service", "create", "-d", "--name"];
     // The image's program listens on port 80.
     shoal(&[&create[..], &["web", "-p", "8080:80", IMAGE]].concat());
-    shoal(&[&create[..], &["deaf", "-p", "8081:81", IMAGE]].concat());
     let started = Instant::now();
+    shoal(&[&create[..], &["deaf", "-p", "8081:81", IMAGE]].concat());
     first.wait_for_running("web", 1, LONG).unwrap();
     first.wait_for_running("deaf", 1, LONG).unwrap();
     assert!(started.elapsed() >= Duration::from_secs(4), "it was not waited for");

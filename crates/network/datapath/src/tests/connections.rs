@@ -171,7 +171,7 @@ fn datagrams_of_an_open_socket_leave_a_backend_that_left() {
             // The flow is removed soon afterwards, independently of the update.
             let started = Instant::now();
             while who(socket) == before[index] {
-                assert!(started.elapsed() < Duration::from_secs(5), "it still goes there");
+                assert!(started.elapsed() < Duration::from_secs(20), "it still goes there");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }

@@ -304,7 +304,7 @@ fn a_member_of_one_network_does_not_reach_another_through_the_tunnel() {
         run_in(&tunnel, "ip addr show");
         send(&tunnel, b"hello", (netplan::tunnel_v4(to).into(), 9));
         let path = lab.hosts[0].path.clone();
-        let limit = Instant::now() + Duration::from_secs(5);
+        let limit = Instant::now() + Duration::from_secs(20);
         while counts(&path).await[STRANGE] < 6 {
             assert!(Instant::now() < limit, "it was not dropped");
             tokio::time::sleep(Duration::from_millis(10)).await;

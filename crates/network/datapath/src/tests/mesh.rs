@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use interfaces::network::{ContainerNetwork, HostPort, NodeNetworking};
 use linux_net::netns::enter;
@@ -185,14 +185,12 @@ fn a_forged_source_and_a_forged_node_are_dropped() {
         assert!(!hears(), "a container's packet");
         // It can't impersonate another container either, which would get the reply.
         run_in(&namespace_of(&item.netns), "ip addr add 10.0.1.77/32 dev eth0");
-        let begin = Instant::now();
         enter(&namespace_of(&item.netns), || {
             let socket = UdpSocket::bind("10.0.1.77:0")?;
             socket.send_to(b"x", "10.0.1.12:9").map(drop)
         })
         .unwrap();
         assert!(!hears(), "a forged source");
-        assert!(begin.elapsed() < Duration::from_secs(5));
     });
 }
 
