@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use integration::steps::busybox;
 use integration::{IMAGE, LONG, joined, wait_until};
 
 #[test]
@@ -45,21 +46,35 @@ fn a_node_leaves_within_the_time_of_its_slowest_task() {
     let lab = joined(1, 1).unwrap();
     let first = lab.host(1);
     let leaving = lab.host(2);
-    // The process ignores this signal, so each task uses its whole grace period.
-    let args = ["service", "create", "-d", "--name", "slow", "--replicas", "8", "--constraint"];
-    let slow = ["node.hostname==h2", "--stop-signal", "CONT", "--stop-grace-period", "3s", IMAGE];
-    first.shoal(&[&args[..], &slow[..]].concat()).unwrap().ok().unwrap();
+    let place = "--constraint node.hostname==h2";
+    // The process ignores this signal, so it is killed after its grace period.
+    let stop = "--stop-signal CONT --stop-grace-period 1s";
+    first.run(&format!("service create -d --name stubborn {place} {stop} {IMAGE}")).unwrap();
+
+    // These tasks note their stop signal, and keep running until the test releases them.
+    let out = leaving.folder().join("out");
+    std::fs::create_dir_all(&out).unwrap();
+    let mount = format!("--user 0 --mount type=bind,source={},target=/out", out.display());
+    let options = format!("--name slow --replicas 8 --stop-grace-period 10m {place} {mount}");
+    let script = "trap 'echo >>/out/stopping' TERM; echo >>/out/ready; \
+                  until [ -e /out/released ]; do /bin/busybox sleep 0.5; done";
+    busybox::create(first, &options, script);
+    let wait_for_all = |state: &str| {
+        let what = format!("all tasks to be {state}");
+        wait_until(&what, LONG, || Ok(std::fs::metadata(out.join(state))?.len() >= 8)).unwrap();
+    };
+    first.wait_for_running("stubborn", 1, LONG).unwrap();
     first.wait_for_running("slow", 8, LONG).unwrap();
+    wait_for_all("ready");
+
     std::thread::scope(|scope| {
-        let started = Instant::now();
-        let left = scope.spawn(|| leaving.shoal(&["swarm", "leave"]).unwrap().ok().unwrap());
-        while !left.is_finished() {
-            let requested = Instant::now();
-            leaving.shoal(&["info"]).unwrap().ok().unwrap();
-            assert!(requested.elapsed() < Duration::from_secs(3), "info waits for the end");
-        }
+        let left = scope.spawn(|| leaving.run("swarm leave").unwrap());
+        wait_for_all("stopping");
+        leaving.run("info").unwrap();
+        assert!(!left.is_finished(), "the node should still be waiting for its tasks");
+
+        std::fs::write(out.join("released"), "").unwrap();
         left.join().unwrap();
-        assert!(started.elapsed() < Duration::from_secs(15), "one after the other");
     });
 }
 
