@@ -6,7 +6,7 @@
 
 use crate::{
     ErrorCode, Fault, FaultCause, RetainCause, TaskCause, TaskStatus, UpdateCause, UpdateDetail,
-    UpdateState,
+    UpdateState, foreign_text,
 };
 
 #[must_use]
@@ -69,8 +69,9 @@ pub fn complete_fault(fault: Fault, stated: Option<FaultCause>) -> Fault {
 
 fn fault_cause(fault: &Fault) -> FaultCause {
     let says = |text| fault.message.contains(text);
-    let is_missing = says("executable file not found") || says("no such file or directory");
-    let is_denied = says("permission denied") || says("is a directory");
+    let file_error = foreign_text::file_error(&fault.message);
+    let is_missing = file_error == FaultCause::FileNotFound;
+    let is_denied = file_error == FaultCause::FileNotAccessible;
 
     match fault.code {
         ErrorCode::Unavailable if fault.field == "leader" => FaultCause::NotLeader,
@@ -81,9 +82,7 @@ fn fault_cause(fault: &Fault) -> FaultCause {
         _ if says("cannot be a manager") => FaultCause::ManagerUnreachable,
         _ if is_missing && says("OCI runtime") => FaultCause::CommandNotFound,
         _ if is_denied && says("OCI runtime") => FaultCause::CommandNotExecutable,
-        _ if is_missing => FaultCause::FileNotFound,
-        _ if is_denied => FaultCause::FileNotAccessible,
-        _ => FaultCause::Other,
+        _ => file_error,
     }
 }
 
