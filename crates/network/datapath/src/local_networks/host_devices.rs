@@ -117,14 +117,14 @@ impl LocalDevices<'_> {
         // One listing serves all networks, until one of them needs a repair.
         let mut seen = None;
         for network in all {
-            let mended = seen.take().map_or_else(|| self.host_links(), Ok).and_then(|host| {
+            let repaired = seen.take().map_or_else(|| self.host_links(), Ok).and_then(|host| {
                 let created = self.ensure_local(&network, &host)?;
                 let differing =
                     usize::from(created) + self.reattach_to_bridge(&network, &host.links)?;
                 seen = (differing == 0).then_some(host);
                 Ok(differing)
             });
-            match mended {
+            match repaired {
                 Ok(differing) => count += differing,
                 Err(error) => {
                     let name = &network.spec.name;

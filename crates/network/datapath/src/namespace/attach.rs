@@ -386,8 +386,8 @@ impl DataPathState {
             if self.containers.is_mounted(id) && !self.is_connected(id)? {
                 count += 1;
                 // A container that can't be repaired must not block the others.
-                let mended = self.connect(id, RouteRestore::Here, None).map(drop);
-                result = result.and(mended);
+                let repaired = self.connect(id, RouteRestore::Here, None).map(drop);
+                result = result.and(repaired);
             }
         }
         if !thoroughly {

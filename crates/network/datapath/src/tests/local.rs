@@ -210,7 +210,7 @@ fn a_manually_removed_bridge_is_restored() {
         run_in(&namespace_of(&second.netns), "ip link del eth0");
         assert!(host.path.repair().await.unwrap() > 0);
         assert!(works());
-        assert_eq!(host.path.repair().await.unwrap(), 0, "nothing is left to be mended");
+        assert_eq!(host.path.repair().await.unwrap(), 0, "nothing is left to be repaired");
     });
 }
 
