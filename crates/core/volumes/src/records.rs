@@ -42,18 +42,30 @@ pub(crate) fn updated_records(input: VolumeInput<'_>) -> Vec<Volume> {
         Some(volume)
     };
 
-    // A record that can't be updated stays in its group, which must only move as a whole.
-    let isolated = |(name, users): (String, Vec<MountingService<'_>>)| {
-        let stored = input.view.volume(&name);
-        // Until a volume has a record, users only know it by its service.
-        let object = match users.first().filter(|_| stored.is_none()) {
+    // Until a volume has a record, users only know it by its service. A service's new volumes share
+    // one step, or the success of one would clear the failure of another.
+    let mut by_object = BTreeMap::<StoredObject, Vec<_>>::new();
+    for (name, users) in mounting_services(input) {
+        let object = match users.first().filter(|_| input.view.volume(&name).is_none()) {
             Some((service, _)) => StoredObject::Service(service.id),
             None => StoredObject::Volume(name.clone()),
         };
-        let updated = input.view.isolate("volume-record", object, || record(name, users));
-        updated.unwrap_or_else(|| stored.map(|stored| Volume::clone(stored)))
-    };
-    mounting_services(input).into_iter().filter_map(isolated).collect()
+        by_object.entry(object).or_default().push((name, users));
+    }
+
+    let mut records: Vec<Volume> = Vec::new();
+    for (object, volumes) in by_object {
+        let updated = input.view.isolate("volume-record", object.clone(), || {
+            volumes.into_iter().filter_map(|(name, users)| record(name, users)).collect::<Vec<_>>()
+        });
+        if let Some(updated) = updated {
+            records.extend(updated);
+        } else if let StoredObject::Volume(name) = &object {
+            // A record that can't be updated stays in its group, which must only move as a whole.
+            records.extend(input.view.volume(name).map(|stored| Volume::clone(stored)));
+        }
+    }
+    records
 }
 
 fn mounting_services<'a>(input: VolumeInput<'a>) -> BTreeMap<String, Vec<MountingService<'a>>> {
@@ -61,7 +73,7 @@ fn mounting_services<'a>(input: VolumeInput<'a>) -> BTreeMap<String, Vec<Mountin
     let mut users: BTreeMap<_, Vec<MountingService<'a>>> =
         view.volumes().map(|volume| (volume.name.clone(), Vec::new())).collect();
     let mut set_aside = BTreeSet::new();
-    for service in view.services() {
+    for service in view.services().filter(|it| !it.spec.task.container.mounts.is_empty()) {
         let added = view.isolate("mounts", service.id, || {
             if !service.spec.follows_volumes() {
                 return;

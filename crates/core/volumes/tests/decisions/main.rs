@@ -6,6 +6,7 @@
 mod health;
 mod jobs;
 mod safety;
+mod set_aside;
 
 use std::sync::Arc;
 
