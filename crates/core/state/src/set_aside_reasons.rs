@@ -1,8 +1,8 @@
 //! Finds the failed step that holds up a service, a task or a volume, so that commands can name it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use types::{ServiceId, Task, Volume};
+use types::{ServiceId, Task, TaskState, Volume};
 
 use crate::{FailedStep, Snapshot, StoredObject};
 
@@ -23,10 +23,10 @@ const BLOCKING_STEPS: [&str; 11] = [
 /// The steps without which a service's tasks run, but may be unreachable.
 const ROUTING_STEPS: [&str; 3] = ["network-map", "routes", "route-guards"];
 
-/// One failed step for each object that is set aside. A task's failure is filed under its service.
+/// The failed steps of each object that is set aside. A task's failure is filed under its service.
 pub struct SetAsideReasons<'a> {
     view: &'a Snapshot,
-    failures: BTreeMap<StoredObject, FailedStep>,
+    failures: BTreeMap<StoredObject, Vec<FailedStep>>,
 }
 
 impl<'a> SetAsideReasons<'a> {
@@ -51,7 +51,7 @@ impl<'a> SetAsideReasons<'a> {
 
     #[must_use]
     pub fn for_steps(view: &'a Snapshot, is_relevant: impl Fn(&'static str) -> bool) -> Self {
-        let mut failures = BTreeMap::new();
+        let mut failures = BTreeMap::<StoredObject, Vec<FailedStep>>::new();
         for failed in view.failed_steps().into_iter().filter(|it| is_relevant(it.step)) {
             let owner = match &failed.object {
                 StoredObject::Task(id) => match view.task(*id) {
@@ -60,7 +60,7 @@ impl<'a> SetAsideReasons<'a> {
                 },
                 other => other.clone(),
             };
-            failures.entry(owner).or_insert(failed);
+            failures.entry(owner).or_default().push(failed);
         }
         Self { view, failures }
     }
@@ -68,25 +68,29 @@ impl<'a> SetAsideReasons<'a> {
     #[must_use]
     pub fn of(&self, object: impl Into<StoredObject>) -> Option<String> {
         let object: StoredObject = object.into();
-        self.failures.get(&object)?.describe(self.view)
+        self.failures.get(&object)?.first()?.describe(self.view)
     }
 
-    /// The service's own failure, or that of a node which has to start or stop one of its tasks.
+    /// The service's own failure, that of a node which has to start or stop one of its tasks, or
+    /// that of the cluster's routes.
     #[must_use]
     pub fn of_service(&self, id: ServiceId) -> Option<String> {
         if self.failures.is_empty() {
             return None;
         }
 
-        self.of(id).or_else(|| {
-            self.view
-                .tasks_of_service(id)
-                .filter(|task| task.status.state < task.desired && is_live(self.view, task))
-                .find_map(|task| self.of(task.node?))
-        })
+        self.of(id)
+            .or_else(|| {
+                self.view
+                    .tasks_of_service(id)
+                    .filter(|task| task.status.state < task.desired && is_live(self.view, task))
+                    .find_map(|task| self.of(task.node?))
+            })
+            .or_else(|| self.of_cluster_routes(id))
     }
 
-    /// The volume's own failure, or that of a volume with which it is decided or sent to a node.
+    /// The volume's own failure, that of a volume with which it is decided or sent to a node, or
+    /// that of a service whose mounts can't be read.
     #[must_use]
     pub fn of_volume(&self, volume: &Volume) -> Option<String> {
         let nodes = [volume.primary, volume.standby, volume.target];
@@ -103,7 +107,8 @@ impl<'a> SetAsideReasons<'a> {
             })
         };
         self.of(StoredObject::Volume(volume.name.clone()))
-            .or_else(|| self.failures.values().find(is_shared)?.describe(self.view))
+            .or_else(|| self.failures.values().flatten().find(is_shared)?.describe(self.view))
+            .or_else(|| self.of_mounts(volume))
     }
 
     /// Like [`Self::of_volume`], for work that also stops or starts the volume's tasks.
@@ -111,6 +116,40 @@ impl<'a> SetAsideReasons<'a> {
     pub fn of_volume_or_services(&self, volume: &Volume) -> Option<String> {
         self.of_volume(volume)
             .or_else(|| volume.services.iter().find_map(|id| self.of_service(*id)))
+    }
+
+    /// Without routes, the proxy gets no changes, and a new leader sends no network updates.
+    fn of_cluster_routes(&self, id: ServiceId) -> Option<String> {
+        let view = self.view;
+        let failed =
+            self.failures.get(&StoredObject::Cluster)?.iter().find(|it| it.step == "routes")?;
+
+        let may_wait_for_network = |task: &Task| {
+            task.node.is_some()
+                && task.status.state < TaskState::Running
+                && task.desired <= TaskState::Running
+                && is_live(view, task)
+        };
+        let is_affected = view.service(id)?.spec.uses_proxy(view.label_dialect())
+            || view.tasks_of_service(id).any(|task| may_wait_for_network(task));
+        failed.describe(view).filter(|_| is_affected)
+    }
+
+    /// A failed `mounts` step stops the service's volumes, and all that share a service with them.
+    fn of_mounts(&self, volume: &Volume) -> Option<String> {
+        let mut failures =
+            self.failures.values().flatten().filter(|it| it.step == "mounts").peekable();
+        failures.peek()?;
+
+        let mut linked = BTreeSet::new();
+        let mut left: Vec<ServiceId> = volume.services.clone();
+        while let Some(id) = left.pop() {
+            if linked.insert(StoredObject::Service(id)) {
+                let shared = self.view.volumes().filter(|it| it.services.contains(&id));
+                left.extend(shared.flat_map(|it| &it.services));
+            }
+        }
+        failures.find(|it| linked.contains(&it.object))?.describe(self.view)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use state::{FailedStep, PanicGuard, StoredObject};
+use state::{FailedStep, PanicGuard, SetAsideReasons, StoredObject};
 
 use super::*;
 
@@ -67,4 +67,57 @@ fn a_service_without_mounts_has_no_mounts_step() {
 #[test]
 fn the_new_volumes_of_a_service_succeed_or_fail_together() {
     assert_eq!(runs_of("volume-record", &["data", "logs"]), 1);
+}
+
+fn failing(view: Snapshot, object: &StoredObject, steps: [&'static str; 2]) -> Snapshot {
+    let failures =
+        steps.map(|step| FailedStep { object: object.clone(), step, error: "a bug".into() });
+    view.with_guard(Some(Arc::new(Guard { failures: failures.into(), ..Guard::default() })))
+}
+
+#[test]
+fn a_mounts_failure_is_named_for_every_volume_that_it_stops() {
+    let mut scene =
+        Scene::new("service x replicas=1\nservice y replicas=1\nservice z replicas=1", "");
+    set_mounts(&mut scene, "y", &["data", "logs"]);
+    set_mounts(&mut scene, "z", &["other"]);
+    for name in ["logs", "other"] {
+        scene
+            .report("a")
+            .volumes
+            .local
+            .push(LocalVolume { name: name.into(), ..LocalVolume::default() });
+    }
+    scene.settle();
+    let view = failing(scene.view, &service_id("x").into(), ["allocator", "mounts"]);
+
+    let reasons = SetAsideReasons::blocking_moves(&view);
+    let named = Some("service x is set aside because its mounts step is failing: a bug");
+    for (name, expected) in [("data", named), ("logs", named), ("other", None)] {
+        assert_eq!(reasons.of_volume(view.volume(name).unwrap()).as_deref(), expected, "{name}");
+    }
+}
+
+#[test]
+fn a_failure_of_all_routes_is_named_for_services_with_routes_or_starting_tasks() {
+    let mut view = fixture(
+        "node a ready
+         service db replicas=1
+         service fresh replicas=1
+         service web replicas=1
+         task db.1 @a running
+         task fresh.1 @a new
+         task web.1 @a running",
+    )
+    .view;
+    edit_spec(&mut view, "web", |spec| {
+        spec.labels.insert("shoal.http".into(), "shop.test".into());
+    });
+    let view = failing(view, &StoredObject::Cluster, ["allocator", "routes"]);
+
+    let reasons = SetAsideReasons::blocking_updates(&view);
+    let named = Some("the cluster's routes step is failing: a bug");
+    for (name, expected) in [("web", named), ("fresh", named), ("db", None)] {
+        assert_eq!(reasons.of_service(service_id(name)).as_deref(), expected, "{name}");
+    }
 }
