@@ -143,7 +143,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "The managers have set {{ $labels.object }} aside after an internal error"
+          summary: "An internal error affects {{ $labels.object }}"
       - alert: ShoalTagCheckFailed
         expr: max by (job, object) (shoal_problem{kind="tag-check-failed"}) > 0
         for: 30s

@@ -3,10 +3,12 @@
 //! This is for loops whose panic probably comes from the object that they serve. A new process
 //! would load the same object, so exiting would only turn one failure into a crash loop.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::pin::pin;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use crate::process::log_error;
@@ -19,6 +21,21 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 
 type Reporter = Box<dyn Fn(Option<String>) + Send + Sync>;
+
+/// The last panic of each failing loop, by its name and object.
+static FAILING: Mutex<BTreeMap<(&str, String), String>> = Mutex::new(BTreeMap::new());
+
+/// Describes this process's loops that have panicked, and have neither recovered nor ended. It
+/// leaves out those that use [`Restarts::reporting`].
+#[must_use]
+pub fn describe_failing_loops() -> Option<String> {
+    let failing = FAILING.lock();
+    let ((name, object), error) = failing.first_key_value()?;
+    Some(match failing.len() {
+        1 => format!("loop {name} of {object} was restarted: {error}"),
+        count => format!("{count} loops were restarted, including {name} of {object}: {error}"),
+    })
+}
 
 /// The restart history of one loop.
 pub struct Restarts {
@@ -33,7 +50,15 @@ impl Restarts {
     #[must_use]
     pub fn new(name: &'static str, object: impl Display) -> Self {
         let object = object.to_string();
-        Self { name, object, backoff: BACKOFF, is_failing: false, report: Box::new(drop) }
+        let key = (name, object.clone());
+        let report = move |error: Option<String>| {
+            let mut failing = FAILING.lock();
+            match error {
+                Some(error) => failing.insert(key.clone(), error),
+                None => failing.remove(&key),
+            };
+        };
+        Self { name, object, backoff: BACKOFF, is_failing: false, report: Box::new(report) }
     }
 
     /// Calls `report` with the summary of each panic, and with `None` once the loop has recovered

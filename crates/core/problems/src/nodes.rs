@@ -126,6 +126,10 @@ fn condition(node: &Node, condition: &NodeCondition) -> Option<Problem> {
         ConditionCode::AddressLost => {
             (ProblemKind::NodeUnhealthy, "run `shoal swarm set-address` on that node".to_owned())
         }
+        ConditionCode::LoopFailing => (
+            ProblemKind::SetAside,
+            "this is a bug in Shoal: report it with that node's daemon log".to_owned(),
+        ),
         ConditionCode::PeerPath => (ProblemKind::NodeUnhealthy, "run `shoal network check`".into()),
         _ => (ProblemKind::NodeUnhealthy, explain()),
     };

@@ -95,6 +95,8 @@ pub const VOLUME_SAFETY_LEVEL: u32 = 4;
 pub const WRITE_LOSS_LEVEL: u32 = 5;
 /// The first format level that stores the causes of task and update statuses.
 pub const CAUSES_LEVEL: u32 = 5;
+/// The first format level with the node condition `LoopFailing`.
+pub const FAILING_LOOPS_LEVEL: u32 = 5;
 /// The first format level that stores version histories and lets users start a job's run.
 pub const HISTORY_LEVEL: u32 = 4;
 /// Versions that are kept of each service, including the current one.
@@ -102,7 +104,7 @@ pub const SERVICE_VERSIONS_MAX: usize = 10;
 /// Longest ID that a client may give a deploy.
 pub const DEPLOY_ID_BYTES_MAX: usize = 64;
 /// The first format level with alerts, the volume names of nodes, and the node conditions from
-/// `DiskLow` on.
+/// `DiskLow` to `ShuttingDown`.
 pub const MONITORING_LEVEL: u32 = 4;
 /// The format level from which specs may name plugins, and nodes report theirs.
 pub const PLUGINS_LEVEL: u32 = 4;

@@ -269,10 +269,12 @@ pub enum ConditionCode {
     AddressLost = 12,
     /// It is stopping its tasks because the host is shutting down, and accepts no new ones.
     ShuttingDown = 13,
+    /// The loop of one of its objects has panicked, and hasn't recovered yet.
+    LoopFailing = 14,
 }
 
 impl ConditionCode {
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::ClockOff,
         Self::DiskFull,
         Self::StoreStopped,
@@ -286,12 +288,16 @@ impl ConditionCode {
         Self::Cloned,
         Self::AddressLost,
         Self::ShuttingDown,
+        Self::LoopFailing,
     ];
 
     /// `true` if managers at format `level` can store the condition.
     #[must_use]
     pub fn is_known_at(self, level: u32) -> bool {
-        self < Self::DiskLow || level >= crate::limits::MONITORING_LEVEL
+        match self {
+            Self::LoopFailing => level >= crate::limits::FAILING_LOOPS_LEVEL,
+            _ => self < Self::DiskLow || level >= crate::limits::MONITORING_LEVEL,
+        }
     }
 
     #[must_use]

@@ -1,5 +1,5 @@
 //! Watches the host for changes that concern the cluster: its disk, its addresses, and copies of
-//! it.
+//! it. It also reports the daemon's failing loops.
 //!
 //! It runs as long as the daemon, because some of its findings stop or restart the membership.
 
@@ -80,6 +80,11 @@ impl Membership {
             return self.withdraw_copy(original).await;
         }
         self.check_disk_space(member.manager.is_some());
+
+        let failing = supervision::describe_failing_loops()
+            .map(|message| NodeCondition::new(ConditionCode::LoopFailing, message));
+        self.set_condition(ConditionCode::LoopFailing, failing);
+
         let copy = copies::running_copy(&orders).map(|address| {
             let message = format!("a copy of this node is running at {address}");
             NodeCondition::new(ConditionCode::Cloned, message)

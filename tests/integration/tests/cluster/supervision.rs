@@ -134,6 +134,23 @@ fn a_panic_in_a_request_a_task_or_an_entry_leaves_the_daemon_running() {
     assert_no_loop_failed(&lab);
 }
 
+#[test]
+fn status_shows_a_failing_loop_of_a_node_until_its_object_is_removed() {
+    let Some(lab) = cluster(1) else { return };
+    let host = lab.host(1);
+    host.run(&format!("run -d --name alone {IMAGE}")).unwrap();
+
+    host.inject("panic container").unwrap();
+    wait_for_log(host, "restarting loop container of");
+    host.inject("").unwrap();
+    wait_for_set_aside(host, &["h1"]);
+    let shown = host.attempt("status").unwrap().out;
+    assert!(shown.contains("alone was restarted: internal error"), "{shown}");
+
+    host.run("rm -f alone").unwrap();
+    wait_for_set_aside(host, &[]);
+}
+
 /// Covers a few steps, or all that concern a new service if `SHOAL_LONG_TESTS` is set.
 #[test]
 fn a_service_that_causes_a_panic_is_set_aside_until_it_is_updated_or_removed() {

@@ -1735,6 +1735,8 @@ pub enum ConditionCode {
     Cloned = 11,
     AddressLost = 12,
     ShuttingDown = 13,
+    /// needs format level 5
+    LoopFailing = 14,
 }
 impl ConditionCode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1757,6 +1759,7 @@ impl ConditionCode {
             Self::Cloned => "CONDITION_CODE_CLONED",
             Self::AddressLost => "CONDITION_CODE_ADDRESS_LOST",
             Self::ShuttingDown => "CONDITION_CODE_SHUTTING_DOWN",
+            Self::LoopFailing => "CONDITION_CODE_LOOP_FAILING",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1776,6 +1779,7 @@ impl ConditionCode {
             "CONDITION_CODE_CLONED" => Some(Self::Cloned),
             "CONDITION_CODE_ADDRESS_LOST" => Some(Self::AddressLost),
             "CONDITION_CODE_SHUTTING_DOWN" => Some(Self::ShuttingDown),
+            "CONDITION_CODE_LOOP_FAILING" => Some(Self::LoopFailing),
             _ => None,
         }
     }

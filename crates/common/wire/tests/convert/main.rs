@@ -7,6 +7,7 @@
 mod causes;
 mod cluster;
 mod encryption;
+mod failing_loop;
 mod fault;
 mod local_network;
 mod log;
