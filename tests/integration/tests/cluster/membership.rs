@@ -195,3 +195,17 @@ fn a_demoted_leader_can_be_switched_off_and_removed_at_once() {
         left[0].run(&format!("node rm --force {name}")).unwrap();
     }
 }
+
+#[test]
+fn info_prints_warnings_only_without_a_format() {
+    let lab = booted(2).unwrap();
+    let host = lab.host(1);
+    host.run(&format!("swarm init --advertise-addr {}", host.address())).unwrap();
+    lab.host(2).join(host, "manager").unwrap();
+    wait_until("the warning", LONG, || Ok(host.attempt("info")?.err.contains("two-manager")))
+        .unwrap();
+
+    let formatted = host.attempt("info --format json").unwrap();
+    assert!(formatted.out.contains("two-manager"), "{formatted:?}");
+    assert!(!formatted.err.contains("two-manager"), "{formatted:?}");
+}

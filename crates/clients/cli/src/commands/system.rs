@@ -202,8 +202,9 @@ pub(super) async fn info(
     {
         print(&format!(" {line}\n"))?;
     }
-    for warning in warnings(&info) {
-        eprintln!("WARNING: {warning}");
+    // As with Docker, a template gets the warnings only as `.Warnings`.
+    if format.is_none() {
+        warnings(&info).for_each(|warning| eprintln!("WARNING: {warning}"));
     }
     Ok(())
 }
