@@ -313,11 +313,26 @@ impl<M: Machine> RaftStore<M> {
             if let Some(error) = error {
                 return Err(error);
             }
+
+            // openraft logs an error for each attempt, and none can succeed without a lease.
+            while self.leads_without_lease() && Instant::now() <= deadline {
+                tokio::time::sleep(PROMOTE_POLL).await;
+            }
             if Instant::now() > deadline {
                 return Err(MembershipError::InProgress);
             }
             tokio::time::sleep(PROMOTE_POLL).await;
         }
+    }
+
+    fn leads_without_lease(&self) -> bool {
+        let metrics = self.inner.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let lease = self.inner.tuning.timing.election_max();
+        let is_alone = metrics.membership_config.voter_ids().count() == 1;
+        let has_lease =
+            is_alone || metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < lease);
+        metrics.state == ServerState::Leader && !has_lease
     }
 
     /// `None` when the change should be tried again.

@@ -8,6 +8,7 @@ mod authorization;
 mod cluster;
 mod disk_full;
 mod failover;
+mod lost_quorum;
 mod may_lead;
 mod processes;
 mod restart;
