@@ -51,11 +51,16 @@ pub(super) fn prepare_run(
     let record = ContainerRecord {
         name: container.name.clone(),
         boot_id: inner.boot_id.clone(),
-        owner: Owner::User(StandaloneRecord { run, ..own.clone() }),
+        owner: Owner::User(StandaloneRecord {
+            run,
+            plugin_rootfs: config.plugin_rootfs.clone(),
+            ..own.clone()
+        }),
         ..last.record.clone()
     };
     let mut layers = sources.image(&record.image_id)?;
-    layers.extend(own.plugin_rootfs.iter().map(|dir| dir.display().to_string()));
+    // The path of the last run is wrong if the data directory has been moved.
+    layers.extend(config.plugin_rootfs.iter().map(|dir| dir.display().to_string()));
     layers.push(dir.join(INIT_LAYER).display().to_string());
     let (mut launch, mut spec) = build(inner, container, layers, &program, &record, wanted)?;
     launch.more.run = run;

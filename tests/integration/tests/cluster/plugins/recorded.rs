@@ -1,5 +1,6 @@
 //! Starts the daemon on a data directory that release 0.2.0 (format 4) left behind in a power cut.
 //! It has a Raft log, an image, tasks, containers, volumes and the records of each kind of plugin.
+//! It was recorded at another path, so this also covers a data directory that has been moved.
 //!
 //! The sample never changes. To record one for a later release, set `SHOAL_BIN` to that release and
 //! `SHOAL_RECORD_DIR` to an empty directory.
@@ -18,13 +19,6 @@ fn tar(host: &Host, action: &str, archive: &Path) {
     let paths = ["--file", archive.to_str().unwrap(), "--directory", data.to_str().unwrap(), "."];
     let options = [action, "--gzip", "--numeric-owner", "--xattrs", "--xattrs-include=*"];
     host.inside("tar", &[options, paths].concat()).unwrap().ok().unwrap();
-}
-
-/// Containers' records have absolute paths, and each lab has another directory.
-fn relocate(host: &Host) {
-    let script = r#"sed -i "s|[^\"]*/shoal-it-[^/]*/1/|$0/|g" "$1"/containers/*/*.json"#;
-    let paths = [host.folder(), &host.data_dir()].map(|path| path.display().to_string());
-    host.inside("sh", &["-c", script, &paths[0], &paths[1]]).unwrap().ok().unwrap();
 }
 
 fn record(dir: &Path) -> PathBuf {
@@ -74,7 +68,6 @@ fn a_node_of_format_4_opens_whole() {
     let lab = Lab::new(1).unwrap();
     let host = lab.host(1);
     tar(host, "--extract", &recorded.unwrap_or_else(|| SAMPLE.into()));
-    relocate(host);
     let mock = SocketPlugin::mock(host);
 
     host.start().unwrap();
