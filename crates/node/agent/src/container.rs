@@ -65,7 +65,7 @@ impl TaskIdentity {
 }
 
 /// Network configuration of a task's container, and how connections to it are drained.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct TaskNetworking {
     pub container: ContainerNetwork,
     /// `None` if no traffic is routed to the task, so it can be stopped at once.

@@ -17,7 +17,7 @@ mod survivors;
 mod tasks;
 mod volumes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::{Id, IdGenerator, Millis};
@@ -135,8 +135,6 @@ pub struct Agent<R, N, C, D> {
     orders: watch::Sender<NodeDirectives>,
     updates: mpsc::Receiver<TaskUpdate>,
     tasks: BTreeMap<TaskId, LocalTask>,
-    /// Tasks whose loop could not be started. An earlier daemon may have created their containers.
-    skipped: BTreeSet<TaskId>,
     loops: JoinSet<()>,
     revisions: BTreeMap<(Vec<u8>, u64), v1::AssignedRevision>,
     stored: StoredNode,
@@ -227,7 +225,6 @@ where
             orders,
             updates,
             tasks: BTreeMap::new(),
-            skipped: BTreeSet::new(),
             loops,
             revisions: BTreeMap::new(),
             managers: ManagerChoice::new(stored.managers.clone())

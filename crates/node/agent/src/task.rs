@@ -70,6 +70,9 @@ pub(crate) struct TaskLoop<R, N, C> {
     /// Values for the placeholders in the task's templates. `refused` holds any template error.
     pub scope: TemplateContext,
     pub refused: Option<Fault>,
+    /// Why the task's record can't be read. `spec` and `network` are then incomplete, so they must
+    /// not be used to start or connect a container.
+    pub unreadable: Option<String>,
     pub secrets: watch::Receiver<SecretsAndConfigs>,
     /// Versions of the secrets and configs that the container has.
     pub given: Vec<u64>,
@@ -123,6 +126,11 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
                 TaskStep::Report(status) => {
                     self.report(status).await;
                     StepOutcome::Done
+                }
+                TaskStep::Prepare | TaskStep::Start if self.unreadable.is_some() => {
+                    let step = "cannot read the task";
+                    let problem = self.unreadable.clone().unwrap_or_default();
+                    StepOutcome::Failed(RuntimeError::Failed { step, problem })
                 }
                 TaskStep::Prepare => self.prepare().await,
                 TaskStep::Start => self.start().await,
@@ -227,7 +235,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
 
         tracing::debug!(task.id = %self.identity.id, state = status.state.name(), "task updated");
         let is_over = status.state.is_terminal();
-        let publishes = !self.network.container.host_ports.is_empty();
+        let publishes = !self.network.container.host_ports.is_empty() || self.unreadable.is_some();
         if is_over && publishes {
             // The task's successor may need the same port.
             self.leave().await;
@@ -473,7 +481,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     async fn wait(&mut self) -> bool {
         let id = self.id();
         let running = matches!(self.observed, TaskObservation::Running { .. });
-        if let Some(failures) = self.unconnected.filter(|_| running) {
+        if let Some(failures) = self.unconnected.filter(|_| running && self.unreadable.is_none()) {
             return self.follow_connections(failures).await;
         }
         let health = match &self.observed {

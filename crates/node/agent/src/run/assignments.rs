@@ -69,7 +69,7 @@ where
         if full {
             named.sort();
             let gone = |id: &&TaskId| named.binary_search(id).is_err() && !self.is_survivor(**id);
-            removed.extend(self.tasks.keys().chain(&self.skipped).filter(gone));
+            removed.extend(self.tasks.keys().filter(gone));
         }
         self.confirm_survivors(&named, &mut batch);
         self.db.write(&batch)?;
@@ -108,7 +108,8 @@ where
                     let network = stored.assignment.as_ref().and_then(|a| a.network.as_ref());
                     let ports = assigned_ports(network);
                     task.ports.send_if_modified(|known| std::mem::replace(known, ports) != *known);
-                    let Some(now) = connected(network) else { continue };
+                    // This may be the part of the task that can't be read.
+                    let Ok(Some(now)) = supervision::catch(|| connected(network)) else { continue };
                     let number = self.network_maps.max(1);
                     task.connected.send_if_modified(|known| {
                         let other = known.1 != now;
@@ -118,16 +119,10 @@ where
                         other
                     });
                 }
-                None => {
-                    self.start_task(*id, stored.clone(), TaskObservation::Absent);
-                    if !crate::task::is_wanted(desired_task(desired)) {
-                        self.remove_if_skipped(*id);
-                    }
-                }
+                None => self.start_task(*id, stored.clone(), TaskObservation::Absent),
             }
         }
         for id in removed {
-            self.remove_if_skipped(*id);
             if let Some(task) = self.tasks.get(id) {
                 task.wanted.send_replace(DesiredTask::Deleted);
             }

@@ -40,8 +40,7 @@ where
         if is_other {
             let runs = DesiredTask::Desired(TaskState::Running);
             let wanted = self.tasks.iter().filter(|(_, task)| *task.wanted.borrow() == runs);
-            let kept = wanted.map(|(id, _)| id).chain(&self.skipped);
-            self.stored.survivors = kept.map(|id| wire::id_bytes(id.0)).collect();
+            self.stored.survivors = wanted.map(|(id, _)| wire::id_bytes(id.0)).collect();
             self.stored.epoch = welcome.epoch;
             self.stored.index = 0;
             self.stored.incarnation = welcome.incarnation;

@@ -12,7 +12,7 @@ use interfaces::{Clock, SessionDialer};
 use lifecycle::TaskObservation;
 use template::TemplateContext;
 use tokio::sync::watch;
-use types::{ErrorCode, Fault, ServiceId, TaskId, TaskSpec};
+use types::{ContainerSpec, ErrorCode, Fault, ServiceId, TaskId, TaskSpec};
 use wire::agent_v1::StoredTask;
 use wire::v1::{ManagerMessage, NodeMessage};
 
@@ -21,10 +21,23 @@ use crate::container::{TaskIdentity, TaskNetworking, scope};
 use crate::db::DbError;
 use crate::logs::LogUplink;
 use crate::readiness::{PortReadiness, assigned_ports};
-use crate::task::{TaskLoop, TaskUpdate, assigned, observed};
+use crate::task::{TaskLoop, assigned, observed};
+use crate::volumes::TaskVolumes;
 
 /// Delay before listing containers again, if that failed at startup.
 const OBSERVE_RETRY: Millis = Millis::from_secs(1);
+
+/// The parts of a task's loop that are derived from its stored record.
+struct TaskSetup {
+    identity: TaskIdentity,
+    spec: TaskSpec,
+    scope: TemplateContext,
+    network: TaskNetworking,
+    volumes: TaskVolumes,
+    isolation_stop: Option<Millis>,
+    refused: Option<Fault>,
+    unreadable: Option<String>,
+}
 
 impl<R, N, C, D> Agent<R, N, C, D>
 where
@@ -76,9 +89,7 @@ where
     async fn detach_unknown(&mut self) {
         let attached = self.node.network.list_attached().await.unwrap_or_default();
         for id in attached {
-            let known = id
-                .parse()
-                .is_ok_and(|id: TaskId| self.tasks.contains_key(&id) || self.skipped.contains(&id));
+            let known = id.parse().is_ok_and(|id: TaskId| self.tasks.contains_key(&id));
             if !known && let Err(error) = self.node.network.detach(&id).await {
                 tracing::warn!(task.id = id, %error, "cannot remove an orphaned task network");
             }
@@ -86,8 +97,8 @@ where
     }
 
     fn initial_status(&self, stored: &StoredTask) -> types::TaskStatus {
-        let status = stored.status.clone().and_then(|status| status.try_into().ok());
-        status.unwrap_or_else(|| assigned(self.node.clock.now()))
+        let read = || types::TaskStatus::try_from(stored.status.clone()?).ok();
+        supervision::catch(read).ok().flatten().unwrap_or_else(|| assigned(self.node.clock.now()))
     }
 
     fn identity(&self, id: TaskId, service: ServiceId, name: &str, slot: u32) -> TaskIdentity {
@@ -102,69 +113,84 @@ where
         }
     }
 
-    /// Spawns a task's loop.
+    /// Spawns a task's loop. A task that can't be read gets one too, because the managers replace a
+    /// task that its node doesn't report, and its container may still be running.
     pub(super) fn start_task(&mut self, id: TaskId, stored: StoredTask, observed: TaskObservation) {
         // The task is on disk, so the next daemon would panic on it too.
-        if let Err(panic) = supervision::catch(|| self.spawn_loop(id, stored, observed)) {
-            tracing::error!(task.id = %id, %panic, "skipping invalid task");
-        }
-        match self.tasks.contains_key(&id) {
-            true => self.skipped.remove(&id),
-            false => self.skipped.insert(id),
-        };
+        let setup = supervision::catch(|| self.read_task(id, &stored))
+            .unwrap_or_else(|panic| Err(Fault::new(ErrorCode::Internal, panic.summary())))
+            .unwrap_or_else(|fault| {
+                tracing::error!(task.id = %id, %fault, "cannot read a task");
+                self.minimal_setup(id, &stored, &fault)
+            });
+        self.spawn_loop(id, stored, setup, observed);
     }
 
-    /// Removes what is left of a task that has no loop to do so.
-    pub(super) fn remove_if_skipped(&mut self, id: TaskId) {
-        if !self.skipped.remove(&id) {
-            return;
-        }
-
-        let node = Arc::clone(&self.node);
-        self.loops.spawn(async move {
-            let name = id.to_string();
-            let removal = async {
-                node.runtime.remove(&name).await?;
-                node.network.detach(&name).await
-            };
-            match removal.await {
-                Ok(()) => drop(node.updates.send(TaskUpdate::Forgotten(id)).await),
-                // Its record stays, so the next daemon tries again.
-                Err(error) => tracing::warn!(task.id = %id, %error, "cannot remove a skipped task"),
-            }
-        });
-    }
-
-    fn spawn_loop(&mut self, id: TaskId, stored: StoredTask, observed: TaskObservation) {
+    fn read_task(&self, id: TaskId, stored: &StoredTask) -> Result<TaskSetup, Fault> {
         let (Some(assignment), Some(revision)) = (&stored.assignment, &stored.revision) else {
-            tracing::error!(task.id = %id, "skipping a task without a template");
-            return;
+            return Err(Fault::invalid("revision", "is missing"));
         };
-        let spec = revision.spec.clone().unwrap_or_default();
-        let (service, mut spec) = match (wire::id(&assignment.service, "service"), spec.try_into())
-        {
-            (Ok(service), Ok(spec)) => (service, TaskSpec::clone(&spec)),
-            (Err(fault), _) | (_, Err(fault)) => {
-                tracing::error!(task.id = %id, %fault, "skipping invalid task");
-                return;
-            }
-        };
+        let service: ServiceId = wire::id(&assignment.service, "service")?;
+        let mut spec = TaskSpec::try_from(revision.spec.clone().unwrap_or_default())?;
+
         let identity = self.identity(id, service, &revision.service_name, assignment.slot);
         let platform = self.description.borrow().platform.clone();
         let scope = scope(&identity, revision.service_labels.clone(), &platform);
-        let rejected = expand_templates(&scope, &mut spec);
-        let spec = Arc::new(spec);
+        let refused = expand_templates(&scope, &mut spec);
+        Ok(TaskSetup {
+            network: TaskNetworking::new(&identity, &spec, assignment.network.as_ref())?,
+            volumes: self.volumes_of(service, &spec, assignment),
+            isolation_stop: spec.container.isolation_stop(),
+            identity,
+            spec,
+            scope,
+            refused,
+            unreadable: None,
+        })
+    }
+
+    /// Returns just enough to watch a container, keep it on its volumes' lease, and stop it.
+    fn minimal_setup(&self, id: TaskId, stored: &StoredTask, fault: &Fault) -> TaskSetup {
+        let assignment = stored.assignment.clone().unwrap_or_default();
+        let revision = stored.revision.clone().unwrap_or_default();
+        let service = ServiceId::from_bytes(&assignment.service).unwrap_or(ServiceId::MAX);
+        let stop_grace = revision.spec.and_then(|spec| spec.container?.stop_grace_ms).map(Millis);
+        let container = ContainerSpec { stop_grace, ..ContainerSpec::default() };
+        let spec = TaskSpec { container, ..TaskSpec::default() };
+
+        let mounted = assignment.volumes.clone();
+        TaskSetup {
+            network: TaskNetworking::default(),
+            volumes: TaskVolumes { mounted, ..self.volumes_of(service, &spec, &assignment) },
+            isolation_stop: None,
+            identity: self.identity(id, service, &revision.service_name, assignment.slot),
+            spec,
+            scope: TemplateContext::default(),
+            refused: None,
+            unreadable: Some(fault.to_string()),
+        }
+    }
+
+    fn spawn_loop(
+        &mut self,
+        id: TaskId,
+        stored: StoredTask,
+        setup: TaskSetup,
+        observed: TaskObservation,
+    ) {
+        let TaskSetup {
+            identity,
+            spec,
+            scope,
+            network,
+            volumes,
+            isolation_stop,
+            refused,
+            unreadable,
+        } = setup;
+        let assignment = stored.assignment.clone().unwrap_or_default();
         let status = self.initial_status(&stored);
-        let network = match TaskNetworking::new(&identity, &spec, assignment.network.as_ref()) {
-            Ok(network) => network,
-            Err(fault) => {
-                tracing::error!(task.id = %id, %fault, "skipping invalid task");
-                return;
-            }
-        };
-        let volumes = self.volumes_of(service, &spec, assignment);
         let mounted = volumes.mounted.clone();
-        let isolation_stop = spec.container.isolation_stop();
         let wanted = watch::Sender::new(desired_task(assignment.desired));
         // The task's networks are sent before the task, in this session or in the next one.
         let number = self.network_maps.max(1);
@@ -175,7 +201,7 @@ where
                 node: Arc::clone(&self.node),
                 volumes,
                 identity,
-                spec,
+                spec: Arc::new(spec),
                 status: status.clone(),
                 observed,
                 network,
@@ -185,11 +211,12 @@ where
                 connected: connected.subscribe(),
                 unconnected: None,
                 scope,
-                refused: rejected,
+                refused,
+                unreadable,
                 secrets: self.secrets.subscribe(),
                 given: Vec::new(),
                 last_acknowledged: self.last_acknowledged.subscribe(),
-                claims: wire::names_from_wire(assignment.claims.clone()),
+                claims: wire::names_from_wire(assignment.claims),
             }
             .run(),
         );
