@@ -15,6 +15,8 @@ mod network_map;
 mod options;
 mod survivors;
 mod tasks;
+#[cfg(test)]
+mod tests;
 mod volumes;
 
 use std::collections::BTreeMap;

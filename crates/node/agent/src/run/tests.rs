@@ -1,0 +1,164 @@
+//! Runs an agent on a fake host in virtual time. The test plays the manager.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::IdGenerator;
+use interfaces::network::PathLinks;
+use interfaces::runtime::{ContainerBackend, ContainerConfig};
+use interfaces::{DialError, SessionDialer, SessionLink};
+use parking_lot::Mutex;
+use testkit::fake::{FakeHost, SimClock};
+use testkit::{node_id, service_id};
+use tokio::sync::{mpsc, watch};
+use types::{NodeDescription, TaskId, TaskState, TaskStatus};
+use wire::agent_v1::StoredTask;
+use wire::v1::manager_message::Message as In;
+use wire::v1::node_message::Message as Out;
+use wire::v1::{self, ManagerMessage, NodeMessage};
+
+use super::{Agent, AgentOptions, DialResult};
+use crate::db::{Batch, FORMAT, TaskDb};
+use crate::logs::LogUplink;
+
+const TASK: TaskId = TaskId::MAX;
+
+struct OneSession(Mutex<Option<SessionLink<NodeMessage, ManagerMessage>>>);
+
+impl SessionDialer<NodeMessage, ManagerMessage> for OneSession {
+    async fn dial(&self, address: &str) -> DialResult {
+        let error = DialError::Unreachable { address: address.into(), problem: "gone".into() };
+        self.0.lock().take().ok_or(error)
+    }
+}
+
+impl LogUplink for OneSession {
+    async fn publish(&self, _: &str, _: mpsc::Receiver<v1::LogsPublish>) {}
+}
+
+struct Manager(SessionLink<ManagerMessage, NodeMessage>);
+
+impl Manager {
+    fn with_agent(host: &FakeHost, db: Arc<TaskDb>) -> Self {
+        let (near, far) = SessionLink::pair(64);
+        let (agent, handle) = Agent::new(AgentOptions {
+            node: node_id("a"),
+            hostname: "a".into(),
+            runtime: host.clone(),
+            network: host.clone(),
+            clock: SimClock::default(),
+            dialer: OneSession(Mutex::new(Some(far))),
+            db,
+            ids: IdGenerator::new(1),
+            managers: vec!["manager".into()],
+            stable_managers: Vec::new(),
+            declines_web: false,
+            description: watch::channel(NodeDescription::default()).1,
+            conditions: watch::channel(Vec::new()).1,
+            paths: PathLinks {
+                bad: watch::channel(Vec::new()).1,
+                failed_requests: watch::channel(Vec::new()).1,
+                contact: watch::Sender::new(true),
+            },
+            calls: mpsc::channel(1).0,
+            images: None,
+        })
+        .unwrap();
+
+        tokio::spawn(async move {
+            let (_stop, stopped) = watch::channel(false);
+            handle.volumes.report.send_replace(Some(types::NodeVolumes::default()));
+            agent.run(stopped).await.unwrap();
+        });
+        Self(near)
+    }
+
+    fn send(&self, message: In) {
+        self.0.tx.try_send(ManagerMessage { message: Some(message) }).unwrap();
+    }
+
+    /// Answers heartbeats until `select` accepts a message.
+    async fn receive<T>(&mut self, select: impl Fn(Out) -> Option<T>) -> T {
+        let receiving = async {
+            loop {
+                let message = self.0.rx.recv().await.unwrap().message.unwrap();
+                if matches!(message, Out::Heartbeat(_)) {
+                    let ack = v1::HeartbeatAck { next_ms: 1_000, ..Default::default() };
+                    self.send(In::Heartbeat(ack));
+                } else if let Some(selected) = select(message) {
+                    return selected;
+                }
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), receiving).await.unwrap()
+    }
+
+    async fn next_statuses(&mut self) -> Vec<TaskStatus> {
+        let select = |message: Out| match message {
+            Out::Report(report) => Some(report.tasks),
+            _ => None,
+        };
+        let tasks = self.receive(select).await;
+        tasks.into_iter().map(|task| TaskStatus::try_from(task.status.unwrap()).unwrap()).collect()
+    }
+
+    async fn final_status(&mut self) -> TaskStatus {
+        loop {
+            let last = self.next_statuses().await.pop();
+            if let Some(status) = last.filter(|status| status.state.is_terminal()) {
+                return status;
+            }
+        }
+    }
+}
+
+fn assignment(desired: TaskState) -> v1::TaskAssignment {
+    v1::TaskAssignment {
+        task: wire::id_bytes(TASK.0),
+        service: wire::id_bytes(service_id("db").0),
+        desired: desired as i32,
+        ..Default::default()
+    }
+}
+
+/// A node with a created container, whose stored task lacks its spec.
+async fn with_unreadable_task(state: TaskState) -> (FakeHost, Arc<TaskDb>) {
+    let host = FakeHost::reliable(IdGenerator::new(1));
+    host.create(&ContainerConfig { id: TASK.to_string(), ..Default::default() }).await.unwrap();
+
+    let stored = StoredTask {
+        format: FORMAT,
+        assignment: Some(assignment(TaskState::Running)),
+        revision: Some(v1::AssignedRevision::default()),
+        status: Some((&TaskStatus { state, ..TaskStatus::default() }).into()),
+    };
+    let db = TaskDb::in_memory().unwrap();
+    db.write(&Batch { put: vec![(TASK, stored)], ..Batch::default() }).unwrap();
+    (host, Arc::new(db))
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unreadable_task_is_reported_as_running_until_it_has_stopped() {
+    let (host, db) = with_unreadable_task(TaskState::Running).await;
+    host.start(&TASK.to_string()).await.unwrap();
+    let mut manager = Manager::with_agent(&host, db);
+
+    let inventory = manager.next_statuses().await;
+    assert_eq!(inventory.first().map(|status| status.state), Some(TaskState::Running));
+    assert_eq!(host.running().len(), 1);
+
+    let tasks = vec![assignment(TaskState::Shutdown)];
+    manager.send(In::Assignments(v1::Assignments { tasks, ..Default::default() }));
+    let status = manager.final_status().await;
+    assert_eq!((status.state, status.exit_code), (TaskState::Shutdown, Some(143)));
+    assert!(host.running().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unreadable_task_fails_instead_of_starting() {
+    let (host, db) = with_unreadable_task(TaskState::Ready).await;
+    let mut manager = Manager::with_agent(&host, db);
+
+    assert_eq!(manager.final_status().await.state, TaskState::Failed);
+    assert!(host.running().is_empty());
+}
