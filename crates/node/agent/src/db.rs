@@ -198,6 +198,11 @@ impl TaskDb {
         }
         Ok(())
     }
+
+    /// Returns `true` while a batch is waiting for disk space.
+    pub(crate) fn is_behind(&self) -> bool {
+        !self.open.lock().late.is_empty()
+    }
 }
 
 /// Returns the open database, and reopens it if necessary.

@@ -291,6 +291,7 @@ where
             while self.loops.try_join_next().is_some() {}
             self.advance_halt();
             self.report();
+            self.retry_volume_orders()?;
             self.follow_volumes();
         }
     }

@@ -1,6 +1,8 @@
 //! Passes the managers' volume orders to the volume workers, and the workers' reports back.
 //!
-//! Orders are stored before anything acts on them. Their secrets are never stored.
+//! Orders are stored before anything acts on them. Their secrets are never stored. If the disk is
+//! full, the node acts on them anyway, so that its volumes can move away. It then confirms only
+//! those that a restart can safely forget.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +14,8 @@ use interfaces::{Clock, SessionDialer};
 use tokio::sync::watch;
 use types::lineage::Lineage;
 use types::{
-    MountKind, NodeId, NodeVolumes, RedactedString, ServiceId, TaskSpec, VolumeId, VolumePolicy,
+    MountKind, NodeId, NodeVolumes, RedactedString, ServiceId, TaskSpec, Volume, VolumeId,
+    VolumePhase, VolumePolicy,
 };
 use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};
@@ -24,6 +27,8 @@ use crate::volumes::{TaskVolumes, VolumeStatus, VolumeStatuses};
 
 /// Free disk space is rounded to this many leading bits, so that an idle node sends nothing.
 const FREE_BITS: u32 = 5;
+/// Delay between attempts to store orders on a full disk.
+const STORE_RETRY: Millis = Millis::from_secs(5);
 
 pub(super) struct Volumes {
     orders: watch::Sender<Vec<VolumeOrder>>,
@@ -35,6 +40,14 @@ pub(super) struct Volumes {
     standings: watch::Sender<VolumeStatuses>,
     sent: Option<v1::NodeVolumes>,
     may_differ: bool,
+    unstored: Option<UnstoredOrders>,
+}
+
+/// Exists while the current orders are waiting for disk space.
+struct UnstoredOrders {
+    /// The orders that the next daemon would start with.
+    on_disk: Vec<VolumeOrder>,
+    retry_at: Millis,
 }
 
 impl Volumes {
@@ -54,6 +67,7 @@ impl Volumes {
             standings: watch::Sender::default(),
             sent: None,
             may_differ: false,
+            unstored: None,
         };
         (volumes, ends)
     }
@@ -61,14 +75,14 @@ impl Volumes {
     /// Waits for a report from the volume workers.
     pub(super) async fn changed(&mut self, clock: &impl Clock) {
         tokio::select! {
-                    biased;
-                    Ok(()) = self.report.changed() => {
-                        self.reported_at = clock.monotonic();
-        self.may_differ = true;
-                    }
-                    Ok(()) = self.answers.changed() => {}
-                    else => std::future::pending().await,
-                }
+            biased;
+            Ok(()) = self.report.changed() => {
+                self.reported_at = clock.monotonic();
+                self.may_differ = true;
+            }
+            Ok(()) = self.answers.changed() => {}
+            else => std::future::pending().await,
+        }
     }
 
     pub(super) fn forget_sent(&mut self) {
@@ -120,6 +134,25 @@ impl Volumes {
         standings
     }
 
+    /// The managers take a confirmation as a promise that holds across restarts: that tasks run on
+    /// a lease, pause in time, or don't start.
+    fn may_confirm(&self, volume: &Volume) -> bool {
+        let Some(unstored) = &self.unstored else { return true };
+        let roles = |it: &Volume| (it.generation, it.primary, it.standby);
+        let mut on_disk = unstored.on_disk.iter().map(|order| &order.volume);
+        let stored = on_disk.find(|stored| stored.id == volume.id);
+        match volume.phase {
+            _ if stored == Some(volume) => true,
+            // This promises nothing. It lets the managers take back a volume that can't be opened.
+            VolumePhase::Opening => true,
+            // After a restart, tasks would need a lease, and the standby waits for that to expire.
+            VolumePhase::Missing => {
+                stored.is_some_and(|stored| stored.is_leased() && roles(stored) == roles(volume))
+            }
+            _ => false,
+        }
+    }
+
     /// Returns the volume report, unless this session already has it.
     fn unsent_report(&mut self, now: Millis) -> Option<v1::NodeVolumes> {
         // A newer report has its own timestamp, which the next iteration records.
@@ -137,7 +170,13 @@ impl Volumes {
             id: wire::id_bytes(order.volume.id.0),
             number: order.volume.version,
         };
-        form.seen = self.orders.borrow().iter().map(seen).collect();
+        form.seen = self
+            .orders
+            .borrow()
+            .iter()
+            .filter(|it| self.may_confirm(&it.volume))
+            .map(seen)
+            .collect();
         // The same ages at a later time are new information.
         let has_ages = form.replicas.iter().any(|item| item.copy_age_ms.is_some());
         let is_new = self.sent.replace(form.clone()).as_ref() != Some(&form) || has_ages;
@@ -187,14 +226,34 @@ where
         }
         if forms != self.stored.volumes {
             self.prefetch_images(&forms);
-            self.stored.volumes = forms;
+            let previous = std::mem::replace(&mut self.stored.volumes, forms);
             self.db.write(&Batch { node: Some(self.stored.clone()), ..Batch::default() })?;
+            if self.db.is_behind() && self.volumes.unstored.is_none() {
+                let retry_at = Millis(self.node.clock.monotonic().0 + STORE_RETRY.0);
+                self.volumes.unstored = Some(UnstoredOrders { on_disk: read(&previous), retry_at });
+            }
         }
         self.volumes.orders.send_replace(orders);
         self.volumes.may_differ = true;
         // A task may wait for its first lease.
         if self.volumes.has_lease(self.node_id) {
             self.send_heartbeat();
+        }
+        Ok(())
+    }
+
+    /// Stores the orders once the disk has space. Heartbeats wake the loop often enough for this.
+    pub(super) fn retry_volume_orders(&mut self) -> Result<(), DbError> {
+        let Some(unstored) = &mut self.volumes.unstored else { return Ok(()) };
+        let now = self.node.clock.monotonic();
+        if unstored.retry_at <= now {
+            unstored.retry_at = Millis(now.0 + STORE_RETRY.0);
+            self.db.write(&Batch::default())?;
+        }
+
+        if !self.db.is_behind() {
+            self.volumes.unstored = None;
+            self.volumes.may_differ = true;
         }
         Ok(())
     }
