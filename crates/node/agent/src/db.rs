@@ -252,4 +252,6 @@ fn is_full(error: &redb::Error) -> bool {
 }
 
 #[cfg(test)]
+pub(crate) mod full_disk;
+#[cfg(test)]
 mod recorded;

@@ -1,9 +1,10 @@
 //! Runs an agent on a fake host in virtual time. The test plays the manager.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use base::IdGenerator;
+use base::{IdGenerator, Timestamp};
 use interfaces::network::PathLinks;
 use interfaces::runtime::{ContainerBackend, ContainerConfig};
 use interfaces::{DialError, SessionDialer, SessionLink};
@@ -11,14 +12,14 @@ use parking_lot::Mutex;
 use testkit::fake::{FakeHost, SimClock};
 use testkit::{node_id, service_id};
 use tokio::sync::{mpsc, watch};
-use types::{NodeDescription, TaskId, TaskState, TaskStatus};
+use types::{NodeDescription, TaskId, TaskState, TaskStatus, Volume, VolumeId, VolumePhase};
 use wire::agent_v1::StoredTask;
 use wire::v1::manager_message::Message as In;
 use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
 use super::{Agent, AgentOptions, DialResult};
-use crate::db::{Batch, FORMAT, TaskDb};
+use crate::db::{Batch, FORMAT, TaskDb, full_disk};
 use crate::logs::LogUplink;
 
 const TASK: TaskId = TaskId::MAX;
@@ -102,6 +103,21 @@ impl Manager {
         tasks.into_iter().map(|task| TaskStatus::try_from(task.status.unwrap()).unwrap()).collect()
     }
 
+    /// Returns the version that the next volume report confirms.
+    async fn next_confirmation(&mut self) -> Option<u64> {
+        let select = |message: Out| match message {
+            Out::Volumes(report) => Some(report.seen),
+            _ => None,
+        };
+        self.receive(select).await.first().map(|seen| seen.number)
+    }
+
+    async fn order(&mut self, volume: &Volume) -> Option<u64> {
+        let orders = vec![v1::VolumeOrder { volume: Some(volume.into()), ..Default::default() }];
+        self.send(In::Volumes(v1::VolumeOrders { orders }));
+        self.next_confirmation().await
+    }
+
     async fn final_status(&mut self) -> TaskStatus {
         loop {
             let last = self.next_statuses().await.pop();
@@ -161,4 +177,41 @@ async fn an_unreadable_task_fails_instead_of_starting() {
 
     assert_eq!(manager.final_status().await.state, TaskState::Failed);
     assert!(host.running().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_node_confirms_only_orders_that_it_can_safely_forget() {
+    let volume = |version: u64, standby: Option<&str>, phase: VolumePhase| Volume {
+        version,
+        primary: Some(node_id("a")),
+        standby: standby.map(node_id),
+        phase,
+        labels: [("shoal.copies".to_owned(), "1".to_owned())].into(),
+        ..Volume::new(VolumeId::MAX, "data".into(), Timestamp::ZERO)
+    };
+    for (stored_standby, standby, phase, is_safe) in [
+        (None, Some("b"), VolumePhase::Open, false),
+        (None, None, VolumePhase::Missing, false),
+        (Some("c"), Some("b"), VolumePhase::Missing, false),
+        (Some("b"), Some("b"), VolumePhase::Missing, true),
+        (None, None, VolumePhase::Opening, true),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let (db, is_full) = full_disk::open(&dir.path().join("tasks.redb"));
+        let host = FakeHost::reliable(IdGenerator::new(1));
+        let mut manager = Manager::with_agent(&host, Arc::clone(&db));
+        assert_eq!(manager.next_confirmation().await, None);
+        assert_eq!(manager.order(&volume(1, stored_standby, VolumePhase::Open)).await, Some(1));
+
+        is_full.store(true, Ordering::SeqCst);
+        let confirmed = manager.order(&volume(2, standby, phase)).await;
+        assert!(db.is_behind());
+        assert_eq!(confirmed, is_safe.then_some(2), "{stored_standby:?} {standby:?} {phase:?}");
+
+        if !is_safe {
+            assert_eq!(manager.next_confirmation().await, Some(2));
+            let (_, node) = db.load().unwrap();
+            assert_eq!(node.volumes[0].volume.as_ref().unwrap().version, 2);
+        }
+    }
 }
