@@ -14,16 +14,21 @@ use super::session::Inventory;
 use crate::options::{CHANGE_SETS_PER_PROPOSAL_MAX, FLUSH_PAUSE_MAX, NODES_PER_PAUSE_MS};
 use crate::proposals::{dry_run, propose_in_parts};
 
+/// Without this delay, an update that keeps panicking would make the loop spin.
+const RESEND_DELAY: Millis = Millis::from_secs(1);
+
 /// When the next flush is due.
 #[derive(Debug, Default)]
 pub(super) struct FlushTimer {
     is_requested: bool,
     not_before: Millis,
+    /// Set while a node has to be sent everything again.
+    resend_at: Option<Millis>,
 }
 
 impl FlushTimer {
     pub(super) fn due_at(&self) -> Option<Millis> {
-        self.is_requested.then_some(self.not_before)
+        self.is_requested.then_some(self.not_before).or(self.resend_at)
     }
 
     /// Shortens the pause, so that it ends at `latest` or earlier.
@@ -39,6 +44,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
 
     pub(super) async fn flush(&mut self) {
         self.flush.is_requested = false;
+        self.flush.resend_at = None;
         let reached = self.flush_sessions();
         let view = self.store.snapshot();
         let change_sets = self.take_reports(&view);
@@ -67,9 +73,9 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             let before = session.sent_messages;
             let keeps_up = self.networks.send_updates(node, session, now);
             reached += usize::from(session.sent_messages > before);
-            // This waits for the next flush, because an update that panics would otherwise spin.
             if std::mem::take(&mut session.must_resend) {
                 self.dirty.insert(node);
+                self.flush.resend_at = Some(Millis(now.0 + RESEND_DELAY.0));
             }
             if !keeps_up {
                 self.disconnect_slow_node(node);
