@@ -175,3 +175,6 @@ pub(super) fn survives_dry_run(view: &Snapshot, change_set: &ChangeSet) -> bool 
     let proposal = Proposal::new(view.time(), vec![change_set.clone()]);
     view.isolate(step, object, || dry_run(view.clone(), &proposal)).is_some()
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,159 @@
+//! Checks what a node is sent after a step has failed, in a cluster where nothing else happens.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use interfaces::{
+    AppliedProposal, ChangeCursor, ChangeLog, Clock, Latencies, Leadership, ProposeError, Store,
+};
+use state::{FailedStep, PanicGuard, Proposal, RaftMember, Snapshot, StoredObject};
+use testkit::fake::SimClock;
+use testkit::{fixture, node_id};
+use tokio::sync::{mpsc, watch};
+use types::NodeId;
+use wire::v1::manager_message::Message as Out;
+use wire::v1::{Assignments, ManagerMessage};
+
+use crate::dispatcher::event_loop::Dispatcher;
+use crate::dispatcher::session::{Inventory, Session};
+use crate::options::ManagerTiming;
+
+#[derive(Clone)]
+struct ReadOnlyStore(Snapshot);
+
+impl Store for ReadOnlyStore {
+    fn snapshot(&self) -> Snapshot {
+        self.0.clone()
+    }
+
+    fn is_caught_up(&self) -> bool {
+        true
+    }
+
+    async fn propose_in_term(
+        &self,
+        _: Option<u64>,
+        _: Proposal,
+    ) -> Result<AppliedProposal, ProposeError> {
+        Err(ProposeError::NoQuorum)
+    }
+
+    fn leadership(&self) -> watch::Receiver<Leadership> {
+        watch::channel(Leadership::default()).1
+    }
+
+    fn watch(&self) -> ChangeCursor {
+        ChangeLog::default().watch()
+    }
+
+    fn raft_id(&self) -> u64 {
+        1
+    }
+
+    fn latencies(&self) -> Arc<Latencies> {
+        Arc::default()
+    }
+
+    fn members(&self) -> Vec<RaftMember> {
+        Vec::new()
+    }
+
+    async fn read_barrier(&self) -> Result<(), ProposeError> {
+        Err(ProposeError::NoQuorum)
+    }
+
+    async fn add_learner(&self, _: u64, _: NodeId, _: String) -> Result<(), ProposeError> {
+        Err(ProposeError::NoQuorum)
+    }
+
+    async fn promote(&self, _: u64) -> Result<(), ProposeError> {
+        Err(ProposeError::NoQuorum)
+    }
+
+    async fn remove(&self, _: u64) -> Result<(), ProposeError> {
+        Err(ProposeError::NoQuorum)
+    }
+
+    async fn transfer_leadership(&self, _: u64) -> Result<(), ProposeError> {
+        Err(ProposeError::NoQuorum)
+    }
+}
+
+/// Skips the first run of a step, which its caller can't tell from a panic.
+#[derive(Debug)]
+struct FailsOnce(&'static str, AtomicBool);
+
+impl PanicGuard for FailsOnce {
+    fn run(&self, _: &Snapshot, step: &'static str, _: StoredObject, work: &mut dyn FnMut()) {
+        if step != self.0 || self.1.swap(true, Ordering::SeqCst) {
+            work();
+        }
+    }
+
+    fn record(&self, _: &Snapshot, _: &'static str, _: StoredObject, _: Option<String>) {}
+
+    fn failed_steps(&self, _: &Snapshot) -> Vec<FailedStep> {
+        Vec::new()
+    }
+}
+
+/// A dispatcher with a new session, whose node has two tasks of one revision.
+struct Scene {
+    dispatcher: Dispatcher<ReadOnlyStore, SimClock>,
+    sent: mpsc::Receiver<ManagerMessage>,
+}
+
+impl Scene {
+    fn failing_once(step: &'static str) -> Self {
+        let text = "now 12:00:00
+            node a ready
+            service web replicas=2
+            task web.1 @a running
+            task web.2 @a running";
+        let guard = FailsOnce(step, AtomicBool::new(false));
+        let store = ReadOnlyStore(fixture(text).view.with_guard(Some(Arc::new(guard))));
+        let (mut dispatcher, _) =
+            Dispatcher::new(store, SimClock::default(), ManagerTiming::default());
+        dispatcher.rescan();
+        dispatcher.rebuild_network_map();
+
+        let (tx, sent) = mpsc::channel(64);
+        let mut session = Session::new(1, String::new(), tx);
+        session.has_hello = true;
+        session.inventory = Inventory::Settled;
+        dispatcher.sessions.insert(node_id("a"), session);
+        dispatcher.dirty.insert(node_id("a"));
+        Self { dispatcher, sent }
+    }
+
+    async fn flush(&mut self) -> Option<Assignments> {
+        self.dispatcher.flush().await;
+        std::iter::from_fn(|| self.sent.try_recv().ok()).find_map(|sent| match sent.message {
+            Some(Out::Assignments(assignments)) => Some(assignments),
+            _ => None,
+        })
+    }
+}
+
+#[tokio::test]
+async fn an_owed_full_set_schedules_its_own_flush() {
+    let mut scene = Scene::failing_once("assignment");
+    assert!(!scene.flush().await.unwrap().full);
+    scene.dispatcher.dirty.insert(node_id("a"));
+    assert!(!scene.flush().await.unwrap().full);
+
+    assert!(scene.dispatcher.flush.due_at().is_some());
+    let sent = scene.flush().await.unwrap();
+    assert_eq!((sent.full, sent.tasks.len()), (true, 2));
+    assert_eq!(scene.dispatcher.flush.due_at(), None);
+}
+
+#[tokio::test]
+async fn a_failed_update_is_retried_after_a_delay() {
+    let mut scene = Scene::failing_once("node-updates");
+    let before = scene.dispatcher.clock.monotonic();
+    assert_eq!(scene.flush().await, None);
+
+    assert!(scene.dispatcher.flush.due_at().unwrap().0 >= before.0 + super::RESEND_DELAY.0);
+    assert!(scene.flush().await.unwrap().full);
+}
