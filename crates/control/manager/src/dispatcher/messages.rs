@@ -86,6 +86,8 @@ pub(crate) fn assignments(
     let mut tasks = Vec::new();
     let mut left_out = Vec::new();
     for id in &difference.tasks {
+        // A revision is built in the step of the first task that needs it. If that panics, it stays
+        // unsent, so every task that needs it is set aside and retried.
         let added = view.isolate("assignment", StoredObject::Task(*id), || {
             if !unsent.is_empty()
                 && let Some(task) = view.task(*id)
@@ -97,14 +99,6 @@ pub(crate) fn assignments(
             tasks.extend(assignment(view, *id, node_level));
         });
         left_out.extend(added.is_none().then_some(*id));
-    }
-
-    for task in left_out.iter().filter_map(|id| view.task(*id)) {
-        unsent.remove(&(task.service, task.revision));
-    }
-    for (service, number) in unsent {
-        let built = view.isolate("assignment", service, || revision(view, service, number));
-        revisions.extend(built.flatten());
     }
 
     // The node would remove the containers of tasks that a full set doesn't list.
@@ -315,29 +309,17 @@ pub(crate) fn manager_addresses(view: &Snapshot) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use state::{Change, ChangeAuthor, ChangeSet, EntryStamp};
     use testkit::fixture;
 
     use super::*;
 
     #[test]
     fn specs_of_any_size_fit_the_message_limit() {
-        let services =
-            (0..24).map(|n| format!("service s{n} replicas=1\ntask s{n}.1 @a running\n"));
+        let image = "x".repeat(840_000);
+        let services = (0..24)
+            .map(|n| format!("service s{n} replicas=1 image={image}\ntask s{n}.1 @a running\n"));
         let text = format!("now 12:00:00\nnode a ready\n{}", services.collect::<String>());
-        let mut view = fixture(&text).view;
-        for service in view.clone().services() {
-            let mut spec = (*service.spec).clone();
-            spec.task.container.env =
-                (0..7).map(|n| format!("V{n}={}", "x".repeat(120_000))).collect();
-            let id = service.id;
-            let expect = service.meta.spec_version;
-            let change = Change::UpdateService { id, expect, spec: Arc::new(spec) };
-            let stamp = EntryStamp { index: view.index() + 1, time: view.time() };
-            view.apply(stamp, &ChangeSet::one(ChangeAuthor::Api, change), &mut Vec::new()).unwrap();
-        }
+        let view = fixture(&text).view;
         let difference = AssignmentChanges {
             revisions: view.services().map(|service| (service.id, service.revision)).collect(),
             tasks: view.tasks().map(|task| task.id).collect(),
