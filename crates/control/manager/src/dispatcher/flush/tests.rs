@@ -157,3 +157,10 @@ async fn a_failed_update_is_retried_after_a_delay() {
     assert!(scene.dispatcher.flush.due_at().unwrap().0 >= before.0 + super::RESEND_DELAY.0);
     assert!(scene.flush().await.unwrap().full);
 }
+
+#[tokio::test]
+async fn a_task_is_never_sent_without_its_revision() {
+    let mut scene = Scene::failing_once("assignment");
+    let sent = scene.flush().await.unwrap();
+    assert_eq!((sent.revisions.len(), sent.tasks.len()), (1, 1));
+}
