@@ -78,7 +78,7 @@ pub(crate) fn can_take_over(input: VolumeInput<'_>, volume: &Volume) -> bool {
 fn is_fenced(input: VolumeInput<'_>, volume: &Volume) -> bool {
     match is_primary_down(input, volume) {
         true => volume.primary.is_some_and(|primary| input.is_fenced(primary)),
-        // A primary that has stored this phase starts no task, even if the data returns.
+        // A primary that has confirmed this phase starts no task, even if the data returns.
         false => input.is_known_to_primary(volume) && !is_in_use(input.view, volume),
     }
 }

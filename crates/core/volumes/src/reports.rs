@@ -32,7 +32,8 @@ pub struct VolumeReports {
 #[derive(Clone, Debug, Default)]
 pub struct NodeVolumeReport {
     pub volumes: NodeVolumes,
-    /// Versions of the records that the node acts on.
+    /// Versions of the records that the node acts on. A node with a full disk leaves out those that
+    /// it couldn't store, unless a restart can safely forget them.
     pub seen: BTreeMap<VolumeId, u64>,
     pub at: Millis,
     /// The report came in the node's current session.
@@ -126,7 +127,7 @@ impl<'a> VolumeInput<'a> {
         self.replicas(volume).find(|(_, item)| is_newer(item)).map(|(node, _)| node)
     }
 
-    /// `true` if the primary is acting on exactly this version of the record.
+    /// `true` if the primary has confirmed exactly this version of the record.
     pub(crate) fn is_known_to_primary(self, volume: &Volume) -> bool {
         let seen = self.primary_report(volume).and_then(|report| report.seen.get(&volume.id));
         seen == Some(&volume.version) && crate::is_stored(self.view, volume)

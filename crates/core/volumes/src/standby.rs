@@ -1,6 +1,6 @@
 //! Chooses and replaces a volume's standby, and records when its copy is complete.
 //!
-//! A copy counts only after the primary has seen the record that names the standby. From then on
+//! A copy counts only after the primary has stored the record that names the standby. From then on
 //! the primary's tasks run on a lease, which is what makes a failover safe.
 
 use base::Millis;
