@@ -41,6 +41,8 @@ pub(super) struct Volumes {
     sent: Option<v1::NodeVolumes>,
     may_differ: bool,
     unstored: Option<UnstoredOrders>,
+    /// `false` while the orders are those that an earlier daemon stored.
+    has_received_orders: bool,
 }
 
 /// Exists while the current orders are waiting for disk space.
@@ -68,6 +70,7 @@ impl Volumes {
             sent: None,
             may_differ: false,
             unstored: None,
+            has_received_orders: false,
         };
         (volumes, ends)
     }
@@ -123,9 +126,11 @@ impl Volumes {
             let replica = intact.and_then(|report| report.replica(volume.id));
             let is_open = replica
                 .is_some_and(|item| item.generation == volume.generation && item.state.is_open());
+            // The volume may have moved away while the disk was too full to store that.
+            let is_trusted = self.has_received_orders || volume.is_leased();
             let status = VolumeStatus {
                 volume: volume.clone(),
-                is_open,
+                is_open: is_open && is_trusted,
                 asked: requested,
                 answer: response,
             };
@@ -234,6 +239,7 @@ where
             }
         }
         self.volumes.orders.send_replace(orders);
+        self.volumes.has_received_orders = true;
         self.volumes.may_differ = true;
         // A task may wait for its first lease.
         if self.volumes.has_lease(self.node_id) {
@@ -312,5 +318,25 @@ where
             statuses: self.volumes.standings.subscribe(),
             given: None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{ReplicaReport, ReplicaState};
+
+    use super::*;
+
+    #[test]
+    fn a_stored_order_does_not_open_a_volume_without_a_lease() {
+        let volume = Volume::new(VolumeId::MAX, "data".into(), base::Timestamp::ZERO);
+        let order = v1::VolumeOrder { volume: Some((&volume).into()), ..Default::default() };
+        let (mut volumes, ends) = Volumes::new(&[order]);
+        let replicas = vec![ReplicaReport::new(volume.id, volume.name, 1, ReplicaState::Open)];
+        ends.report.send_replace(Some(NodeVolumes { replicas, ..NodeVolumes::default() }));
+        assert!(!volumes.standings()["data"].is_open);
+
+        volumes.has_received_orders = true;
+        assert!(volumes.standings()["data"].is_open);
     }
 }
