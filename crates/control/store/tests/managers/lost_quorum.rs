@@ -30,6 +30,7 @@ async fn a_membership_change_without_a_quorum_logs_one_error() {
         tokio::time::sleep(QUIET_PERIOD).await;
     };
     tokio::select! {
+        biased;
         added = adding => assert!(added.is_err()),
         () = watching => {}
     }
