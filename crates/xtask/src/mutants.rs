@@ -139,7 +139,7 @@ fn failing_check(tree: &Path, checks: &[Check]) -> Result<Option<&'static str>> 
             Check::Simulation(options) => (
                 "the simulation",
                 "build -q --package sim --bin sim".to_owned(),
-                format!("run --package sim --bin sim -- {options}"),
+                format!("run --package sim --bin sim -- --fail-fast {options}"),
             ),
         };
         crate::output_of(in_tree(&mut crate::cargo(), tree).args(build.split(' ')))?;

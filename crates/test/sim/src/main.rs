@@ -28,6 +28,9 @@ struct Args {
     /// Simulate a database with replicated volumes
     #[arg(long)]
     volumes: bool,
+    /// Start no more seeds once one has failed
+    #[arg(long)]
+    fail_fast: bool,
     /// Log filter, in the syntax of RUST_LOG
     #[arg(long)]
     log: Option<String>,
@@ -59,7 +62,8 @@ fn main() -> ExitCode {
     std::thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| {
-                while let seed = next.fetch_add(1, Ordering::Relaxed)
+                while (!args.fail_fast || failed.load(Ordering::Relaxed) == 0)
+                    && let seed = next.fetch_add(1, Ordering::Relaxed)
                     && seed < end
                 {
                     let plan =
@@ -71,7 +75,8 @@ fn main() -> ExitCode {
         }
     });
     let failed = failed.into_inner();
-    let _ = writeln!(std::io::stdout(), "{} seeds, {failed} failed", args.count);
+    let count = next.into_inner().min(end) - args.seed;
+    let _ = writeln!(std::io::stdout(), "{count} seeds, {failed} failed");
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
