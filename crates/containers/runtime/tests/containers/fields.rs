@@ -6,7 +6,7 @@ use std::sync::Arc;
 use interfaces::runtime::{ContainerBackend, ContainerConfig, MountedSecretOrConfig};
 use runtime::Volume;
 use types::{
-    DeviceMapping, DnsConfig, FileReference, ImageOptions, LogDriver, Mount, MountKind, Privileges,
+    DeviceMapping, FileReference, ImageOptions, LogDriver, Mount, MountKind, Privileges,
     SecretOrConfigId, SensitiveBytes, TmpfsOptions, Ulimit, VolumeDriver, VolumeOptions,
 };
 
@@ -59,16 +59,10 @@ const EFFECTS: &[(&str, Change, &str, &str)] = &[
         "192.0.2.7\telsewhere\n",
     ),
     (
-        "dns",
-        |c| {
-            c.spec.dns = Some(DnsConfig {
-                nameservers: vec!["192.0.2.8".into()],
-                search: vec!["example.org".into()],
-                options: vec!["ndots:3".into()],
-            });
-        },
-        "grep -c . /etc/resolv.conf",
-        "1\n",
+        "resolv_conf",
+        |c| c.resolv_conf = Some("nameserver 192.0.2.8\nsearch example.org\n".into()),
+        "cat /etc/resolv.conf",
+        "nameserver 192.0.2.8\nsearch example.org\n",
     ),
     (
         "no-new-privileges",
