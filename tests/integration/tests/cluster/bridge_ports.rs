@@ -139,7 +139,8 @@ fn each_run_starts_with_a_clean_network_and_keeps_its_address_and_ports() {
     host.run("restart vpn").unwrap();
     assert_eq!(script(host, "vpn", state).unwrap(), clean);
     assert_eq!(host.run("port vpn").unwrap(), ports);
-    script(host, "vpn", "nslookup -type=a vpn").unwrap();
+    // Without the dot, BusyBox asks only in the search domains, if the machine has any.
+    script(host, "vpn", "nslookup -type=a vpn.").unwrap();
 
     // A container that shares the network must not lose its tunnel.
     idle(host, "--name app --network container:vpn");

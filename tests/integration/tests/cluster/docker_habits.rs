@@ -26,7 +26,9 @@ fn a_network_with_any_name_resolves_names_and_sets_the_default_host_address() {
     assert_eq!(host.run("port web 80").unwrap(), "127.0.0.1:8080\n");
     assert_eq!(host.run("port web 81").unwrap(), format!("{}:8081\n", host.address()));
     assert!(host.whoami(host.port_v4(8080)).is_err());
-    host.run(&format!("run --rm --network {name} {BUSYBOX} {IMAGE} nslookup -type=a web")).unwrap();
+    // Without the dot, BusyBox asks only in the search domains, if the machine has any.
+    let lookup = "nslookup -type=a web.";
+    host.run(&format!("run --rm --network {name} {BUSYBOX} {IMAGE} {lookup}")).unwrap();
 }
 
 #[test]
