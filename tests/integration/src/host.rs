@@ -116,9 +116,7 @@ impl Host {
         }
         let shoal = self.program()?;
         let log = OpenOptions::new().create(true).append(true).open(self.log_path())?;
-        // `ip netns exec` would remount /sys and hide the cgroups.
-        let mut command = Command::new("nsenter");
-        command.arg(format!("--net=/run/netns/{}", self.namespace));
+        let mut command = self.nsenter();
         command.args(self.prefix.lock().iter());
         command.arg(shoal).args(["daemon", "--hostname", &self.name]);
         if !self.options.lock().iter().any(|option| option == "--log-level") {
@@ -352,8 +350,20 @@ impl Host {
     /// # Errors
     /// Fails if it fails.
     pub fn inside(&self, program: &str, args: &[&str]) -> Result<CommandOutput> {
-        let net = format!("--net=/run/netns/{}", self.namespace);
-        run(Command::new("nsenter").arg(net).arg(program).args(args), COMMAND_TIMEOUT)
+        run(self.nsenter().arg(program).args(args), COMMAND_TIMEOUT)
+    }
+
+    /// Returns a command that runs its arguments in the host's network namespace.
+    fn nsenter(&self) -> Command {
+        // `ip netns exec` would remount /sys and hide the cgroups.
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net=/run/netns/{}", self.namespace));
+
+        // The machine's proxy cannot be reached from the lab.
+        for name in ["HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"] {
+            command.env_remove(name).env_remove(name.to_ascii_lowercase());
+        }
+        command
     }
 
     /// The last lines of the daemon's log.
