@@ -16,7 +16,7 @@ use crate::address::interfaces;
 use crate::leader_calls;
 use crate::swarm_dir::MemberSettings;
 
-/// The leader only waits three seconds for this node's response.
+/// A leader of release 0.2 only waits three seconds for this node's response.
 const LEADER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 impl Membership {

@@ -108,6 +108,16 @@ pub(crate) fn ask_nodes<T: DeserializeOwned>(
     name: &str,
     path: String,
 ) -> Result<impl Stream<Item = Result<(NodeId, T), NodeQueryError>> + Unpin + use<T>, Fault> {
+    ask_nodes_within::<T>(cluster, name, path, NODE_TIMEOUT)
+}
+
+/// Like [`ask_nodes`], for a query that makes the node wait for something else.
+pub(crate) fn ask_nodes_within<T: DeserializeOwned>(
+    cluster: &ClusterRequest,
+    name: &str,
+    path: String,
+    node_timeout: Duration,
+) -> Result<impl Stream<Item = Result<(NodeId, T), NodeQueryError>> + Unpin + use<T>, Fault> {
     let nodes: Vec<NodeId> = match name {
         "" => cluster.view.nodes().map(|node| node.id).collect(),
         name => vec![find::node(&cluster.view, name)?.id],
@@ -120,7 +130,7 @@ pub(crate) fn ask_nodes<T: DeserializeOwned>(
         let path = path.clone();
         let name = view.node_name(node);
         async move {
-            match timeout_at(end.min(Instant::now() + NODE_TIMEOUT), ask(&api, node, &path)).await {
+            match timeout_at(end.min(Instant::now() + node_timeout), ask(&api, node, &path)).await {
                 Ok(Ok(response)) => Ok((node, response)),
                 Ok(Err(failure)) => Err(NodeQueryError { name, failure }),
                 Err(_) => Err(NodeQueryError { name, failure: QueryFailure::TimedOut }),

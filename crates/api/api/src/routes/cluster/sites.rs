@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use docker_api::{ApiRequest, ApiResult};
 use futures::StreamExt as _;
@@ -11,7 +12,10 @@ use serde_json::json;
 use types::site::PeerPath;
 use types::{ErrorCode, Fault, Node};
 
-use crate::routes::node_queries::{QueryFailure, ask_nodes};
+use crate::routes::node_queries::{QueryFailure, ask_nodes, ask_nodes_within};
+
+/// Before it responds, the node makes two calls to the leader, and each can take two seconds.
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn node_paths(node: Arc<node::Node>, _: ApiRequest) -> ApiResult {
     Ok(docker_api::json(&node.network.far_paths().await))
@@ -43,10 +47,9 @@ pub(crate) async fn check_promotion(cluster: &ClusterRequest, node: &Node) -> Re
     }
     let secret = cluster.api.new_id();
     let path = format!("/shoal/node/trial-port/{secret}");
-    let address = match ask_nodes::<Option<SocketAddr>>(cluster, &node.id.to_string(), path)?
-        .next()
-        .await
-    {
+    let mut responses =
+        ask_nodes_within::<Option<SocketAddr>>(cluster, &node.id.to_string(), path, TRIAL_TIMEOUT)?;
+    let address = match responses.next().await {
         Some(Ok((_, Some(address)))) => address,
         Some(Err(reason)) if !matches!(reason.failure, QueryFailure::OlderRelease) => {
             let fault =
