@@ -136,6 +136,10 @@ impl Path {
         since.get_or_insert(now);
     }
 
+    pub(crate) fn is_pending(&self, token: u64) -> bool {
+        self.pending.iter().any(|pending| pending.0 == token)
+    }
+
     /// Returns `false` if the token isn't one of this path's, or has been used already.
     pub(crate) fn record_reply(&mut self, token: u64, is_full: bool, now: Millis) -> bool {
         let at = self.pending.iter().position(|pending| pending.0 == token);

@@ -191,9 +191,10 @@ impl Paths {
     pub fn receive(&mut self, number: u32, route: Route, message: Message, now: Millis) {
         match message {
             Message::Probe { token, replies_to, seen, is_full } => {
+                let is_stale = replies_to != 0 && !self.is_pending(number, replies_to);
                 let is_proven = self.handle_reply(number, (replies_to, seen, is_full), now);
                 if token != 0 {
-                    self.reply(number, route, (token, is_full), now);
+                    self.reply(number, route, (token, is_full), is_stale, now);
                 }
                 if is_proven {
                     self.has_changed = true;
@@ -209,13 +210,21 @@ impl Paths {
         }
     }
 
+    fn is_pending(&self, number: u32, token: u64) -> bool {
+        self.peers.get(&number).is_some_and(|peer| peer.paths.iter().any(|it| it.is_pending(token)))
+    }
+
     /// The source of a probe is one more address to try. It may be forged, so the test goes into
     /// the reply: an address that hasn't answered never gets more than it has sent.
+    ///
+    /// A stale probe, which replies to a forgotten token, gets no test. Otherwise a backlog would
+    /// circle between two nodes forever, each new token displacing one whose reply is on its way.
     fn reply(
         &mut self,
         number: u32,
         route: Route,
         (replies_to, is_full): (u64, bool),
+        is_stale: bool,
         now: Millis,
     ) {
         let peer = self.peers.get_mut(&number);
@@ -223,7 +232,7 @@ impl Paths {
         path.kept_until = path.kept_until.max(Millis(now.0 + KEEP_TIME));
         let is_new = !path.has_answered() || path.has_failed(now);
         let needs_test = is_new || !path.is_usable(now) && now >= path.tried_until;
-        let token = if needs_test { self.outbox.token(path, now) } else { 0 };
+        let token = if needs_test && !is_stale { self.outbox.token(path, now) } else { 0 };
         let seen = path.address();
         self.outbox.push(number, route, Message::Probe { token, replies_to, seen, is_full });
     }

@@ -213,6 +213,28 @@ fn loss_does_not_end_a_direct_path_and_an_idle_pair_sends_nothing() {
 }
 
 #[test]
+fn a_link_recovers_when_a_backlog_of_probes_arrives_at_once() {
+    let mut world = World::new(Nat::Home, Nat::Random);
+    let links = |world: &World| -> Vec<usize> {
+        world.sites.iter().map(|site| site.paths.senders(Millis(world.now)).count()).collect()
+    };
+    world.run(5_000);
+    assert_eq!(links(&world), [2, 1, 1]);
+
+    // Like a stalled TCP connection, this loses nothing and keeps the order.
+    for _ in 0..6_000 {
+        for packet in &mut world.flying {
+            packet.at = world.now + DELAY;
+        }
+        world.run(10);
+    }
+    assert_eq!(links(&world), [0, 0, 0]);
+
+    world.run(5_000);
+    assert_eq!(links(&world), [2, 1, 1]);
+}
+
+#[test]
 fn a_replayed_probe_is_neither_amplified_nor_believed() {
     let mut world = World::new(Nat::Home, Nat::Home);
     world.run(5_000);
