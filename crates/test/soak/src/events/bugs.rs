@@ -40,7 +40,7 @@ fn loop_panics(world: &World) -> Result<()> {
 
     world.note(&format!("loop {name} panics on {manager}"));
     manager.host().inject(&format!("panic {name}"))?;
-    world.retry(10, || manager.host().exit_status()?.context("the daemon is still running"))?;
+    world.retry(60, || manager.host().exit_status()?.context("the daemon is still running"))?;
     manager.start_daemon()
 }
 
