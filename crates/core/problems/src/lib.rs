@@ -21,6 +21,7 @@ use base::{Millis, Timestamp};
 use state::{Snapshot, StoredObject};
 use types::{NodeId, ServiceId, ServiceReason, VolumeCondition, VolumeId};
 
+pub use nodes::find_disconnected;
 pub use notify::ProblemTimeline;
 
 /// A message that has waited this long is a problem of its own.

@@ -3,7 +3,7 @@
 use base::{Millis, Timestamp};
 use state::Snapshot;
 use types::site::DEFAULT_SITE;
-use types::{ConditionCode, Node, NodeCondition};
+use types::{ConditionCode, Node, NodeCondition, NodeId, NodeState};
 
 use crate::{LiveFacts, Problem, ProblemKind, Subject};
 
@@ -40,6 +40,19 @@ pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Pr
         ));
     }
     found
+}
+
+/// Returns the nodes that still count as ready, although they have no session with the leader.
+#[must_use]
+pub fn find_disconnected(view: &Snapshot, is_connected: impl Fn(NodeId) -> bool) -> Vec<Problem> {
+    let ready = view.nodes().filter(|it| it.status.state == NodeState::Ready && !it.is_drained());
+    let problems = ready.filter(|node| !is_connected(node.id)).map(|node| {
+        let name = node.hostname();
+        let message = format!("node {name} is not connected, so its tasks may not be running");
+        let hint = "check that the host and its daemon are up; they may still be starting".into();
+        Problem::new(ProblemKind::NodeDown, subject(node), message, hint).caused_by(Some(node.id))
+    });
+    problems.collect()
 }
 
 fn subject(node: &Node) -> Subject {

@@ -1,4 +1,4 @@
-//! Tests alerts from real managers to a webhook, across a change of leader.
+//! Tests `status`, and alerts from real managers to a webhook, across a change of leader.
 
 use anyhow::ensure;
 use integration::{IMAGE, LONG, Webhook, joined, wait_until};
@@ -44,4 +44,25 @@ fn a_dead_leader_is_one_alert_and_one_all_clear() {
     assert_eq!(alert["problems"][0]["object"], name);
     assert_eq!(alert["problems"].as_array().unwrap().len(), 3, "{alert}");
     assert!(lab.hosts().iter().all(|host| !host.log().contains("/secret")));
+}
+
+#[test]
+fn status_names_a_node_that_has_not_returned_with_its_manager() {
+    let lab = joined(1, 1).unwrap();
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    // The grace period of two heartbeats outlasts the test.
+    manager.run("swarm update --dispatcher-heartbeat 200s").unwrap();
+    manager.kill().unwrap();
+    worker.kill().unwrap();
+    manager.start().unwrap();
+
+    wait_until("the missing node", LONG, || {
+        let status = manager.attempt("status")?;
+        assert_ne!(status.code, 0, "{status:?}");
+        Ok(status.out.contains("node h2 "))
+    })
+    .unwrap();
+
+    worker.start().unwrap();
+    wait_until("no problems", LONG, || manager.run("status").map(|_| true)).unwrap();
 }

@@ -1,12 +1,36 @@
 //! Gathers what this manager knows beyond the store, and derives the cluster's problems from both.
 
+use std::time::Duration;
+
 use interfaces::store::Store;
-use problems::{LiveFacts, Problem, find_problems};
+use problems::{LiveFacts, Problem, find_disconnected, find_problems};
 use state::{Snapshot, StoredObject};
 
 use super::ClusterApi;
 
+/// Enough for a running node to reach a new leader and report its tasks.
+const RECONNECT_TIME: Duration = Duration::from_secs(2);
+
 impl ClusterApi {
+    /// Like [`Self::problems`], but the result is only empty if every node is connected. After a
+    /// power cut, the store shows ready nodes and running tasks until the grace period has passed.
+    pub async fn verified_problems(&self, view: &Snapshot) -> Vec<Problem> {
+        let found = self.problems(view, !self.is_leader());
+        if !found.is_empty() || self.disconnected_nodes(view).is_empty() {
+            return found;
+        }
+
+        tokio::time::sleep(RECONNECT_TIME).await;
+        let view = self.store.snapshot();
+        let found = self.problems(&view, !self.is_leader());
+        if found.is_empty() { self.disconnected_nodes(&view) } else { found }
+    }
+
+    fn disconnected_nodes(&self, view: &Snapshot) -> Vec<Problem> {
+        let sessions = self.dispatcher.greetings();
+        find_disconnected(view, |node| sessions.contains_key(&node))
+    }
+
     /// Returns the problems in `view`. A follower only finds those that the store shows.
     #[must_use]
     pub fn problems(&self, view: &Snapshot, is_leaderless: bool) -> Vec<Problem> {

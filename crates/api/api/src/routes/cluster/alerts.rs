@@ -10,13 +10,17 @@ use types::{Alert, AlertFormat, AlertTarget, Fault, RedactedString, limits};
 use crate::server::set_object_name;
 
 pub(crate) async fn problems(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
-    Ok(docker_api::list(current_problems(&cluster).into_iter()))
+    let found = cluster.api.verified_problems(&cluster.view).await;
+    Ok(docker_api::list(present(found).into_iter()))
 }
 
 /// A follower only answers by itself if it can't reach a leader.
 pub(super) fn current_problems(cluster: &ClusterRequest) -> Vec<Problem> {
-    let problems = cluster.api.problems(&cluster.view, !cluster.api.is_leader()).into_iter();
-    let shown = problems.map(|problem| Problem {
+    present(cluster.api.problems(&cluster.view, !cluster.api.is_leader()))
+}
+
+fn present(found: Vec<manager::api::Problem>) -> Vec<Problem> {
+    let shown = found.into_iter().map(|problem| Problem {
         kind: problem.kind.name().to_owned(),
         object_type: problem.subject.kind.to_owned(),
         object: problem.subject.name,
