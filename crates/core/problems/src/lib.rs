@@ -1,7 +1,7 @@
 //! Derives the cluster's current problems, and decides when they become alerts.
 //!
-//! [`find_problems`] is the only definition of what is wrong. `shoal status`, the dashboard, the
-//! metrics and the alerts all use it, so they cannot disagree.
+//! [`find_problems`] defines what is wrong. `shoal status`, the dashboard, the
+//! metrics and the alerts all use it. Only `shoal status` also uses [`find_disconnected`].
 
 mod certificates;
 mod nodes;

@@ -8,7 +8,7 @@ use state::{Snapshot, StoredObject};
 
 use super::ClusterApi;
 
-/// Enough for a running node to reach a new leader and report its tasks.
+/// Enough for a running node to reconnect after a quick change of leader.
 const RECONNECT_TIME: Duration = Duration::from_secs(2);
 
 impl ClusterApi {
