@@ -3,6 +3,7 @@
 use base::{Millis, Timestamp};
 use interfaces::volumes::StandbyAck;
 use interfaces::volumes::volume_data::{self, DataVersion, Disposal, Participation, SyncReadiness};
+use types::lineage::Lineage;
 use types::{NodeId, ReplicaState, Volume, VolumeId, VolumePhase, WriterState};
 
 use super::{Data, Disks, SCRUB_PERIOD, SECOND, SimNode, StandbyCopy};
@@ -182,7 +183,12 @@ impl Disks {
 
             let is_retained = |copy: &mut StandbyCopy| {
                 let own = copy.data.version(&part.copy_lineage);
-                matches!(volume_data::decide_overwrite(&own, &item.version), Disposal::Retain(_))
+                // A rollback to before the first sync leaves no lineage. A real standby detects it
+                // by the sync counter, in `Replica::check_same_directory`.
+                let is_older =
+                    own.tenure == item.version.tenure && item.version.lineage == Lineage::default();
+                let disposal = volume_data::decide_overwrite(&own, &item.version);
+                is_older || matches!(disposal, Disposal::Retain(_))
             };
             part.retained.extend(part.copy.take_if(is_retained).map(|copy| copy.data));
         }
