@@ -64,3 +64,13 @@ fn volumes_never_have_two_writers() {
 fn a_leader_that_was_held_up_does_not_fail_over_on_old_silences() {
     assert_eq!(run(SimPlan::for_volumes(69)).violation, None);
 }
+
+/// A primary is rolled back to before its first sync, and an empty start returns to a node whose
+/// old task is still running.
+#[test]
+fn an_early_rollback_and_a_repeated_empty_start_lose_nothing() {
+    for seed in [365, 555] {
+        let outcome = run(SimPlan::for_volumes(seed));
+        assert_eq!(outcome.violation, None, "sim --volumes --seed {seed}\n{}", outcome.state);
+    }
+}

@@ -110,8 +110,9 @@ impl World {
             }
             for volume in self.group.committed().volumes() {
                 // Without a lease, a partitioned task keeps writing to data that is later retained.
-                let counts =
-                    |node: NodeId| !self.has_backups_only() || volume.primary == Some(node);
+                // Its node may even become the primary again before it has stopped that task.
+                let owner = volume.primary.filter(|_| volume.phase != VolumePhase::Opening);
+                let counts = |node: NodeId| !self.has_backups_only() || owner == Some(node);
                 let counted: Vec<_> = writers.iter().filter(|(node, _)| counts(*node)).collect();
                 for (node, tasks) in counted {
                     self.disks.write(*node, volume.id, STEP, tasks[0])?;
