@@ -212,6 +212,11 @@ pub fn decide_former_standby(
     primary: &Lineage,
 ) -> Disposal {
     let ancestry = primary.compare(None, &copy.lineage);
+    // The primary has recorded syncs before. It may be down, or rolled back to before the first.
+    if ancestry == Ancestry::Unrecorded && copy.lineage != Lineage::default() {
+        return Disposal::Retain("was a copy that could not be compared with the primary".into());
+    }
+
     let generation = copy.tenure.generation;
     dispose(
         Deletion::FormerStandby { volume, node: me, generation, ancestry },

@@ -105,3 +105,16 @@ fn a_rollback_to_before_a_restore_is_noticed() {
         assert_eq!(outcome(decide_overwrite(&copy, &snapshot)), "rolled back");
     }
 }
+
+#[test]
+fn a_former_standby_retains_its_copy_if_the_primary_shows_no_sync() {
+    let volume = Volume::new(VolumeId::MAX, "data".into(), base::Timestamp(0));
+    let mut copy = after(&[(volume.generation, 2)]);
+    let decide = |copy: &DataVersion| {
+        outcome(decide_former_standby(node(2), &volume, copy, &Lineage::default()))
+    };
+    assert_eq!(decide(&copy), "retained");
+
+    copy.lineage = Lineage::default();
+    assert_eq!(decide(&copy), "deleted", "an earlier release records no syncs");
+}
