@@ -74,3 +74,8 @@ fn an_early_rollback_and_a_repeated_empty_start_lose_nothing() {
         assert_eq!(outcome.violation, None, "sim --volumes --seed {seed}\n{}", outcome.state);
     }
 }
+
+#[test]
+fn a_user_may_accept_a_loss_above_the_limit() {
+    assert_eq!(run(SimPlan::for_volumes(703)).violation, None);
+}

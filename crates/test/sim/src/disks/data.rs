@@ -113,7 +113,10 @@ impl History {
         if lost > Millis::ZERO && volume.losses.iter().all(|loss| Some(loss.at) != at) {
             return Err(format!("{lost:?} of writes are lost without an alert"));
         }
-        match lost <= reported && reported <= volume.policy().max_loss {
+
+        // Without replication, only a user who accepts any loss can promote an unfinished move.
+        let policy = volume.policy();
+        match lost <= reported && (reported <= policy.max_loss || !policy.is_replicated) {
             true => Ok(()),
             false => Err(format!("{lost:?} of writes are lost, and {reported:?} were reported")),
         }
