@@ -107,13 +107,17 @@ pub(crate) async fn watch_metrics<M: Machine>(
     }
 }
 
+/// `true` if this manager leads alone, or a majority has acknowledged it within `limit`.
+pub(crate) fn has_quorum(metrics: &openraft::RaftMetrics<Types>, limit: Duration) -> bool {
+    let is_alone = metrics.membership_config.voter_ids().count() == 1;
+    is_alone && metrics.state == ServerState::Leader
+        || metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < limit)
+}
+
 fn read(metrics: &openraft::RaftMetrics<Types>, timing: RaftTiming) -> RaftLeadership {
     let term = metrics.current_term;
     let leads = metrics.state == ServerState::Leader && metrics.current_leader == Some(metrics.id);
-    let voters = metrics.membership_config.voter_ids().count();
-    let received =
-        metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() < timing.election_max() * 2);
-    let is_me = leads && (voters == 1 || received);
+    let is_me = leads && has_quorum(metrics, timing.election_max() * 2);
     let leader = match metrics.current_leader {
         Some(id) if id == metrics.id && !is_me => None,
         Some(id) => metrics

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use crate::disk_monitor::best_successor;
 use crate::errors::{MembershipError, ProposeError};
+use crate::leadership::has_quorum;
 use crate::limits::{MEMBERS_MAX, PROMOTE_LAG_MAX, PROMOTE_POLL, TRANSFER_LIMIT};
 use crate::machine::Machine;
 use crate::raft_types::{Peer, Types};
@@ -329,10 +330,7 @@ impl<M: Machine> RaftStore<M> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         let lease = self.inner.tuning.timing.election_max();
-        let is_alone = metrics.membership_config.voter_ids().count() == 1;
-        let has_lease =
-            is_alone || metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < lease);
-        metrics.state == ServerState::Leader && !has_lease
+        metrics.state == ServerState::Leader && !has_quorum(&metrics, lease)
     }
 
     /// `None` when the change should be tried again.

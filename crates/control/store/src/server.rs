@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use futures::{Stream, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{AppendError, AppendResult, TransferLeaderRequest};
-use openraft::{Instant as _, Raft, RaftMetrics, ServerState};
+use openraft::{Raft, RaftMetrics};
 use parking_lot::Mutex;
 use pki::{AllowedRoles, NodeIdentity};
 use tonic::{Request, Response, Status, Streaming};
@@ -21,6 +21,7 @@ use crate::codec;
 use crate::convert::{self, ConvertError};
 use crate::disk::is_full;
 use crate::halt::Halt;
+use crate::leadership::has_quorum;
 use crate::limits::SNAPSHOT_IDLE;
 use crate::machine::Machine;
 use crate::raft_types::{Ballot, SnapshotMeta, Types};
@@ -80,10 +81,7 @@ impl<M: Machine> RaftService<M> {
 
     fn has_leader(&self, metrics: &RaftMetrics<Types>) -> bool {
         let received = *self.last_leader_contact.lock();
-        let alone = metrics.membership_config.voter_ids().count() == 1;
-        received.is_some_and(|at| at.elapsed() < self.lease)
-            || metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < self.lease)
-            || alone && metrics.state == ServerState::Leader
+        received.is_some_and(|at| at.elapsed() < self.lease) || has_quorum(metrics, self.lease)
     }
 
     async fn receive(
