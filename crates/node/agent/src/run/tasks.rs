@@ -34,7 +34,6 @@ struct TaskSetup {
     scope: TemplateContext,
     network: TaskNetworking,
     volumes: TaskVolumes,
-    isolation_stop: Option<Millis>,
     refused: Option<Fault>,
     unreadable: Option<String>,
 }
@@ -140,7 +139,6 @@ where
         Ok(TaskSetup {
             network: TaskNetworking::new(&identity, &spec, assignment.network.as_ref())?,
             volumes: self.volumes_of(service, &spec, assignment),
-            isolation_stop: spec.container.isolation_stop(),
             identity,
             spec,
             scope,
@@ -162,7 +160,6 @@ where
         TaskSetup {
             network: TaskNetworking::default(),
             volumes: TaskVolumes { mounted, ..self.volumes_of(service, &spec, &assignment) },
-            isolation_stop: None,
             identity: self.identity(id, service, &revision.service_name, assignment.slot),
             spec,
             scope: TemplateContext::default(),
@@ -178,16 +175,8 @@ where
         setup: TaskSetup,
         observed: TaskObservation,
     ) {
-        let TaskSetup {
-            identity,
-            spec,
-            scope,
-            network,
-            volumes,
-            isolation_stop,
-            refused,
-            unreadable,
-        } = setup;
+        let TaskSetup { identity, spec, scope, network, volumes, refused, unreadable } = setup;
+        let isolation_stop = spec.container.isolation_stop();
         let assignment = stored.assignment.clone().unwrap_or_default();
         let status = self.initial_status(&stored);
         let mounted = volumes.mounted.clone();
