@@ -3,7 +3,7 @@
 //!
 //! Once a service has started, it keeps running even if its dependencies fail.
 
-use base::Millis;
+use base::{Millis, Timestamp};
 use state::Snapshot;
 use types::labels::{Dependency, StartCondition};
 use types::{Service, ServiceMode, Task, TaskState};
@@ -31,7 +31,9 @@ fn unmet(view: &Snapshot, spec: &types::ServiceSpec, wanted: &Dependency) -> Opt
         return Some(format!("waiting for {name}, which does not exist"));
     };
     let is_ready = match wanted.on {
-        StartCondition::Started => running(view, service) > 0,
+        StartCondition::Started => {
+            has_started(view, service) || has_nothing_to_start(view, service)
+        }
         StartCondition::Healthy => {
             let wanted = match service.spec.mode {
                 ServiceMode::Replicated(replicas) => replicas,
@@ -51,6 +53,27 @@ fn tasks<'a>(view: &'a Snapshot, service: &Service) -> impl Iterator<Item = &'a 
 fn running(view: &Snapshot, service: &Service) -> u64 {
     let runs = |task: &&Task| task.is_active() && task.status.state == TaskState::Running;
     tasks(view, service).filter(runs).count() as u64
+}
+
+/// A container counts even if it has exited since, or isn't healthy yet.
+fn has_started(view: &Snapshot, service: &Service) -> bool {
+    let has_run = |task: &Task| match task.status.state {
+        TaskState::Starting | TaskState::Running | TaskState::Complete | TaskState::Failed => true,
+        _ => task.status.ran_since > Timestamp::ZERO,
+    };
+    // The tasks of a finished job may have been deleted.
+    tasks(view, service).any(has_run) || service.run.as_ref().is_some_and(|run| run.has_ended())
+}
+
+fn has_nothing_to_start(view: &Snapshot, service: &Service) -> bool {
+    let has_no_slot = match service.spec.mode {
+        ServiceMode::Replicated(replicas) => replicas == 0,
+        ServiceMode::ReplicatedJob(job) => job.total_completions == 0,
+        ServiceMode::Global | ServiceMode::GlobalJob => view
+            .revision(service.id, service.revision)
+            .is_some_and(|revision| !view.nodes().any(|node| revision.allows(node))),
+    };
+    has_no_slot || service.spec.is_scheduled()
 }
 
 fn has_completed(view: &Snapshot, service: &Service) -> bool {

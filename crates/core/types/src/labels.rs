@@ -42,6 +42,10 @@ pub const WEB: &str = "shoal.web";
 pub const WORKER_IMAGES: &str = "shoal.worker-images";
 /// On the cluster: how long a worker may be down before it is removed.
 pub const REMOVE_DOWN_NODES: &str = "shoal.remove-down-nodes";
+/// On a stack's services: the rules by which `shoal stack` reads the stack's files.
+pub const STACK_RULES: &str = "shoal.stack-rules";
+pub const STACK_RULES_SWARM: &str = "swarm";
+pub const STACK_RULES_COMPOSE: &str = "compose";
 /// Docker's labels for a service's stack, and for the image as the Compose file names it.
 pub const STACK: &str = "com.docker.stack.namespace";
 pub const STACK_IMAGE: &str = "com.docker.stack.image";
@@ -49,7 +53,7 @@ pub const STACK_IMAGE: &str = "com.docker.stack.image";
 /// Condition that another service must meet before a dependent one starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StartCondition {
-    /// One of its tasks runs.
+    /// One of its containers has started, even if it has exited since, or it has none to start.
     Started,
     /// All of its tasks run, which those with a health check do once they are healthy.
     Healthy,

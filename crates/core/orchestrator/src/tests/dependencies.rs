@@ -27,6 +27,23 @@ fn a_service_starts_when_those_it_depends_on_are_ready() {
 }
 
 #[test]
+fn a_plain_dependency_is_met_by_any_start_and_by_a_service_without_tasks() {
+    for db in [
+        "service db replicas=0",
+        "service db replicas=1\ntask db.1 @a starting",
+        "service db replicas=1 restart=on-failure\ntask db.1 @a complete",
+        "service db replicas=1\ntask db.1 @a failed desired=shutdown",
+        "service db job=1\nrun db since=11:00:00 ended=11:30:00",
+    ] {
+        check(&waiting("db:started", db), STARTS);
+    }
+    for state in ["preparing", "rejected", "shutdown"] {
+        let db = format!("service db replicas=1\ntask db.1 @a {state}");
+        check(&waiting("db:started", &db), &waits("waiting for db to be started"));
+    }
+}
+
+#[test]
 fn a_job_is_waited_for_until_it_is_done() {
     let job = "service db job=1\nrun db since=11:00:00";
     check(&waiting("db:completed", job), &waits("waiting for db to be completed"));
