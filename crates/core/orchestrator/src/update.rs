@@ -277,7 +277,7 @@ pub(crate) fn is_up_to_date(decision: &ServiceDecision<'_>, task: &Task) -> bool
     let node = decision.view.node_of(task).map(|node| &**node);
     let Some(old) = decision.view.revision(task.service, task.revision) else { return false };
     let new = decision.revision;
-    let mut files = old.spec.container.files().zip(new.spec.container.files());
+    let mut files = old.spec.container.sorted_files().zip(new.spec.container.sorted_files());
     if !files.all(|(had, wanted)| has_content(decision, task, had, wanted)) {
         return false;
     }
@@ -313,12 +313,13 @@ fn has_content(
 /// Returns `old` with the IDs by which `new` refers to its files, or `None` if they are the same.
 /// An old content has an ID of its own.
 fn with_file_ids_of(old: &Revision, new: &Revision) -> Option<Revision> {
-    let wanted = || new.spec.container.files().map(|file| file.id);
-    if old.spec.container.files().map(|file| file.id).eq(wanted()) {
+    let wanted = || new.spec.container.sorted_files().map(|file| file.id);
+    if old.spec.container.sorted_files().map(|file| file.id).eq(wanted()) {
         return None;
     }
     let mut old = old.clone();
     let container = &mut std::sync::Arc::make_mut(&mut old.spec).container;
+    container.sort_files();
     for (file, id) in container.secrets.iter_mut().chain(&mut container.configs).zip(wanted()) {
         file.id = id;
     }

@@ -38,6 +38,7 @@ mod network;
 mod network_check;
 mod network_map;
 mod node;
+mod normal_form;
 mod omitted;
 mod plugin;
 mod port_mapping;

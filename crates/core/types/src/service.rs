@@ -115,7 +115,12 @@ impl Revision {
     /// the other need not be replaced for that.
     #[must_use]
     pub fn has_same_ports(&self, other: &Self) -> bool {
-        self.mesh == other.mesh && self.host_ports == other.host_ports
+        let sorted = |ports: &[PortSpec]| {
+            let mut ports = ports.to_vec();
+            ports.sort();
+            ports
+        };
+        self.mesh == other.mesh && sorted(&self.host_ports) == sorted(&other.host_ports)
     }
 
     /// `true` if a task of this revision on `node` is what `new` asks for: a changed placement

@@ -134,11 +134,17 @@ impl TaskSpec {
     /// addresses belong to the service.
     #[must_use]
     pub fn satisfies(&self, new: &Self) -> bool {
+        // This is the usual case during an update, and needs no copies.
+        let digests = [self, new].map(|it| it.container.image.split('@').nth(1));
+        if self.force_update != new.force_update || digests[0] != digests[1] {
+            return false;
+        }
+
+        let new = &new.normalized();
         let mut same = Self {
             placement: new.placement.clone(),
             restart: new.restart.clone(),
-            absent: new.absent,
-            ..self.clone()
+            ..self.normalized()
         };
         // Credentials are only used for pulls, and some expire within hours.
         same.container.registry_auth.clone_from(&new.container.registry_auth);

@@ -80,9 +80,10 @@ pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> 
         spec.name = random_name(cluster.api.new_id().as_u128() as u64);
     }
     set_object_name(&request, &spec.name);
+    let adapted = spec.adapt_swarm_settings();
     let kept = store_credentials(&cluster, &mut spec, request.headers());
     let source = worker_image_warning(&cluster.view, &spec.task.container.image);
-    let notes = source.into_iter().chain(route_warnings(&cluster, None, &spec));
+    let notes = adapted.into_iter().chain(source).chain(route_warnings(&cluster, None, &spec));
     let notes = notes.chain(manager::api::writer_warnings(&cluster.view, &spec));
     let warnings = warnings(&spec, kept, notes.collect());
     let id = cluster.create_service(spec).await?.to_string();
@@ -132,6 +133,7 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     let is_same_image = spec.task.container.image == service.spec.task.container.image;
     let source = worker_image_warning(&cluster.view, &spec.task.container.image);
     let mut notes = Vec::from_iter(source.filter(|_| !is_same_image));
+    notes.extend(spec.adapt_swarm_settings());
     notes.extend(route_warnings(&cluster, Some(service.id), &spec));
     notes.extend(manager::api::writer_warnings(&cluster.view, &spec));
     let mut warnings = warnings(&spec, kept, notes);
