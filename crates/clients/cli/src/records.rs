@@ -65,6 +65,7 @@ pub(crate) fn service(shown: object::Service) -> Result<Service, CliError> {
             completed: 0,
         }),
         rebalance: None,
+        bind_sources: types::BindSources::new(),
     })
 }
 
@@ -91,6 +92,7 @@ pub(crate) fn task(shown: object::Task) -> Result<(Task, Arc<TaskSpec>), CliErro
         oom: container.is_some_and(|container| container.oom_killed),
         ports: (!ports.is_empty()).then(|| Arc::new(ports)),
         ran_since: Timestamp::ZERO,
+        missing_binds: None,
     };
     let task = Task {
         id: id(&shown.id)?,

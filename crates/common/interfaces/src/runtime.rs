@@ -323,6 +323,11 @@ pub trait ContainerBackend: Send + Sync + 'static {
         force: bool,
     ) -> impl Future<Output = Result<Vec<ImageRemoval>, RuntimeError>> + Send;
 
+    /// `true` if a container can bind-mount this path without creating it.
+    fn has_bind_source(&self, _source: &str) -> impl Future<Output = bool> + Send {
+        std::future::ready(true)
+    }
+
     /// Prepares the container; does nothing when it is there already.
     fn create(
         &self,

@@ -20,6 +20,18 @@ impl ContainerBackend for ContainerRuntime {
         Ok(self.inner.images.find(reference)?)
     }
 
+    async fn has_bind_source(&self, source: &str) -> bool {
+        let path = crate::spec::docker_paths::volume_path(source, &self.inner.options.data_dir);
+        let source = source.to_owned();
+        // The lookup can hang on a network share.
+        let found = tokio::task::spawn_blocking(move || {
+            crate::has_substitute(&source)
+                || std::path::Path::new(&source).exists()
+                || path.is_some_and(|path| path.exists())
+        });
+        found.await.unwrap_or(false)
+    }
+
     fn pull_image(
         &self,
         reference: &str,

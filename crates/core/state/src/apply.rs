@@ -3,6 +3,7 @@
 //! A rejected change set leaves no trace, and every manager rejects the same ones. This file
 //! handles the cluster, nodes and tasks; the submodules handle the rest.
 
+mod bind_sources;
 mod connection;
 pub(crate) mod encryption;
 pub(crate) mod network;
@@ -187,9 +188,12 @@ impl Snapshot {
                 self.with_task(stamp, *id, events, |t| t.desired = t.desired.max(*desired))
             }),
             Change::ReportTasks(reports) => {
+                let checked = self.first_bind_reports(reports);
                 reports
                     .iter()
                     .for_each(|(id, status)| self.report_task_status(stamp, *id, status, events));
+                // This comes last, because each result depends on the other reports.
+                checked.into_iter().for_each(|id| self.record_bind_sources(stamp, id, events));
                 Ok(())
             }
             Change::RemoveTasks(ids) => {

@@ -5,6 +5,7 @@
 //! no further validation.
 
 mod alert;
+mod bind_source;
 mod caller;
 mod capability;
 mod cause;
@@ -65,6 +66,7 @@ pub mod volume_policy;
 pub mod web;
 
 pub use alert::{Alert, AlertFormat, AlertMessage, AlertProblem, AlertTarget};
+pub use bind_source::{BindSource, BindSources};
 pub use caller::{AccessRole, Caller, CallerTransport, Permission};
 pub use capability::{CAPABILITIES, Capability};
 pub use cause::{FaultCause, RetainCause, TaskCause, UpdateCause};

@@ -95,6 +95,10 @@ pub const VOLUME_SAFETY_LEVEL: u32 = 4;
 pub const WRITE_LOSS_LEVEL: u32 = 5;
 /// The first format level that stores the causes of task and update statuses.
 pub const CAUSES_LEVEL: u32 = 5;
+/// The first format level that records which sources of a stack's bind mounts existed.
+pub const BIND_SOURCES_LEVEL: u32 = 5;
+/// With more recorded bind sources than this, a service forgets those that it no longer mounts.
+pub const BIND_SOURCES_KEPT: usize = 100;
 /// The first format level with the node condition `LoopFailing`.
 pub const FAILING_LOOPS_LEVEL: u32 = 5;
 /// The first format level that stores version histories and lets users start a job's run.

@@ -32,6 +32,8 @@ pub struct Service {
     pub run: Option<JobRun>,
     /// Tasks that are to move to less crowded nodes.
     pub rebalance: Option<Rebalance>,
+    /// Only recorded for a stack's services.
+    pub bind_sources: crate::BindSources,
 }
 
 /// One run of a job.

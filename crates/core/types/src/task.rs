@@ -141,6 +141,9 @@ pub struct TaskStatus {
     /// When it started running, kept after it exits. Zero if it never ran, or ran before this was
     /// recorded. `apply` sets it, whatever a report says.
     pub ran_since: Timestamp,
+    /// The indexes of the bind mounts whose sources the node lacked before it created the
+    /// container. `None` if there are no bind mounts, or the node has not looked.
+    pub missing_binds: Option<Arc<Vec<u32>>>,
 }
 
 impl TaskStatus {

@@ -21,7 +21,11 @@ impl TaskStatus {
     /// Returns the status as a cluster at this format level may store it.
     #[must_use]
     pub fn at_level(self, level: u32) -> Self {
-        Self { stated_cause: self.stated_cause.filter(|_| level >= limits::CAUSES_LEVEL), ..self }
+        Self {
+            stated_cause: self.stated_cause.filter(|_| level >= limits::CAUSES_LEVEL),
+            missing_binds: self.missing_binds.filter(|_| level >= limits::BIND_SOURCES_LEVEL),
+            ..self
+        }
     }
 
     /// `true` if the task ended with its node, which says nothing about the service or about the

@@ -3,6 +3,7 @@
 //! A slow step is cancelled when the task is no longer wanted. Stopping and removing are retried
 //! until they succeed.
 
+mod bind_sources;
 mod files;
 mod volumes;
 
@@ -80,6 +81,8 @@ pub(crate) struct TaskLoop<R, N, C> {
     pub last_acknowledged: watch::Receiver<Option<Millis>>,
     /// Named resources reserved for the task.
     pub claims: ResourceClaims,
+    /// Indexes of the mounts whose sources must not be created.
+    pub required_binds: Vec<u32>,
     pub volumes: crate::volumes::TaskVolumes,
 }
 
@@ -223,7 +226,9 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     async fn report(&mut self, status: TaskStatus) {
         let ports = self.network.ports.clone().or_else(|| status.ports.clone());
         let ports = ports.filter(|_| status.state == TaskState::Running);
-        let mut status = TaskStatus { ports, ..status };
+        let missing_binds =
+            status.missing_binds.clone().or_else(|| self.status.missing_binds.clone());
+        let mut status = TaskStatus { ports, missing_binds, ..status };
 
         let missed = self.listening.missed().filter(|_| status.state == TaskState::Running);
         let missed = missed.map(|message| (TaskCause::NotListening, message));
@@ -325,6 +330,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         let spec = &self.spec;
         let mut config = container_config(task, spec, hostname, &self.claims, attached.clone());
         config.spec.image = image;
+        self.check_bind_sources(&mut config.spec.mounts).await?;
         self.node.runtime.create(&config).await?;
         Ok(attached)
     }

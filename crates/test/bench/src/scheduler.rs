@@ -58,6 +58,7 @@ pub fn pending(nodes: u64, services: u64, replicas: u32) -> Snapshot {
             endpoint: None,
             run: None,
             rebalance: None,
+            bind_sources: types::BindSources::new(),
         });
         for slot in 1..=replicas {
             restore.task(task(TaskId(ids.generate()), id, slot));

@@ -129,6 +129,7 @@ impl Builder {
                     endpoint: None,
                     run: None,
                     rebalance: None,
+                    bind_sources: types::BindSources::new(),
                 };
                 self.services.insert(id, service);
             }

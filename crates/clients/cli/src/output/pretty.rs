@@ -302,6 +302,7 @@ mod tests {
             reasons: Vec::new(),
             run: None,
             rebalance: None,
+            bind_sources: types::BindSources::new(),
             endpoint: None,
         }
     }

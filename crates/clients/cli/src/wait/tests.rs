@@ -35,6 +35,7 @@ pub(crate) fn service(replicas: u64, reasons: &[&str]) -> Service {
         endpoint: None,
         run: None,
         rebalance: None,
+        bind_sources: types::BindSources::new(),
         reasons: reasons.iter().map(reason).collect(),
     }
 }

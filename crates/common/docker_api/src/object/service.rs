@@ -42,6 +42,9 @@ pub struct Service {
     /// Only for jobs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub job_status: Option<JobStatus>,
+    /// The bind sources that were missing where a stack's service first ran, and were created.
+    #[serde(skip_serializing_if = "is_default")]
+    pub created_bind_sources: Vec<String>,
 }
 
 /// The last run of a job.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use types::{
-    Fault, JobRun, Rebalance, Service, ServiceReason, UpdateCause, UpdateDetail, UpdateState,
-    UpdateStatus,
+    BindSource, Fault, JobRun, Rebalance, Service, ServiceReason, UpdateCause, UpdateDetail,
+    UpdateState, UpdateStatus,
 };
 
 use super::{id, required, unknown};
@@ -24,6 +24,11 @@ impl From<&Service> for v1::Service {
             endpoint: service.endpoint.as_ref().map(|endpoint| endpoint.as_ref().into()),
             run: service.run.as_ref().map(Into::into),
             balance: service.rebalance.map(Into::into),
+            bind_sources: service
+                .bind_sources
+                .iter()
+                .map(|(path, it)| (path.clone(), (*it).into()))
+                .collect(),
         }
     }
 }
@@ -45,7 +50,24 @@ impl TryFrom<v1::Service> for Service {
             endpoint: endpoint.map(Arc::new),
             run: service.run.map(Into::into),
             rebalance: service.balance.map(Into::into),
+            bind_sources: service
+                .bind_sources
+                .into_iter()
+                .map(|(path, it)| (path, it.into()))
+                .collect(),
         })
+    }
+}
+
+impl From<BindSource> for v1::BindSource {
+    fn from(source: BindSource) -> Self {
+        Self { existed: source.existed, since: source.since.0 }
+    }
+}
+
+impl From<v1::BindSource> for BindSource {
+    fn from(source: v1::BindSource) -> Self {
+        Self { existed: source.existed, since: Timestamp(source.since) }
     }
 }
 

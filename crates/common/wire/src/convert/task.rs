@@ -58,6 +58,10 @@ impl From<&TaskStatus> for v1::TaskStatus {
             oom: status.oom,
             ports: status.ports.iter().flat_map(|ports| ports.iter()).map(Into::into).collect(),
             ran_since: status.ran_since.0,
+            missing_binds: status
+                .missing_binds
+                .as_ref()
+                .map(|it| v1::MountIndexes { indexes: it.to_vec() }),
         }
     }
 }
@@ -80,6 +84,7 @@ impl TryFrom<v1::TaskStatus> for TaskStatus {
             oom: status.oom,
             ports: (!ports.is_empty()).then(|| Arc::new(ports)),
             ran_since: Timestamp(status.ran_since),
+            missing_binds: status.missing_binds.map(|it| Arc::new(it.indexes)),
         })
     }
 }

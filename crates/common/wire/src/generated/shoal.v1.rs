@@ -912,6 +912,20 @@ pub struct Service {
     pub run: ::core::option::Option<JobRun>,
     #[prost(message, optional, tag = "10")]
     pub balance: ::core::option::Option<Balance>,
+    /// by path; stored from format level 5
+    #[prost(btree_map = "string, message", tag = "11")]
+    pub bind_sources: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        BindSource,
+    >,
+}
+/// Whether the source of a bind mount existed where the service first ran.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BindSource {
+    #[prost(bool, tag = "1")]
+    pub existed: bool,
+    #[prost(uint64, tag = "2")]
+    pub since: u64,
 }
 /// One run of a job.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -957,6 +971,9 @@ pub struct TaskStatus {
     /// a `types::TaskCause`, or 0; stored from format level 5
     #[prost(uint32, tag = "10")]
     pub cause: u32,
+    /// stored from format level 5
+    #[prost(message, optional, tag = "11")]
+    pub missing_binds: ::core::option::Option<MountIndexes>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Task {
@@ -986,6 +1003,11 @@ pub struct Task {
         ::prost::alloc::string::String,
         Names,
     >,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MountIndexes {
+    #[prost(uint32, repeated, tag = "1")]
+    pub indexes: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Names {
@@ -5356,6 +5378,9 @@ pub struct TaskAssignment {
     /// must be open on the node before the task is created
     #[prost(string, repeated, tag = "8")]
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// indexes of the mounts whose sources must not be created
+    #[prost(uint32, repeated, tag = "9")]
+    pub required_binds: ::prost::alloc::vec::Vec<u32>,
 }
 /// A task's network configuration and connection draining.
 #[derive(Clone, PartialEq, ::prost::Message)]

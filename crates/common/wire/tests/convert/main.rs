@@ -4,6 +4,7 @@
 
 #![allow(clippy::unwrap_used)] // A test: see the lints of the workspace.
 
+mod bind_sources;
 mod causes;
 mod cluster;
 mod encryption;

@@ -37,6 +37,12 @@ pub(super) fn exists_on_host(source: &str) -> bool {
     path.exists() && !(DOCKER_SOCKETS.contains(&source) && leads_to_shoal())
 }
 
+/// Returns Shoal's path for one inside Docker's volumes.
+pub(crate) fn volume_path(source: &str, data_dir: &Path) -> Option<PathBuf> {
+    let below = Path::new(source).strip_prefix(DOCKER_ROOT).ok()?;
+    below.starts_with("volumes").then(|| data_dir.join(below))
+}
+
 /// Returns the mounts that replace the missing path `source`: first the one for the path itself,
 /// then those inside it. The result is empty if there is no substitute.
 pub(super) fn substitute(source: &str, sources: &dyn MountSources) -> Vec<SubstituteMount> {

@@ -40,6 +40,11 @@ impl ClusterRequest {
             // The credentials are never returned, so a client can't send them back.
             spec.task.container.registry_auth.clone_from(&known.spec.task.container.registry_auth);
         }
+        // `docker stack deploy` replaces all labels, which would undo the stack's choice of rules.
+        let rules = types::labels::STACK_RULES;
+        if let Some(value) = known.and_then(|known| known.spec.labels.get(rules)) {
+            spec.labels.entry(rules.to_owned()).or_insert_with(|| value.clone());
+        }
         let spec = Arc::new(spec);
         let change = Change::UpdateService { id, expect, spec: Arc::clone(&spec) };
         access::authorize_changes(&self.view, &self.caller, std::slice::from_ref(&change))?;

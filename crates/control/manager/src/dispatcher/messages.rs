@@ -150,6 +150,7 @@ fn assignment(view: &Snapshot, id: TaskId, node_level: u32) -> Option<TaskAssign
             .filter(|volume| view.mounts_volume(task, &volume.name))
             .map(|volume| volume.name.clone())
             .collect(),
+        required_binds: view.required_binds(task),
         claims: task.claims.as_deref().map(wire::names_to_wire).unwrap_or_default(),
     })
 }

@@ -49,6 +49,9 @@ pub(super) fn status(form: Option<v1::TaskStatus>) -> v1::TaskStatus {
     let mut form = form.unwrap_or_default();
     shorten(&mut form.message, limits::STATUS_TEXT_BYTES_MAX);
     shorten(&mut form.error, limits::STATUS_TEXT_BYTES_MAX);
+    if let Some(missing) = &mut form.missing_binds {
+        missing.indexes.truncate(limits::LIST_ENTRIES_MAX);
+    }
     if form.encoded_len() > REPORT_BYTES_MAX {
         form.ports.clear();
     }

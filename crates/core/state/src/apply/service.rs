@@ -111,6 +111,7 @@ impl Snapshot {
             endpoint: None,
             run: first_run(stamp, spec),
             rebalance: None,
+            bind_sources: types::BindSources::new(),
         };
         self.net.reindex_service(None, Some(&service));
         self.services.insert(id, Arc::new(service));

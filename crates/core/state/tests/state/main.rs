@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)] // test helpers unwrap outside of test functions
 
 mod apply;
+mod bind_sources;
 mod force_new_cluster;
 mod history;
 mod low_disk;

@@ -41,6 +41,7 @@ fn content_v1() -> (Vec<(TaskId, StoredTask)>, StoredNode) {
             network: None,
             claims: Default::default(),
             volumes: Vec::new(),
+            required_binds: Vec::new(),
         };
         let revision = v1::AssignedRevision {
             service: bytes(7),

@@ -206,6 +206,7 @@ where
                 given: Vec::new(),
                 last_acknowledged: self.last_acknowledged.subscribe(),
                 claims: wire::names_from_wire(assignment.claims),
+                required_binds: assignment.required_binds,
             }
             .run(),
         );

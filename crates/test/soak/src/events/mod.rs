@@ -9,6 +9,7 @@ mod failures;
 mod maintenance;
 mod network;
 mod routine;
+mod stacks;
 
 use anyhow::{Context, Result};
 use base::IdGenerator;
@@ -63,6 +64,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Event> {
         failures::EVENTS,
         network::EVENTS,
         bugs::EVENTS,
+        stacks::EVENTS,
         disasters::EVENTS,
     ]
     .into_iter()

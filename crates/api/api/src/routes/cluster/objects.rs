@@ -42,6 +42,12 @@ pub(super) fn service(
         reasons: service.reasons.iter().chain(&more).map(reason).collect(),
         revision: service.revision,
         job_status: job_status(service),
+        created_bind_sources: service
+            .bind_sources
+            .iter()
+            .filter(|(_, source)| !source.existed)
+            .map(|(path, _)| path.clone())
+            .collect(),
     }
 }
 
