@@ -39,10 +39,7 @@ impl ProjectOptions {
             CliError::failed(format!("cannot determine the current directory: {error}"))
         })?;
         let absolute = |file: &str| path::clean(&path::join(&here.to_string_lossy(), file));
-        let text = |(key, value): (std::ffi::OsString, std::ffi::OsString)| {
-            Some((key.into_string().ok()?, value.into_string().ok()?))
-        };
-        let mut environment: Environment = std::env::vars_os().filter_map(text).collect();
+        let mut environment = process_environment();
         let env_files = listed(&self.env_file, &environment, "COMPOSE_ENV_FILES", ',');
         let env_files: Vec<String> = env_files.into_iter().map(absolute).collect();
         let dir = self.project_directory.as_deref().map(absolute);
@@ -64,6 +61,13 @@ impl ProjectOptions {
     }
 }
 
+pub(crate) fn process_environment() -> Environment {
+    let text = |(key, value): (std::ffi::OsString, std::ffi::OsString)| {
+        Some((key.into_string().ok()?, value.into_string().ok()?))
+    };
+    std::env::vars_os().filter_map(text).collect()
+}
+
 /// The values of an option, or else those of a variable.
 fn listed<'a>(given: &'a [String], all: &'a Environment, name: &str, mark: char) -> Vec<&'a str> {
     match all.get(name).filter(|_| given.is_empty()) {
@@ -82,11 +86,16 @@ fn default_files(dir: &Path) -> Option<Vec<String>> {
     Some([find("")?].into_iter().chain(find(".override")).collect())
 }
 
-pub(crate) fn load(options: &LoadOptions) -> Result<Project, CliError> {
+pub(crate) fn require_files(options: &LoadOptions) -> Result<(), CliError> {
     if options.files.is_empty() {
         let error = CliError::failed("no compose.yaml found in this directory or its parents");
         return Err(error.hint("specify a file with -f"));
     }
+    Ok(())
+}
+
+pub(crate) fn load(options: &LoadOptions) -> Result<Project, CliError> {
+    require_files(options)?;
     let project = compose::load(options, &read_file)?;
     project.warnings.iter().for_each(|warning| eprintln!("WARNING: {warning}"));
     Ok(project)

@@ -109,6 +109,6 @@ mod tests {
 
         let kind = |text| parse(".env", text, &|_| None, &mut Environment::new()).unwrap_err().kind;
         assert_eq!(kind("A=${B:?}"), ErrorKind::RequiredVariable);
-        assert_eq!(kind("A=${required variable}"), ErrorKind::Invalid);
+        assert_eq!(kind("A=${required variable}"), ErrorKind::MalformedVariable);
     }
 }

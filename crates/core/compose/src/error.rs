@@ -24,6 +24,8 @@ pub(crate) enum ErrorKind {
     Invalid,
     /// A variable in `${NAME:?}` has no value.
     RequiredVariable,
+    /// The message quotes the text after the `$`.
+    MalformedVariable,
 }
 
 impl Location {

@@ -109,7 +109,7 @@ impl Expansion<'_> {
     fn variable(&mut self, inner: &str, depth: usize) -> Result<String, ValueError> {
         let name = leading_name(inner);
         if name.is_empty() || depth > DEPTH_MAX {
-            return Err(malformed(inner).into());
+            return Err(malformed(inner));
         }
         let rule = &inner[name.len()..];
         let value = (self.lookup)(name);
@@ -129,13 +129,13 @@ impl Expansion<'_> {
                 let message = format!("required variable {name} is missing a value{colon}{reason}");
                 Err(ValueError { kind: ErrorKind::RequiredVariable, message })
             }
-            _ => Err(malformed(inner).into()),
+            _ => Err(malformed(inner)),
         }
     }
 }
 
 /// The name with which a text begins; empty if it has none.
-fn leading_name(text: &str) -> &str {
+pub(crate) fn leading_name(text: &str) -> &str {
     let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len());
     if text.starts_with(|first: char| first.is_ascii_digit()) { "" } else { &text[..end] }
 }
@@ -149,13 +149,14 @@ fn closing_brace(text: &str) -> Option<usize> {
     balanced.or_else(|| text.rfind('}'))
 }
 
-fn malformed(inner: &str) -> String {
+fn malformed(inner: &str) -> ValueError {
     let inner: String = inner.chars().take(40).collect();
-    format!(
+    let message = format!(
         "`${{{inner}` is not a valid variable: use ${{NAME}} or ${{NAME:-default}}, or $$ for a \
          literal $"
-    )
+    );
+    ValueError { kind: ErrorKind::MalformedVariable, message }
 }
 
 const DEPTH_MAX: usize = 32;
-const VALUE_BYTES_MAX: usize = 1 << 20;
+pub(crate) const VALUE_BYTES_MAX: usize = 1 << 20;

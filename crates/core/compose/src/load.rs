@@ -1,6 +1,8 @@
 //! Loads a project: reads its files through the caller, resolves `include` and `extends`, merges
 //! them and picks the project name.
 
+mod stack_values;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::canonical::BaseDirs;
@@ -12,7 +14,7 @@ use crate::node::MemoryBudget;
 use crate::project::separator;
 use crate::{
     ComposeError, Environment, Location, Project, YamlNode, YamlValue, defaults, dotenv, path,
-    stack_compat, validate, yaml,
+    stack_compat, swarm, validate, yaml,
 };
 
 /// Reads the file at an absolute path; `None` if there is none.
@@ -36,6 +38,8 @@ pub struct LoadOptions {
     pub services: Vec<String>,
     /// The project is for a stack, so anything that `docker stack deploy` takes is accepted.
     pub is_stack: bool,
+    /// The stack's files are read as `docker stack deploy` reads them.
+    pub uses_swarm_rules: bool,
     /// Containers and images are named with `_` instead of `-`, as in Compose 1.
     pub has_v1_names: bool,
     /// Variables are left in place and listed. Such a project can only be printed.
@@ -48,20 +52,25 @@ pub struct LoadOptions {
 /// The first fault in its files, with its place.
 pub fn load(options: &LoadOptions, read: ReadFile<'_>) -> Result<Project, ComposeError> {
     let nowhere = Location::default();
-    let first = options.files.first().ok_or_else(|| nowhere.error("specify a Compose file"))?;
-    let dir = if options.dir.is_empty() { path::parent(first) } else { options.dir.clone() };
-    let mut loader = Loader { is_stack: options.is_stack, ..Loader::new(read) };
+    let dir = project_dir(options)?;
+    let mut loader = Loader::with_options(options, read);
     let mut environment = loader.environment(&options.environment, &options.env_files, &dir)?;
     let name = loader.name(options, &environment, &dir)?;
-    environment.insert(NAME_VARIABLE.to_owned(), name.clone());
+    if !options.uses_swarm_rules {
+        environment.insert(NAME_VARIABLE.to_owned(), name.clone());
+    }
     let keeps_variables = options.keeps_variables;
     let scope = Scope { dir: &dir, environment: &environment, keeps_variables };
     let mut root = loader.files(&options.files, scope, &nowhere)?;
     if !root.entries().any(|(_, part)| part.is_present()) {
-        return Err(Location::of_file(first).error("the file is empty: start it with `services:`"));
+        let first = Location::of_file(&options.files[0]);
+        return Err(first.error("the file is empty: start it with `services:`"));
     }
     validate::validate_shape(&root)?;
-    if options.is_stack {
+    if options.uses_swarm_rules {
+        swarm::fields::remove_ignored(&mut root, &mut loader.warnings);
+    }
+    if options.is_stack && !keeps_variables {
         stack_compat::adapt_services(&mut root, &mut loader.warnings);
     }
     let has_v1_names = options.has_v1_names
@@ -77,6 +86,8 @@ pub fn load(options: &LoadOptions, read: ReadFile<'_>) -> Result<Project, Compos
         disabled: YamlNode::default(),
         warnings: loader.unset.iter().map(unset).collect(),
         has_v1_names,
+        uses_swarm_rules: options.uses_swarm_rules,
+        swarm_rejections: std::mem::take(&mut loader.swarm_rejections),
         variables: None,
     };
     if keeps_variables {
@@ -95,6 +106,23 @@ pub fn load(options: &LoadOptions, read: ReadFile<'_>) -> Result<Project, Compos
         validate::validate_container_names(&project)?;
     }
     Ok(project)
+}
+
+/// The name that [`load`] would give the project.
+///
+/// # Errors
+/// A file is missing or wrong, or the name is invalid.
+pub fn project_name(options: &LoadOptions, read: ReadFile<'_>) -> Result<String, ComposeError> {
+    let dir = project_dir(options)?;
+    let mut loader = Loader::with_options(options, read);
+    let environment = loader.environment(&options.environment, &options.env_files, &dir)?;
+    loader.name(options, &environment, &dir)
+}
+
+fn project_dir(options: &LoadOptions) -> Result<String, ComposeError> {
+    let first = options.files.first();
+    let first = first.ok_or_else(|| Location::default().error("specify a Compose file"))?;
+    Ok(if options.dir.is_empty() { path::parent(first) } else { options.dir.clone() })
 }
 
 /// The variables of env files, or of `.env` in `dir` if none is named, below those of `outer`.
@@ -162,14 +190,32 @@ struct Loader<'a> {
     /// The variables that were left in place.
     variables: BTreeMap<String, Variable>,
     is_stack: bool,
+    uses_swarm_rules: bool,
     warnings: Vec<ComposeError>,
+    swarm_rejections: Vec<ComposeError>,
 }
 
 impl<'a> Loader<'a> {
     fn new(read: ReadFile<'a>) -> Self {
         let (unset, documents, chain, variables, warnings) = Default::default();
         let budget = MemoryBudget::new();
-        Self { read, budget, unset, documents, chain, variables, is_stack: false, warnings }
+        Self {
+            read,
+            budget,
+            unset,
+            documents,
+            chain,
+            variables,
+            is_stack: false,
+            uses_swarm_rules: false,
+            warnings,
+            swarm_rejections: Vec::new(),
+        }
+    }
+
+    fn with_options(options: &LoadOptions, read: ReadFile<'a>) -> Self {
+        let LoadOptions { is_stack, uses_swarm_rules, .. } = *options;
+        Self { is_stack, uses_swarm_rules, ..Self::new(read) }
     }
 
     fn text(&mut self, path: &str, at: &Location) -> Result<Option<String>, ComposeError> {
@@ -205,6 +251,7 @@ impl<'a> Loader<'a> {
         let default = path::join(dir, ".env");
         let lookup = |name: &str| outer.get(name).cloned();
         if files.is_empty()
+            && !self.uses_swarm_rules
             && let Some(text) = self.text(&default, &nowhere)?
         {
             dotenv::parse(&default, &text, &lookup, &mut all)?;
@@ -252,7 +299,9 @@ impl<'a> Loader<'a> {
         node: &mut YamlNode,
         environment: &Environment,
     ) -> Result<(), ComposeError> {
-        if node.text().contains('$') {
+        if node.text().contains('$') && self.is_stack {
+            node.value = self.expand_for_stack(node, environment)?.into();
+        } else if node.text().contains('$') {
             let text = expand(node.text(), &|name| environment.get(name).cloned(), &mut self.unset);
             node.value = text.map_err(|error| node.error(error.message))?.into();
         }
@@ -308,7 +357,13 @@ impl<'a> Loader<'a> {
         for file in files {
             self.enter(file.clone(), at)?;
             for document in self.documents(file, at)?.to_vec() {
-                merge(&mut root, self.document(file, document, scope)?, &PROJECT, MergeRule::Deep);
+                let document = self.document(file, document, scope)?;
+                if self.uses_swarm_rules {
+                    // Docker reads only the first document of a file.
+                    swarm::merge::merge_document(&mut root, document);
+                    break;
+                }
+                merge(&mut root, document, &PROJECT, MergeRule::Deep);
                 strip_tags(&mut root);
             }
             self.chain.pop();
@@ -330,6 +385,9 @@ impl<'a> Loader<'a> {
             return Err(own.error("a Compose file must be a mapping: start it with `services:`"));
         }
         self.resolve(&mut own, scope)?;
+        if self.uses_swarm_rules && !scope.keeps_variables {
+            swarm::fields::prepare_document(&mut own, &mut self.swarm_rejections);
+        }
         if self.is_stack {
             stack_compat::remove_swarm_fields(&mut own, &mut self.warnings);
         }
@@ -344,6 +402,9 @@ impl<'a> Loader<'a> {
         let siblings = whole["services"].clone();
         for service in whole.entry("services").children_mut() {
             self.extend(service, (file, &siblings), scope)?;
+            if self.uses_swarm_rules && !scope.keeps_variables && service.is_present() {
+                self.add_swarm_variables(service, scope.environment)?;
+            }
         }
         Ok(whole)
     }
@@ -426,7 +487,8 @@ impl<'a> Loader<'a> {
         if !self.is_stack || error.kind == ErrorKind::RequiredVariable {
             return Err(error);
         }
-        let message = format!("{}; this file's values are taken literally", error.message);
+        // The error's own message may quote part of a password.
+        let message = "Compose's rules reject this line, so this file's values are taken literally";
         self.warnings.push(error.location.error(message));
         dotenv::parse_raw(text, lookup, variables);
         Ok(())

@@ -24,6 +24,10 @@ pub struct Project {
     pub warnings: Vec<String>,
     /// See [`LoadOptions::has_v1_names`].
     pub has_v1_names: bool,
+    /// See [`LoadOptions::uses_swarm_rules`].
+    pub uses_swarm_rules: bool,
+    /// The parts of the files that Swarm's rules don't allow, if the project uses these rules.
+    pub swarm_rejections: Vec<ComposeError>,
     /// The variables that the files refer to. It is `Some` only if they were left in place.
     pub variables: Option<BTreeMap<String, Variable>>,
 }
@@ -196,7 +200,7 @@ impl Project {
     /// Lists the fields that the target doesn't support, each with its position and a workaround.
     #[must_use]
     pub fn unsupported_fields(&self, target: DeployTarget) -> Vec<ComposeError> {
-        let mut all = Vec::new();
+        let mut all = self.swarm_rejections.clone();
         fields::visit(&self.root, &PROJECT, "", &mut |path, field, parent| {
             if let FieldEffect::Unsupported(advice) = field.effect(target)
                 && parent[field.name].is_set()

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value as Json, json};
+use types::labels::{STACK_RULES, STACK_RULES_SWARM};
 use types::{PortRange, Privileges, SecretOrConfigId};
 
 use crate::fields::SERVICE;
@@ -55,6 +56,9 @@ pub fn service_request(
     let labels = &mut spec["Labels"];
     labels[NAMESPACE] = json!(project.name);
     labels[IMAGE] = service["image"].to_json();
+    if project.uses_swarm_rules {
+        labels[STACK_RULES] = json!(STACK_RULES_SWARM);
+    }
     let condition = |other| format!("{other}:{}", service["depends_on"][other]["condition"].text());
     let conditions: Vec<String> = project.dependencies(service).map(condition).collect();
     if !conditions.is_empty() && labels.get(DEPENDS_ON).is_none() {
@@ -92,7 +96,7 @@ fn container(
     }
     spec["Labels"][NAMESPACE] = json!(project.name);
     let mut variables = translate::variables(&service["environment"]);
-    variables.retain(|entry| entry.contains('='));
+    variables.retain(|entry| entry.contains('=') || project.uses_swarm_rules);
     spec["Env"] = json!(variables);
     spec["Ulimits"] = translate::ulimits(service);
     let hosts = service["extra_hosts"].texts().filter_map(|host| host.split_once('='));
@@ -331,8 +335,8 @@ pub fn resource_request(
     }
     body["Scope"] = json!("swarm");
     // Files for one host write `bridge` for a private network. Across nodes that is an overlay.
-    if matches!((node["driver"].text(), node["driver_opts"].is_set()), ("", _) | ("bridge", false))
-    {
+    let is_private = node["driver"].text() == "bridge" && !node["driver_opts"].is_set();
+    if !node["driver"].is_set() || (is_private && !project.uses_swarm_rules) {
         body["Driver"] = json!("overlay");
     }
     Ok(body)

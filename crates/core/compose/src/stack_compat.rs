@@ -115,6 +115,12 @@ fn remove_without_effect(service: &mut YamlNode, path: &str, warnings: &mut Vec<
             ignore(placement, &path, "max_replicas_per_node", reason, warnings);
         }
     }
+    if let Some(config) = child(service, "deploy").and_then(|it| child(it, "rollback_config"))
+        && config["failure_action"].text() == "rollback"
+    {
+        let path = format!("{path}.deploy.rollback_config");
+        ignore(config, &path, "failure_action", "a rollback cannot be rolled back", warnings);
+    }
     for (key, value, reason) in [
         ("dns", "", "it is empty"),
         ("security_opt", "systempaths=unconfined", "only privileged tasks see all of /proc"),
@@ -197,11 +203,11 @@ fn remove_unknown(
     }
 }
 
-fn child<'a>(node: &'a mut YamlNode, key: &str) -> Option<&'a mut YamlNode> {
+pub(crate) fn child<'a>(node: &'a mut YamlNode, key: &str) -> Option<&'a mut YamlNode> {
     if let YamlValue::Map(map) = &mut node.value { map.get_mut(key) } else { None }
 }
 
-fn ignore(
+pub(crate) fn ignore(
     object: &mut YamlNode,
     path: &str,
     key: &str,

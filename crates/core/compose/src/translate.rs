@@ -120,8 +120,7 @@ pub(crate) fn mounts(
         match mount["type"].text() {
             "bind" => {
                 let options = &mut body["BindOptions"];
-                let is_refused = matches!(bind["create_host_path"].value, YamlValue::Bool(false));
-                options["CreateMountpoint"] = json!(bind.is_present() && !is_refused);
+                options["CreateMountpoint"] = json!(creates_source(project, mount));
                 for (word, key) in [
                     ("disabled", "NonRecursive"),
                     ("writable", "ReadOnlyNonRecursive"),
@@ -137,6 +136,12 @@ pub(crate) fn mounts(
         Ok(body)
     };
     service["volumes"].items().iter().map(item).collect()
+}
+
+/// `true` if a node may create the missing source of this bind mount.
+pub(crate) fn creates_source(project: &Project, mount: &YamlNode) -> bool {
+    let is_refused = matches!(mount["bind"]["create_host_path"].value, YamlValue::Bool(false));
+    mount["bind"].is_present() && !is_refused && !project.uses_swarm_rules
 }
 
 /// `KEY=VALUE`, with the text of a seccomp profile in the place of its path.

@@ -433,6 +433,7 @@ fn a_stack_warns_of_the_settings_that_swarm_ignores() {
         ("network_mode: host, ports: ['80:80']", "services.web.ports is ignored"),
         ("restart: never", "services.web.restart is ignored"),
         ("deploy: {mode: global, placement: {max_replicas_per_node: 1}}", "per_node is ignored"),
+        ("deploy: {rollback_config: {failure_action: rollback}}", "failure_action is ignored"),
         ("dns: ''", "services.web.dns is ignored"),
         ("security_opt: [systempaths=unconfined]", "services.web.security_opt is ignored"),
         ("depends_on: [other]", "the files have no such service"),

@@ -97,6 +97,16 @@ fn compose_file(bytes: &[u8]) {
     let variables = parts.next();
     let read = |path: &str| Ok(if path == "/p/.env" { variables } else { file }.map(Vec::from));
     let options = compose::LoadOptions { files: vec!["/p/c.yml".into()], ..Default::default() };
+    for uses_swarm_rules in [false, true] {
+        // The file is merged over itself.
+        let files = vec!["/p/c.yml".into(); 2];
+        let stack =
+            compose::LoadOptions { files, is_stack: true, uses_swarm_rules, ..options.clone() };
+        if let Ok(project) = compose::load(&stack, &read) {
+            drop(compose::swarm::differences(&project, &stack, &read));
+        }
+    }
+
     let Ok(project) = compose::load(&options, &read) else { return };
     drop(project.to_yaml());
     for (name, service) in project.services() {

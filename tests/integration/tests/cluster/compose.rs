@@ -209,6 +209,55 @@ fn a_stack_changes_what_its_diff_shows_and_nothing_else() {
 }
 
 #[test]
+fn a_stack_remembers_its_rules_and_which_bind_sources_hold_data() {
+    let lab = joined(1, 0).unwrap();
+    let site = Project::new(&lab);
+    fs::remove_file(site.dir.join("compose.override.yml")).unwrap();
+    let file = "services:
+  db:
+    image: box:1
+    command: sleep 600
+    stop_signal: KILL
+    env_file: db.env
+    volumes: [./src:/data, ./cache:/cache]
+    deploy: {restart_policy: {delay: 200ms}, update_config: {monitor: 100ms}}";
+    site.write("compose.yml", file);
+    site.write("db.env", "PASSWORD=plain");
+    let deploy = "stack deploy --resolve-image never";
+    let output = site.run(Tool::Shoal, deploy);
+    assert!(output.err.contains("/cache didn't exist"), "{output:?}");
+    assert!(output.code == 0 && !output.err.contains("/src didn't"), "{output:?}");
+
+    let tasks = site.shoal("stack ps -q --no-resolve shop");
+    site.shoal(&format!("{deploy} --swarm-rules"));
+    assert_eq!(site.shoal("stack ps -q shop"), tasks);
+    site.write("db.env", "PASSWORD=k7$Tq9");
+    assert!(site.shoal("stack diff --resolve-image never").contains("PASSWORD=k7$Tq9"));
+    assert!(site.shoal("stack config").contains("k7$$Tq9"));
+    assert!(site.shoal("stack check").contains("services.db.environment.PASSWORD"));
+
+    // Under Compose's rules, the password changes, so the task is replaced.
+    fs::rename(site.dir.join("src"), site.dir.join("unmounted")).unwrap();
+    fs::rename(site.dir.join("cache"), site.dir.join("old-cache")).unwrap();
+    let output = site.run(Tool::Shoal, &format!("{deploy} -d --swarm-rules=false"));
+    assert!(output.err.contains("PASSWORD") && !output.err.contains("Tq9"), "{output:?}");
+    assert_eq!(site.shoal("stack diff --resolve-image never"), "No changes.");
+    let explain = || site.run(Tool::Shoal, "explain shop_db").out;
+    wait_until("the missing source", LONG, || Ok(explain().contains("shop/src"))).unwrap();
+    assert!(!site.dir.join("src").exists());
+
+    fs::rename(site.dir.join("unmounted"), site.dir.join("src")).unwrap();
+    let password = || site.run(Tool::Shoal, "exec shop_db.1 env").out;
+    wait_until("the new task", LONG, || Ok(password().contains("PASSWORD=k7\n"))).unwrap();
+    assert!(site.dir.join("cache").exists());
+
+    site.write("compose.yml", "services: {db: {image: 'box:${TAG}'}}");
+    assert!(site.shoal("stack config --skip-interpolation").contains("box:${TAG}"));
+    site.shoal("stack rm --detach shop");
+    assert_eq!(site.shoal("service ls -q"), "");
+}
+
+#[test]
 fn prune_keeps_the_services_of_inactive_profiles() {
     let lab = joined(1, 0).unwrap();
     let site = Project::new(&lab);

@@ -1,9 +1,13 @@
 //! `shoal stack`: runs a Compose file as cluster services. As in Docker, a stack is just the
 //! objects that carry its label.
 
+mod bind_sources;
 mod deploy;
+mod files;
 mod plan;
 mod rollback;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,11 +18,11 @@ use docker_api::object;
 use http::Method;
 use serde_json::{Value as Json, json};
 
+use self::files::Files;
 pub(super) use self::plan::compare;
-use super::{Failures, print, service, task};
+use super::{Failures, service, task};
 use crate::args::{Filters, ListFormat};
 use crate::client::{Daemon, Host, ListFilters, connect};
-use crate::compose_files::{self, ProjectOptions};
 use crate::error::CliError;
 use crate::output::board::{Progress, ProgressBoard};
 use crate::output::{ListLayout, row_of};
@@ -49,21 +53,9 @@ pub(crate) enum Command {
         stacks: Vec<String>,
     },
     /// Validate Compose files for a stack and print the resolved configuration
-    Config(Files),
-}
-
-#[derive(clap::Args, Debug)]
-pub(crate) struct Files {
-    /// Compose file, or - for standard input; if repeated, later files override earlier ones
-    #[arg(short = 'c', visible_short_alias = 'f', long, alias = "file", value_name = "FILE")]
-    compose_file: Vec<String>,
-    #[command(flatten)]
-    options: ProjectOptions,
-    /// Stack name, as an alternative to the STACK argument
-    #[arg(short, long, value_name = "NAME", conflicts_with = "stack")]
-    project_name: Option<String>,
-    /// Stack name [default: the file's `name`, or the name of its directory]
-    stack: Option<String>,
+    Config(files::Config),
+    /// List what Shoal would run differently from Docker Swarm, without deploying anything
+    Check(Files),
 }
 
 #[derive(clap::Args, Debug)]
@@ -90,22 +82,6 @@ pub(crate) struct Logs {
     services: Vec<String>,
 }
 
-impl Files {
-    fn load(&self) -> Result<Project, CliError> {
-        let name = self.stack.as_deref().or(self.project_name.as_deref());
-        let options = self.options.find(&self.compose_file, name)?;
-        let mut project = compose_files::load(&compose::LoadOptions { is_stack: true, ..options })?;
-        project.drop_unused();
-        compose_files::warn_of_fields(&project, compose::DeployTarget::Stack);
-        // A service that is only built gets the image name that Compose gives it.
-        for name in built_services(&project) {
-            let image = project.image(&name);
-            project.root.entry("services").entry(&name).set("image", image.as_str());
-        }
-        Ok(project)
-    }
-}
-
 /// The services that have a `build` section.
 fn built_services(project: &Project) -> Vec<String> {
     let built = project.services().filter(|(_, service)| service["build"].is_present());
@@ -114,11 +90,8 @@ fn built_services(project: &Project) -> Vec<String> {
 
 pub(super) async fn run(host: &Host, command: Command) -> Result<(), CliError> {
     match command {
-        Command::Config(files) => {
-            let project = files.load()?;
-            plan::specs(&project)?;
-            print(&project.to_yaml())
-        }
+        Command::Config(args) => files::config(host, &args).await,
+        Command::Check(args) => files::check(&args),
         Command::Deploy(args) => deploy::deploy(host, &args).await,
         Command::Rollback(args) => rollback::run(&mut connect(host).await?, &args).await,
         Command::Logs(args) => logs(&mut connect(host).await?, args).await,

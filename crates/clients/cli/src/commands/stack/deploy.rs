@@ -7,7 +7,9 @@ use compose::Project;
 use docker_api::object::Created;
 use http::Method;
 use serde_json::Value as Json;
+use types::labels::STACK_RULES;
 
+use super::bind_sources::NewBindSources;
 use super::plan::{DeployPlan, Ids, PlanOptions, ResourceChange, ServiceChange, id_of, name_of};
 use super::{Files, POLL_PERIOD};
 use crate::args::service_options::Waiting;
@@ -52,7 +54,8 @@ impl ResourceChange {
 }
 
 pub(super) async fn diff(daemon: &mut Daemon, args: &Diff) -> Result<(), CliError> {
-    let plan = DeployPlan::new(daemon, &args.files.load()?, &args.plan, &[]).await?;
+    let project = args.files.open(daemon).await?.load()?;
+    let plan = DeployPlan::new(daemon, &project, &args.plan, &[]).await?;
     let mut lines = Vec::new();
     for change in &plan.resources {
         lines.push(match change.update {
@@ -113,7 +116,7 @@ async fn warn_of_unbuilt(daemon: &mut Daemon, project: &Project, plan: &DeployPl
 
 pub(super) async fn deploy(host: &Host, args: &Deploy) -> Result<(), CliError> {
     let daemon = &mut connect(host).await?;
-    let project = args.files.load()?;
+    let project = args.files.open(daemon).await?.load_for_deploy()?;
     let progress = if args.waiting.quiet { Progress::Quiet } else { Progress::Auto };
     let built = if args.build { super::built_services(&project) } else { Vec::new() };
     if !built.is_empty() {
@@ -127,6 +130,11 @@ pub(super) async fn deploy(host: &Host, args: &Deploy) -> Result<(), CliError> {
         warn_of_unbuilt(daemon, &project, &plan).await;
     }
     let board = ProgressBoard::new(progress);
+    let bind_sources = NewBindSources::of(&plan);
+    if args.waiting.detach {
+        bind_sources.warn_of_missing(&board);
+    }
+
     let since = now();
     daemon.begin_deploy();
     // First, because a renamed service wants its ports again.
@@ -156,10 +164,26 @@ pub(super) async fn deploy(host: &Host, args: &Deploy) -> Result<(), CliError> {
         let result = apply(daemon, &board, &plan.ids, change, has_new_content).await?;
         results.push((name, result.to_owned()));
     }
+    for id in &plan.relabelled {
+        set_rules(daemon, id, &project).await?;
+    }
     if args.waiting.detach {
         return Ok(());
     }
-    wait(daemon, &board, results, (since, &args.waiting)).await
+
+    let outcome = wait(daemon, &board, results, (since, &args.waiting)).await;
+    bind_sources.warn_of_created(daemon, &board).await;
+    outcome
+}
+
+/// Records the project's rules on a service that the deploy otherwise leaves alone.
+async fn set_rules(daemon: &mut Daemon, id: &str, project: &Project) -> Result<(), CliError> {
+    let live: docker_api::object::Service = daemon.get(&format!("/services/{id}")).await?;
+    let mut spec = (*live.spec).clone();
+    spec.labels.insert(STACK_RULES.to_owned(), super::plan::rules_of(project).to_owned());
+    let path = format!("/services/{id}/update?version={}", live.version.index);
+    let _: Json = daemon.post(&path, &spec).await?;
+    Ok(())
 }
 
 /// Returns the status to display.
@@ -180,10 +204,12 @@ async fn apply(
                 id.ok_or_else(|| CliError::invalid_response(&format!("{} has no ID", file.name)))?;
         }
     }
+    let is_same = differences.is_empty()
+        && !old.as_ref().is_some_and(|old| starts_creating_sources(old, &spec));
     let (path, words) = match old {
         None => ("/services/create".to_owned(), CREATE),
         // A login may have been renewed, and no daemon shows the stored one. A job would run again.
-        Some(_) if differences.is_empty() && (login.is_none() || spec.mode.is_job()) => {
+        Some(_) if is_same && (login.is_none() || spec.mode.is_job()) => {
             let result = if has_new_content { UPDATE.1 } else { UNCHANGED };
             board.done(&line, result);
             return Ok(result);
@@ -192,7 +218,8 @@ async fn apply(
             // New content of a secret has changed the service since the plan.
             let path = format!("/services/{}", old.id);
             let live: docker_api::object::Service = daemon.get(&path).await?;
-            spec.task.force_update = live.spec.task.force_update;
+            let is_forced = spec.task.force_update != old.spec.task.force_update;
+            spec.task.force_update = live.spec.task.force_update.wrapping_add(u64::from(is_forced));
             (format!("{path}/update?version={}", live.version.index), UPDATE)
         }
     };
@@ -204,6 +231,13 @@ async fn apply(
         .flatten()
         .for_each(|warning| board.warn(&format!("{line}: {warning}")));
     Ok(words.1)
+}
+
+/// `true` if the deploy newly lets nodes create a bind source. That changes no running task, so it
+/// isn't listed as a difference, and is no reason to run a finished job again.
+fn starts_creating_sources(old: &docker_api::object::Service, new: &types::ServiceSpec) -> bool {
+    let is_finished = old.job_status.as_ref().is_some_and(|job| job.completed_at > Timestamp::ZERO);
+    !is_finished && super::plan::created_only_by(new, &old.spec).next().is_some()
 }
 
 pub(super) async fn wait(

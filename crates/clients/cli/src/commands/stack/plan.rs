@@ -10,6 +10,7 @@ use compose::{DeployTarget, Project};
 use docker_api::{object, percent_encode};
 use http::HeaderValue;
 use serde_json::{Value as Json, json};
+use types::labels::{STACK_RULES, STACK_RULES_COMPOSE, STACK_RULES_SWARM};
 use types::{ServiceMode, ServiceSpec};
 
 use crate::client::Daemon;
@@ -39,6 +40,8 @@ pub(super) struct DeployPlan {
     pub(super) services: Vec<ServiceChange>,
     /// Names of the stack's services that the files do not define, under any profile.
     pub(super) orphans: Vec<String>,
+    /// IDs of the services that stay although the deploy leaves them out, and have other rules.
+    pub(super) relabelled: Vec<String>,
     pub(super) ids: Ids,
 }
 
@@ -112,6 +115,7 @@ impl DeployPlan {
                 plan.resources.extend(resource(daemon, project, (kind, key), old).await?);
             }
         }
+        let has_only_jobs = specs.iter().all(|(_, spec)| spec.mode.is_job());
         let mut digests = BTreeMap::new();
         for (name, mut spec) in specs {
             let old = old.extract_if(.., |item| item.spec.name == spec.name).next();
@@ -135,19 +139,81 @@ impl DeployPlan {
             let mut differences = Vec::new();
             if let Some(old) = old_spec {
                 keep_live_settings(project, name, &mut spec, old)?;
-                compare("", &plan.shown(old), &plan.shown(&spec), &mut differences);
+                differences = plan.differences(old, &spec, has_only_jobs);
+                if plan.is_reordered(project.service(name)?, old, &spec) {
+                    differences.push("Networks: order changed".to_owned());
+                    spec.task.force_update = old.task.force_update.wrapping_add(1);
+                }
             }
             plan.services.push(ServiceChange { spec, old, differences, login });
         }
         let prefix = format!("{}_", project.name);
         let is_disabled = |name: &str| project.disabled[name].is_present();
-        old.retain(|item| !item.spec.name.strip_prefix(&prefix).is_some_and(is_disabled));
-        plan.orphans = old.iter().map(|item| item.spec.name.clone()).collect();
+        for object::Service { id, spec, .. } in old {
+            let is_orphan = !spec.name.strip_prefix(&prefix).is_some_and(is_disabled);
+            plan.orphans.extend(is_orphan.then(|| spec.name.clone()));
+
+            let rules = spec.labels.get(STACK_RULES).map_or(STACK_RULES_COMPOSE, String::as_str);
+            let is_pruned = is_orphan && options.prune;
+            if rules != rules_of(project) && !is_pruned && !spec.mode.is_job() {
+                plan.relabelled.push(id);
+            }
+        }
         Ok(plan)
     }
 
-    /// A spec as JSON, with names instead of ids.
-    fn shown(&self, spec: &ServiceSpec) -> Json {
+    /// One line for each field whose meaning changes, with the values as the specs spell them.
+    pub(super) fn differences(
+        &self,
+        old: &ServiceSpec,
+        new: &ServiceSpec,
+        has_only_jobs: bool,
+    ) -> Vec<String> {
+        let [mut old, mut new] = [old, new].map(|spec| self.with_names(spec));
+        // Only Docker's CLI sends empty privileges. It also adds the platforms that the image has.
+        if old.task.container.privileges == Some(types::Privileges::default()) {
+            old.task.placement.platforms.clear();
+        }
+        // An update runs a job again, so the other services remember the rules if they can.
+        if new.mode.is_job() && !has_only_jobs {
+            old.labels.remove(STACK_RULES);
+            new.labels.remove(STACK_RULES);
+        }
+
+        let mut changed = Vec::new();
+        compare("", &json!(old.normalized()), &json!(new.normalized()), &mut changed);
+        let mut lines = Vec::new();
+        compare("", &json!(old), &json!(new), &mut lines);
+        let fields: BTreeSet<_> = changed.iter().map(|line| line.split(": ").next()).collect();
+        lines.retain(|line| fields.iter().any(|field| *field == line.split(": ").next()));
+        // A part that one spec omits has no line of its own.
+        if lines.is_empty() {
+            lines.clone_from(&changed);
+        }
+
+        let strict = created_only_by(&old, &new);
+        lines.extend(strict.map(|path| format!("Mounts: {path} is no longer created if missing")));
+        lines
+    }
+
+    /// `true` if `priority` puts the same networks in another order. The managers disregard the
+    /// order of a stack's networks, so the update has to be forced.
+    fn is_reordered(
+        &self,
+        service: &compose::YamlNode,
+        old: &ServiceSpec,
+        new: &ServiceSpec,
+    ) -> bool {
+        let [old, new] = [old, new].map(|spec| {
+            Vec::from_iter(self.with_names(spec).task.networks.into_iter().map(|it| it.target))
+        });
+        service["networks"].entries().any(|(_, settings)| settings["priority"].is_present())
+            && old != new
+            && BTreeSet::from_iter(old) == BTreeSet::from_iter(new)
+    }
+
+    /// A spec with names instead of ids.
+    fn with_names(&self, spec: &ServiceSpec) -> ServiceSpec {
         let mut spec = spec.clone();
         for network in &mut spec.task.networks {
             if let Some(((_, name), _)) = self.ids.iter().find(|(_, id)| **id == network.target) {
@@ -157,8 +223,29 @@ impl DeployPlan {
         let container = &mut spec.task.container;
         let files = container.secrets.iter_mut().chain(&mut container.configs);
         files.for_each(|file| file.id = types::SecretOrConfigId::MAX);
-        json!(spec)
+        spec
     }
+}
+
+/// The value of the label that records the project's rules.
+pub(super) fn rules_of(project: &Project) -> &'static str {
+    if project.uses_swarm_rules { STACK_RULES_SWARM } else { STACK_RULES_COMPOSE }
+}
+
+/// The bind sources of both specs that nodes may create for `spec`, but not for `other`.
+pub(super) fn created_only_by(
+    spec: &ServiceSpec,
+    other: &ServiceSpec,
+) -> impl Iterator<Item = String> {
+    let [mut ours, theirs] = [spec, other].map(|spec| {
+        let mut creates = BTreeMap::<String, bool>::new();
+        for (_, path, mount) in spec.task.container.bind_sources() {
+            *creates.entry(path).or_default() |= mount.creates_source();
+        }
+        creates
+    });
+    ours.retain(|path, creates| *creates && theirs.get(path) == Some(&false));
+    ours.into_keys()
 }
 
 /// `true` if `pinned` is `image`, with or without a digest.
@@ -180,7 +267,13 @@ fn keep_live_settings(
         return Err(error.hint(format!("remove it first: shoal service rm {}", spec.name)));
     }
     spec.task.force_update = old.task.force_update;
-    if matches!(old.mode, ServiceMode::Replicated(_)) && project.replicas(name).is_none() {
+    // The managers keep this label unless an update gives it another value.
+    if old.labels.contains_key(STACK_RULES) {
+        spec.labels.insert(STACK_RULES.to_owned(), rules_of(project).to_owned());
+    }
+    // Swarm goes back to one replica.
+    let keeps_count = project.replicas(name).is_none() && !project.uses_swarm_rules;
+    if matches!(old.mode, ServiceMode::Replicated(_)) && keeps_count {
         spec.mode = old.mode;
     }
     Ok(())

@@ -1,0 +1,181 @@
+//! Reads a stack's files by the rules that the user or the running stack has chosen, and implements
+//! `stack config` and `stack check`.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use compose::{ComposeError, DeployTarget, LoadOptions, Project};
+use docker_api::object;
+use types::labels::{STACK_RULES, STACK_RULES_SWARM};
+
+use super::{built_services, plan, stack_filter};
+use crate::client::{Daemon, Host, connect};
+use crate::commands::{print, print_line};
+use crate::compose_files::{self, ProjectOptions};
+use crate::error::CliError;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Files {
+    /// Compose file, or - for standard input; if repeated, later files override earlier ones
+    #[arg(short = 'c', visible_short_alias = 'f', long, alias = "file", value_name = "FILE")]
+    compose_file: Vec<String>,
+    #[command(flatten)]
+    options: ProjectOptions,
+    /// Read the files as `docker stack deploy` does; a deployed stack remembers this until you pass
+    /// `--swarm-rules=false`
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true")]
+    swarm_rules: Option<bool>,
+    /// Stack name, as an alternative to the STACK argument
+    #[arg(short, long, value_name = "NAME", conflicts_with = "stack")]
+    project_name: Option<String>,
+    /// Stack name [default: the file's `name`, or the name of its directory]
+    stack: Option<String>,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Config {
+    #[command(flatten)]
+    files: Files,
+    /// Merge the files, but leave their variables in place
+    #[arg(long)]
+    skip_interpolation: bool,
+}
+
+/// Loads a stack's files, more than once if necessary.
+pub(super) struct StackReader {
+    options: LoadOptions,
+    /// Each file is read only once, because it may be a pipe.
+    contents: RefCell<BTreeMap<String, Option<Vec<u8>>>>,
+}
+
+impl Files {
+    /// Opens the files with the rules of the running stack, unless the command line chooses any.
+    pub(super) async fn open(&self, daemon: &mut Daemon) -> Result<StackReader, CliError> {
+        let mut reader = self.open_offline()?;
+        if self.swarm_rules.is_none() {
+            reader.options.uses_swarm_rules =
+                uses_swarm_rules(daemon, &reader.options.name).await?;
+        }
+        Ok(reader)
+    }
+
+    fn open_offline(&self) -> Result<StackReader, CliError> {
+        let name = self.stack.as_deref().or(self.project_name.as_deref());
+        let options =
+            LoadOptions { is_stack: true, ..self.options.find(&self.compose_file, name)? };
+        compose_files::require_files(&options)?;
+
+        // The name decides which rules apply, so it can't depend on them.
+        let mut reader = StackReader { options, contents: RefCell::default() };
+        if reader.options.name.is_empty() {
+            let name = compose::project_name(&reader.options, &|path| reader.read(path))?;
+            reader.options.name = name;
+        }
+        reader.options.uses_swarm_rules = self.swarm_rules == Some(true);
+        Ok(reader)
+    }
+}
+
+impl StackReader {
+    /// Loads the project, and prints its warnings.
+    pub(super) fn load(&self) -> Result<Project, CliError> {
+        let mut project = self.load_as_written()?;
+        project.warnings.iter().for_each(|warning| eprintln!("WARNING: {warning}"));
+        compose_files::warn_of_fields(&project, DeployTarget::Stack);
+
+        // A service that is only built gets the image name that Compose gives it.
+        for name in built_services(&project) {
+            let image = project.image(&name);
+            project.root.entry("services").entry(&name).set("image", image.as_str());
+        }
+        Ok(project)
+    }
+
+    /// Like [`Self::load`], but also warns of the values that Swarm would read differently.
+    pub(super) fn load_for_deploy(self) -> Result<Project, CliError> {
+        let project = self.load()?;
+        let differences = self.differences()?;
+        differences.iter().for_each(|difference| eprintln!("WARNING: {difference}"));
+        if !differences.is_empty() {
+            eprintln!("WARNING: if these files were written for Swarm, use --swarm-rules");
+        }
+        Ok(project)
+    }
+
+    fn differences(&self) -> Result<Vec<ComposeError>, CliError> {
+        let project = self.load_as_written()?;
+        Ok(compose::swarm::differences(&project, &self.swarm_options(), &|path| self.read(path)))
+    }
+
+    fn load_as_written(&self) -> Result<Project, CliError> {
+        let options =
+            if self.options.uses_swarm_rules { self.swarm_options() } else { self.options.clone() };
+        let mut project = compose::load(&options, &|path| self.read(path))?;
+        if !options.keeps_variables {
+            project.drop_unused();
+        }
+        Ok(project)
+    }
+
+    /// Leaves out the variables of `.env`, which may have been read to find the files.
+    fn swarm_options(&self) -> LoadOptions {
+        LoadOptions { environment: compose_files::process_environment(), ..self.options.clone() }
+    }
+
+    fn read(&self, path: &str) -> Result<Option<Vec<u8>>, String> {
+        if let Some(content) = self.contents.borrow().get(path) {
+            return Ok(content.clone());
+        }
+        let content = compose_files::read_file(path)?;
+        self.contents.borrow_mut().insert(path.to_owned(), content.clone());
+        Ok(content)
+    }
+}
+
+/// The oldest service decides, because a rollback doesn't remove the services that a deploy added.
+/// Jobs come last, because changing their labels would run them again.
+async fn uses_swarm_rules(daemon: &mut Daemon, stack: &str) -> Result<bool, CliError> {
+    let all: Vec<object::Service> = daemon.list("/services", &stack_filter(stack)).await?;
+    let oldest = all.iter().min_by_key(|service| (service.spec.mode.is_job(), service.created_at));
+    let rules = oldest.and_then(|service| service.spec.labels.get(STACK_RULES));
+    Ok(rules.is_some_and(|rules| rules == STACK_RULES_SWARM))
+}
+
+pub(super) async fn config(host: &Host, args: &Config) -> Result<(), CliError> {
+    let mut reader = args.files.open_offline()?;
+    reader.options.keeps_variables = args.skip_interpolation;
+
+    // This command also works without a cluster.
+    if args.files.swarm_rules.is_none() {
+        let stack = reader.options.name.clone();
+        let remembered = async { uses_swarm_rules(&mut connect(host).await?, &stack).await };
+        match tokio::time::timeout(LOOKUP_TIMEOUT, remembered).await {
+            Ok(remembered) => reader.options.uses_swarm_rules = remembered.unwrap_or(false),
+            Err(_) => eprintln!("WARNING: the daemon didn't respond, so Compose's rules apply"),
+        }
+    }
+
+    let project = reader.load()?;
+    if !args.skip_interpolation {
+        plan::specs(&project)?;
+    }
+    print(&project.to_yaml())
+}
+
+pub(super) fn check(files: &Files) -> Result<(), CliError> {
+    let reader = files.open_offline()?;
+    let project = reader.load()?;
+    let mut found = reader.differences()?;
+    found.extend(compose::swarm::migration_notes(&project));
+    found.sort_by_key(|it| (it.location.file.clone(), it.location.line));
+    for difference in &found {
+        print_line(difference)?;
+    }
+
+    plan::specs(&project)?;
+    if found.is_empty() { print_line("No differences from Swarm.") } else { Ok(()) }
+}
+
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
