@@ -1,4 +1,5 @@
-//! Checks that messages in the daemon and the CLI only mention commands and flags that exist.
+//! Checks that messages in the daemon and the CLI only mention commands and flags that exist,
+//! and that Docker's swarm-mode flags do.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -83,4 +84,31 @@ fn commands_and_flags_in_messages_exist() {
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     assert!(seen > 10, "only {seen} commands were found: are texts written in another way?");
+}
+
+#[test]
+fn every_swarm_mode_flag_of_docker_exists_or_is_listed_as_unsupported() {
+    let root = cli::command(cli::BuildInfo { version: "0", commit: "0" });
+    let manual = include_str!("../../../../docs/explanation/differences-from-swarm.md");
+    let unsupported = manual.split_once("## Not supported").unwrap().1;
+
+    for line in include_str!("docker_swarm_flags.txt").lines().filter(|it| !it.starts_with('#')) {
+        let (name, listed) = line.split_once(':').unwrap();
+        let command = name.split(' ').try_fold(&root, |parent, word| parent.find_subcommand(word));
+        assert!(command.is_some() || listed.contains('!'), "{name} is missing");
+
+        let mut known = BTreeSet::new();
+        for arg in command.into_iter().flat_map(Command::get_arguments) {
+            known.extend(arg.get_long().map(|long| format!("--{long}")));
+            known.extend(arg.get_short().map(|short| format!("-{short}")));
+        }
+        for flag in listed.split([' ', '/']).filter(|flag| !flag.is_empty()) {
+            if let Some(flag) = flag.strip_prefix('!') {
+                assert!(!known.contains(flag), "{name} {flag} exists: remove its mark");
+                assert!(unsupported.contains(&format!("`{flag}`")), "the manual omits {flag}");
+            } else {
+                assert!(known.contains(flag), "{name} {flag} is missing");
+            }
+        }
+    }
 }

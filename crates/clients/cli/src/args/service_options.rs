@@ -85,6 +85,9 @@ pub(crate) struct Update {
     #[arg(long, value_name = "COMMAND", allow_hyphen_values = true)]
     #[arg(value_parser = parse_words)]
     pub(crate) args: Option<CommandWords>,
+    /// Maximum number of job tasks to run at once
+    #[arg(long, value_name = "N")]
+    pub(crate) max_concurrent: Option<u64>,
     /// Replace the tasks even if nothing has changed
     #[arg(long)]
     pub(crate) force: bool,

@@ -28,6 +28,9 @@ pub(crate) struct Logs {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct LogOptions {
+    /// Show the labels and variables that the log options add to each line
+    #[arg(long)]
+    pub(crate) details: bool,
     /// Keep streaming new log lines
     #[arg(short, long)]
     pub(crate) follow: bool,
@@ -123,6 +126,8 @@ struct LogLine {
     node: String,
     task_name: String,
     node_name: String,
+    /// The details that come from the log options, as `a=1,b=2`.
+    attributes: String,
     text: Bytes,
 }
 
@@ -135,6 +140,9 @@ impl LogLine {
         let word = |from: usize, to: usize| std::str::from_utf8(&frame[from..to]).ok();
         let pairs = Query::parse(&word(time + 1, details)?.replace(',', "&"));
         let of = |key: &str| pairs.get(key).to_owned();
+        let attributes = word(time + 1, details)?
+            .split(',')
+            .filter(|pair| !SOURCE_DETAILS.contains(&pair.split('=').next().unwrap_or_default()));
         Some(Self {
             at_ns: base::time::parse_rfc3339_ns(word(0, time)?)?,
             task: of("com.docker.swarm.task.id"),
@@ -142,6 +150,7 @@ impl LogLine {
             node: of("com.docker.swarm.node.id"),
             task_name: of("shoal.task.name"),
             node_name: of("shoal.node.name"),
+            attributes: attributes.collect::<Vec<_>>().join(","),
             text: frame.slice(details + 1..),
         })
     }
@@ -206,8 +215,10 @@ fn line_prefix(line: &LogLine, args: &Logs, widest: &mut usize) -> String {
         text.push_str(&base::time::format_rfc3339_ns(line.at_ns));
         text.push(' ');
     }
+    let details =
+        if args.options.details { format!("{} ", line.attributes) } else { String::new() };
     if args.options.raw {
-        return text;
+        return text + &details;
     }
     let mut name = if args.options.no_resolve || line.task_name.is_empty() {
         let slot = line.task_name.rsplit('.').next().unwrap_or_default();
@@ -224,9 +235,17 @@ fn line_prefix(line: &LogLine, args: &Logs, widest: &mut usize) -> String {
     let node = if is_unnamed { &line.node } else { &line.node_name };
     let name = format!("{name}@{node}");
     *widest = (*widest).max(name.chars().count());
-    format!("{text}{name:<width$}    | ", width = *widest)
+    format!("{text}{name:<width$}    | {details}", width = *widest)
 }
 
+/// The details that say who wrote a line.
+const SOURCE_DETAILS: [&str; 5] = [
+    "com.docker.swarm.node.id",
+    "com.docker.swarm.service.id",
+    "com.docker.swarm.task.id",
+    "shoal.node.name",
+    "shoal.task.name",
+];
 /// How long lines that are followed may be without a leader that carries them.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(60);
 const LEADER_POLL: Duration = Duration::from_millis(500);
@@ -323,6 +342,7 @@ mod tests {
             task_name: "web.1".into(),
             node_name: "node1".into(),
             at_ns: 1_795_373_999_123_456_789,
+            attributes: "tier=front".into(),
             text: Bytes::new(),
         }
     }
@@ -330,10 +350,11 @@ mod tests {
     #[test]
     fn a_frame_is_a_line_with_its_writer() {
         let frame = "2026-11-22T18:59:59.123456789Z com.docker.swarm.task.id=t,\
-                     shoal.task.name=web.1,shoal.node.name=a%2Cb two words \n";
+                     shoal.task.name=web.1,shoal.node.name=a%2Cb,tier=front two words \n";
         let line = LogLine::parse(&Bytes::from(frame)).unwrap();
         assert_eq!((line.at_ns, line.task.as_str()), (1_795_373_999_123_456_789, "t"));
         assert_eq!((line.task_name.as_str(), line.node_name.as_str()), ("web.1", "a,b"));
+        assert_eq!(line.attributes, "tier=front");
         assert_eq!(line.text, "two words \n");
         for broken in ["", "x", "x y", "no-time a=b text"] {
             assert_eq!(LogLine::parse(&Bytes::from(broken)), None, "{broken}");
@@ -346,6 +367,7 @@ mod tests {
             ("", "web.1.f5lxx1zz5pno@node1    | "),
             ("--no-task-ids", "web.1@node1    | "),
             ("--raw", ""),
+            ("--details --no-task-ids", "web.1@node1    | tier=front "),
             ("--raw -t", "2026-11-22T18:59:59.123456789Z "),
             ("--no-task-ids -t", "2026-11-22T18:59:59.123456789Z web.1@node1    | "),
             ("--no-trunc", "web.1.f5lxx1zz5pnorynqglhzmsp33@node1    | "),

@@ -42,12 +42,22 @@ pub(crate) enum Command {
     #[command(visible_alias = "list")]
     Ls(ListFormat),
     /// List the tasks in a stack
-    Ps(Listing),
+    Ps {
+        #[command(flatten)]
+        listing: Listing,
+        /// Show IDs instead of names
+        #[arg(long)]
+        no_resolve: bool,
+    },
     /// List the services in a stack
     Services(Listing),
     /// Remove stacks with their services, networks, secrets and configs, but keep their volumes
     #[command(visible_aliases = ["remove", "down"])]
     Rm {
+        /// Do not wait for the tasks to stop
+        #[arg(short, long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+        #[arg(default_missing_value = "true")]
+        detach: Option<bool>,
         /// Stack names
         #[arg(value_name = "STACK", required = true)]
         stacks: Vec<String>,
@@ -97,10 +107,10 @@ pub(super) async fn run(host: &Host, command: Command) -> Result<(), CliError> {
         Command::Logs(args) => logs(&mut connect(host).await?, args).await,
         Command::Diff(args) => deploy::diff(&mut connect(host).await?, &args).await,
         Command::Ls(format) => ls(&mut connect(host).await?, &format).await,
-        Command::Ps(args) => {
+        Command::Ps { listing: args, no_resolve } => {
             let daemon = &mut connect(host).await?;
             let ids = services(daemon, &args.stack).await?.into_iter().map(|item| item.id);
-            let options = task::PsOptions { no_trunc: args.no_trunc, no_resolve: false };
+            let options = task::PsOptions { no_trunc: args.no_trunc, no_resolve };
             task::ps(
                 daemon,
                 &task::list_filters("service", ids, &args.filters)?,
@@ -116,11 +126,11 @@ pub(super) async fn run(host: &Host, command: Command) -> Result<(), CliError> {
             service::run(daemon, service::Command::Ls(service::Ls { filters, format, no_trunc }))
                 .await
         }
-        Command::Rm { stacks } => {
+        Command::Rm { detach, stacks } => {
             let daemon = &mut connect(host).await?;
             let mut failures = Failures::default();
             for stack in &stacks {
-                failures.collect(remove(daemon, stack).await);
+                failures.collect(remove(daemon, stack, detach == Some(true)).await);
             }
             failures.finish()
         }
@@ -172,7 +182,7 @@ async fn ls(daemon: &mut Daemon, format: &ListFormat) -> Result<(), CliError> {
     list.print(format, &counts.into_iter().map(row).collect::<Vec<_>>())
 }
 
-async fn remove(daemon: &mut Daemon, stack: &str) -> Result<(), CliError> {
+async fn remove(daemon: &mut Daemon, stack: &str, is_detached: bool) -> Result<(), CliError> {
     let board = ProgressBoard::new(Progress::Auto);
     let mut count = 0;
     let mut stopped = Ok(());
@@ -187,7 +197,7 @@ async fn remove(daemon: &mut Daemon, stack: &str) -> Result<(), CliError> {
                 .await?;
         }
         count += all.len();
-        if kind == "service" {
+        if kind == "service" && !is_detached {
             stopped = wait_for_tasks(daemon, &board, &all).await;
         }
     }

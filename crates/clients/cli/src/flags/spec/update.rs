@@ -19,6 +19,13 @@ pub(crate) fn update(spec: &mut ServiceSpec, args: &Update) -> Result<(), CliErr
             }
         }
     }
+    if let Some(max_concurrent) = args.max_concurrent {
+        let ServiceMode::ReplicatedJob(job) = &mut spec.mode else {
+            let message = "max-concurrent can only be used with replicated-job mode";
+            return Err(CliError::usage("--max-concurrent", message));
+        };
+        job.max_concurrent = max_concurrent;
+    }
     change_labels(&mut spec.labels, &args.label_rm, &args.label_add);
     let task = &mut spec.task;
     let container = &mut task.container;
@@ -169,6 +176,25 @@ mod tests {
         assert_eq!(spec.mode, ServiceMode::Replicated(0));
         assert_eq!((container.cap_add.len(), container.cap_drop.len()), (0, 0));
         assert_eq!(container.args, ["-x"]);
+    }
+
+    #[test]
+    fn max_concurrent_changes_only_a_replicated_job() {
+        let args = Args::try_parse_from("shoal service update --max-concurrent 2 web".split(' '));
+        let Command::Service(Service::Update(args)) = args.unwrap().command else {
+            panic!("not a service update")
+        };
+        let job = |max_concurrent| {
+            ServiceMode::ReplicatedJob(types::ReplicatedJob {
+                max_concurrent,
+                total_completions: 5,
+            })
+        };
+
+        let mut spec = ServiceSpec { mode: job(5), ..before() };
+        update(&mut spec, &args).unwrap();
+        assert_eq!(spec.mode, job(2));
+        assert!(update(&mut before(), &args).is_err());
     }
 
     #[test]
