@@ -54,7 +54,7 @@ pub(crate) enum Command {
     /// Remove stacks with their services, networks, secrets and configs, but keep their volumes
     #[command(visible_aliases = ["remove", "down"])]
     Rm {
-        /// Do not wait for the tasks to stop
+        /// Only wait for the tasks that keep the stack's networks from being removed
         #[arg(short, long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
         #[arg(default_missing_value = "true")]
         detach: Option<bool>,

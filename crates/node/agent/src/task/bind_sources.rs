@@ -1,4 +1,4 @@
-//! Checks the sources of a task's bind mounts, and reports the missing ones before they are created.
+//! Checks a task's bind sources, and reports the missing ones before they are created.
 //!
 //! From the first reports, the managers decide which sources hold the user's data.
 
