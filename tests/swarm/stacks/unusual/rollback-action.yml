@@ -1,0 +1,6 @@
+version: "3.13"
+
+services:
+  app:
+    image: ${IMAGE}
+    deploy: {replicas: 0, rollback_config: {failure_action: rollback}}
