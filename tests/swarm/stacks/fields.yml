@@ -29,7 +29,6 @@ services:
     logging:
       driver: json-file
       options: {max-size: 1m, labels: on-container, env: PLAIN}
-    oom_score_adj: 100
     stdin_open: true
     stop_grace_period: 3s
     stop_signal: SIGUSR1

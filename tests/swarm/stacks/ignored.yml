@@ -29,6 +29,7 @@ services:
     network_mode: host
     networks:
       default: {ipv4_address: 192.0.2.9, ipv6_address: "2001:db8::9"}
+    oom_score_adj: 100
     pid: host
     privileged: true
     restart: "no"
