@@ -41,7 +41,8 @@ def output_lines(stream: bytes) -> Iterator[tuple[str, str]]:
 class Engine:
     host: str
     deploys_with_shoal: bool = False
-    timeout_s: int = 60
+    timeout_s: int = 120
+    poll_s: float = 0.3
     events: list[Json] = field(default_factory=list)
 
     def request(self, path: str, body: Json = None) -> http.client.HTTPResponse:

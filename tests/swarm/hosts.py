@@ -66,7 +66,7 @@ def start_guest(box: sandbox.Sandbox) -> Engine:
     with (box.shell("node1").home / "daemon.log").open("w") as log:
         command = [lab.HERE / "guest", box.directory]
         subprocess.Popen(command, env=os.environ | dockerd_environment(), stdout=log, stderr=log)
-    return Engine(f"tcp://{ADDRESS}:2375", timeout_s=300)
+    return Engine(f"tcp://{ADDRESS}:2375", timeout_s=600, poll_s=5)
 
 
 def serve_dns() -> None:

@@ -19,12 +19,14 @@ DOCKER = ROOT / "target/clients/conda/bin/docker"
 LOGS = TARGET / "test-logs/swarm"
 
 
-def wait_until(what: str, holds: Callable[[], object], seconds: float = 120) -> None:
-    deadline = time.monotonic() + seconds
+def wait_until(
+    what: str, holds: Callable[[], object], timeout_s: float = 120, poll_s: float = 0.3
+) -> None:
+    deadline = time.monotonic() + timeout_s
     while not holds():
         if time.monotonic() > deadline:
             raise TimeoutError(f"timed out waiting for {what}")
-        time.sleep(0.2)
+        time.sleep(poll_s)
 
 
 def unpack(name: str, packages: list[str]) -> Path:

@@ -35,9 +35,6 @@ class Stack:
         self.wait("its removal", lambda: not any(self.find(kind) for kind in kinds))
 
     def refresh(self) -> None:
-        for network in self.engine.get("/networks"):
-            self.names.add_network(network)
-
         services = self.find("services")
         tasks = sorted(self.find("tasks"), key=lambda it: it["CreatedAt"].rstrip("Z"))
         for service in services:
@@ -56,7 +53,7 @@ class Stack:
             self.refresh()
             return holds()
 
-        lab.wait_until(f"{self.name}: {what}", refreshed, self.engine.timeout_s)
+        lab.wait_until(f"{self.name}: {what}", refreshed, self.engine.timeout_s, self.engine.poll_s)
 
     def wait_for_tasks(self, running: int, ended: int = 0, pending: int = 0) -> None:
         groups = [["running"], ["complete", "shutdown", "failed", "rejected"], ["pending"]]
@@ -90,6 +87,9 @@ class Stack:
 
     def observe(self, step: str, *views: View) -> None:
         """Both engines converge in the background, so this waits until two looks agree."""
+        for network in self.engine.get("/networks"):
+            self.names.add_network(network)
+
         looks: list[facts.Facts] = []
 
         def is_stable() -> bool:
