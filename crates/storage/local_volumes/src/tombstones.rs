@@ -10,9 +10,23 @@ use std::path::PathBuf;
 
 use types::VolumeId;
 
-use crate::VolumeStore;
+use crate::{IdleCheck, VolumeStore};
 
 impl VolumeStore {
+    /// Like [`Self::retain`], but the cluster treats the volume as removed instead of lost.
+    pub fn retire(
+        &self,
+        name: &str,
+        reason: &str,
+        check_idle: IdleCheck<'_>,
+    ) -> io::Result<Option<String>> {
+        check_idle(name)?;
+        if let Some(mark) = self.find(name).map_err(io::Error::other)?.and_then(|it| it.mark) {
+            self.add_tombstone(&mark.id)?;
+        }
+        self.retain(name, reason, check_idle)
+    }
+
     pub(crate) fn add_tombstone(&self, id: &str) -> io::Result<()> {
         fs::create_dir_all(self.tombstones_dir())?;
         File::create(self.tombstones_dir().join(id))?;

@@ -11,6 +11,7 @@ mod error;
 pub mod frame;
 mod group_commit;
 mod listing;
+mod local_copy;
 mod patch;
 mod probe;
 mod receive;
@@ -30,6 +31,7 @@ use std::ops::Range;
 
 pub use crate::error::{GroupSyncError, is_disk_error, is_other_directory, os_error};
 pub use crate::group_commit::finish_group_commits;
+pub use crate::local_copy::LocalCopy;
 pub use crate::receive::{
     HandledRequest, ReusableData, answer_greeting, commit_sync, handle_request,
 };

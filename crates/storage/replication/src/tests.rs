@@ -171,6 +171,22 @@ proptest! {
     })]
 
     #[test]
+    fn a_local_copy_equals_its_source_after_the_last_pass(rounds in rounds()) {
+        let mut pair = Pair::new(false);
+        let scratch = pair.dir.path().join("scratch");
+        let mut copy = LocalCopy::new(pair.primary.clone(), &scratch).unwrap();
+        for (changes, _) in rounds {
+            copy = copy.catch_up().unwrap();
+            changes.into_iter().for_each(|change| drop(pair.change(change)));
+        }
+
+        let dest = scratch.join("dest");
+        let fingerprint = copy.finish(&dest).unwrap();
+        prop_assert_eq!(described(&dest), described(&pair.primary));
+        prop_assert_eq!(fingerprint, LocalCopy::fingerprint(&pair.primary).unwrap());
+    }
+
+    #[test]
     fn a_copy_equals_its_last_committed_sync(rounds in rounds(), is_tracked: bool) {
         let mut pair = Pair::new(is_tracked);
 let mut expected = None;
