@@ -156,6 +156,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The API token {{ $labels.object }} expires soon or has just expired"
+      - alert: ShoalImportUnfinished
+        expr: max by (job, object) (shoal_problem{kind="import-unfinished"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The import of {{ $labels.object }} from Swarm is not finished"
       - alert: ShoalAlertUndelivered
         expr: max by (job, object) (shoal_problem{kind="alert-undelivered"}) > 0
         for: 30s

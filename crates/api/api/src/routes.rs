@@ -181,6 +181,8 @@ fn operations_routes(table: RouteTable) -> RouteTable {
         .on(POST, "/shoal/nodes/{}/prune", Leader, Admin, node_disks::prune)
         .on(GET, "/shoal/node/df", Node, View, node_disks::local_usage)
         .on(POST, "/shoal/node/prune", Node, Admin, node_disks::prune_locally)
+        .on(POST, "/shoal/nodes/{}/import", Leader, Admin, cluster::imports::forward)
+        .on(POST, "/shoal/node/import", Node, Admin, cluster::imports::handle)
         .on(POST, "/shoal/swarm/address", Here, Admin, membership::set_address)
         .on(POST, "/shoal/node/stop", Here, Admin, membership::stop_everything)
 }

@@ -35,6 +35,7 @@ pub struct ApiServer(Arc<Shared>);
 struct Shared {
     node: Arc<Node>,
     builds: Builds,
+    volume_importer: docker_import::VolumeImporter,
     table: RouteTable,
     /// Managers may enter containers of this node.
     remote_exec: bool,
@@ -57,6 +58,7 @@ impl ApiServer {
     pub fn new(node: Arc<Node>, builder: builder::Builder, remote_exec: bool) -> Self {
         let numbers = Mutex::new(node.ids.fork());
         Self(Arc::new(Shared {
+            volume_importer: docker_import::VolumeImporter::new(node.runtime.clone()),
             node,
             builds: Builds::new(builder),
             table: table(),
@@ -71,6 +73,10 @@ impl ApiServer {
 
     pub(crate) fn builds(&self) -> &Builds {
         &self.0.builds
+    }
+
+    pub(crate) fn volume_importer(&self) -> &docker_import::VolumeImporter {
+        &self.0.volume_importer
     }
 
     pub(crate) fn downgrade(&self) -> WeakServer {

@@ -18,6 +18,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
         ],
     ),
     ("shoal swarm restore", &["shoal swarm restore --key-file swarm.key swarm.backup"]),
+    ("shoal swarm import", &["shoal swarm import", "shoal swarm import --apply shop"]),
     ("shoal node drain", &["shoal node drain node2"]),
     (
         "shoal node update",

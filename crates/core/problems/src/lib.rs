@@ -4,6 +4,7 @@
 //! metrics and the alerts all use it. Only `shoal status` also uses [`find_disconnected`].
 
 mod certificates;
+mod imports;
 mod nodes;
 mod notify;
 mod requests;
@@ -55,11 +56,12 @@ pub enum ProblemKind {
     CertificateFailed,
     TagCheckFailed,
     TokenExpiring,
+    ImportUnfinished,
     AlertUndelivered,
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 27] = [
         Self::NoLeader,
         Self::Rehearsal,
         Self::NodeDown,
@@ -85,6 +87,7 @@ impl ProblemKind {
         Self::CertificateFailed,
         Self::TagCheckFailed,
         Self::TokenExpiring,
+        Self::ImportUnfinished,
         Self::AlertUndelivered,
     ];
 
@@ -117,6 +120,7 @@ impl ProblemKind {
             Self::CertificateFailed => "certificate-failed",
             Self::TagCheckFailed => "tag-check-failed",
             Self::TokenExpiring => "token-expiring",
+            Self::ImportUnfinished => "import-unfinished",
             Self::AlertUndelivered => "alert-undelivered",
         }
     }
@@ -211,6 +215,7 @@ pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<
     add("token-problems", &|found| {
         found.extend(view.tokens().filter_map(|token| tokens::expiry(token, now)))
     });
+    add("import-problems", &|found| imports::add(view, found));
     add("alert-problems", &|found| add_alerts(view, now, found));
 
     // This comes last, to include the steps above.

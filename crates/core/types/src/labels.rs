@@ -46,6 +46,10 @@ pub const REMOVE_DOWN_NODES: &str = "shoal.remove-down-nodes";
 pub const STACK_RULES: &str = "shoal.stack-rules";
 pub const STACK_RULES_SWARM: &str = "swarm";
 pub const STACK_RULES_COMPOSE: &str = "compose";
+/// On a service: the `swarm import` command that wrote it. On an import's config: the group's name.
+pub const IMPORT: &str = "shoal.import";
+/// On an import's config: how far the import has come.
+pub const IMPORT_PHASE: &str = "shoal.import-phase";
 /// Docker's labels for a service's stack, and for the image as the Compose file names it.
 pub const STACK: &str = "com.docker.stack.namespace";
 pub const STACK_IMAGE: &str = "com.docker.stack.image";
@@ -266,6 +270,14 @@ impl NodeSpec {
     }
 }
 
+/// Returns the name and phase of the import that a config records. A config in a stack never
+/// counts, because a deploy token could have written it.
+#[must_use]
+pub fn import_progress(labels: &Labels) -> Option<(&str, &str)> {
+    let progress = (labels.get(IMPORT)?.as_str(), labels.get(IMPORT_PHASE)?.as_str());
+    (!labels.contains_key(STACK)).then_some(progress)
+}
+
 fn duration(labels: &Labels, label: &str) -> Option<Millis> {
     labels.get(label).and_then(|text| parse_duration(text).ok())
 }
@@ -320,6 +332,15 @@ mod tests {
         assert!(spec.is_stopped() && !spec.rebalances());
         let plain = with(&[], ServiceMode::Replicated(1));
         assert_eq!(plain.update_deadline(), Some(limits::UPDATE_DEADLINE_DEFAULT));
+    }
+
+    #[test]
+    fn a_config_in_a_stack_is_never_an_import_record() {
+        let mut labels =
+            with(&[(IMPORT, "shop"), (IMPORT_PHASE, "moved")], ServiceMode::Global).labels;
+        assert_eq!(import_progress(&labels), Some(("shop", "moved")));
+        labels.insert(STACK.to_owned(), "shop".to_owned());
+        assert_eq!(import_progress(&labels), None);
     }
 
     #[test]

@@ -8,6 +8,7 @@ pub(crate) mod cluster_backup;
 pub(crate) mod containers;
 pub(crate) mod explain;
 pub(crate) mod history;
+pub(crate) mod imports;
 pub(crate) mod logs;
 pub(crate) mod network_check;
 pub(crate) mod networks;

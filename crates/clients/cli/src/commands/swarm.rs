@@ -4,6 +4,7 @@ mod address;
 pub(super) mod backup;
 pub(super) mod backup_schedule;
 mod ca;
+mod import;
 mod network_key;
 
 use std::time::Duration;
@@ -44,6 +45,11 @@ pub(crate) enum Command {
     Backup(backup::Backup),
     /// Restore a swarm from a backup, with this node as the only manager
     Restore(backup::Restore),
+    /// Move running services from the Docker Swarm on the same hosts, or back
+    ///
+    /// Run it on a manager of both clusters. Without --apply, --back or --finish, it only shows
+    /// the plan. If it is interrupted, run it again.
+    Import(import::Import),
     /// Change the address at which other nodes reach this one, keeping its containers running
     SetAddress(address::SetAddress),
     /// Reconnect this node to a manager that has moved or been restored at a new address
@@ -306,6 +312,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Ca(args) => ca::run(daemon, &args).await,
         Command::Backup(args) => backup::backup(daemon, &args).await,
         Command::Restore(args) => backup::restore(daemon, &args).await,
+        Command::Import(args) => Box::pin(import::run(daemon, &args)).await,
         Command::SetAddress(args) => address::set(daemon, &args).await,
         Command::Rejoin { address } => backup::rejoin(daemon, &address).await,
         Command::Unknown { remove } => backup::unknown(daemon, remove.as_deref()).await,

@@ -165,6 +165,7 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
             let scene = healthy();
             Scene { view: scene.view.with_guard(Some(Arc::new(WebIsSetAside))), ..scene }
         }
+        ProblemKind::ImportUnfinished => unfinished_import(),
         ProblemKind::AlertUndelivered => undelivered(now),
         ProblemKind::CertificateFailed => {
             let failed = types::WebCertificate {
@@ -229,6 +230,19 @@ pub(crate) fn with_token(created: Timestamp, expires: Timestamp) -> Scene {
 fn with_record(label: &str, record: types::Record) -> Scene {
     let scene = Scene::of(&format!("{NODES}service web label.{label}\ntask web.1 @a running"));
     scene.with(ChangeAuthor::Cluster, Change::SetRecord(Arc::new(record)))
+}
+
+fn unfinished_import() -> Scene {
+    let labels = [(types::labels::IMPORT, "shop"), (types::labels::IMPORT_PHASE, "moved")];
+    let spec = Arc::new(types::SecretOrConfigSpec {
+        name: "swarm-import".into(),
+        labels: labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
+        content: types::SensitiveBytes(b"{}".to_vec()),
+        template: String::new(),
+    });
+    let id = types::SecretOrConfigId(service_id("import").0);
+    let kind = types::SecretOrConfigKind::Config;
+    healthy().with(ChangeAuthor::Api, Change::CreateSecretOrConfig { id, kind, spec })
 }
 
 fn rolled_back(now: Timestamp) -> Scene {

@@ -29,17 +29,32 @@ pub(crate) async fn prune(cluster: ClusterRequest, request: ApiRequest) -> ApiRe
     ask_node(&cluster, ApiRequest::new(name, request), path).await
 }
 
-/// Sends the request to the node that it names, and gives up if that node goes down.
 async fn ask_node(cluster: &ClusterRequest, request: ApiRequest, path: String) -> ApiResult {
-    let node = find::node(&cluster.view, &request.parameter)?;
-    let failed = |reason: String| Fault::new(ErrorCode::Unavailable, reason);
+    let request = redirect(request, &path, Body::default())?;
+    Ok(docker_api::json(&send_to_node(cluster, request, NODE_TIMEOUT).await?))
+}
+
+/// Returns the request with another path and body.
+pub(super) fn redirect(request: ApiRequest, path: &str, body: Body) -> Result<ApiRequest, Fault> {
+    let parameter = request.parameter.clone();
     let (mut head, _) = request.into_request().into_parts();
     head.uri = path.parse().map_err(|_| Fault::invalid("query", "is not valid"))?;
     head.headers.remove(http::header::CONTENT_LENGTH);
+    Ok(ApiRequest::new(parameter, Request::from_parts(head, body)))
+}
+
+/// Sends the request to the node that it names, and gives up if that node goes down.
+pub(super) async fn send_to_node(
+    cluster: &ClusterRequest,
+    request: ApiRequest,
+    timeout: Duration,
+) -> Result<Json, Fault> {
+    let node = find::node(&cluster.view, &request.parameter)?;
+    let failed = |reason: String| Fault::new(ErrorCode::Unavailable, reason);
     let asked = async {
         let stream = cluster.api.call_node(node.id).await.map_err(|it| failed(it.to_string()))?;
         let mut line = HttpConnection::open(stream).await.map_err(|it| failed(it.to_string()))?;
-        let response = line.send(Request::from_parts(head, Body::default())).await;
+        let response = line.send(request.into_request()).await;
         let (head, body) = response.map_err(|it| failed(it.error.to_string()))?.into_parts();
         let bytes = docker_api::read_body_limited(body, ANSWER_BYTES_MAX).await?;
         match head.status {
@@ -56,8 +71,8 @@ async fn ask_node(cluster: &ClusterRequest, request: ApiRequest, path: String) -
     tokio::select! {
         biased;
         () = lost => Err(failed("it is down".to_owned())),
-        () = tokio::time::sleep(NODE_TIMEOUT) => Err(failed("it did not respond".to_owned())),
-        answer = asked => Ok(docker_api::json(&answer?)),
+        () = tokio::time::sleep(timeout) => Err(failed("it did not respond".to_owned())),
+        answer = asked => answer,
     }
 }
 

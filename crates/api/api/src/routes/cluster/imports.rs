@@ -1,0 +1,116 @@
+//! The requests that `shoal swarm import` sends to a node: the leader's route, which passes them
+//! on, and that node's handler.
+//!
+//! A secret goes from its node to the leader, and never reaches the client.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use docker_api::object::SecretOrConfigRequest;
+use docker_api::{ApiRequest, ApiResult, Body, percent_encode};
+use http::Response;
+use http_body_util::BodyExt;
+use manager::ClusterRequest;
+use serde_json::{Value as Json, json};
+use swarm_import::NodeRequest;
+use types::{ErrorCode, Fault, SecretOrConfigKind};
+
+use super::node_disks::{redirect, send_to_node};
+use crate::routes::node::image_transfer;
+use crate::server::ApiServer;
+
+pub(crate) async fn forward(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
+    let document = request.document().await?;
+    let body = docker_api::full(document.to_string());
+    let wanted = parse(document)?;
+
+    let request = redirect(request, "/shoal/node/import", body)?;
+    let response = send_to_node(&cluster, request, NODE_TIMEOUT).await?;
+    if let NodeRequest::CopySecret { spec, .. } = wanted {
+        store_secret(&cluster, spec, &response).await?;
+        return Ok(docker_api::json(&Json::Null));
+    }
+    Ok(docker_api::json(&response))
+}
+
+pub(crate) async fn handle(server: ApiServer, mut request: ApiRequest) -> ApiResult {
+    let node = Arc::clone(server.node());
+    let volumes = server.volume_importer();
+    let wanted = parse(request.document().await?)?;
+
+    let response = match wanted {
+        NodeRequest::Inventory => {
+            let inventory = docker_import::observe_inventory(node.runtime.clone()).await?;
+            json!(inventory)
+        }
+        NodeRequest::CopySecret { id, .. } => {
+            let content = docker_import::read_secret(id).await?;
+            Json::String(STANDARD.encode(&content.0))
+        }
+        NodeRequest::LoadImage(name) => {
+            let archive = docker_import::save_image(&name).await?;
+            let request = redirect(request, "/images/load", archive)?;
+            wait_for_image(image_transfer::load(node, request).await?).await?
+        }
+        NodeRequest::PullImage(name) => {
+            let path = format!("/images/create?fromImage={}", percent_encode(&name));
+            let request = redirect(request, &path, Body::default())?;
+            // The leader would take status 404 for a node that lacks this route.
+            let rejected = |fault: Fault| Fault { code: ErrorCode::FailedPrecondition, ..fault };
+            wait_for_image(image_transfer::pull(node, request).await.map_err(rejected)?).await?
+        }
+        NodeRequest::DefineVolume(name) => volumes.define(&name).await.map(|()| Json::Null)?,
+        NodeRequest::SyncVolume(sync) => Json::from(volumes.sync(sync).await?),
+        NodeRequest::RetireVolume(volume) => Json::from(volumes.retire(volume).await?),
+        NodeRequest::ReleaseVolume(volume) => volumes.release(volume).await.map(|()| Json::Null)?,
+    };
+    Ok(docker_api::json(&response))
+}
+
+fn parse(document: Json) -> Result<NodeRequest, Fault> {
+    serde_json::from_value(document).map_err(|error| Fault::invalid("body", error.to_string()))
+}
+
+/// Creates the secret, unless Shoal already has it with the same content.
+async fn store_secret(cluster: &ClusterRequest, spec: Json, content: &Json) -> Result<(), Fault> {
+    let mut wanted: SecretOrConfigRequest = docker_api::decode_value(spec)?;
+    wanted.data = content.as_str().map(str::to_owned);
+    let spec = wanted.into_spec(None)?;
+
+    let kind = SecretOrConfigKind::Secret;
+    let existing = cluster.view.secret_or_config_by_name(kind, &spec.name);
+    match existing.map(|secret| secret.spec.content == spec.content) {
+        None => cluster.create_secret_or_config(kind, spec).await.map(drop),
+        Some(true) => Ok(()),
+        Some(false) => {
+            let message = format!("Shoal has a different secret named {}: remove it", spec.name);
+            Err(Fault::new(ErrorCode::Conflict, message))
+        }
+    }
+}
+
+/// Reads the progress of a pull or a load, whose last line reports a failure.
+async fn wait_for_image(progress: Response<Body>) -> Result<Json, Fault> {
+    let mut body = progress.into_body();
+    let mut tail: Vec<u8> = Vec::new();
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| Fault::new(ErrorCode::Internal, error.to_string()))?;
+        if let Some(bytes) = frame.data_ref() {
+            tail.extend_from_slice(bytes);
+        }
+        if let Some(end) = tail.trim_ascii_end().iter().rposition(|byte| *byte == b'\n') {
+            tail.drain(..=end);
+        }
+    }
+
+    let last: Json = serde_json::from_slice(&tail).unwrap_or_default();
+    match last["error"].as_str() {
+        Some(message) => Err(Fault::new(ErrorCode::FailedPrecondition, message)),
+        None => Ok(Json::Null),
+    }
+}
+
+/// Enough for the first copy of a volume with terabytes of data.
+const NODE_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);

@@ -1,0 +1,324 @@
+//! Stops a group in one cluster, copies its volumes, and starts it in the other cluster.
+//!
+//! Invariant: a service with data starts only while it is parked in the other cluster, and has no
+//! live task there.
+
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use serde_json::Value as Json;
+use swarm_import::json::{hostname_of, id_of, is_live, is_ready, is_running, items, text};
+use swarm_import::{ImportedService, ImportedVolume, NodeRequest, Side, SyncRequest, specs};
+use tokio::time::Instant;
+
+use super::migration::{Migration, report};
+use crate::error::CliError;
+
+impl Migration<'_> {
+    pub(super) async fn leave(&self, side: Side) -> Result<(), CliError> {
+        let record = &self.journal.record;
+        let has_copies = record.volumes.iter().any(|volume| volume.is_copied);
+        if has_copies {
+            report("Copying the volumes");
+            self.catch_up(side.other()).await?;
+        }
+
+        self.check_can_leave(side).await?;
+        if side == Side::Swarm && record.may_overlap() {
+            return Ok(());
+        }
+
+        report(&format!("Stopping the services in {}", side.name()));
+        // Someone may have started the target's services, which would be using its volumes.
+        let sides = if record.has_data() { vec![side.other(), side] } else { vec![side] };
+        for cluster in sides {
+            self.park_all(cluster).await?;
+            for service in record.services.iter().filter(|service| service.has_data) {
+                self.wait_until_stopped(cluster, service).await?;
+            }
+        }
+        self.check_nodes_are_up(side).await?;
+
+        if has_copies {
+            report("Copying the last changes");
+            self.sync_all(side.other(), true).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn start(&self, side: Side) -> Result<(), CliError> {
+        let record = &self.journal.record;
+        report(&format!("Starting the services in {}", side.name()));
+        if side == Side::Swarm || !record.may_overlap() {
+            self.park_all(side.other()).await?;
+        }
+
+        for service in record.moving_services() {
+            if service.has_data || service.uses_host {
+                self.wait_until_stopped(side.other(), service).await?;
+            }
+            self.start_service(side, service).await?;
+        }
+        report("Waiting until the services are healthy");
+        self.wait_until_healthy(side).await?;
+
+        // Swarm keeps a task whose node still meets the constraints, so this restarts nothing.
+        if side == Side::Swarm {
+            for service in record.moving_services() {
+                let restore = |spec: &Json| specs::is_marked(spec).then(|| service.spec.clone());
+                self.rewrite(side, &service.name, &restore).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops Swarm's remaining services, and waits until Shoal has their ports.
+    pub(super) async fn settle(&self) -> Result<(), CliError> {
+        let record = &self.journal.record;
+        self.park_all(Side::Swarm).await?;
+        for service in record.moving_services() {
+            // After a second write, `docker service rollback` returns to a parked spec too.
+            self.rewrite(Side::Swarm, &service.name, &|spec| Some(spec.clone())).await?;
+            self.wait_until_stopped(Side::Swarm, service).await?;
+            self.wait_for_ports(&service.name).await?;
+        }
+
+        report(&format!(
+            "{} is running in Shoal. Check it, then use --finish or --back.",
+            record.name()
+        ));
+        Ok(())
+    }
+
+    async fn park_all(&self, side: Side) -> Result<(), CliError> {
+        let mark = self.journal.mark();
+        let park = |spec: &Json| Some(specs::park(side, spec, &mark)).filter(|new| new != spec);
+        // Clients stop first, so that they don't keep a database from shutting down.
+        for service in self.journal.record.moving_services().into_iter().rev() {
+            self.rewrite(side, &service.name, &park).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the record still describes the services, before any of them is stopped.
+    pub(super) async fn check_can_leave(&self, side: Side) -> Result<(), CliError> {
+        let record = &self.journal.record;
+        self.check_nodes_are_up(side).await?;
+        self.check_nodes_are_up(side.other()).await?;
+
+        for service in record.moving_services() {
+            let name = &service.name;
+            self.clusters.require(side.other(), "service", name).await?;
+            if side == Side::Swarm {
+                let current = self.clusters.require(side, "service", name).await?;
+                if !specs::is_marked(&current["Spec"]) && current["Spec"] != service.spec {
+                    return Err(CliError::failed(format!(
+                        "{name} has changed since the plan was made"
+                    ))
+                    .hint("run the command again"));
+                }
+            }
+            check_placement(side, service, &self.clusters.tasks(side, name).await?)?;
+        }
+
+        // After a failover, the old node may still have an outdated directory.
+        if side == Side::Shoal {
+            for shown in self.clusters.list(side, "/shoal/volumes").await? {
+                let name = text(&shown["Name"]);
+                let copies = || record.volumes.iter().filter(|it| it.is_copied && it.name == name);
+                let node = text(&shown["Node"]);
+                let has_moved = !node.is_empty() && copies().all(|it| it.node.hostname != node);
+                if let Some(copy) =
+                    copies().next().filter(|_| has_moved && shown["Followed"] == true)
+                {
+                    return Err(CliError::failed(format!("volume {name} is on another node now"))
+                        .hint(format!("run `shoal volume move {name} {}`", copy.node.hostname)));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A node that is down may still be running a container that its cluster has given up on.
+    async fn check_nodes_are_up(&self, side: Side) -> Result<(), CliError> {
+        let nodes = self.clusters.list(side, "/nodes").await?;
+        match nodes.iter().find(|node| !is_ready(node)).map(hostname_of) {
+            Some(name) if self.journal.record.has_data() => {
+                Err(CliError::failed(format!("node {name} is down in {}", side.name()))
+                    .hint("start the node, or remove it from that cluster"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Repeats the copy until a pass is short, or no longer gets shorter.
+    async fn catch_up(&self, to: Side) -> Result<(), CliError> {
+        let mut previous = Duration::MAX;
+        for _ in 0..PASSES_MAX {
+            let began = Instant::now();
+            self.sync_all(to, false).await?;
+            let elapsed = began.elapsed();
+            if elapsed < SHORT_PASS || elapsed >= previous {
+                break;
+            }
+            previous = elapsed;
+        }
+        Ok(())
+    }
+
+    async fn sync_all(&self, to: Side, is_final: bool) -> Result<(), CliError> {
+        self.journal.check(self.clusters).await?;
+        let copied = self.journal.record.volumes.iter().filter(|volume| volume.is_copied);
+        let syncs = copied.map(|volume| {
+            let request = SyncRequest { volume: self.volume_request(volume), to, is_final };
+            self.send_volume_request(volume, NodeRequest::SyncVolume(request))
+        });
+        try_join_all(syncs).await.map(drop)
+    }
+
+    pub(super) async fn send_volume_request(
+        &self,
+        volume: &ImportedVolume,
+        request: NodeRequest,
+    ) -> Result<(), CliError> {
+        if let Json::String(kept) = self.clusters.ask(&volume.node, &request, None).await? {
+            report(&format!("An older copy is kept on {} as {kept}", volume.node.hostname));
+        }
+        Ok(())
+    }
+
+    async fn start_service(&self, side: Side, service: &ImportedService) -> Result<(), CliError> {
+        let name = &service.name;
+        let current = self.clusters.require(side, "service", name).await?;
+        // After a change of direction, this cluster's own old task may still be shutting down.
+        if specs::is_parked(side, &current["Spec"]) && (service.has_data || service.uses_host) {
+            self.wait_until_stopped(side, service).await?;
+        }
+
+        let mark = self.journal.mark();
+        let nodes = self.clusters.list(side, "/nodes").await?;
+        let nodes: Vec<&str> = nodes.iter().map(id_of).collect();
+        let started = |spec: &Json, count: usize| match side {
+            Side::Shoal if specs::is_marked(spec) => {
+                specs::start_in_shoal(service, spec, count, &mark)
+            }
+            Side::Swarm if specs::is_marked(spec) => {
+                specs::start_in_swarm(service, &nodes, count, &mark)
+            }
+            // It was never stopped. The write only makes an earlier command's write fail.
+            _ => spec.clone(),
+        };
+
+        let count = service.data_nodes.len();
+        let deadline = self.deadline();
+        for slot in (1..count).filter(|_| service.is_placed_by_slot) {
+            if !self.is_assigned(side, name, slot).await? {
+                self.rewrite(side, name, &|spec| Some(started(spec, slot))).await?;
+            }
+            while !self.is_assigned(side, name, slot).await? {
+                self.pause(&deadline, &format!("no node accepts {name}.{slot}")).await?;
+            }
+        }
+        self.rewrite(side, name, &|spec| Some(started(spec, count))).await
+    }
+
+    async fn is_assigned(&self, side: Side, name: &str, slot: usize) -> Result<bool, CliError> {
+        let has_node =
+            |it: &Json| it["Slot"] == slot && is_live(it) && !text(&it["NodeID"]).is_empty();
+        Ok(self.clusters.tasks(side, name).await?.iter().any(has_node))
+    }
+
+    pub(super) async fn wait_until_stopped(
+        &self,
+        side: Side,
+        service: &ImportedService,
+    ) -> Result<(), CliError> {
+        let deadline = self.deadline();
+        let problem = format!("{} has not stopped in {}", service.name, side.name());
+        while self.clusters.tasks(side, &service.name).await?.iter().any(is_live) {
+            self.pause(&deadline, &problem).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the same tasks have been running for [`STABLE_RUN`].
+    async fn wait_until_healthy(&self, side: Side) -> Result<(), CliError> {
+        let deadline = self.deadline();
+        let mut stable: Vec<String> = Vec::new();
+        let mut since = Instant::now();
+        loop {
+            let mut running: Vec<String> = Vec::new();
+            let mut problem: Option<String> = None;
+            for service in self.journal.record.moving_services() {
+                let tasks = self.clusters.tasks(side, &service.name).await?;
+                let current = self.clusters.require(side, "service", &service.name).await?;
+                if specs::is_marked(&current["Spec"]) {
+                    check_placement(side, service, &tasks)?;
+                }
+                problem = problem.or_else(|| shortfall(side, service, &current, &tasks));
+                let counted = tasks.iter().filter(|it| service.running > 0 && is_running(it));
+                running.extend(counted.map(|task| id_of(task).to_owned()));
+            }
+
+            running.sort();
+            if problem.is_some() || running != stable {
+                stable = running;
+                since = Instant::now();
+            } else if since.elapsed() >= STABLE_RUN {
+                return Ok(());
+            }
+            self.pause(&deadline, problem.as_deref().unwrap_or("tasks keep restarting")).await?;
+            tokio::time::sleep(HEALTH_POLL_DELAY).await;
+        }
+    }
+
+    /// A node publishes a port as soon as Docker has released it.
+    async fn wait_for_ports(&self, name: &str) -> Result<(), CliError> {
+        let deadline = self.deadline();
+        loop {
+            let service = self.clusters.require(Side::Shoal, "service", name).await?;
+            let taken = items(&service["Reasons"]).iter().find(|it| it["Code"] == "port-taken");
+            let Some(reason) = taken else { return Ok(()) };
+            self.pause(&deadline, &format!("{name}: {}", text(&reason["Message"]))).await?;
+        }
+    }
+}
+
+/// Describes a service that has fewer running tasks than before the import, unless a user has
+/// scaled it down since.
+pub(super) fn shortfall(
+    side: Side,
+    service: &ImportedService,
+    current: &Json,
+    tasks: &[Json],
+) -> Option<String> {
+    let replicas = current["Spec"]["Mode"]["Replicated"]["Replicas"].as_u64();
+    let wanted = replicas.unwrap_or(u64::MAX).min(service.running as u64);
+    let running = tasks.iter().filter(|task| is_running(task)).count() as u64;
+
+    let mut errors = tasks.iter().map(|task| text(&task["Status"]["Err"]));
+    let cause = errors.find(|it| !it.is_empty()).map(|it| format!(": {it}")).unwrap_or_default();
+    let name = &service.name;
+    (running < wanted).then(|| {
+        format!("{name} has {running} of {wanted} tasks running in {}{cause}", side.name())
+    })
+}
+
+fn check_placement(side: Side, service: &ImportedService, tasks: &[Json]) -> Result<(), CliError> {
+    if !tasks.iter().any(|task| service.is_misplaced(side, task)) {
+        return Ok(());
+    }
+
+    let nodes: Vec<&str> = service.data_nodes.iter().map(|node| node.hostname.as_str()).collect();
+    let message =
+        format!("a task of {} has moved to another node in {}", service.name, side.name());
+    Err(CliError::failed(message)
+        .hint(format!("the import expects its data on {}", nodes.join(", "))))
+}
+
+const PASSES_MAX: usize = 10;
+const SHORT_PASS: Duration = Duration::from_secs(1);
+/// A service without a health check counts as healthy once it has run for this long.
+const STABLE_RUN: Duration = Duration::from_secs(2);
+/// Polling slowly leaves the CPU to the services that are starting, and adds no downtime.
+const HEALTH_POLL_DELAY: Duration = Duration::from_millis(200);

@@ -1,0 +1,132 @@
+//! Runs the steps of one import until its goal is reached, and turns around if a step fails.
+
+use std::io::Write;
+use std::time::Duration;
+
+use serde_json::Value as Json;
+use swarm_import::{Goal, ImportedVolume, Side, Step, VolumeRequest, decide_fallback, decide_step};
+use tokio::time::Instant;
+
+use super::clusters::Clusters;
+use super::journal::Journal;
+use super::{Import, SuppliedSecrets};
+use crate::error::CliError;
+use crate::output::printable;
+
+pub(super) struct Migration<'a> {
+    pub(super) clusters: &'a Clusters,
+    pub(super) args: &'a Import,
+    pub(super) secrets: &'a SuppliedSecrets,
+    pub(super) journal: Journal,
+}
+
+/// The end of a wait.
+pub(super) struct Deadline(Instant);
+
+impl Migration<'_> {
+    pub(super) async fn run(mut self, goal: Goal) -> Result<(), CliError> {
+        let Err(error) = Box::pin(self.reach(goal)).await else { return Ok(()) };
+        let Some(fallback) = decide_fallback(self.journal.phase, goal) else { return Err(error) };
+        if self.journal.check(self.clusters).await.is_err() {
+            return Err(error);
+        }
+
+        report(&format!("Undoing the move: {}", error.message));
+        if let Err(second) = Box::pin(self.reach(fallback)).await {
+            error.print();
+            return Err(second.hint("fix this, and run the command again with --apply or --back"));
+        }
+        Err(error)
+    }
+
+    async fn reach(&mut self, goal: Goal) -> Result<(), CliError> {
+        let run = self.journal.run + 1;
+        let mut next = Some(self.journal.phase);
+        while let Some(phase) = next {
+            let step = decide_step(phase, goal);
+            // A command that is refused must not interrupt one that is running.
+            if !matches!(step, Step::Refuse(_)) {
+                self.journal.store(self.clusters, run, phase).await?;
+            }
+            self.perform(step).await?;
+            next = step.next_phase();
+        }
+        Ok(())
+    }
+
+    async fn perform(&self, step: Step) -> Result<(), CliError> {
+        match step {
+            Step::Prepare => self.prepare().await,
+            Step::Leave(side) => self.leave(side).await,
+            Step::Start(side) => self.start(side).await,
+            Step::Switch(_) => Ok(()),
+            Step::Settle => self.settle().await,
+            Step::CheckBack => self.check_can_leave(Side::Shoal).await,
+            Step::CheckFinish => self.check_finish().await,
+            Step::Discard => self.discard().await,
+            Step::Finish => self.finish().await,
+            Step::Refuse(reason) => {
+                Err(CliError::failed(format!("{}: {reason}", self.journal.record.name())))
+            }
+        }
+    }
+
+    /// Changes a service's spec, unless the service is gone or `change` returns `None`.
+    ///
+    /// The journal is checked after the service has been read. A command that takes over later
+    /// writes the service too, so this write then fails on its version, however late it arrives.
+    pub(super) async fn rewrite(
+        &self,
+        side: Side,
+        name: &str,
+        change: &dyn Fn(&Json) -> Option<Json>,
+    ) -> Result<(), CliError> {
+        let mut result = Ok(());
+        let mut tried_version = Json::Null;
+        for _ in 0..WRITE_ATTEMPTS_MAX {
+            let Some(service) = self.clusters.find(side, "service", name).await? else { break };
+            // Swarm has no error code for an outdated version, so compare the versions instead.
+            if service["Version"] == tried_version {
+                break;
+            }
+            let Some(spec) = change(&service["Spec"]) else { return Ok(()) };
+
+            self.journal.check(self.clusters).await?;
+            result = self.clusters.update(side, "service", &service, &spec).await;
+            if result.is_ok() {
+                break;
+            }
+            tried_version = service["Version"].clone();
+        }
+        result
+    }
+
+    pub(super) fn volume_request(&self, volume: &ImportedVolume) -> VolumeRequest {
+        let import = self.journal.id.clone();
+        VolumeRequest { name: volume.name.clone(), import, run: self.journal.run }
+    }
+
+    pub(super) fn deadline(&self) -> Deadline {
+        Deadline(Instant::now() + self.args.wait_timeout.as_duration())
+    }
+
+    /// Waits before the next poll. Fails with `problem` if the deadline has passed.
+    pub(super) async fn pause(&self, deadline: &Deadline, problem: &str) -> Result<(), CliError> {
+        if Instant::now() >= deadline.0 {
+            let hint = "if it only needs more time, raise --wait-timeout";
+            return Err(CliError::timed_out(printable(problem)).hint(hint));
+        }
+        self.journal.check(self.clusters).await?;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        Ok(())
+    }
+}
+
+/// Prints progress. A closed terminal or pipe must not end the command while services are stopped.
+pub(super) fn report(line: &str) {
+    let _ = writeln!(std::io::stdout(), "{}", printable(line));
+}
+
+const WRITE_ATTEMPTS_MAX: usize = 10;
+/// Each wait during a handover adds up to this much downtime.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -1,0 +1,29 @@
+//! Decides how `shoal swarm import` moves services between a Docker Swarm and Shoal.
+//!
+//! [`decide_plan`] groups the services and finds what prevents a move. A group's [`ImportRecord`]
+//! and [`Phase`] are stored in a config, and [`decide_step`] says what a command does next.
+//!
+//! Specs stay untyped JSON, so that Swarm gets back even the fields that Shoal doesn't know.
+
+pub mod json;
+mod node_request;
+mod phase;
+mod plan;
+mod record;
+pub mod specs;
+
+pub use node_request::{
+    DockerContainer, DockerVolume, NodeInventory, NodeRequest, SyncRequest, VolumeRequest,
+};
+pub use phase::{Goal, Phase, Side, Step, decide_fallback, decide_step};
+pub use plan::{ClusterObjects, GroupPlan, PlanInput, decide_plan, pair_nodes};
+pub use record::{
+    ImportRecord, ImportedImage, ImportedObject, ImportedService, ImportedVolume, NodePair,
+    ObjectKind,
+};
+
+/// Where the command and the nodes reach Docker.
+pub const DOCKER_SOCKET: &str = "/var/run/docker.sock";
+
+#[cfg(test)]
+mod tests;

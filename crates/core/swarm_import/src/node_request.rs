@@ -1,0 +1,91 @@
+//! The requests that the command sends to a node, and the node's description of its Docker daemon.
+//!
+//! Requests name Docker's objects, never a path.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value as Json;
+
+use crate::Side;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all_fields = "PascalCase")]
+pub enum NodeRequest {
+    /// Returns the [`NodeInventory`].
+    Inventory,
+    /// The node reads a secret from a running task, and the leader stores it with this spec.
+    CopySecret {
+        id: String,
+        spec: Json,
+    },
+    LoadImage(String),
+    PullImage(String),
+    /// Creates a volume with the mount options of Docker's volume of the same name.
+    DefineVolume(String),
+    SyncVolume(SyncRequest),
+    /// Sets Shoal's copy aside, after the service has returned to Swarm.
+    RetireVolume(VolumeRequest),
+    /// Makes Shoal's copy an ordinary volume.
+    ReleaseVolume(VolumeRequest),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct VolumeRequest {
+    pub name: String,
+    /// The ID of the import's config.
+    pub import: String,
+    /// The number of the command. A node rejects the requests of earlier commands.
+    pub run: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct SyncRequest {
+    pub volume: VolumeRequest,
+    pub to: Side,
+    /// The writers have stopped, so the copy is completed and put in place.
+    pub is_final: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct NodeInventory {
+    /// The ID of this host in the Swarm.
+    pub swarm_node: String,
+    pub docker_root: String,
+    pub shoal_socket: String,
+    pub docker_free_bytes: u64,
+    pub shoal_free_bytes: u64,
+    pub volumes: BTreeMap<String, DockerVolume>,
+    pub shoal_volumes: BTreeSet<String>,
+    /// Docker's running containers.
+    pub containers: Vec<DockerContainer>,
+    /// The IDs of the secrets that can be read here.
+    pub secrets: BTreeSet<String>,
+    /// The tags and IDs of Docker's images.
+    pub images: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct DockerVolume {
+    pub is_from_plugin: bool,
+    /// It mounts a network share, a device or another directory.
+    pub has_options: bool,
+    /// A file system is mounted on its directory.
+    pub has_own_disk: bool,
+    pub bytes: u64,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct DockerContainer {
+    pub name: String,
+    /// The name of its service; empty for a standalone container.
+    pub service: String,
+    /// The volumes that it mounts, by name or through their directories.
+    pub volumes: BTreeSet<String>,
+    pub networks: BTreeSet<String>,
+}

@@ -1,0 +1,222 @@
+//! Computes the plan from both clusters' objects: which services move together, what they need,
+//! and what prevents a move.
+
+mod objects;
+mod placement;
+mod volumes;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value as Json;
+use types::{Fault, labels};
+
+pub use self::placement::pair_nodes;
+use crate::json::{container_of, id_of, is_live, is_running, items, name_of, networks_of, text};
+use crate::{ImportRecord, ImportedService, NodeInventory, NodePair, specs};
+
+/// The lists that a cluster's API returns.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterObjects {
+    pub nodes: Vec<Json>,
+    pub services: Vec<Json>,
+    pub tasks: Vec<Json>,
+    pub networks: Vec<Json>,
+    pub secrets: Vec<Json>,
+    pub configs: Vec<Json>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct PlanInput {
+    pub swarm: ClusterObjects,
+    pub shoal: ClusterObjects,
+    /// Each host's inventory, or the reason why it has none, by host name.
+    pub inventories: BTreeMap<String, Result<NodeInventory, String>>,
+    /// The names of the secrets that the user supplies.
+    pub supplied_secrets: BTreeSet<String>,
+    /// The user accepts losing the files in anonymous volumes.
+    pub drops_anonymous_volumes: bool,
+}
+
+/// Services that move together.
+#[derive(Clone, Debug, Default)]
+pub struct GroupPlan {
+    pub record: ImportRecord,
+    pub notes: BTreeSet<String>,
+    /// The reasons why the group can't move, each with its fix.
+    pub blockers: BTreeSet<String>,
+}
+
+/// Plans every service of the Swarm. `validate` checks a spec as Shoal's API would.
+#[must_use]
+pub fn decide_plan(input: &PlanInput, validate: fn(Json) -> Result<(), Fault>) -> Vec<GroupPlan> {
+    let nodes = pair_nodes(&input.swarm.nodes, &input.shoal.nodes);
+    let with_inventory = |node: &NodePair| {
+        let inventory = input.inventories.get(&node.hostname)?.as_ref().ok()?;
+        (inventory.swarm_node == node.swarm).then(|| Host { node: node.clone(), inventory })
+    };
+    let hosts: Vec<Host<'_>> = nodes.iter().filter_map(with_inventory).collect();
+
+    let mut plans = Vec::new();
+    for services in groups(&input.swarm) {
+        let mut planner = Planner { input, hosts: &hosts, plan: GroupPlan::default() };
+        planner.plan.record.nodes.clone_from(&nodes);
+        if let Some(manager) = hosts.iter().find(|host| host.node.is_manager) {
+            planner.plan.record.shoal_socket.clone_from(&manager.inventory.shoal_socket);
+        }
+
+        for service in services {
+            planner.add_service(service, validate);
+        }
+        planner.check_nodes_are_up();
+        planner.check_other_containers();
+        planner.check_disk_space();
+        plans.push(planner.plan);
+    }
+    plans
+}
+
+/// A host whose Docker daemon Shoal can reach.
+struct Host<'a> {
+    node: NodePair,
+    inventory: &'a NodeInventory,
+}
+
+/// A running task's slot and host. The slot of a global service's task is 0.
+type Replica<'a> = (u64, &'a Host<'a>);
+
+struct Planner<'a> {
+    input: &'a PlanInput,
+    /// Managers come first.
+    hosts: &'a [Host<'a>],
+    plan: GroupPlan,
+}
+
+impl Planner<'_> {
+    fn note(&mut self, message: String) {
+        self.plan.notes.insert(message);
+    }
+
+    fn block(&mut self, message: String) {
+        self.plan.blockers.insert(message);
+    }
+
+    fn add_service(&mut self, object: &Json, validate: fn(Json) -> Result<(), Fault>) {
+        let input = self.input;
+        let name = name_of(object);
+        let spec = &object["Spec"];
+        let tasks: Vec<&Json> =
+            input.swarm.tasks.iter().filter(|task| task["ServiceID"] == object["ID"]).collect();
+
+        let is_job = ["ReplicatedJob", "GlobalJob"].iter().any(|it| spec["Mode"][*it].is_object());
+        let is_busy = tasks.iter().copied().any(is_live);
+        let has_completed = tasks.iter().any(|task| task["Status"]["State"] == "complete");
+        let ports = &object["Endpoint"]["Ports"];
+        let mut service = ImportedService {
+            name: name.to_owned(),
+            swarm_id: id_of(object).to_owned(),
+            spec: spec.clone(),
+            ports: ports.clone(),
+            running: tasks.iter().filter(|task| is_running(task)).count(),
+            is_finished: is_job || has_completed && !is_busy,
+            uses_host: items(ports).iter().any(|port| port["PublishMode"] == "host"),
+            ..ImportedService::default()
+        };
+
+        if is_job && is_busy {
+            self.block(format!("job {name} is running: wait until it ends"));
+        } else if service.is_finished {
+            self.note(format!("{name} has completed, so it stays stopped in Shoal"));
+        }
+        if ["updating", "rollback_started"].contains(&text(&object["UpdateStatus"]["State"])) {
+            self.block(format!("{name} is being updated: wait until the update ends"));
+        }
+        if specs::is_marked(spec) {
+            self.block(format!("an earlier import has changed {name}: deploy it on Swarm again"));
+        }
+
+        let replicas = self.locate(&service, &tasks);
+        self.add_mounts(&mut service, &replicas);
+        self.add_networks(&mut service);
+        self.add_files(&service);
+        self.add_image(&service, &replicas);
+        self.check_conflicts(&service);
+
+        let ids = placeholder_ids(&self.plan.record);
+        if let Err(fault) = validate(specs::translate(&self.plan.record, &service, &ids)) {
+            self.block(format!("{name}: {fault}"));
+        }
+        self.plan.record.services.push(service);
+    }
+
+    fn check_conflicts(&mut self, service: &ImportedService) {
+        let input = self.input;
+        let name = service.name.as_str();
+        for other in &input.shoal.services {
+            let other_name = name_of(other);
+            if other_name == name {
+                self.block(format!("Shoal already has a service named {name}: remove it"));
+            }
+
+            for port in items(&service.ports).iter().filter(|it| it["PublishedPort"].is_u64()) {
+                let number = &port["PublishedPort"];
+                let collides = |taken: &Json| {
+                    (&taken["PublishedPort"], &taken["Protocol"]) == (number, &port["Protocol"])
+                        && (taken["PublishMode"] != "host" || port["PublishMode"] != "host")
+                };
+                if items(&other["Endpoint"]["Ports"]).iter().any(collides) {
+                    self.block(format!("{other_name} publishes port {number} in Shoal: free it"));
+                }
+            }
+        }
+    }
+}
+
+/// Swarm's IDs aren't always valid in Shoal, and the objects don't have their own yet.
+fn placeholder_ids(record: &ImportRecord) -> BTreeMap<String, String> {
+    let mut ids = BTreeMap::new();
+    for (number, object) in record.objects.iter().enumerate() {
+        let id =
+            if object.is_predefined() { object.name.clone() } else { format!("1{number:024}") };
+        ids.insert(object.swarm_id.clone(), id);
+    }
+    ids
+}
+
+/// Services move together if they share a stack, an overlay network or a volume.
+fn groups(swarm: &ClusterObjects) -> Vec<Vec<&Json>> {
+    let mut groups: Vec<(BTreeSet<String>, Vec<&Json>)> = Vec::new();
+    for service in &swarm.services {
+        let mut keys = shared_keys(swarm, &service["Spec"]);
+        let mut members = vec![service];
+        for (other_keys, others) in std::mem::take(&mut groups) {
+            if keys.is_disjoint(&other_keys) {
+                groups.push((other_keys, others));
+            } else {
+                keys.extend(other_keys);
+                members.extend(others);
+            }
+        }
+        members.sort_by(|a, b| name_of(a).cmp(name_of(b)));
+        groups.push((keys, members));
+    }
+
+    groups.sort_by(|a, b| name_of(a.1[0]).cmp(name_of(b.1[0])));
+    groups.into_iter().map(|(_, members)| members).collect()
+}
+
+fn shared_keys(swarm: &ClusterObjects, spec: &Json) -> BTreeSet<String> {
+    // A service with the name of a stack joins that stack, so a name selects only one group.
+    let mut keys = BTreeSet::from([format!("name/{}", name_of(spec))]);
+    keys.extend(spec["Labels"][labels::STACK].as_str().map(|stack| format!("name/{stack}")));
+
+    for attachment in networks_of(spec) {
+        let id = text(&attachment["Target"]);
+        if swarm.networks.iter().any(|it| id_of(it) == id && it["Driver"] == "overlay") {
+            keys.insert(format!("network/{id}"));
+        }
+    }
+
+    let volumes = items(&container_of(spec)["Mounts"]).iter().filter_map(volumes::named_source);
+    keys.extend(volumes.map(|name| format!("volume/{name}")));
+    keys
+}

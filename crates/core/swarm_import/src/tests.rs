@@ -1,0 +1,197 @@
+//! Tests of the plan, the rewritten specs and the order of the steps.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value as Json, json};
+use types::{Fault, labels};
+
+use super::*;
+
+fn node(cluster: &str, name: &str, role: &str) -> Json {
+    json!({
+        "ID": format!("{cluster}-{name}"),
+        "Spec": { "Role": role, "Availability": "active" },
+        "Description": { "Hostname": name },
+        "Status": { "State": "ready" },
+    })
+}
+
+fn add_service(input: &mut PlanInput, name: &str, container: &Json, hosts: &[&str]) {
+    let template = json!({ "ContainerSpec": container, "Networks": [{ "Target": "net" }] });
+    let mode = json!({ "Replicated": { "Replicas": hosts.len() } });
+    let spec = json!({ "Name": name, "Labels": {}, "TaskTemplate": template, "Mode": mode });
+    input.swarm.services.push(json!({ "ID": name, "Spec": spec }));
+    for (host, slot) in hosts.iter().zip(1_u64..) {
+        input.swarm.tasks.push(json!({
+            "ServiceID": name, "NodeID": format!("swarm-{host}"), "Slot": slot, "Spec": template,
+            "DesiredState": "running", "Status": { "State": "running" },
+        }));
+    }
+}
+
+/// A database on worker `b` and a web service on manager `a`, which has an outdated volume.
+fn shop() -> PlanInput {
+    let mut input = PlanInput::default();
+    for (name, role) in [("a", "manager"), ("b", "worker")] {
+        input.swarm.nodes.push(node("swarm", name, role));
+        input.shoal.nodes.push(node("shoal", name, role));
+        let volume = DockerVolume { bytes: 10, ..DockerVolume::default() };
+        let inventory = NodeInventory {
+            swarm_node: format!("swarm-{name}"),
+            docker_root: "/var/lib/docker".into(),
+            shoal_socket: "/run/shoal/shoal.sock".into(),
+            docker_free_bytes: 100,
+            shoal_free_bytes: 100,
+            volumes: ["data", "d-1", "d-2"].map(|it| (it.to_owned(), volume.clone())).into(),
+            secrets: ["pw-id".to_owned()].into(),
+            ..NodeInventory::default()
+        };
+        input.inventories.insert(name.into(), Ok(inventory));
+    }
+
+    input.swarm.networks.push(json!({ "Id": "net", "Name": "back", "Driver": "overlay" }));
+    input.swarm.secrets.push(json!({ "ID": "pw-id", "Spec": { "Name": "pw" } }));
+    let mounts = json!([{ "Type": "volume", "Source": "data" }]);
+    let db = json!({ "Image": "db", "Mounts": mounts, "Secrets": [{ "SecretID": "pw-id" }] });
+    add_service(&mut input, "db", &db, &["b"]);
+    let mounts = json!([{ "Type": "bind", "Source": "/var/run/docker.sock" }]);
+    add_service(&mut input, "web", &json!({ "Image": "web", "Mounts": mounts }), &["a"]);
+    input
+}
+
+fn plan(input: &PlanInput) -> GroupPlan {
+    decide_plan(input, |_| Ok(())).remove(0)
+}
+
+fn worker(input: &mut PlanInput) -> &mut NodeInventory {
+    input.inventories.get_mut("b").unwrap().as_mut().unwrap()
+}
+
+fn add_container(input: &mut PlanInput, service: &str, volume: &str) {
+    let inventory = worker(input);
+    inventory.volumes.entry(volume.to_owned()).or_default().bytes = 10;
+    inventory.containers.push(DockerContainer {
+        service: service.to_owned(),
+        volumes: [volume.to_owned()].into(),
+        ..DockerContainer::default()
+    });
+}
+
+#[test]
+fn services_that_share_a_network_or_a_volume_move_together() {
+    let mut input = shop();
+    let mounts = json!({ "Mounts": [{ "Type": "volume", "Source": "data" }] });
+    add_service(&mut input, "dump", &mounts, &["b"]);
+    add_service(&mut input, "logs", &json!({}), &["b"]);
+    for service in &mut input.swarm.services[2..] {
+        service["Spec"]["TaskTemplate"]["Networks"] = json!([]);
+    }
+
+    let plans = decide_plan(&input, |_| Ok(()));
+    let groups: Vec<_> =
+        plans.iter().map(|it| (it.record.services.len(), it.record.may_overlap())).collect();
+    assert_eq!(groups, [(3, false), (1, true)]);
+}
+
+#[test]
+fn volumes_and_secrets_come_only_from_the_nodes_that_run_their_tasks() {
+    let plan = plan(&shop());
+    assert!(plan.blockers.is_empty(), "{:?}", plan.blockers);
+    let nodes: Vec<_> = plan.record.volumes.iter().map(|it| it.node.hostname.as_str()).collect();
+    assert_eq!(nodes, ["b"]);
+    assert!(plan.notes.contains("secret pw is read on worker b"), "{:?}", plan.notes);
+}
+
+#[test]
+fn anything_that_endangers_data_blocks_the_group() {
+    let blocks = |expected: &str, change: fn(&mut PlanInput)| {
+        let mut input = shop();
+        change(&mut input);
+        let blockers = plan(&input).blockers;
+        assert!(blockers.iter().any(|it| it.contains(expected)), "{expected}: {blockers:?}");
+    };
+    blocks("down in Swarm", |it| it.swarm.nodes[0]["Status"]["State"] = json!("down"));
+    blocks("down in Shoal", |it| it.shoal.nodes[0]["Status"]["State"] = json!("down"));
+    blocks("unique host name", |it| it.shoal.nodes.push(node("other", "b", "worker")));
+    blocks("different host", |it| worker(it).swarm_node.clear());
+    blocks("also uses volume data", |it| add_container(it, "", "data"));
+    blocks("anonymous volume", |it| add_container(it, "db", &"a".repeat(64)));
+    blocks("already has a volume", |it| worker(it).shoal_volumes = ["data".to_owned()].into());
+    blocks("already has a service", |it| it.shoal.services.clone_from(&it.swarm.services));
+    blocks("don't fit", |it| worker(it).shoal_free_bytes = 9);
+    blocks("has no volume data", |it| worker(it).volumes.clear());
+    blocks("several nodes have volume data", |it| it.swarm.tasks.clear());
+    blocks("--secret pw=FILE", |it| it.swarm.secrets[0]["Spec"]["Templating"] = json!({}));
+
+    let rejected = decide_plan(&shop(), |_| Err(Fault::invalid("--log-driver", "unknown")));
+    assert!(rejected[0].blockers.contains("db: --log-driver: unknown"));
+}
+
+#[test]
+fn a_translated_spec_survives_parking_and_pinning() {
+    let mut input = shop();
+    let db = &mut input.swarm.services[0];
+    db["Spec"]["Labels"][labels::STACK] = json!("shop");
+    db["Spec"]["TaskTemplate"]["Placement"]["Constraints"] = json!(["node.id==swarm-b"]);
+    db["Endpoint"]["Ports"] = json!([{ "PublishedPort": 30_000 }]);
+    let record = plan(&input).record;
+    let db = &record.services[0];
+
+    let ids = BTreeMap::from([("net".to_owned(), "new".to_owned())]);
+    let spec = specs::translate(&record, db, &ids);
+    assert_eq!(spec["TaskTemplate"]["Networks"][0]["Target"], "new");
+    assert_eq!(spec["Labels"][labels::STACK_RULES], labels::STACK_RULES_SWARM);
+    assert_eq!(specs::constraints(&spec), [json!("node.id==shoal-b")]);
+    let web = specs::translate(&record, &record.services[1], &ids);
+    assert!(web.to_string().contains("/run/shoal/shoal.sock"));
+
+    let parked = specs::park(Side::Shoal, &specs::park(Side::Shoal, &spec, "1"), "2");
+    assert!(specs::is_parked(Side::Shoal, &parked) && parked["EndpointSpec"]["Ports"].is_null());
+    let started = specs::start_in_shoal(db, &parked, 1, "2");
+    assert_eq!(specs::constraints(&started).len(), 2);
+    assert_eq!(specs::release(db, &started), spec);
+}
+
+#[test]
+fn each_replica_returns_to_the_node_with_its_own_volume() {
+    let mut input = shop();
+    let mounts = json!({ "Mounts": [{ "Type": "volume", "Source": "d-{{.Task.Slot}}" }] });
+    add_service(&mut input, "cache", &mounts, &["b", "a"]);
+    let record = plan(&input).record;
+    let cache = &record.services[0];
+
+    let first = specs::start_in_swarm(cache, &["swarm-a", "swarm-b"], 1, "1");
+    assert_eq!(specs::constraints(&first), [json!("node.id!=swarm-a")]);
+    assert_eq!(first["Mode"]["Replicated"]["Replicas"], 1);
+
+    let mut task = input.swarm.tasks[2].clone();
+    assert!(!cache.is_misplaced(Side::Swarm, &task));
+    task["Slot"] = json!(2);
+    assert!(cache.is_misplaced(Side::Swarm, &task));
+}
+
+#[test]
+fn any_command_in_any_phase_starts_only_the_cluster_with_the_current_data() {
+    let owner = |phase: Phase| match phase {
+        Phase::Leaving(side) | Phase::Starting(side) => side,
+        Phase::Preparing | Phase::Discarding => Side::Swarm,
+        Phase::Moved | Phase::Finishing => Side::Shoal,
+    };
+    for goal in [Goal::Apply, Goal::Back, Goal::Finish] {
+        for phase in Phase::ALL {
+            let step = decide_step(phase, goal);
+            match step {
+                Step::Start(side) | Step::Leave(side) => assert_eq!(side, owner(phase)),
+                Step::Discard => assert_eq!(owner(phase), Side::Swarm),
+                Step::Finish | Step::Settle => assert_eq!(owner(phase), Side::Shoal),
+                _ => {}
+            }
+            let changes_side = step.next_phase().is_some_and(|next| owner(next) != owner(phase));
+            assert_eq!(changes_side, matches!(step, Step::Leave(_)), "{phase:?} {goal:?}");
+
+            let path = std::iter::successors(Some(phase), |it| decide_step(*it, goal).next_phase());
+            assert!(path.take(10).count() < 10, "{goal:?} never ends after {phase:?}");
+            assert_eq!(Phase::from_name(phase.name()), Some(phase));
+        }
+    }
+}

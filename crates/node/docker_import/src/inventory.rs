@@ -1,0 +1,111 @@
+//! Describes Docker's volumes, containers, images and secrets on this host, and reads a secret.
+//!
+//! Docker's API doesn't return secrets, but each running task has its own in a tmpfs below Docker's
+//! data root.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use nix::fcntl::OFlag;
+use runtime::ContainerRuntime;
+use serde_json::Value as Json;
+use swarm_import::json::{id_of, items, name_of, text};
+use swarm_import::{DockerContainer, DockerVolume, NodeInventory};
+use types::{Fault, SensitiveBytes};
+
+use crate::{blocking, dockerd, failed};
+
+pub async fn observe_inventory(runtime: ContainerRuntime) -> Result<NodeInventory, Fault> {
+    let info = dockerd::get("/info").await?;
+    let containers = dockerd::get("/containers/json").await?;
+    let volumes = dockerd::get("/volumes").await?;
+    let images = dockerd::get("/images/json").await?;
+
+    blocking(move || {
+        let root = text(&info["DockerRootDir"]);
+        let volumes = items(&volumes["Volumes"]);
+        let own = runtime.volumes().list().map_err(|error| failed(error.to_string()))?;
+        let images = items(&images).iter();
+        let image_names = images.flat_map(|it| items(&it["RepoTags"]).iter().chain([&it["Id"]]));
+        let socket = runtime.options().run_dir.join(runtime::API_SOCKET);
+
+        Ok(NodeInventory {
+            swarm_node: text(&info["Swarm"]["NodeID"]).to_owned(),
+            docker_root: root.to_owned(),
+            shoal_socket: socket.display().to_string(),
+            docker_free_bytes: free_bytes(&Path::new(root).join("volumes"))?,
+            shoal_free_bytes: free_bytes(runtime.volumes().dir())?,
+            volumes: volumes.iter().filter_map(describe_volume).collect(),
+            shoal_volumes: own.into_iter().map(|volume| volume.name).collect(),
+            containers: items(&containers).iter().map(|it| describe(it, volumes)).collect(),
+            secrets: secret_files(&info, &containers).into_keys().collect(),
+            images: image_names.map(|name| text(name).to_owned()).collect(),
+        })
+    })
+    .await
+}
+
+/// Reads the Swarm secret with this ID from a running task.
+pub async fn read_secret(id: String) -> Result<SensitiveBytes, Fault> {
+    let info = dockerd::get("/info").await?;
+    let containers = dockerd::get("/containers/json").await?;
+
+    blocking(move || {
+        let missing = || failed("no running task has the secret").hint("supply it with --secret");
+        let path = secret_files(&info, &containers).remove(&id).ok_or_else(missing)?;
+        read_file(&path).map_err(|error| failed(format!("{}: {error}", path.display())))
+    })
+    .await
+}
+
+fn read_file(path: &Path) -> io::Result<SensitiveBytes> {
+    let file = safefs::open_regular(safefs::open(path)?, OFlag::empty())?;
+    let mut content = SensitiveBytes::default();
+    file.take(SECRET_READ_BYTES_MAX).read_to_end(&mut content.0)?;
+    Ok(content)
+}
+
+/// Returns a file for each secret's ID.
+fn secret_files(info: &Json, containers: &Json) -> BTreeMap<String, PathBuf> {
+    let root = Path::new(text(&info["DockerRootDir"])).join("containers");
+    let directories =
+        items(containers).iter().map(|it| root.join(id_of(it)).join("mounts/secrets"));
+    let files = directories.flat_map(fs::read_dir).flatten().flatten();
+    files.map(|file| (file.file_name().to_string_lossy().into_owned(), file.path())).collect()
+}
+
+/// Leaves out a volume whose directory is missing.
+fn describe_volume(volume: &Json) -> Option<(String, DockerVolume)> {
+    let mut described = DockerVolume {
+        is_from_plugin: volume["Driver"] != "local",
+        has_options: dockerd::has_options(volume),
+        ..DockerVolume::default()
+    };
+    if dockerd::is_plain(volume) {
+        let directory = fs::canonicalize(text(&volume["Mountpoint"])).ok()?;
+        described.has_own_disk = safefs::mount::is_mounted(&directory);
+        described.bytes = safefs::size(&directory);
+    }
+    Some((name_of(volume).to_owned(), described))
+}
+
+fn describe(container: &Json, volumes: &[Json]) -> DockerContainer {
+    let used = volumes.iter().filter(|volume| dockerd::uses(container, volume));
+    let networks = container["NetworkSettings"]["Networks"].as_object();
+    DockerContainer {
+        name: dockerd::container_name(container).to_owned(),
+        service: text(&container["Labels"]["com.docker.swarm.service.name"]).to_owned(),
+        volumes: used.map(|volume| name_of(volume).to_owned()).collect(),
+        networks: networks.into_iter().flat_map(|all| all.keys().cloned()).collect(),
+    }
+}
+
+fn free_bytes(directory: &Path) -> Result<u64, Fault> {
+    replication::free_bytes(directory)
+        .map_err(|error| failed(format!("cannot measure {}: {error}", directory.display())))
+}
+
+/// This is more than a secret may have, so the leader rejects a file that was cut short.
+const SECRET_READ_BYTES_MAX: u64 = 2 << 20;

@@ -1,0 +1,107 @@
+//! Handles the volume requests of an import, one at a time.
+//!
+//! A request keeps its turn until its work on the disk has ended, even if its command is gone.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use interfaces::runtime_faults::{FaultStyle, OrFault};
+use runtime::{ContainerRuntime, Volume};
+use serde_json::Value as Json;
+use swarm_import::json::{items, text};
+use swarm_import::{SyncRequest, VolumeRequest};
+use tokio::sync::Mutex;
+use types::{Fault, Labels};
+
+use crate::transfer::{PendingCopy, Transfer, TransferError};
+use crate::{blocking, dockerd, failed};
+
+/// Copies volumes between Docker and Shoal on this node.
+pub struct VolumeImporter {
+    runtime: ContainerRuntime,
+    /// The copies in progress, by volume. After a restart of the daemon they start over.
+    copies: Arc<Mutex<BTreeMap<String, PendingCopy>>>,
+}
+
+impl VolumeImporter {
+    #[must_use]
+    pub fn new(runtime: ContainerRuntime) -> Self {
+        Self { runtime, copies: Arc::default() }
+    }
+
+    /// Creates a volume that mounts the same share or directory as Docker's.
+    pub async fn define(&self, name: &str) -> Result<(), Fault> {
+        let found = inspect(name).await?;
+        let wanted = Volume {
+            name: name.to_owned(),
+            labels: string_map(&found["Labels"]),
+            options: string_map(&found["Options"]),
+            ..Volume::default()
+        };
+        let created = self.runtime.volumes().create(name, wanted).await;
+        created.map(drop).or_fault(FaultStyle::Node)
+    }
+
+    /// Copies a volume's changes. If that replaces older data, returns where it is kept.
+    pub async fn sync(&self, request: SyncRequest) -> Result<Option<String>, Fault> {
+        let mut copies = Arc::clone(&self.copies).lock_owned().await;
+        let name = request.volume.name.clone();
+        let found = inspect(&name).await?;
+        if !dockerd::is_plain(&found) {
+            return Err(failed(format!("Docker's volume {name} is no longer a local directory")));
+        }
+        if request.is_final {
+            let containers = dockerd::get("/containers/json").await?;
+            if let Some(user) = items(&containers).iter().find(|it| dockerd::uses(it, &found)) {
+                let user = dockerd::container_name(user);
+                return Err(failed(format!("Docker's container {user} is using volume {name}")));
+            }
+        }
+
+        let runtime = self.runtime.clone();
+        blocking(move || {
+            let directory = Path::new(text(&found["Mountpoint"]));
+            let labels = string_map(&found["Labels"]);
+            Transfer::open(runtime, &request.volume)
+                .and_then(|mut transfer| transfer.sync(&mut copies, &request, directory, labels))
+                .map_err(|error| failed(format!("cannot copy volume {name}: {error}")))
+        })
+        .await
+    }
+
+    /// Sets Shoal's copy aside and ends the volume's import. Returns the copy's new name.
+    pub async fn retire(&self, request: VolumeRequest) -> Result<Option<String>, Fault> {
+        self.end(request, Transfer::retire).await
+    }
+
+    /// Ends the volume's import, and leaves Shoal's copy in place.
+    pub async fn release(&self, request: VolumeRequest) -> Result<(), Fault> {
+        self.end(request, Transfer::close).await
+    }
+
+    async fn end<T: Send + 'static>(
+        &self,
+        request: VolumeRequest,
+        last_step: fn(Transfer) -> Result<T, TransferError>,
+    ) -> Result<T, Fault> {
+        types::validate_volume_name("Name", &request.name)?;
+        let mut copies = Arc::clone(&self.copies).lock_owned().await;
+        let runtime = self.runtime.clone();
+        blocking(move || {
+            copies.remove(&request.name);
+            let ended = Transfer::open(runtime, &request).and_then(last_step);
+            ended.map_err(|error| failed(format!("volume {}: {error}", request.name)))
+        })
+        .await
+    }
+}
+
+async fn inspect(name: &str) -> Result<Json, Fault> {
+    types::validate_volume_name("Name", name)?;
+    dockerd::get(&format!("/volumes/{name}")).await
+}
+
+fn string_map(object: &Json) -> Labels {
+    serde_json::from_value(object.clone()).unwrap_or_default()
+}
