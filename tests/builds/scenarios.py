@@ -13,6 +13,7 @@ import tempfile
 import threading
 import time
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Callable
 
@@ -167,6 +168,17 @@ class Cache(Scenario):
         write(self.dir, {"compose.yaml": f"services: {{app: {{image: '{name}'}}}}"})
         self.assertRegex(self.shoal("compose -p pinned config --resolve-image-digests --images"),
                          f"^{name}:latest@sha256:[0-9a-f]{{64}}$")
+
+    def test_parallel_pushes_upload_a_layer_once(self) -> None:
+        settings = "version: 0.1\nstorage: {filesystem: {rootdirectory: blobs}}\nhttp: {addr: '127.0.0.1:5001'}"
+        self.write(f"FROM busybox\nRUN {RANDOM} >out # in parallel", settings=settings)
+        self.start(["docker-registry", "serve", "settings"])
+        self.until(lambda: call(["busybox", "wget", "-qO-", "http://127.0.0.1:5001/v2/"])[0] == 0)
+        names = [f"127.0.0.1:5001/app:{tag}" for tag in "abcd"]
+        self.build("-t " + " -t ".join(names))
+        with ThreadPoolExecutor(len(names)) as pool:
+            log = "".join(pool.map(lambda name: self.docker(f"push {name}"), names))
+        self.assertEqual(log.count(": Pushed"), 2, log)
 
     def test_an_imported_cache_serves_only_the_build_that_names_it(self) -> None:
         first_step = f"FROM busybox\nRUN {RANDOM} >out # imported\n"

@@ -96,6 +96,8 @@ struct Inner {
     users: Arc<dyn ImageUsers>,
     gc: gc::GcScheduler,
     pins: Pins,
+    /// Lets one push at a time write a given layer or document to a registry.
+    uploads: interfaces::KeyedLocks,
 }
 
 impl ImageStore {
@@ -116,6 +118,7 @@ impl ImageStore {
             users,
             gc: gc::GcScheduler::default(),
             pins: Pins::default(),
+            uploads: interfaces::KeyedLocks::default(),
         };
         Ok(Self { inner: Arc::new(inner) })
     }

@@ -13,7 +13,7 @@ use interfaces::runtime::{BoxStream, ImageProgress, RegistryAuth};
 use registry::parse_image_name;
 use registry::{BlobContent, ManifestChain, PUSH_STEP, RegistrySession};
 use serde_json::Value;
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedMutexGuard, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use types::ImageName;
 
@@ -144,7 +144,8 @@ impl ImageStore {
             known.iter().filter_map(|item| mount_source(name, item)).collect();
         let session = self.inner.registry.session(name, familiar_name(&name.to_string()), auth);
         let session = session.for_pushing(sources.into_iter().take(SOURCES_MAX));
-        let push = Push { store, name, session, encoding, progress };
+        let uploads = &self.inner.uploads;
+        let push = Push { store, uploads, name, session, encoding, progress };
         let mut described = Vec::new();
         for image in variants {
             described.push(push.push_blobs(image).await?);
@@ -182,6 +183,7 @@ fn mount_source<'a>(name: &ImageName, blob: &'a RemoteBlob) -> Option<&'a str> {
 
 struct Push<'a> {
     store: &'a Arc<DiskStore>,
+    uploads: &'a interfaces::KeyedLocks,
     name: &'a ImageName,
     session: RegistrySession,
     encoding: &'a Encoding,
@@ -189,6 +191,11 @@ struct Push<'a> {
 }
 
 impl Push<'_> {
+    /// Registries that store blobs as files can mix up simultaneous uploads of the same content.
+    async fn lock(&self, content: &str) -> OwnedMutexGuard<()> {
+        self.uploads.lock(&format!("{} {content}", self.name.registry)).await
+    }
+
     /// Pushes everything that the image's manifest refers to.
     async fn push_blobs(&self, image: &StoredImage) -> Result<ImageDocuments, ImageError> {
         let config: Value = serde_json::from_str(&image.config_json).unwrap_or_default();
@@ -203,6 +210,7 @@ impl Push<'_> {
         let described = self.encoding.describe(&image.config_json, &blobs);
         let described = described.map_err(|error| failed(PUSH_STEP, &error))?;
         let Document { digest, text, .. } = &described.config;
+        let _turn = self.lock(digest).await;
         if !self.session.has_blob(digest).await? {
             self.session
                 .put_blob(digest, &BlobContent::Memory(text.clone().into()), &|_| ())
@@ -212,16 +220,21 @@ impl Push<'_> {
     }
 
     async fn put(&self, reference: &str, document: &Document) -> Result<(), ImageError> {
+        let _turn = self.lock(&document.digest).await;
         Ok(self.session.put_manifest(reference, document.media_type, &document.text).await?)
     }
 
     async fn push_layer(&self, layer: &str, diff_id: &str) -> Result<RemoteBlob, ImageError> {
+        let turn = self.lock(diff_id).await;
         let (blob, status) = match self.find_existing(layer).await? {
             Some(found) => found,
             None => self.upload(layer, diff_id).await?,
         };
         let blob = RemoteBlob { repository: self.name.repository(), ..blob };
         self.store.remember_blob(layer, blob.clone());
+        // A client that has stopped reading must not hold up other pushes.
+        drop(turn);
+
         let _ = self.progress.send(Ok(progress_item(diff_id, &status, 0, 0))).await;
         Ok(blob)
     }
