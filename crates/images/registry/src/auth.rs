@@ -224,18 +224,23 @@ async fn exchange(
         _ => return lasting(ClientAuth::Anonymous),
     };
     let response = request_token(registry, &challenge, credentials).await?;
-    let status = response.status();
     let is_identity = matches!(credentials, Some(RegistryAuth::IdentityToken(_)));
-    if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) && !is_identity {
-        // GitLab explains here that an account with 2FA needs an access token.
-        let words = match RequestError::check(response).await {
-            Err(RequestError::Refused { words, .. }) => words,
-            _ => String::new(),
-        };
-        return Err(LoginError::Denied(format!("its token server returned {status}{words}")));
-    }
     let what = if is_identity { "the identity token" } else { "the token request" };
-    check_status(registry, &response, what)?;
+    let response = RequestError::check(response).await.map_err(|error| match error {
+        // GitLab explains here that an account with 2FA needs an access token.
+        RequestError::Refused {
+            status: status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN),
+            words,
+            ..
+        } if !is_identity => {
+            LoginError::Denied(format!("its token server returned {status}{words}"))
+        }
+        RequestError::Refused { status, words, after, .. } => {
+            refusal(registry, what, status, &words, after)
+        }
+        error => LoginError::Final(failed(registry, &error.to_string())),
+    })?;
+
     // A truncated body fails to parse.
     let body = read_body(response, RESPONSE_BYTES_MAX).await;
     let body = body.map_err(|error| request_failed(registry, &error.into()))?;
@@ -314,28 +319,38 @@ fn request_failed(registry: &LoginTarget<'_>, error: &SendError) -> LoginError {
     if is_final { LoginError::Final(error) } else { LoginError::Temporary { error, after: None } }
 }
 
-/// Treats an overloaded server as a temporary failure, with the delay that it asks for.
 fn check_status(
     registry: &LoginTarget<'_>,
     response: &Response,
     what: &str,
 ) -> Result<(), LoginError> {
-    let status = response.status();
-    if status.is_success() {
-        return Ok(());
+    match response.status() {
+        status if status.is_success() => Ok(()),
+        status => Err(refusal(registry, what, status, "", retry_after(response))),
     }
+}
+
+/// Treats an overloaded server as a temporary failure, with the delay that it asks for.
+fn refusal(
+    registry: &LoginTarget<'_>,
+    what: &str,
+    status: StatusCode,
+    reason: &str,
+    after: Option<Duration>,
+) -> LoginError {
     let is_temporary = status.is_server_error()
         || matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT);
     if is_temporary {
-        let error = failed(registry, &format!("is not ready ({status})"));
-        return Err(LoginError::Temporary { error, after: retry_after(response) });
+        let error = failed(registry, &format!("is not ready ({status}{reason})"));
+        return LoginError::Temporary { error, after };
     }
-    let words = format!("rejected {what} ({status}); log in again");
+
+    let words = format!("rejected {what} ({status}{reason}); log in again");
     if status == StatusCode::UNAUTHORIZED {
         let problem = format!("{} {words}", registry.connection.host);
-        return Err(LoginError::Final(RegistryError::LoginRejected { step: LOGIN_STEP, problem }));
+        return LoginError::Final(RegistryError::LoginRejected { step: LOGIN_STEP, problem });
     }
-    Err(LoginError::Final(failed(registry, &words)))
+    LoginError::Final(failed(registry, &words))
 }
 
 #[derive(Deserialize)]
@@ -608,6 +623,21 @@ pub(crate) mod tests {
         let (address, server) = serve(vec![first, http("403 Forbidden", "", "")]);
         assert!(matches!(try_login(&address, None).await, Err(LoginError::Denied(_))));
         server.join().unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_token_servers_reason_reaches_the_user() {
+        for (status, body) in [
+            ("401 Unauthorized", r#"{"details":"quota exceeded"}"#),
+            ("429 Too Many Requests", r#"{"errors":[{"message":"quota exceeded"}]}"#),
+            ("400 Bad Request", r#"{"error":"denied","error_description":"quota exceeded"}"#),
+        ] {
+            let challenge = http("401 Unauthorized", CHALLENGE, "");
+            let (address, server) = serve(vec![challenge, http(status, "", body)]);
+            let error = try_login(&address, None).await.unwrap_err();
+            assert!(format!("{error:?}").contains("quota exceeded"), "{error:?}");
+            server.join().unwrap();
+        }
     }
 
     #[tokio::test]

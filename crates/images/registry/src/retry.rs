@@ -36,8 +36,12 @@ pub enum RequestError {
 }
 
 #[derive(Default, Deserialize)]
+#[serde(default)]
 struct ErrorResponse {
     errors: Vec<ErrorEntry>,
+    /// Token servers give their reason in one of [`REASON_FIELDS`] instead.
+    #[serde(flatten)]
+    other: serde_json::Map<String, serde_json::Value>,
 }
 
 #[derive(Default, Deserialize)]
@@ -59,10 +63,12 @@ impl RequestError {
         }
         let after = retry_after(&response);
         let body = read_body(response, ERROR_BODY_BYTES_MAX).await.unwrap_or_default();
-        let output = serde_json::from_slice::<ErrorResponse>(&body).unwrap_or_default().errors;
-        let words = output.iter().filter(|output| !output.message.is_empty());
-        let words = words.map(|output| format!(": {}", output.message)).take(1).collect();
-        let codes = output.into_iter().map(|output| output.code).collect();
+        let ErrorResponse { errors, other } = serde_json::from_slice(&body).unwrap_or_default();
+        let others = REASON_FIELDS.iter().filter_map(|field| other.get(*field)?.as_str());
+        let mut reasons = errors.iter().map(|entry| entry.message.as_str()).chain(others);
+        let reason = reasons.find(|reason| !reason.is_empty());
+        let words = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+        let codes = errors.into_iter().map(|entry| entry.code).collect();
         Err(Self::Refused { status, codes, words, after })
     }
 
@@ -144,6 +150,8 @@ fn backoff(failures: u32) -> Duration {
     let noise = clock::now_ms().wrapping_mul(0x9E37_79B9) % 1_000;
     base + base.mul_f64(noise as f64 / 4_000.0)
 }
+
+const REASON_FIELDS: [&str; 4] = ["details", "error_description", "message", "error"];
 
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
