@@ -161,7 +161,8 @@ fn annotated(kind: &'static str, mut value: Value, notes: &BTreeMap<String, Stri
 /// Returns the image's configuration with the digests of the layers as they are written here.
 fn config_with_layers(config: &str, digests: Value) -> io::Result<String> {
     let mut document: Value = serde_json::from_str(config)?;
-    if document["rootfs"]["diff_ids"] == digests {
+    let listed = &document["rootfs"]["diff_ids"];
+    if *listed == digests || listed.is_null() && digests == json!([]) {
         return Ok(config.to_owned());
     }
     let fields = document.as_object_mut();

@@ -42,8 +42,13 @@ pub struct ExecutionConfig {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct RootFs {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "null_as_empty")]
     pub diff_ids: Vec<String>,
+}
+
+/// Go writes `null` for an image without layers.
+fn null_as_empty<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Vec<String>, D::Error> {
+    Option::deserialize(input).map(Option::unwrap_or_default)
 }
 
 impl ImageConfig {
@@ -111,6 +116,12 @@ pub const LAYERS_MAX: usize = 127;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_image_without_layers_may_list_them_as_null() {
+        let config = ImageConfig::parse_new(br#"{"rootfs":{"diff_ids":null}}"#).unwrap();
+        assert!(config.rootfs.diff_ids.is_empty());
+    }
 
     #[test]
     fn a_new_image_cannot_spell_a_field_in_another_case() {
