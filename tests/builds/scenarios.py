@@ -462,6 +462,11 @@ class Clients(Scenario):
         layer = json.loads((blobs / entries[1]["digest"][7:]).read_text())["layers"][0]
         self.assertEqual((blobs / layer["digest"][7:]).read_bytes()[:4], bytes.fromhex("28b52ffd"))
 
+    def test_a_stage_that_is_not_built_fails_no_check(self) -> None:
+        self.write("# check=error=true\nFROM scratch AS old\nENV k v\nFROM scratch\nCOPY a /", a="")
+        self.shoal("build .")
+        self.refused("build --target old .", "LegacyKeyValueFormat", SHOAL)
+
     def test_images_are_listed_before_and_since_another(self) -> None:
         for name in "abc":
             self.write(f"FROM scratch\nCOPY <<E /f\n{name}\nE")

@@ -7,7 +7,6 @@ use crate::error::{DockerfileError, LineRange};
 use crate::instruction::{FromArgs, Instruction, InstructionKind};
 use crate::lines::{self, Directives, LogicalLine, first_word};
 use crate::lint::{LintRule, Linter};
-use crate::setting::Setting;
 
 pub const FILE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
@@ -193,13 +192,6 @@ fn check_instruction(Instruction { keyword, command, line }: &Instruction, check
         InstructionKind::Maintainer(_) => warn(
             LintRule::MaintainerDeprecated,
             "Maintainer instruction is deprecated in favor of using label".into(),
-        ),
-        InstructionKind::Setting(Setting::Env(all) | Setting::Label(all)) if all.is_legacy => warn(
-            LintRule::LegacyKeyValueFormat,
-            format!(
-                "\"{keyword} key=value\" should be used instead of legacy \"{keyword} key \
-                 value\" format"
-            ),
         ),
         _ => {}
     }

@@ -264,6 +264,14 @@ impl Planner<'_> {
             );
             self.checks.warn(LintRule::MultipleInstructionsDisallowed, earlier, message);
         }
+        if matches!(setting, Setting::Env(all) | Setting::Label(all) if all.is_legacy) {
+            let message = format!(
+                "\"{keyword} key=value\" should be used instead of legacy \"{keyword} key \
+                 value\" format"
+            );
+            self.checks.warn(LintRule::LegacyKeyValueFormat, line.lines, message);
+        }
+
         let shown = state.scope.apply(setting)?;
         match setting {
             Setting::Env(all) => {
