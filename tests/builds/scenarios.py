@@ -467,6 +467,12 @@ class Clients(Scenario):
         self.shoal("build .")
         self.refused("build --target old .", "LegacyKeyValueFormat", SHOAL)
 
+    def test_env_overrides_arg_only_in_the_old_builder(self) -> None:
+        self.write("FROM busybox\nENV v=env\nARG v\nRUN echo $v >out")
+        self.assertEqual(self.build("--build-arg v=arg"), ["arg"])
+        self.docker("build -t built --build-arg v=arg .", env={"DOCKER_BUILDKIT": "0"})
+        self.assertEqual(self.out(), ["env"])
+
     def test_images_are_listed_before_and_since_another(self) -> None:
         for name in "abc":
             self.write(f"FROM scratch\nCOPY <<E /f\n{name}\nE")

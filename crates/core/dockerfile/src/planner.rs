@@ -38,8 +38,8 @@ pub struct PlannerOptions {
     pub network: String,
     /// Stages that the target does not reach are planned too, for their warnings.
     pub all_stages: bool,
-    /// VOLUME creates its directories, as in the legacy builder.
-    pub creates_volumes: bool,
+    /// Follow the legacy builder, in which VOLUME creates its directories, and ENV overrides ARG.
+    pub is_legacy: bool,
 }
 
 #[derive(Clone, Debug, Default)]

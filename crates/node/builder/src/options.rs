@@ -74,7 +74,7 @@ impl JobOptions {
                 other => other.to_owned(),
             },
             all_stages: job.attr("requestid") == "frontend.lint" && job.attr("target").is_empty(),
-            creates_volumes: pace == StepOrder::Sequential,
+            is_legacy: pace == StepOrder::Sequential,
         };
         let epoch = if takes_context_time(job) { None } else { number(job, EPOCH_ATTR)? };
         Ok(Self { plan, platforms, sandbox: Sandbox::parse(job)?, epoch })

@@ -11,7 +11,7 @@ use super::{Planner, ResolvedSource, SCRATCH, StageSelection};
 use crate::ImagePlatform;
 use crate::budget::{BYTES_PER_STEP, ITEM_STEPS, copy_steps};
 use crate::error::{DockerfileError, LineRange, suggestion, suggestion_steps};
-use crate::expand::ExpandStyle;
+use crate::expand::{ExpandStyle, Variables};
 use crate::instruction::{Instruction, InstructionKind};
 use crate::lines::first_word;
 use crate::lint::LintRule;
@@ -223,6 +223,9 @@ impl Planner<'_> {
         Instruction { line, .. }: &Instruction,
         args: &[(String, Option<String>)],
     ) -> Result<String, DockerfileError> {
+        let env = if self.options.is_legacy { state.scope.list("Env") } else { Vec::new() };
+        let env = Variables::from_entries(&env, self.budget);
+
         let mut shown = Vec::new();
         for (name, default) in args {
             self.budget.spend(ITEM_STEPS + description_steps(line))?;
@@ -234,7 +237,7 @@ impl Planner<'_> {
             };
             if let Some(value) = &value {
                 state.scope.charge(value.len())?;
-                state.scope.variables.set(name, value)?;
+                state.scope.variables.set(name, env.get(name).unwrap_or(value))?;
             }
             shown.push(
                 value.as_ref().map_or_else(|| name.clone(), |value| format!("{name}={value}")),
@@ -280,7 +283,7 @@ impl Planner<'_> {
                     .for_each(|(name, _)| self.checks.check_secret_name("ENV", name, line.lines));
             }
             Setting::Cmd(_) => state.scope.set("ArgsEscaped", json!(true)),
-            Setting::Volume(paths) if self.options.creates_volumes => {
+            Setting::Volume(paths) if self.options.is_legacy => {
                 let mut absolute = Vec::new();
                 for path in paths {
                     let path = state.scope.expand(path.trim())?;
