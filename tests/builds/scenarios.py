@@ -473,6 +473,15 @@ class Clients(Scenario):
         self.docker("build -t built --build-arg v=arg .", env={"DOCKER_BUILDKIT": "0"})
         self.assertEqual(self.out(), ["env"])
 
+    def test_a_dockerfile_can_set_its_own_time(self) -> None:
+        self.write("ARG SOURCE_DATE_EPOCH=1600000000\nFROM busybox\nWORKDIR /etc/new/app")
+        self.shoal("build -t built .")
+        self.assertIn("2020-09-13", self.docker("inspect -f {{.Created}} built"))
+        self.shoal("build -o type=tar,dest=files.tar .")
+        with tarfile.open(self.dir / "files.tar") as archive:
+            self.assertEqual({archive.getmember(name).mtime for name in ("etc/new", "etc/new/app")}, {1600000000})
+        self.shoal("build -o type=image,rewrite-timestamp=true .")
+
     def test_images_are_listed_before_and_since_another(self) -> None:
         for name in "abc":
             self.write(f"FROM scratch\nCOPY <<E /f\n{name}\nE")

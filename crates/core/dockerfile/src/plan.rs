@@ -32,6 +32,8 @@ pub struct BuildPlan {
     pub unused_arguments: Vec<String>,
     /// Index of the target among the stages.
     pub stage: usize,
+    /// `SOURCE_DATE_EPOCH` in seconds, from a build argument or an ARG above the first FROM.
+    pub epoch: Option<u32>,
 }
 
 #[derive(Clone, Debug)]
@@ -98,6 +100,9 @@ pub enum Change {
     MakeDir {
         path: String,
         user: String,
+        /// The time of the directories that change, in seconds.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        epoch: Option<u32>,
     },
     /// Creates the directories of a VOLUME, where nothing exists yet.
     MakeVolumes {

@@ -89,7 +89,10 @@ pub fn plan_build(
 ) -> Result<PlanOutcome, DockerfileError> {
     let target = find_target(file, &options.target)?;
     let globals = Globals::new(file, options, target, checks, budget)?;
-    let (plan, needed, done, open, sources) = Default::default();
+    let epoch = options.args.get(EPOCH_ARG).map(String::as_str);
+    let epoch = epoch.or(globals.variables.get(EPOCH_ARG)).and_then(|text| text.parse().ok());
+    let plan = BuildPlan { epoch, ..BuildPlan::default() };
+    let (needed, done, open, sources) = Default::default();
     let mut planner = Planner {
         file,
         options,
@@ -191,7 +194,7 @@ impl Planner<'_> {
                 || self.globals.variables.get(name).is_some()
                 || !run::proxy_entries(name, "").is_empty()
                 || name.starts_with("BUILDKIT_")
-                || name == "SOURCE_DATE_EPOCH"
+                || name == EPOCH_ARG
         };
         self.options.args.keys().filter(|name| !is_used(name)).cloned().collect()
     }
@@ -323,5 +326,6 @@ fn fully_qualified_name(name: &str) -> Result<String, String> {
     })
 }
 
+const EPOCH_ARG: &str = "SOURCE_DATE_EPOCH";
 const IGNORE_STEPS_MAX: usize = 1 << 23;
 const SCRATCH: StepNumber = 0;

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     fn workdir() -> Change {
-        Change::MakeDir { path: "/app".into(), user: String::new() }
+        Change::MakeDir { path: "/app".into(), user: String::new(), epoch: None }
     }
 
     #[test]

@@ -67,9 +67,19 @@ fn reserve_space(room_bytes: u64, found: &Match) -> Result<u64> {
     Ok(rest.ok_or_else(|| "no space left for the copied files".to_owned())?)
 }
 
-/// Blocks.
-pub(crate) fn create_dir(into: &Tree, path: &str, user: &str) -> Result<()> {
-    Writer { into, owner: owner(into, user)?, mode: None }.create_dirs(&into.locate(path)?)
+/// With `epoch`, the new directories and their parent get that time. Blocks.
+pub(crate) fn create_dir(into: &Tree, path: &str, user: &str, epoch: Option<u32>) -> Result<()> {
+    let dir = into.locate(path)?;
+    let missing = dir.ancestors().take_while(|path| !path.is_dir()).count();
+    Writer { into, owner: owner(into, user)?, mode: None }.create_dirs(&dir)?;
+
+    if let Some(seconds) = epoch.filter(|_| missing > 0) {
+        let time = TimeSpec::new(seconds.into(), 0);
+        for changed in dir.ancestors().take(missing + 1) {
+            safefs::set_times(safefs::open(changed)?, time, time)?;
+        }
+    }
+    Ok(())
 }
 
 /// As in BuildKit, unknown names mean root, and a UID without a group is also the GID.

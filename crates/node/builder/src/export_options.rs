@@ -50,7 +50,15 @@ pub(crate) fn check(job: &BuildJob, platforms: usize) -> Result<()> {
                 format!("--output type={kind} takes one platform: build each separately").into()
             );
         }
-        if options.rewrites_times && epoch(job, exporter).is_none() && !takes_context_time(job) {
+    }
+    Ok(())
+}
+
+/// `planned` is the time in the build plan, which may come from the Dockerfile.
+pub(crate) fn check_epoch(job: &BuildJob, planned: Option<u32>) -> Result<()> {
+    for exporter in &job.exporters {
+        let has_time = epoch(job, exporter).or(planned).is_some() || takes_context_time(job);
+        if ExportOptions::parse(exporter)?.rewrites_times && !has_time {
             return Err(BuildError::new(
                 "--output rewrite-timestamp needs a time: set SOURCE_DATE_EPOCH",
             ));

@@ -145,17 +145,18 @@ impl Build<'_> {
         pace: StepOrder,
     ) -> Result<BuiltImage> {
         self.check_entitlements(&plan, source)?;
+        crate::export_options::check_epoch(self.job, plan.epoch)?;
         for step in plan.steps.iter_mut().filter(|_| options.platforms.len() > 1) {
             step.name = step.name.replacen('[', &format!("[{} ", options.plan.target_platform), 1);
         }
         let steps =
             Solver::new(self, &plan, source, &options.sandbox, contexts).solve(pace).await?;
         let target = steps.last().cloned().unwrap_or_default();
-        let epoch_ns = options.epoch.map(|seconds| u64::from(seconds) * 1_000_000_000);
+        let epoch_ns = plan.epoch.map(|seconds| u64::from(seconds) * 1_000_000_000);
         let mut config = configuration(&plan, &target, epoch_ns);
         self.embed_cache(&mut config, &target, epoch_ns);
         let image = StackImage { config_json: config.to_string(), stack: target.snapshot };
-        Ok(BuiltImage { image, steps, epoch: options.epoch })
+        Ok(BuiltImage { image, steps, epoch: plan.epoch })
     }
 
     async fn plan(

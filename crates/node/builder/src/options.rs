@@ -19,8 +19,6 @@ pub(crate) struct JobOptions {
     /// The platforms to build for. `plan` has the first.
     pub(crate) platforms: Vec<ImagePlatform>,
     pub(crate) sandbox: Sandbox,
-    /// `SOURCE_DATE_EPOCH`, in seconds.
-    pub(crate) epoch: Option<u32>,
 }
 
 /// Settings for all RUN steps. They are not part of any cache key.
@@ -76,13 +74,14 @@ impl JobOptions {
             all_stages: job.attr("requestid") == "frontend.lint" && job.attr("target").is_empty(),
             is_legacy: pace == StepOrder::Sequential,
         };
-        let epoch = if takes_context_time(job) { None } else { number(job, EPOCH_ATTR)? };
-        Ok(Self { plan, platforms, sandbox: Sandbox::parse(job)?, epoch })
+        if !takes_context_time(job) {
+            number::<u32>(job, EPOCH_ATTR)?;
+        }
+        Ok(Self { plan, platforms, sandbox: Sandbox::parse(job)? })
     }
 
     /// Resolves `SOURCE_DATE_EPOCH=context`. Without a time, the argument is unset.
     pub(crate) fn set_epoch(&mut self, seconds: Option<u32>) {
-        self.epoch = seconds;
         self.plan.args.remove(EPOCH_ARG);
         self.plan.args.extend(seconds.map(|seconds| (EPOCH_ARG.to_owned(), seconds.to_string())));
     }

@@ -407,13 +407,13 @@ impl<'a> Solver<'a> {
         let mut trees = Vec::new();
         let write: FileChange = match change.clone() {
             Change::Run(run) => return self.run(&run, lower, vertex).await,
-            Change::MakeDir { path, user } => {
-                Box::new(move |into| copy::create_dir(into, &path, &user))
+            Change::MakeDir { path, user, epoch } => {
+                Box::new(move |into| copy::create_dir(into, &path, &user, epoch))
             }
             Change::MakeVolumes { paths } => Box::new(move |into| {
                 for path in &paths {
                     if !into.locate(path)?.exists() {
-                        copy::create_dir(into, path, "")?;
+                        copy::create_dir(into, path, "", None)?;
                     }
                 }
                 Ok(())

@@ -303,6 +303,7 @@ impl Planner<'_> {
                 let change = Change::MakeDir {
                     path: shown.clone(),
                     user: state.scope.text("User").to_owned(),
+                    epoch: self.plan.epoch,
                 };
                 return Ok((shown.clone(), (shown != "/").then_some(change)));
             }
