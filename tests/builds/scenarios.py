@@ -428,7 +428,6 @@ class Clients(Scenario):
             with tarfile.open(self.dir / f"{name}.tar") as archive:
                 self.assertEqual(archive.getnames(), ["d", "d/f", "h", "s"])
         self.refused("build --cache-to type=local .", "--cache-to: type=local needs dest", SHOAL)
-        self.refused("build --platform linux/amd64,linux/arm64 -o both .", "one platform", SHOAL)
 
     def test_a_cache_in_a_directory_survives_a_prune(self) -> None:
         self.write("FROM busybox AS one\nRUN cat /proc/sys/kernel/random/uuid >/out\n"
@@ -481,6 +480,14 @@ class Clients(Scenario):
         with tarfile.open(self.dir / "files.tar") as archive:
             self.assertEqual({archive.getmember(name).mtime for name in ("etc/new", "etc/new/app")}, {1600000000})
         self.shoal("build -o type=image,rewrite-timestamp=true .")
+
+    def test_each_platform_gets_an_output_directory(self) -> None:
+        self.write("FROM --platform=$BUILDPLATFORM scratch\nARG TARGETARCH\nCOPY a /$TARGETARCH", a="")
+        self.docker("build --platform linux/amd64,linux/arm/v7 -o both -o type=tar,dest=both.tar .")
+        expected = ["linux_amd64/amd64", "linux_arm_v7/arm"]
+        self.assertEqual(sorted(self.dir.glob("both/*/*")), [self.dir / "both" / name for name in expected])
+        with tarfile.open(self.dir / "both.tar") as archive:
+            self.assertEqual([entry.name for entry in archive if entry.isfile()], expected)
 
     def test_images_are_listed_before_and_since_another(self) -> None:
         for name in "abc":

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use buildkit::proto::Exporter;
 use buildkit::{Artifact as _, BuildError, IMAGE_DESCRIPTOR_KEY, OUTPUT_STORE, Vertex, digest};
-use runtime::build::{LayerStack, pack_directory};
+use dockerfile::plan::Selection;
+use runtime::build::pack_directory;
 use runtime::{StackImage, platform};
 use serde_json::Value;
 use types::{ImageName, ImageOrigin};
@@ -16,7 +17,9 @@ use types::{ImageName, ImageOrigin};
 use crate::artifact::{BuildOutput, BuiltImage};
 use crate::delegation::NAMED_BY_MANAGER;
 use crate::export_options::{ExportOptions, Push, epoch};
-use crate::{Build, Result};
+use crate::options::JobOptions;
+use crate::tree::Tree;
+use crate::{Build, Result, StepOrder, blocking, copy};
 
 /// What the client learns about the exports.
 pub(crate) type ExportResponse = BTreeMap<String, String>;
@@ -33,7 +36,7 @@ impl Build<'_> {
                 } else {
                     "exporting to client directory"
                 });
-                vertex.run(self.send_files(number, kind, &built[0].image.stack)).await?;
+                vertex.run(self.send_files(number, exporter, built)).await?;
                 continue;
             }
             let vertex = match kind {
@@ -147,18 +150,46 @@ impl Build<'_> {
         Ok(layout.descriptor)
     }
 
-    async fn send_files(self, exporter: usize, kind: &str, snapshot: &LayerStack) -> Result<()> {
+    async fn send_files(
+        self,
+        number: usize,
+        exporter: &Exporter,
+        built: &[BuiltImage],
+    ) -> Result<()> {
         let client = self.job.session()?;
-        let workspace =
-            self.runtime().mount_workspace(snapshot.clone()).await.map_err(BuildError::new)?;
-        match kind {
-            "tar" => client.send_file(exporter, pack_directory(&workspace.root())?).await,
-            _ => {
-                client
-                    .send_directory(exporter, crate::tree::Tree::new(workspace.root(), workspace))
-                    .await
-            }
+        let splits = ExportOptions::parse(exporter)?.splits_platforms.unwrap_or(built.len() > 1);
+        let files = match built {
+            [only] if !splits => self.mount_files(only).await?,
+            _ => self.combine_files(built, splits).await?,
+        };
+
+        match exporter.kind.as_str() {
+            "tar" => client.send_file(number, pack_directory(&files.root)?).await,
+            _ => client.send_directory(number, files).await,
         }
+    }
+
+    async fn mount_files(self, built: &BuiltImage) -> Result<Tree> {
+        let workspace = self.runtime().mount_workspace(built.image.stack.clone()).await;
+        let workspace = workspace.map_err(BuildError::new)?;
+        Ok(Tree::new(workspace.root(), workspace))
+    }
+
+    /// Copies the files of all platforms into one tree, because the client accepts one transfer.
+    async fn combine_files(self, built: &[BuiltImage], splits: bool) -> Result<Tree> {
+        // A stage that cross-compiles has the builder's platform, so use the requested ones.
+        let options = JobOptions::parse(self.job, &self.builder.platform, StepOrder::Concurrent)?;
+        let combined = Tree::scratch(self.runtime())?;
+
+        for (variant, platform) in built.iter().zip(options.platforms) {
+            let name = if splits { platform.to_string().replace('/', "_") } else { "/".into() };
+            let files = self.mount_files(variant).await?;
+            let into = combined.clone();
+            let all = Selection { path: "/".into(), ..Selection::default() };
+            let free_bytes = self.runtime().images().free_bytes();
+            blocking(move || copy::duplicate(&into, &name, &files, &all, free_bytes)).await?;
+        }
+        Ok(combined)
     }
 
     async fn record(

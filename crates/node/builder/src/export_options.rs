@@ -31,10 +31,12 @@ pub(crate) struct ExportOptions {
     /// Send a layout as one archive, rather than as a directory.
     pub(crate) is_archive: bool,
     pub(crate) rewrites_times: bool,
+    /// Whether files get a directory for each platform. By default they do if there are several.
+    pub(crate) splits_platforms: Option<bool>,
     pub(crate) encoding: Encoding,
 }
 
-pub(crate) fn check(job: &BuildJob, platforms: usize) -> Result<()> {
+pub(crate) fn check(job: &BuildJob) -> Result<()> {
     let mut directories = 0;
     for exporter in &job.exporters {
         let options = ExportOptions::parse(exporter)?;
@@ -43,12 +45,6 @@ pub(crate) fn check(job: &BuildJob, platforms: usize) -> Result<()> {
             return Err(BuildError::new(
                 "only one --output can have tar=false: copy the directory",
             ));
-        }
-        let kind = &exporter.kind;
-        if platforms > 1 && matches!(kind.as_str(), "local" | "tar") {
-            return Err(
-                format!("--output type={kind} takes one platform: build each separately").into()
-            );
         }
     }
     Ok(())
@@ -85,6 +81,7 @@ impl ExportOptions {
             let is_known = match key.as_str() {
                 "push" | "push-by-digest" => is_image,
                 "tar" => is_layout,
+                "platform-split" => !is_image && !is_layout,
                 key if SHARED_KEYS.contains(&key) => is_image || is_layout,
                 key => annotation(key).is_some() || KEYS_WITHOUT_EFFECT.contains(&key),
             };
@@ -108,12 +105,14 @@ impl ExportOptions {
         if is_layout && !attrs.contains_key("compression") {
             encoding.compression = LayerCompression::None;
         }
+        let splits = flag("platform-split", false)?;
         Ok(Self {
             names,
             push,
             stores: is_image && flag("store", true)? && push != Push::ByDigest,
             is_archive: flag("tar", true)?,
             rewrites_times: flag("rewrite-timestamp", false)?,
+            splits_platforms: attrs.contains_key("platform-split").then_some(splits),
             encoding,
         })
     }

@@ -47,7 +47,7 @@ impl JobOptions {
         if platforms.is_empty() {
             platforms.push(own.clone());
         }
-        crate::export_options::check(job, platforms.len())?;
+        crate::export_options::check(job)?;
         let target_platform = platforms[0].clone();
         let context = |(name, value): (String, String)| {
             let input = value.strip_prefix("input:").and_then(|key| job.inputs.get(key));
