@@ -489,6 +489,15 @@ class Clients(Scenario):
         with tarfile.open(self.dir / "both.tar") as archive:
             self.assertEqual([entry.name for entry in archive if entry.isfile()], expected)
 
+    def test_a_layout_on_the_client_is_a_base_image(self) -> None:
+        self.write("FROM busybox\nENV A=inherited\nRUN echo layout >out")
+        self.shoal("build -t app:one -o type=oci,dest=layout,tar=false,compression=gzip,annotation-index.a=b .")
+        self.write("FROM base\nRUN echo $A >>out")
+        for client in (DOCKER, SHOAL):
+            self.shoal("builder prune -af")
+            self.assertEqual(self.build("--build-context base=oci-layout://layout:one", client), ["layout", "inherited"])
+        self.refused("build --build-context base=oci-layout://layout:two .", "no image tagged two", SHOAL)
+
     def test_images_are_listed_before_and_since_another(self) -> None:
         for name in "abc":
             self.write(f"FROM scratch\nCOPY <<E /f\n{name}\nE")

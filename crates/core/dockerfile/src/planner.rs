@@ -27,7 +27,7 @@ pub struct PlannerOptions {
     pub target: String,
     pub args: BTreeMap<String, String>,
     pub labels: BTreeMap<String, String>,
-    /// Named contexts. `docker-image://NAME` and `input:KEY` are images, all others are files.
+    /// Named contexts. `docker-image://`, `oci-layout://` and `input:` are images, the rest files.
     pub contexts: BTreeMap<String, String>,
     pub build_platform: ImagePlatform,
     /// The other platforms whose programs can run on the build's node.
@@ -59,7 +59,7 @@ pub struct PlanInputs {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ImageRequest {
-    /// A whole name, an id, or `input:KEY` for the result of another build.
+    /// A whole name, an ID, an `oci-layout://` URL, or `input:KEY` for the result of another build.
     pub reference: String,
     pub platform: ImagePlatform,
 }
@@ -257,7 +257,11 @@ impl Planner<'_> {
     ) -> Result<ResolvedSource, DockerfileError> {
         let named = self.named_context(name).map(|key| (self.options.contexts[&key].as_str(), key));
         let reference = match named {
-            Some((value, _)) if value.starts_with("input:") => value.to_owned(),
+            Some((value, _))
+                if value.starts_with("input:") || value.starts_with("oci-layout://") =>
+            {
+                value.to_owned()
+            }
             Some((value, key)) => match value.strip_prefix("docker-image://") {
                 Some(image) => fully_qualified_name(image)?,
                 None => return Ok(ResolvedSource { step: self.context(&key), image: None }),

@@ -29,6 +29,8 @@ pub struct BuildOptions {
     pub attrs: BTreeMap<String, String>,
     /// `context`, `dockerfile`, and each `NAME` that an attribute gives as `local:NAME`.
     pub directories: BTreeMap<String, PathBuf>,
+    /// The directories of `oci-layout://` contexts by store ID. They are taken from `attrs`.
+    pub layouts: BTreeMap<String, PathBuf>,
     /// A single file as the context: an archive, or just a Dockerfile.
     pub upload: Option<PathBuf>,
     pub secrets: BTreeMap<String, Vec<u8>>,

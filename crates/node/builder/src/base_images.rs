@@ -23,6 +23,10 @@ impl<'a> Build<'a> {
             let found = platform::choose(variants, &request.platform, |it| &it.image.config_json);
             return base_image(found.unwrap_or(&variants[0]).image.config_json.as_bytes());
         }
+        if let Some((image, _)) = self.layout_image(request).await? {
+            return Ok(image);
+        }
+
         let vertex = self.job.vertex(&format!("[internal] load metadata for {reference}"));
         let found = vertex
             .run(self.find_image(request, self.job.attr("image-resolve-mode") == "pull"))
@@ -79,7 +83,7 @@ impl<'a> Build<'a> {
 
     pub(crate) async fn image_layers(
         self,
-        ImageRequest { reference, platform }: &ImageRequest,
+        request @ ImageRequest { reference, platform }: &ImageRequest,
         id: &str,
         document: &Value,
         vertex: &Vertex,
@@ -91,12 +95,17 @@ impl<'a> Build<'a> {
         if let Ok(snapshot) = self.runtime().images().pin_image(id).await {
             return Ok(snapshot);
         }
+
+        let count = document["rootfs"]["diff_ids"].as_array().map_or(0, Vec::len);
+        let all = Vec::from_iter(0..count);
+        if let Some((image, source)) = self.layout_image(request).await? {
+            return self.fetch_stage(&image, &source, &all).await;
+        }
+
         let is_native = platform.matches_ignoring_variant(&self.builder.platform)
             && ImagePlatform::from_image_config(document).matches_ignoring_variant(platform);
         // The name must keep meaning the image that runs on this node.
         if !is_native {
-            let count = document["rootfs"]["diff_ids"].as_array().map_or(0, Vec::len);
-            let all = Vec::from_iter(0..count);
             let login = self.login(reference).await?;
             let pulled =
                 self.runtime().images().pull_layers((reference, id), platform, &all, login);

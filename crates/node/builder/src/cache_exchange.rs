@@ -10,7 +10,6 @@ use std::io;
 use buildkit::proto::Exporter;
 use buildkit::{BuildError, BuildJob};
 use dockerfile::BaseImage;
-use futures::TryStreamExt;
 use runtime::build::{BuildLayer, LayerStack};
 use runtime::{LAYERS_MAX, StackImage, platform};
 use serde::{Deserialize, Serialize};
@@ -27,7 +26,6 @@ use crate::{Build, Result};
 /// The field of the configuration that lists the stages.
 pub(crate) const FIELD: &str = "shoal.cache.stages.v1";
 const OPTION: &str = "--cache-to";
-const DOCUMENT_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Deserialize, Serialize)]
 struct Stage {
@@ -141,27 +139,13 @@ impl Build<'_> {
         wanted: &BTreeSet<&String>,
     ) -> Result<Imported> {
         let store = client_store(attrs, "src");
-        let digest_of = |descriptor: &Value| descriptor["digest"].as_str().map(str::to_owned);
-        let manifest = self.read_document(&store, attrs.get("digest").cloned()).await?;
-        let id = digest_of(&manifest["config"]);
-        let document = self.read_document(&store, id.clone()).await?;
-        let blobs = manifest["layers"].as_array().into_iter().flatten().filter_map(digest_of);
-        let source = CacheSource::Client(store, blobs.collect());
-        let config = BaseImage { id: id.unwrap_or_default(), document };
-        self.import_stages(&config, &source, wanted).await
-    }
-
-    async fn read_document(self, store: &str, digest: Option<String>) -> Result<Value> {
-        let digest = digest.ok_or_else(|| BuildError::new("the cache was not written by Shoal"))?;
-        let mut chunks = self.job.session()?.read_blob(store, &digest).await?;
-        let mut bytes = Vec::new();
-        while let Some(chunk) = chunks.try_next().await? {
-            bytes.extend_from_slice(&chunk);
-            if bytes.len() > DOCUMENT_BYTES_MAX {
-                return Err(format!("{digest} is larger than {DOCUMENT_BYTES_MAX} bytes").into());
-            }
+        let manifest = self.read_document(&store, attrs.get("digest").map(String::as_str)).await?;
+        if manifest["config"].is_null() {
+            return Err(BuildError::new("the cache was not written by Shoal"));
         }
-        serde_json::from_slice(&bytes).map_err(BuildError::new)
+
+        let (config, source) = self.read_client_image(store, &manifest).await?;
+        self.import_stages(&config, &source, wanted).await
     }
 
     /// Fetches the stages that have one of the `wanted` definition keys.
@@ -184,14 +168,16 @@ impl Build<'_> {
         Ok(imported)
     }
 
-    async fn fetch_stage(
+    pub(crate) async fn fetch_stage(
         self,
         config: &BaseImage,
         source: &CacheSource<'_>,
         layers: &[usize],
     ) -> Result<LayerStack> {
         if layers.len() > LAYERS_MAX {
-            return Err(format!("a stage of the cache has more than {LAYERS_MAX} layers").into());
+            return Err(
+                format!("an image or cached stage has more than {LAYERS_MAX} layers").into()
+            );
         }
         let images = self.runtime().images();
         let fetched = match source {
@@ -207,8 +193,8 @@ impl Build<'_> {
                     Some((blobs.get(*at)?, diff_id.to_owned()))
                 };
                 let layers: Option<(Vec<_>, Vec<_>)> = layers.iter().map(layer).collect();
-                let (blobs, diff_ids) =
-                    layers.ok_or_else(|| BuildError::new("the cache lacks one of its layers"))?;
+                let (blobs, diff_ids) = layers
+                    .ok_or_else(|| BuildError::new("the manifest lacks one of its layers"))?;
                 let client = self.job.session()?;
                 let blobs = &blobs;
                 let fetch = move |at: usize| async move {

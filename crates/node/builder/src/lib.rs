@@ -8,6 +8,7 @@ mod base_images;
 mod cache;
 mod cache_exchange;
 mod cache_key;
+mod client_layout;
 mod context;
 mod copy;
 mod delegation;

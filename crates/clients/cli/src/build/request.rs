@@ -58,7 +58,7 @@ pub(crate) struct Request {
     #[arg(long, value_parser = ["check", "outline", "targets"])]
     #[arg(conflicts_with_all = ["check", "push"])]
     pub(crate) call: Option<String>,
-    /// Add a named build context: a directory, a URL, or docker-image://IMAGE
+    /// Add a named build context: a directory, a URL, docker-image://IMAGE or oci-layout://DIR:TAG
     #[arg(long, value_name = "NAME=SOURCE", value_parser = values::parse_pair)]
     pub(crate) build_context: Vec<(String, String)>,
     /// Expose a secret to RUN --mount=type=secret: id=NAME,src=FILE or id=NAME,env=VARIABLE

@@ -1,4 +1,4 @@
-//! The client's side of local caches and of outputs with `tar=false`, which are OCI layouts.
+//! The client's side of OCI layouts: local caches, contexts, and outputs with `tar=false`.
 //!
 //! The daemon only reads and writes blobs. A blob gets its name once its digest is verified, and
 //! the index is written last, so an interrupted build leaves the previous content usable.
@@ -44,12 +44,47 @@ pub(super) async fn prepare(options: &mut BuildOptions) -> Result<(), BuildError
         imports.push(cache);
     }
     options.cache.imports = imports;
+
+    for (key, value) in &mut options.attrs {
+        if let Some(location) = value.strip_prefix("oci-layout://")
+            && key.starts_with("context:")
+        {
+            let (dir, digest) = resolve_context(location).await?;
+            let store = format!("layout-{}", options.layouts.len());
+            *value = format!("oci-layout://{store}@{digest}");
+            options.layouts.insert(format!("oci:{store}"), dir);
+        }
+    }
     Ok(())
+}
+
+/// Turns `DIR[:TAG][@DIGEST]` into the directory and the digest of a manifest or an index.
+async fn resolve_context(location: &str) -> Result<(PathBuf, String), BuildError> {
+    let (rest, digest) = split_suffix(location, '@');
+    let (dir, tag) = split_suffix(rest, ':');
+    let wanted = tag.unwrap_or("latest");
+
+    let all = read_index(Path::new(dir)).await?;
+    let only = all.first().filter(|_| tag.is_none() && all.len() == 1);
+    let entry = all.iter().find(|it| it["annotations"][TAG] == wanted).or(only);
+    match digest.or_else(|| entry?["digest"].as_str()) {
+        Some(digest) => Ok((dir.into(), digest.to_owned())),
+        None => {
+            Err(format!("--build-context: {dir}/{INDEX} lists no image tagged {wanted}").into())
+        }
+    }
+}
+
+/// Splits at a separator in the last component of a path.
+fn split_suffix(path: &str, separator: char) -> (&str, Option<&str>) {
+    let parts = path.rsplit_once(separator).filter(|(_, suffix)| !suffix.contains('/'));
+    parts.map_or((path, None), |(rest, suffix)| (rest, Some(suffix)))
 }
 
 pub(super) async fn read_blob(options: &BuildOptions, call: Call) -> Result<Reply, Status> {
     let store = grpc::value(call.headers(), method::STORE);
-    let dir = offered(cache_dir(&options.cache.imports, "src", &store))?;
+    let context = options.layouts.get(&store).map(PathBuf::as_path);
+    let dir = offered(context.or(cache_dir(&options.cache.imports, "src", &store)))?;
     let ReadContentRequest { digest } = grpc::request(call).await?;
     let file = tokio::fs::File::open(blob_path(dir, &digest)?).await?;
     let chunks = grpc::read_data(file).map_ok(|chunk| ReadContentResponse { data: chunk.data });
