@@ -498,6 +498,24 @@ class Clients(Scenario):
             self.assertEqual(self.build("--build-context base=oci-layout://layout:one", client), ["layout", "inherited"])
         self.refused("build --build-context base=oci-layout://layout:two .", "no image tagged two", SHOAL)
 
+    def test_a_built_image_runs_by_digest(self) -> None:
+        self.write("FROM busybox\nRUN echo pinned >out")
+        self.build()
+        pinned, digest = self.docker("inspect -f '{{index .RepoDigests 0}} {{.Descriptor.digest}}' built").split()
+        self.assertEqual(pinned, f"built@{digest}")
+        self.assertEqual(self.out(pinned), ["pinned"])
+
+    def test_platforms_are_listed_and_removed_one_by_one(self) -> None:
+        self.write("FROM scratch\nARG TARGETARCH\nCOPY a /removed-$TARGETARCH", a="")
+        left = ["linux/amd64", "linux/arm64", "linux/s390x"]
+        self.shoal(f"build --platform {','.join(left)} -t several .")
+        self.refused("rmi --platform linux/s390x several", "--force")
+        for platform in ("linux/s390x", "linux/amd64", "linux/arm64"):
+            self.assertEqual(sorted(re.findall(r"linux/\w+", self.docker("images --tree several"))), left)
+            self.assertEqual(self.docker(f"rmi --force --platform {platform} several").count("Deleted"), 1)
+            left.remove(platform)
+        self.refused("image inspect several", "No such image")
+
     def test_images_are_listed_before_and_since_another(self) -> None:
         for name in "abc":
             self.write(f"FROM scratch\nCOPY <<E /f\n{name}\nE")

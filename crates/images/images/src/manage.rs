@@ -51,6 +51,27 @@ impl ImageStore {
         })
     }
 
+    /// Removes some variants of a named image, but not all. Returns the lines that Docker prints.
+    pub async fn remove_variants(
+        &self,
+        reference: String,
+        ids: Vec<String>,
+    ) -> Result<Vec<ImageRemoval>, ImageError> {
+        let inner = Arc::clone(&self.inner);
+        let lines = blocking("cannot remove the image", move || {
+            inner.disk.remove_variants(&reference, &ids, |id| inner.users.container_using(id))
+        })
+        .await?;
+        request_gc(&self.inner);
+        Ok(lines)
+    }
+
+    /// Returns the manifest or index that a registry has under `NAME@DIGEST`, if it is stored here.
+    #[must_use]
+    pub fn registry_manifest(&self, pinned: &str) -> Option<String> {
+        self.inner.disk.manifests_of(pinned)?.0.into_iter().next()
+    }
+
     /// Adds a name to an image.
     pub fn tag_image<'a>(
         &'a self,

@@ -387,7 +387,15 @@ impl StoreIndex {
                 tagged.as_ref().is_some_and(|name| image.references.contains(name))
                     || pinned.as_ref().is_some_and(|name| image.digests.contains(name))
             })
+            .or_else(|| self.by_name_and_id(name))
             .cloned()
+    }
+
+    /// An image that no registry has is pinned by its ID, as in `app@ID`.
+    fn by_name_and_id(&self, name: &ImageName) -> Option<&StoredImage> {
+        let image = self.images.get(name.digest.as_ref()?)?;
+        let prefix = format!("{}:", name.repository());
+        image.references.iter().any(|tag| tag.starts_with(&prefix)).then_some(image)
     }
 
     fn by_id(&self, prefix: &str) -> Result<Option<StoredImage>, ImageError> {

@@ -220,7 +220,12 @@ impl ImageSharing {
             _ => return self.untag_copy_from_worker(reference).await.map(|()| false),
         };
         let reference = &self.local_reference(reference);
-        if self.runtime.find_image(reference).await?.is_some_and(|local| local.id == record.id) {
+        // A pinned name must be stored, so that it still resolves after the tag has moved on.
+        let pinned = ImageName::parse(reference).ok().and_then(|name| name.pinned());
+        let is_in_place = |local: ImageRecord| {
+            local.id == record.id && pinned.is_none_or(|pinned| local.digests.contains(&pinned))
+        };
+        if self.runtime.find_image(reference).await?.is_some_and(is_in_place) {
             return Ok(true);
         }
         self.fetch_shared(&record).await?;

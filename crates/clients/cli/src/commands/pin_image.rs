@@ -65,7 +65,7 @@ pub(super) async fn resolve(
 /// `true` if the node has the image from an archive: then it was meant to need no registry.
 async fn is_loaded(daemon: &mut Daemon, image: &str) -> bool {
     let known = daemon.get::<Image>(&format!("/images/{}/json", percent_encode(image))).await;
-    known.is_ok_and(|known| known.repo_digests.is_empty())
+    known.is_ok_and(|known| known.repo_digests.iter().all(|name| name.ends_with(&known.id)))
 }
 
 async fn look_up(daemon: &mut Daemon, image: &str, login: Option<&HeaderValue>) -> Option<String> {

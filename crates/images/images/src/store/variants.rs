@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use interfaces::runtime::ImageRemoval;
 use registry::parse_image_name;
 
 use super::{DiskStore, StoreIndex};
 use crate::error::{ImageError, refused};
-use crate::{StoredImage, platform};
+use crate::{ImageUser, StoredImage, platform};
 
 /// The key of the variants that an image's ID stands for. Builds that differ only in a foreign
 /// variant have the same ID, which then means the latest of them.
@@ -83,6 +84,46 @@ impl DiskStore {
         let variants = variants.collect::<Result<_, _>>()?;
         named.variants.insert(tag.to_owned(), others);
         self.add_images(named, variants).map(drop)
+    }
+
+    /// Takes these variants away from every name that stands for the same image as `text`, and
+    /// deletes those that nothing else needs.
+    pub(crate) fn remove_variants(
+        &self,
+        text: &str,
+        ids: &[String],
+        in_use: impl Fn(&str) -> Option<ImageUser>,
+    ) -> Result<Vec<ImageRemoval>, ImageError> {
+        let _merge = self.variant_merges.lock();
+        let conflict = |reason: &str| {
+            ImageError::Conflict(format!("conflict: unable to delete {text} - {reason}"))
+        };
+        if let Some(user) = ids.iter().find_map(|id| in_use(id)) {
+            return Err(conflict(&format!("container {} is using that platform", user.name)));
+        }
+
+        let mut kept = self.variants_of(text)?;
+        let named = kept.first().cloned().unwrap_or_default();
+        let is_same = |name: &&String| named.other_variants(name) == named.other_variants(text);
+        let [tags, digests] = [&named.references, &named.digests]
+            .map(|names| Vec::from_iter(names.iter().filter(is_same).cloned()));
+        if tags.is_empty() && digests.is_empty() {
+            return Err(conflict("tag the image first, or remove all of its platforms"));
+        }
+
+        // Only a record without digests changes what the image's ID stands for.
+        kept.retain(|image| !ids.contains(&image.id));
+        self.add_variants(kept.clone(), tags, Vec::new())?;
+        self.add_variants(kept, Vec::new(), digests)?;
+
+        let mut lines = Vec::new();
+        for id in ids {
+            let is_unnamed = self.find(id)?.is_some_and(|image| !image.has_names());
+            if is_unnamed && self.holders_of(id).is_empty() {
+                lines.extend(self.remove(id, false, &in_use)?);
+            }
+        }
+        Ok(lines)
     }
 
     /// Returns the multi-platform images that have the image with this ID as another variant.

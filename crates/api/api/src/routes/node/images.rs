@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use types::{ErrorCode, Fault, FaultCause, ImageName};
 
 use super::disk_usage::{self, Layers};
-use super::image_sharing;
+use super::{image_manifests, image_sharing};
 
 const FILTERS: &[&str] = &["before", "dangling", "label", "reference", "since", "until"];
 
@@ -137,15 +137,16 @@ pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> ApiResult {
             && filters.labels("label", &image.labels)
             && until.is_none_or(|until| image.created * 1_000 < until.0)
     });
-    let with_virtual_size = |image: &ImageSummary| {
+    let show = |image: &ImageSummary| {
         let mut shown = json!(image);
-        shown["VirtualSize"] = json!(image.size);
+        if request.version() < (1, 44) {
+            shown["VirtualSize"] = json!(image.size);
+        }
+        let reference = image.repo_tags.first().unwrap_or(&image.id);
+        image_manifests::add_fields(&node, &request, reference, &mut shown);
         shown
     };
-    Ok(match request.version() < (1, 44) {
-        true => docker_api::json(&images.iter().map(with_virtual_size).collect::<Value>()),
-        false => docker_api::json(&images),
-    })
+    Ok(docker_api::json(&images.iter().map(show).collect::<Value>()))
 }
 
 /// Returns `true` if a pattern matches an image's whole name or the part before its tag. `*`
@@ -219,6 +220,7 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         metadata: json!({ "LastTagTime": "0001-01-01T00:00:00Z" }),
         ..Image::default()
     });
+    image_manifests::add_fields(&node, &request, &request.parameter, &mut shown);
     if let (true, Some(fields)) = (request.version() >= (1, 52), shown.as_object_mut()) {
         let rare = ["Author", "Comment", "DockerVersion", "Parent"];
         fields.retain(|name, value| !rare.contains(&name.as_str()) || *value != json!(""));
@@ -346,15 +348,44 @@ fn removed(lines: &[ImageRemoval]) -> Vec<Value> {
     lines.iter().map(item).collect()
 }
 
-pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> ApiResult {
-    let variants = node.runtime.images().variants(&request.parameter).unwrap_or_default();
-    if !platforms(&request)?.is_empty() {
-        find_variant(&node, &request.parameter, platforms(&request)?).await?;
-        if variants.len() > 1 {
-            let message = "cannot remove one platform of a multi-platform image";
-            return Err(Fault::invalid("--platform", message).hint("remove the whole image"));
-        }
+/// Returns `None` if the request covers all platforms of the image.
+async fn remove_platforms(
+    node: &Node,
+    request: &ApiRequest,
+) -> Result<Option<Vec<ImageRemoval>>, Fault> {
+    let name = &request.parameter;
+    let wanted = platforms(request)?;
+    if wanted.is_empty() {
+        return Ok(None);
     }
+
+    complete_variants(node, name, &[]).await?;
+    let mut ids = Vec::new();
+    for platform in wanted {
+        ids.push(find_variant(node, name, vec![platform]).await?.id);
+    }
+    let variants = node.runtime.images().variants(name).or_fault(FaultStyle::Node)?;
+    if variants.iter().all(|image| ids.contains(&image.id)) {
+        return Ok(None);
+    }
+    if !request.query.flag("force") {
+        let message = "this removes the platform from every name of the image";
+        return Err(Fault::invalid("--platform", message).hint("add --force"));
+    }
+
+    let origin = node.image_sharing.origin_of_image(&variants[0]);
+    let lines = node.runtime.images().remove_variants(name.clone(), ids).await;
+    let lines = lines.or_fault(FaultStyle::Node)?;
+    lines.iter().filter_map(ImageRemoval::deleted).for_each(|id| emit(node, "delete", id, id));
+    image_sharing::announce(node, &variants[0].references, origin).await;
+    Ok(Some(lines))
+}
+
+pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> ApiResult {
+    if let Some(lines) = remove_platforms(&node, &request).await? {
+        return Ok(docker_api::json(&removed(&lines)));
+    }
+
     let image = match find(&node, &request.parameter).await {
         Ok(image) => image,
         Err(missing) => {
