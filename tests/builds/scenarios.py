@@ -516,6 +516,11 @@ class Clients(Scenario):
             left.remove(platform)
         self.refused("image inspect several", "No such image")
 
+    def test_a_name_cannot_look_like_an_id(self) -> None:
+        self.write("FROM busybox")
+        self.refused("tag busybox sha256:x", "ambiguous tag")
+        self.refused("build -t sha256:x .", "invalid tag", SHOAL)
+
     def test_images_are_listed_before_and_since_another(self) -> None:
         for name in "abc":
             self.write(f"FROM scratch\nCOPY <<E /f\n{name}\nE")

@@ -200,7 +200,9 @@ pub(crate) fn parse_encoding(option: &str, attrs: &BTreeMap<String, String>) -> 
 
 fn qualify(name: &str) -> Result<String> {
     let tagged = ImageName::parse(name).ok().and_then(|name| name.tagged());
-    tagged.ok_or_else(|| {
+    let reads_as_id =
+        |name: &String| docker_api::object::familiar_name(name).starts_with("sha256:");
+    tagged.filter(|name| !reads_as_id(name)).ok_or_else(|| {
         format!("invalid tag {name:?}: use [registry/]name[:tag], with the name in lowercase")
             .into()
     })

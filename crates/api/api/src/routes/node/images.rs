@@ -323,7 +323,7 @@ pub(crate) async fn tag(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let repository = request.query.get("repo");
     let tag = request.query.get("tag");
     let name = if tag.is_empty() { repository.to_owned() } else { format!("{repository}:{tag}") };
-    if repository == "sha256" || name.starts_with("sha256:") {
+    if repository == "sha256" || familiar_name(&name).starts_with("sha256:") {
         let message = "refusing to create an ambiguous tag using digest algorithm as name";
         return Err(Fault::new(ErrorCode::Invalid, message));
     }
