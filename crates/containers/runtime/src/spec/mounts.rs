@@ -203,12 +203,9 @@ impl MountPlan {
 /// follows the host's unmounts, or it would keep the file systems of removed containers busy.
 #[must_use]
 pub fn default_propagation(source: &str, options: &BindOptions, data_dir: &Path) -> &'static str {
+    let overlaps = data_dir.starts_with(source) || Path::new(source).starts_with(data_dir);
     // With a recursively read-only mount, one that the host adds later would arrive writable.
-    if data_dir.starts_with(source) && !options.read_only_force_recursive {
-        "rslave"
-    } else {
-        "rprivate"
-    }
+    if overlaps && !options.read_only_force_recursive { "rslave" } else { "rprivate" }
 }
 
 /// Nothing propagates to a host mount that is private, although the container would look healthy.
@@ -392,6 +389,16 @@ pub(super) mod tests {
 
         fn data_dir(&self) -> PathBuf {
             "/d".into()
+        }
+    }
+
+    #[test]
+    fn a_bind_above_or_inside_the_data_directory_follows_the_host() {
+        for (source, expected) in
+            [("/", "rslave"), ("/data/containers", "rslave"), ("/database", "rprivate")]
+        {
+            let options = BindOptions::default();
+            assert_eq!(default_propagation(source, &options, Path::new("/data")), expected);
         }
     }
 
