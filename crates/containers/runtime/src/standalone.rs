@@ -41,6 +41,7 @@ pub struct StandaloneConfig {
     /// If empty, the daemon's cgroup parent is used.
     pub cgroup_parent: String,
     pub private_cgroup_namespace: bool,
+    pub writable_cgroups: bool,
     /// `None` selects the defaults.
     pub masked_paths: Option<Vec<String>>,
     pub readonly_paths: Option<Vec<String>>,

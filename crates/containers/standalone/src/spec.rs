@@ -50,6 +50,7 @@ pub(crate) fn runtime_config(
         annotations: host.annotations.clone(),
         cgroup_parent: host.cgroup_parent.clone(),
         private_cgroup_namespace: host.cgroupns_mode == "private",
+        writable_cgroups: host.security_opt.iter().any(|it| Privileges::is_writable_cgroups(it)),
         masked_paths: host.masked_paths.given().cloned(),
         readonly_paths: host.readonly_paths.given().cloned(),
         console_size: (host.console_size != (0, 0)).then_some(host.console_size),
@@ -68,6 +69,9 @@ pub(crate) fn host_spec(host: &HostConfig) -> Result<ContainerSpec, Fault> {
         device_ids: item.device_ids.to_vec(),
         capabilities: item.capabilities.to_vec(),
     };
+    let mut security_options = host.security_opt.to_vec();
+    security_options.retain(|option| !Privileges::is_writable_cgroups(option));
+
     Ok(ContainerSpec {
         groups: host.group_add.to_vec(),
         read_only: host.readonly_rootfs,
@@ -79,7 +83,7 @@ pub(crate) fn host_spec(host: &HostConfig) -> Result<ContainerSpec, Fault> {
         sysctls: host.sysctls.clone(),
         ulimits: host.ulimits.to_vec(),
         oom_score_adj: host.oom_score_adj,
-        privileges: Some(Privileges::parse(&host.security_opt)?),
+        privileges: Some(Privileges::parse(&security_options)?),
         host: HostOptions {
             privileged: host.privileged,
             devices: host.devices.to_vec(),

@@ -3,6 +3,14 @@
 use crate::{Fault, Privileges};
 
 impl Privileges {
+    /// Returns `true` if the option turns on `writable-cgroups`. Only standalone containers have
+    /// that option, so [`Self::parse`] rejects it.
+    #[must_use]
+    pub fn is_writable_cgroups(option: &str) -> bool {
+        let (key, value) = option.split_once(['=', ':']).unwrap_or((option, ""));
+        key == "writable-cgroups" && parse_bool(value) == Some(true)
+    }
+
     /// Parses options in the API's form, where a seccomp profile is inline JSON. The error quotes
     /// an unknown option.
     pub fn parse(options: &[String]) -> Result<Self, Fault> {
@@ -16,8 +24,9 @@ impl Privileges {
                     all.no_new_privileges = parse_bool(value).ok_or_else(wrong)?
                 }
                 ("writable-cgroups", _) if parse_bool(value) == Some(false) => {}
-                ("writable-cgroups", _) => {
-                    let message = "writable-cgroups is not supported: only --privileged allows it";
+                _ if Self::is_writable_cgroups(option) => {
+                    let message =
+                        "writable-cgroups is not supported for services: use --privileged";
                     return Err(Fault::invalid("--security-opt", message));
                 }
                 ("disable", "") | ("label", "disable") => all.selinux.disable = true,

@@ -159,6 +159,10 @@ fn add_standalone_settings(
     if linux.creates(NamespaceKind::Uts) {
         spec.domainname.clone_from(&config.domainname);
     }
+    for mount in spec.mounts.iter_mut().filter(|it| config.writable_cgroups && it.kind == "cgroup")
+    {
+        mount.options.retain(|option| option != "ro");
+    }
     spec.annotations.clone_from(&config.annotations);
     let size = config.console_size.filter(|_| spec.process.terminal);
     spec.process.console_size = size.map(|(height, width)| ConsoleSize { height, width });
