@@ -48,6 +48,8 @@ pub struct Info {
     pub registry_config: serde_json::Value,
     #[serde(rename = "CDISpecDirs")]
     pub cdi_spec_dirs: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub discovered_devices: Vec<serde_json::Value>,
     pub docker_root_dir: String,
     pub name: String,
     pub labels: Vec<String>,

@@ -116,6 +116,7 @@ pub(crate) async fn info(node: Arc<Node>, _: ApiRequest) -> ApiResult {
     let security_options = security_options(&mut warnings).await;
     let labels = node.options.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
     let cdi_dirs = node.runtime.options().cdi_dirs.iter();
+    let devices = node.runtime.devices().await.into_iter();
     Ok(docker_api::json(&Info {
         id: node.options.id.clone(),
         containers: containers.len() as u64,
@@ -144,6 +145,7 @@ pub(crate) async fn info(node: Arc<Node>, _: ApiRequest) -> ApiResult {
         index_server_address: "https://index.docker.io/v1/".into(),
         registry_config: registry_config(node.runtime.options()),
         cdi_spec_dirs: cdi_dirs.map(|dir| dir.display().to_string()).collect(),
+        discovered_devices: devices.map(|id| json!({ "Source": "cdi", "ID": id })).collect(),
         docker_root_dir: node.options.data_dir.display().to_string(),
         name: node.options.hostname.clone(),
         labels,
