@@ -91,11 +91,21 @@ impl PluginRegistry {
 
     /// Finds a plugin that has been used before. After a reboot, its socket may not exist yet.
     pub async fn find_known(&self, name: &str, kind: PluginKind) -> Result<Plugin, PluginError> {
-        let deadline = Instant::now() + PATIENCE;
+        self.wait_for_registration(name, PATIENCE).await;
+        self.find(name, kind).await
+    }
+
+    /// Finds the plugin for a new volume or network. It may be starting together with its users.
+    pub async fn find_new(&self, name: &str, kind: PluginKind) -> Result<Plugin, PluginError> {
+        self.wait_for_registration(name, REGISTRATION_TIMEOUT).await;
+        self.find(name, kind).await
+    }
+
+    async fn wait_for_registration(&self, name: &str, limit: Duration) {
+        let deadline = Instant::now() + limit;
         while !self.exists(name) && Instant::now() < deadline {
             sleep(RECONNECT_PERIOD).await;
         }
-        self.find(name, kind).await
     }
 
     /// Returns `true` if there is a plugin with this name, whether or not it works.
@@ -221,3 +231,5 @@ fn unusable(name: &str, file: &Path, error: &std::io::Error) -> PluginError {
 
 /// As long as Docker waits for a plugin that is not listening.
 const PATIENCE: Duration = Duration::from_secs(15);
+/// Shorter than Docker's 15 seconds, because an unknown name is more often a typo.
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);

@@ -234,7 +234,7 @@ impl PluginVolumes {
         let registry = &self.0.registry;
         let found = match known {
             Some(_) => registry.find_known(&wanted.driver, PluginKind::Volume).await,
-            None => registry.find(&wanted.driver, PluginKind::Volume).await,
+            None => registry.find_new(&wanted.driver, PluginKind::Volume).await,
         };
         let plugin = found.map_err(|error| {
             let Volume { name, driver, .. } = &wanted;

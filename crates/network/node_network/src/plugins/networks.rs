@@ -36,7 +36,7 @@ impl NodeNetwork {
     async fn try_create_with_plugins(&self, mut network: LocalNetwork) -> Result<(), Fault> {
         let driver = self.find_driver(&network.spec.plugins).await?;
         let ipam = match network.spec.plugins.ipam_plugin() {
-            Some(name) => Some(self.plugins.registry.find(name, PluginKind::Ipam).await?),
+            Some(name) => Some(self.plugins.registry.find_new(name, PluginKind::Ipam).await?),
             None => None,
         };
         let owner = Owner { network: network.id, container: None };
@@ -57,7 +57,7 @@ impl NodeNetwork {
     async fn find_driver(&self, plugins: &NetworkPlugins) -> Result<Option<Plugin>, Fault> {
         let Some(name) = plugins.driver_plugin() else { return Ok(None) };
         let plugin =
-            self.plugins.registry.find(name, PluginKind::Network).await.map_err(|error| {
+            self.plugins.registry.find_new(name, PluginKind::Network).await.map_err(|error| {
                 match error {
                     // Docker's message.
                     PluginError::NotFound { .. } => Fault {
