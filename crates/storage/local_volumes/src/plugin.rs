@@ -189,6 +189,22 @@ impl PluginVolumes {
         Box::pin(async { timeout(QUERY_TIMEOUT, described).await.ok()? })
     }
 
+    /// Returns `true` if the plugin confirms that it no longer has a recorded volume.
+    pub async fn is_deleted(&self, volume: &Volume) -> bool {
+        let asked = async {
+            let plugin = self.0.registry.find_now(&volume.driver, PluginKind::Volume).await.ok()?;
+            Some(is_gone(&plugin, &volume.name).await)
+        };
+        volume.is_from_plugin() && timeout(QUERY_TIMEOUT, asked).await == Ok(Some(true))
+    }
+
+    /// Returns where a volume's files are. A plugin's volume has no path while it is not mounted.
+    #[must_use]
+    pub fn mountpoint(&self, volume: &Volume) -> Option<PathBuf> {
+        let has_path = !volume.is_from_plugin() || self.has_users(&volume.name);
+        has_path.then(|| self.0.store.path(&volume.name))
+    }
+
     /// Removes a volume from its plugin, and then from this node. The caller must make sure that no
     /// container uses it. With `force`, the record of a plugin that no longer exists is dropped.
     pub fn remove<'a>(
@@ -243,11 +259,16 @@ impl PluginVolumes {
             Fault { message, ..error.into() }
         })?;
         let _turn = self.lock(&wanted).await?;
+        let is_recorded = known.is_some();
         // The volume may have been removed from the plugin since it was recorded.
         let options = known.filter(|_| wanted.options.is_empty()).map(|known| known.options);
         let options = options.unwrap_or(wanted.options);
         let volume = Volume { driver: plugin.name().to_owned(), options, ..wanted };
-        ensure_exists(&plugin, &volume).await?;
+        if ensure_exists(&plugin, &volume).await? && is_recorded {
+            let store = Arc::clone(&self.0.store);
+            let renewed = blocking("cannot record a volume", move || store.renew_record(&volume));
+            return renewed.await.or_fault(FaultStyle::Internal);
+        }
         self.record(volume).await
     }
 
@@ -310,13 +331,21 @@ async fn list(plugin: &Plugin) -> Result<Vec<Description>, PluginError> {
     Ok(plugin.call::<ListResponse>("VolumeDriver.List", &json!({})).await?.volumes)
 }
 
-/// Some plugins reject a second `Create`, so this asks first.
-async fn ensure_exists(plugin: &Plugin, volume: &Volume) -> Result<(), PluginError> {
+/// Returns `true` if it had to create the volume. Some plugins reject a second `Create`, so this
+/// asks first.
+async fn ensure_exists(plugin: &Plugin, volume: &Volume) -> Result<bool, PluginError> {
     if get(plugin, &volume.name).await?.is_some() {
-        return Ok(());
+        return Ok(false);
     }
     let request = json!({ "Name": volume.name, "Opts": volume.options });
-    plugin.call_within::<Value>("VolumeDriver.Create", &request, SLOW_CALL_TIMEOUT).await.map(drop)
+    plugin.call_within::<Value>("VolumeDriver.Create", &request, SLOW_CALL_TIMEOUT).await?;
+    Ok(true)
+}
+
+/// Asks in two ways, because a plugin also rejects `Get` while its storage is unreachable.
+async fn is_gone(plugin: &Plugin, name: &str) -> bool {
+    matches!(get(plugin, name).await, Ok(None))
+        && list(plugin).await.is_ok_and(|all| all.iter().all(|it| it.name != name))
 }
 
 /// Succeeds if the volume is already gone, as after a crash or a removal from another node.
@@ -326,8 +355,7 @@ async fn remove(plugin: &Plugin, name: &str) -> Result<(), PluginError> {
         Err(error) if error.is_rejection() => error,
         Err(error) => return Err(error),
     };
-    let is_unlisted = list(plugin).await.is_ok_and(|all| all.iter().all(|it| it.name != name));
-    match is_unlisted && matches!(get(plugin, name).await, Ok(None)) {
+    match is_gone(plugin, name).await {
         true => Ok(()),
         false => Err(error),
     }

@@ -268,6 +268,23 @@ impl VolumeStore {
         Ok(volume)
     }
 
+    /// Updates the record of a volume that its plugin has created again.
+    pub(crate) fn renew_record(&self, wanted: &Volume) -> Result<Volume, RuntimeError> {
+        let mut volume = self.get_or_create(wanted)?;
+        volume.created_at_ms = now_ms();
+        volume.options.clone_from(&wanted.options);
+        if !wanted.labels.is_empty() {
+            volume.labels.clone_from(&wanted.labels);
+        }
+
+        let _turn = self.turn();
+        let path = self.dir.join(&volume.name).join(RECORD_FILE);
+        let record = RecordFile::Plugin { plugin_volume: volume.clone() };
+        safefs::write_record(&path, &record)
+            .map_err(io_failed("cannot record the volume", &path))?;
+        Ok(volume)
+    }
+
     /// Like [`Self::get_or_create`], but an empty `name` creates an anonymous volume.
     pub fn create(
         self: &Arc<Self>,

@@ -58,6 +58,10 @@ fn a_volume_is_mounted_once_and_only_while_containers_run() {
     mock.call("VolumeDriver.Remove", &json!({ "Name": "lost" }));
     let error = failure(host, &format!("run --rm -v lost:/data {IMAGE}"));
     assert_has(&error, "run `shoal volume create --driver mock lost`");
+    assert_has(&failure(host, "volume inspect lost"), "no such volume");
+    assert_eq!(host.run("volume ls -q").unwrap(), "shared\n");
+    host.run("volume create -d mock -o size=2 lost").unwrap();
+    assert_eq!(host.run("volume inspect -f {{.Options.size}}{{.Mountpoint}} lost").unwrap(), "2\n");
 
     mock.configure(
         json!({ "override": { "VolumeDriver.Mount": { "Mountpoint": host.data_dir() } } }),
@@ -96,4 +100,18 @@ fn a_plugin_that_hangs_or_is_gone_delays_only_its_own_users() {
     assert_has(&failure(host, "volume create -d mock new"), "plugin \"mock\" not found");
     host.run("volume rm --force data").unwrap();
     assert!(host.folder().join("mock/data/data").exists(), "only the record is gone");
+}
+
+#[test]
+fn a_plugin_may_register_after_the_request_that_needs_it() {
+    let lab = workstation();
+    let host = lab.host(1);
+    std::thread::scope(|scope| {
+        let created = scope.spawn(|| host.run("volume create -d mock data"));
+        // This gives the request a head start.
+        host.run("info").unwrap();
+        let mock = SocketPlugin::mock(host);
+        created.join().unwrap().unwrap();
+        assert_eq!(mock.count("volumes"), 1);
+    });
 }

@@ -25,7 +25,7 @@ pub(crate) fn to_api(node: &Node, volume: &Volume) -> Value {
         "Driver": volume.driver_name(),
         // Never Docker's `null`, which the `shoal` of earlier releases does not read.
         "Labels": volume.labels,
-        "Mountpoint": node.runtime.volumes().path(&volume.name),
+        "Mountpoint": node.runtime.plugin_volumes().mountpoint(volume).unwrap_or_default(),
         "Name": volume.name,
         "Options": if volume.options.is_empty() { Value::Null } else { json!(volume.options) },
         "Scope": "local",
@@ -42,8 +42,16 @@ pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> ApiResult {
             && dangling.is_none_or(|wanted| wanted != node.runtime.is_volume_used(&volume.name))
     };
     let (mut all, warnings) = node.runtime.plugin_volumes().list().await;
+    let recorded = node.runtime.volumes().list().or_fault(FaultStyle::Node)?;
+    let existing = recorded.into_iter().map(|volume| {
+        let is_missing = warnings.is_empty() && all.iter().all(|it| it.name != volume.name);
+        let plugins = node.runtime.plugin_volumes();
+        async move { (!is_missing || !plugins.is_deleted(&volume).await).then_some(volume) }
+    });
+    let existing = futures::future::join_all(existing).await;
+
     // Where both have a volume of one name, this node's record decides what the name means.
-    all.splice(..0, node.runtime.volumes().list().or_fault(FaultStyle::Node)?);
+    all.splice(..0, existing.into_iter().flatten());
     all.sort_by(|first, second| first.name.cmp(&second.name));
     all.dedup_by(|later, first| later.name == first.name);
     let volumes: Vec<Value> = all.iter().filter(listed).map(|item| to_api(&node, item)).collect();
@@ -53,11 +61,14 @@ pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> ApiResult {
 
 /// Finds a volume that this node has a record of, or that one of its plugins has.
 async fn find(node: &Node, name: &str) -> Result<Volume, Fault> {
-    let missing = || Fault::new(ErrorCode::NotFound, format!("get {name}: no such volume"));
     match node.runtime.volumes().find(name).or_fault(FaultStyle::Node)? {
         Some(volume) => Ok(volume),
-        None => node.runtime.plugin_volumes().search(name).await.ok_or_else(missing),
+        None => node.runtime.plugin_volumes().search(name).await.ok_or_else(|| missing(name)),
     }
+}
+
+fn missing(name: &str) -> Fault {
+    Fault::new(ErrorCode::NotFound, format!("get {name}: no such volume"))
 }
 
 pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
@@ -70,6 +81,8 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         if !status.is_empty() {
             shown["Status"] = status.into();
         }
+    } else if node.runtime.plugin_volumes().is_deleted(&volume).await {
+        return Err(missing(&volume.name));
     }
     Ok(docker_api::json(&shown))
 }
