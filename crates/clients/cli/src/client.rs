@@ -66,7 +66,12 @@ impl ListFilters {
 }
 
 pub(crate) fn request(method: Method, path: &str, body: Body) -> Result<Request<Body>, CliError> {
-    let request = Request::builder().method(method).uri(path).body(body);
+    let agent = concat!("shoal/", env!("CARGO_PKG_VERSION"));
+    let request = Request::builder()
+        .method(method)
+        .uri(path)
+        .header(http::header::USER_AGENT, agent)
+        .body(body);
     request.map_err(|error| CliError::failed(format!("cannot request {path}: {error}")))
 }
 

@@ -58,6 +58,23 @@ impl ApiRequest {
         !is_own || headers.contains_key(header::ACCEPT)
     }
 
+    /// `true` for Shoal's command line up to version 0.2, which sent no `User-Agent`.
+    #[must_use]
+    pub fn is_from_older_cli(&self) -> bool {
+        let headers = self.request.headers();
+        let is_own = headers.get(header::HOST).is_some_and(|host| host == "shoal");
+        !headers.contains_key(header::USER_AGENT)
+            && (is_own || headers.contains_key(header::AUTHORIZATION))
+    }
+
+    /// `true` for any version of Shoal's command line.
+    #[must_use]
+    pub fn is_from_own_cli(&self) -> bool {
+        let agent = self.request.headers().get(header::USER_AGENT);
+        agent.is_some_and(|agent| agent.as_bytes().starts_with(b"shoal/"))
+            || self.is_from_older_cli()
+    }
+
     #[must_use]
     pub fn headers(&self) -> &HeaderMap {
         self.request.headers()

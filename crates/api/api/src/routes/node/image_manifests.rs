@@ -20,7 +20,8 @@ pub(super) fn add_fields(node: &Node, request: &ApiRequest, reference: &str, sho
     if request.version() >= (1, 48) {
         shown["Descriptor"] =
             registry_descriptor(node, image).unwrap_or_else(|| config_descriptor(image));
-        if variants[0].digests.is_empty() {
+        // An older CLI would take the digest for a registry's, and pin the registry's image.
+        if variants[0].digests.is_empty() && !request.is_from_older_cli() {
             shown["RepoDigests"] = json!(pinned_by_id(&variants[0]));
         }
     }
