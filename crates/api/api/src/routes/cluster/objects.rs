@@ -144,10 +144,11 @@ pub(super) fn task(view: &Snapshot, task: &Task) -> object::Task {
 }
 
 /// Returns the desired state to show for a task; a job's task should be complete in the end, not
-/// running.
+/// running. As in Swarm, a task that has exited is shut down even if nothing replaces it.
 pub(super) fn desired_of(task: &Task, is_of_job: bool) -> TaskState {
     match task.desired {
         TaskState::Running if is_of_job => TaskState::Complete,
+        TaskState::Running if task.status.state.is_terminal() => TaskState::Shutdown,
         desired => desired,
     }
 }
@@ -177,10 +178,12 @@ fn task_status(view: &Snapshot, task: &Task) -> object::TaskStatus {
     let err = status.error.as_deref().map_or_else(reason, str::to_owned);
     let cause = status.cause();
     let is_fine = err.is_empty() && cause == types::TaskCause::Other;
+    let usual_message =
+        if status.state == TaskState::Pending { "pending task scheduling" } else { "" };
     object::TaskStatus {
         timestamp: status.at,
         state: status.state.name().to_owned(),
-        message: status.message.as_deref().unwrap_or_default().to_owned(),
+        message: status.message.as_deref().unwrap_or(usual_message).to_owned(),
         err,
         cause: if is_fine { String::new() } else { cause.name().to_owned() },
         container_status: container,

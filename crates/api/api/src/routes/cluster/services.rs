@@ -36,7 +36,7 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
     };
     let shown = |service: &Arc<Service>| {
         let mut shown = for_caller(&cluster, service, problems.reasons(service));
-        shown.service_status = with_status.then(|| status(&cluster.view, service));
+        shown.service_status = with_status.then(|| status(&cluster.view, service, &request));
         shown
     };
     let services: Vec<_> = cluster.view.services().filter(listed).map(shown).collect();
@@ -56,8 +56,13 @@ fn for_caller(
     shown
 }
 
-fn status(view: &state::Snapshot, service: &Service) -> ServiceStatus {
-    let (running_tasks, desired_tasks) = task_counts(view, service);
+fn status(view: &state::Snapshot, service: &Service, request: &ApiRequest) -> ServiceStatus {
+    let (running_tasks, mut desired_tasks) = task_counts(view, service);
+    // Docker's CLI adds a global job's completed tasks to this number, whereas ours doesn't.
+    if service.spec.mode == types::ServiceMode::GlobalJob && !request.is_from_own_cli() {
+        let active = view.tasks_of_service(service.id).filter(|task| task.is_active());
+        desired_tasks = active.count() as u64;
+    }
     ServiceStatus { running_tasks, desired_tasks, completed_tasks: completed(view, service) }
 }
 
@@ -69,7 +74,7 @@ pub(crate) async fn get(cluster: ClusterRequest, request: ApiRequest) -> ApiResu
         shown.spec = Arc::new(with_defaults(&shown.spec));
     }
     if request.query.strict_flag("status")? {
-        shown.service_status = Some(status(&cluster.view, service));
+        shown.service_status = Some(status(&cluster.view, service, &request));
     }
     Ok(docker_api::json(&shown))
 }

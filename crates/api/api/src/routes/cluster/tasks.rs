@@ -51,7 +51,16 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
         }
         (true, true) => view.tasks().filter(listed).cloned().collect(),
     };
-    Ok(docker_api::list(tasks.into_iter().map(move |task| for_caller(&view, &caller, &task))))
+
+    // A command that waits has to tell a finished task from one that has been replaced.
+    let shows_stored = request.query.flag("storedState") || request.is_from_older_cli();
+    Ok(docker_api::list(tasks.into_iter().map(move |task| {
+        let mut shown = for_caller(&view, &caller, &task);
+        if shows_stored && shown.job_iteration.is_none() {
+            task.desired.name().clone_into(&mut shown.desired_state);
+        }
+        shown
+    })))
 }
 
 /// The filters of a task list, with their references resolved.
