@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use types::{
     ErrorCode, Fault, FileRevisions, JobRun, Rebalance, RestartHistory, Revision, Service,
-    ServiceHistory, ServiceId, ServiceReason, ServiceSpec, SlotKey, UpdateStatus, VersionCause,
-    limits,
+    ServiceHistory, ServiceId, ServiceReason, ServiceSpec, SlotKey, UpdateCause, UpdateState,
+    UpdateStatus, VersionCause, limits,
 };
 
 use crate::apply::{ChangeOrigin, EntryStamp, check_version, missing, new_meta, touch};
@@ -146,11 +146,15 @@ impl Snapshot {
         // A service that was rolled back to an old content keeps it through unrelated updates.
         let files = self.resolve_files(spec, &self.history(&old).files());
         let new = NewVersion { spec: Arc::clone(spec), files, cause: VersionCause::Update, origin };
+        let resets_status = self.format_level() >= limits::UPDATE_STATUS_LEVEL;
         self.replace_spec(stamp, &old, &new, events, |s| {
+            let state = s.update.as_ref().map(|update| update.state);
             // Any change by a user resumes a paused update.
-            let paused = |update: &UpdateStatus| update.state.is_paused();
-            if s.revision == stamp.index || s.update.as_ref().is_some_and(paused) {
+            if s.revision == stamp.index || state.is_some_and(|it| it.is_paused()) {
                 s.update = None;
+            } else if resets_status && !state.is_some_and(|it| it.is_in_progress()) {
+                // Swarm replaces the tasks for new ports, so scripts wait for that update.
+                s.update = (old.spec.endpoint != spec.endpoint).then(|| completed_update(stamp));
             }
             // A job runs again after each change, unless it has a schedule.
             if let Some(run) = first_run(stamp, spec) {
@@ -341,6 +345,16 @@ impl Snapshot {
             }
         }
     }
+}
+
+fn completed_update(stamp: EntryStamp) -> UpdateStatus {
+    let status = UpdateStatus::new(
+        UpdateState::Completed,
+        stamp.time,
+        UpdateCause::Other,
+        "update completed",
+    );
+    UpdateStatus { completed: stamp.time, ..status }
 }
 
 /// A job runs at once unless it has a schedule.
