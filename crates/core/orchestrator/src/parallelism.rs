@@ -10,6 +10,9 @@ use types::{ServiceSpec, Task, TaskState, UpdateConfig, UpdateOrder, UpdateState
 use crate::decision::{KeptSlots, ServiceDecision};
 use crate::slots::{STEADY_TIME, SlotView};
 
+/// A task that is pending for longer has no suitable node.
+const SCHEDULING_TIME: Millis = Millis::from_secs(2);
+
 /// How many replacements may still start now, and in which order.
 pub(crate) struct ReplacementBudget {
     pub order: UpdateOrder,
@@ -29,7 +32,9 @@ impl ReplacementBudget {
         };
         // The slots in progress are counted from the tasks every time, so the budget needs no state
         // of its own and survives a change of leader.
-        let busy = kept.iter().filter(|slot| is_being_replaced(decision, slot, config)).count();
+        let mut busy = kept.to_vec();
+        busy.retain(|slot| is_being_replaced(decision, slot, config));
+        let busy = busy.len() - count_traded(decision, kept, &busy);
         Self { order: config.order, remaining: most.saturating_sub(busy) }
     }
 
@@ -65,6 +70,36 @@ pub(crate) fn active_config(spec: &ServiceSpec, state: Option<UpdateState>) -> U
     let rolls_back = matches!(state, Some(UpdateState::RollbackStarted));
     let config = if rolls_back { &spec.rollback } else { &spec.update };
     config.clone().unwrap_or_default()
+}
+
+/// Counts the `busy` slots that have lost their place to a slot that had none before the update.
+/// As many tasks run as before, so waiting for them would only stall the update.
+fn count_traded(
+    decision: &mut ServiceDecision<'_>,
+    kept: &KeptSlots<'_>,
+    busy: &[&SlotView<'_>],
+) -> usize {
+    // Without a history, every slot would look new.
+    if matches!(decision.history_limit, 0 | 1) {
+        return 0;
+    }
+    let has_gained = |slot: &SlotView<'_>| {
+        let mut placed = slot.tasks.iter().filter(|task| task.node.is_some());
+        slot.is_running()
+            && slot.tasks.iter().all(|task| !task.status.has_failed())
+            && placed.all(|task| decision.belongs_to_update(task))
+    };
+    let gained = kept.iter().filter(|slot| has_gained(slot)).count();
+
+    let pending = busy.iter().filter_map(|slot| slot.current());
+    let mut unplaced = 0;
+    for task in pending.filter(|task| gained > 0 && task.status.state == TaskState::Pending) {
+        match task.status.at + SCHEDULING_TIME {
+            due if due > decision.now => decision.plan.wake(due),
+            _ => unplaced += 1,
+        }
+    }
+    gained.min(unplaced)
 }
 
 fn has_failed_before(decision: &ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {

@@ -464,3 +464,22 @@ fn below_level_5_an_update_stores_only_a_message_that_means_the_same() {
         assert_eq!(stored_at(5).stated_detail, Some(stored_at(4).detail()));
     }
 }
+
+#[test]
+fn an_update_continues_after_a_pending_replica_has_taken_the_freed_node() {
+    let text = "now 12:00:00
+         node a ready
+         node b ready
+         service web replicas=3 max=1
+         change web image=nginx:2
+         update web updating since=11:58:00
+         task web.1 @a shutdown desired=shutdown rev=old age=600s
+         task web.1 pending age=20s
+         task web.2 @b running rev=old
+         task web.3 @a running age=30s";
+    assert!(decided(text).contains("shutdown web.2"), "{}", decided(text));
+
+    // If that slot had a node before, the update has really cost a replica.
+    let shrunk = format!("{text}\ntask web.3 @b shutdown desired=shutdown rev=old age=600s");
+    assert!(!decided(&shrunk).contains("shutdown web.2"), "{}", decided(&shrunk));
+}
