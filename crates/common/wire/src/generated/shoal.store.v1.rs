@@ -678,6 +678,9 @@ pub struct RevisionRecord {
     /// its tasks have an address on the ingress network
     #[prost(bool, tag = "5")]
     pub mesh: bool,
+    /// format level 5
+    #[prost(message, optional, tag = "6")]
+    pub default_log_driver: ::core::option::Option<super::super::v1::LogDriver>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TaskRecord {

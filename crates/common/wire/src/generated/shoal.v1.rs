@@ -1278,6 +1278,11 @@ pub struct ClusterSpec {
     /// incremented to request a new root certificate
     #[prost(uint64, tag = "10")]
     pub force_rotate: u64,
+    /// Format level 5.
+    ///
+    /// for services that set none
+    #[prost(message, optional, tag = "11")]
+    pub log_driver: ::core::option::Option<LogDriver>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Cluster {
