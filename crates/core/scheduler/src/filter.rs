@@ -160,7 +160,7 @@ impl FilterCache {
 
 /// Returns the plugins of a task's volumes, log driver and networks.
 fn required_plugins(view: &Snapshot, revision: &Revision) -> BTreeSet<PluginRef> {
-    let mut plugins = revision.spec.required_plugins();
+    let mut plugins = revision.spec_with_defaults().required_plugins();
     let networks = revision.spec.networks.iter().filter_map(|item| view.network(item.network()?));
     let drivers = networks.filter_map(|network| network.spec.plugins.driver_plugin());
     plugins.extend(drivers.map(|name| PluginRef { kind: PluginKind::Network, name: name.into() }));

@@ -27,6 +27,8 @@ pub struct ClusterSpec {
     pub entries_kept: Option<u64>,
     /// Docker's counter that forces a CA rotation when it changes.
     pub force_rotate: u64,
+    /// For services that set none. In an update, `None` keeps it and an empty one removes it.
+    pub log_driver: Option<crate::LogDriver>,
 }
 
 impl Default for ClusterSpec {
@@ -42,6 +44,7 @@ impl Default for ClusterSpec {
             autolock: false,
             entries_kept: None,
             force_rotate: 0,
+            log_driver: None,
         }
     }
 }

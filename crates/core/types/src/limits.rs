@@ -99,6 +99,8 @@ pub const CAUSES_LEVEL: u32 = 5;
 pub const BIND_SOURCES_LEVEL: u32 = 5;
 /// The format level from which every change to a service replaces its finished update status.
 pub const UPDATE_STATUS_LEVEL: u32 = 5;
+/// The format level from which the cluster has a default log driver.
+pub const TASK_DEFAULTS_LEVEL: u32 = 5;
 /// With more recorded bind sources than this, a service forgets those that it no longer mounts.
 pub const BIND_SOURCES_KEPT: usize = 100;
 /// The first format level with the node condition `LoopFailing`.

@@ -79,6 +79,9 @@ pub struct Revision {
     pub host_ports: Arc<[PortSpec]>,
     /// Its tasks have an address on the ingress network.
     pub mesh: bool,
+    /// The cluster's log driver when this revision was created, if `spec` sets none. It is kept
+    /// apart so that it never makes tasks outdated, and tokens can't read its options.
+    pub default_log_driver: Option<crate::LogDriver>,
     /// The constraints of `spec`, parsed once because every placement needs them.
     constraints: Arc<[Constraint]>,
 }
@@ -89,7 +92,25 @@ impl Revision {
     pub fn new(service: ServiceId, number: u64, spec: Arc<TaskSpec>) -> Self {
         let parse = |text: &String| Constraint::parse(text).ok();
         let constraints = spec.placement.constraints.iter().filter_map(parse).collect();
-        Self { service, number, spec, host_ports: Arc::default(), mesh: false, constraints }
+        Self {
+            service,
+            number,
+            spec,
+            host_ports: Arc::default(),
+            mesh: false,
+            default_log_driver: None,
+            constraints,
+        }
+    }
+
+    /// Returns the template as nodes run it.
+    #[must_use]
+    pub fn spec_with_defaults(&self) -> Arc<TaskSpec> {
+        let mut spec = Arc::clone(&self.spec);
+        if self.default_log_driver.is_some() {
+            Arc::make_mut(&mut spec).log_driver.clone_from(&self.default_log_driver);
+        }
+        spec
     }
 
     /// Sets the ports that the revision's tasks publish.

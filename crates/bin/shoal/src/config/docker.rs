@@ -81,6 +81,10 @@ fn convert(json: &str) -> Result<String> {
     for driver in drivers.into_iter().flat_map(Map::keys).filter(|driver| *driver != "bridge") {
         text += &format!("# The default options for {driver:?} networks were not converted.\n");
     }
+    if settings.contains_key("log_driver") || settings.contains_key("log_opts") {
+        text += "# The log settings below apply only to standalone containers. For services, run\n\
+                 # `shoal swarm update --log-driver DRIVER --log-opt KEY=VALUE` on a manager.\n";
+    }
     Ok(text + &toml::to_string(&settings)?)
 }
 
@@ -219,6 +223,12 @@ mod tests {
         assert_eq!(file.icc, Some(false));
         assert_eq!(defaults::for_networks(&file).unwrap().bridge_options["note"], "a");
         assert_eq!(text.matches("not converted").count(), 3, "{text}");
+    }
+
+    #[test]
+    fn log_settings_point_to_the_default_for_services() {
+        let text = convert(r#"{"log-driver": "journald"}"#).unwrap();
+        assert!(text.contains("swarm update --log-driver"), "{text}");
     }
 
     #[test]

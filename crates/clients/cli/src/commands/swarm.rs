@@ -69,7 +69,7 @@ pub(crate) enum Command {
 }
 
 /// Flags for settings that an existing cluster already has.
-const NEW_CLUSTER_FLAGS: [&str; 10] = [
+const NEW_CLUSTER_FLAGS: [&str; 12] = [
     "autolock",
     "data_path_port",
     "encryption_ports",
@@ -80,6 +80,8 @@ const NEW_CLUSTER_FLAGS: [&str; 10] = [
     "task_history_limit",
     "snapshot_interval",
     "max_snapshots",
+    "log_driver",
+    "log_opt",
 ];
 
 #[derive(clap::Args, Debug)]
@@ -144,6 +146,12 @@ pub(crate) struct Settings {
     /// Number of old Raft snapshots that each manager keeps, at most 100 [default: 0]
     #[arg(long, value_name = "N")]
     pub(crate) max_snapshots: Option<u64>,
+    /// Log driver for new and updated services that set none; use "" to turn this off
+    #[arg(long, value_name = "DRIVER")]
+    pub(crate) log_driver: Option<String>,
+    /// Option of that log driver, such as max-size=10m
+    #[arg(long, value_name = "KEY=VALUE", value_parser = crate::flags::parse_label)]
+    pub(crate) log_opt: Vec<(String, String)>,
     /// Whether images built or loaded on a worker can run on other nodes. Turn this off in
     /// production [default: on]
     #[arg(long, value_name = "MODE", value_parser = ["on", "off"])]
@@ -179,6 +187,8 @@ impl Settings {
             && self.task_history_limit.is_none()
             && self.snapshot_interval.is_none()
             && self.max_snapshots.is_none()
+            && self.log_driver.is_none()
+            && self.log_opt.is_empty()
             && self.worker_images.is_none()
             && self.remove_down_nodes.is_none()
             && self.web_labels().iter().all(|(_, value)| value.is_none())
@@ -510,6 +520,13 @@ fn apply(spec: &mut ClusterSpec, settings: &Settings) {
     spec.task_history_limit = settings.task_history_limit.unwrap_or(spec.task_history_limit);
     spec.snapshot_interval = settings.snapshot_interval.unwrap_or(spec.snapshot_interval);
     spec.snapshots_kept = settings.max_snapshots.unwrap_or(spec.snapshots_kept);
+    if let Some(name) = settings.log_driver.clone() {
+        spec.log_driver = Some(types::LogDriver { name, ..types::LogDriver::default() });
+    }
+    if !settings.log_opt.is_empty() {
+        spec.log_driver.get_or_insert_default().options.extend(settings.log_opt.clone());
+    }
+
     let label = types::labels::REMOVE_DOWN_NODES;
     match settings.remove_down_nodes.as_deref() {
         Some("never") => drop(spec.labels.remove(label)),

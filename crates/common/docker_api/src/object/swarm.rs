@@ -125,7 +125,11 @@ pub struct CaConfig {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TaskDefaults {}
+#[serde(rename_all = "PascalCase", default)]
+pub struct TaskDefaults {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_driver: Option<types::LogDriver>,
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
@@ -165,7 +169,7 @@ impl From<&ClusterSpec> for SwarmSpec {
                 force_rotate: spec.force_rotate,
                 ..CaConfig::default()
             },
-            task_defaults: TaskDefaults {},
+            task_defaults: TaskDefaults { log_driver: spec.log_driver.clone() },
             encryption_config: EncryptionConfig { auto_lock_managers: spec.autolock },
         }
     }
@@ -251,6 +255,7 @@ impl SwarmSpec {
             entries_kept: Some(self.raft.log_entries_for_slow_followers)
                 .filter(|kept| ![0, SLOW_FOLLOWERS].contains(kept)),
             force_rotate: self.ca_config.force_rotate,
+            log_driver: self.task_defaults.log_driver,
         }
     }
 }

@@ -20,6 +20,7 @@ impl From<&ClusterSpec> for v1::ClusterSpec {
             autolock: spec.autolock,
             entries_kept: spec.entries_kept,
             force_rotate: spec.force_rotate,
+            log_driver: spec.log_driver.as_ref().map(Into::into),
         }
     }
 }
@@ -37,6 +38,7 @@ impl From<v1::ClusterSpec> for ClusterSpec {
             autolock: spec.autolock,
             entries_kept: spec.entries_kept,
             force_rotate: spec.force_rotate,
+            log_driver: spec.log_driver.map(Into::into),
         }
     }
 }

@@ -81,16 +81,25 @@ impl From<&TaskSpec> for v1::TaskSpec {
             reservations: Some((&spec.resources.reservations).into()),
             restart: Some((&spec.restart).into()),
             placement: Some((&spec.placement).into()),
-            log_driver: spec.log_driver.as_ref().map(|driver| v1::LogDriver {
-                name: driver.name.clone(),
-                options: driver.options.clone(),
-            }),
+            log_driver: spec.log_driver.as_ref().map(Into::into),
             networks: spec.networks.iter().map(Into::into).collect(),
             force_update: spec.force_update,
             memory_swap_bytes: spec.resources.swap_bytes,
             memory_swappiness: spec.resources.memory_swappiness,
             absent: spec.absent.0,
         }
+    }
+}
+
+impl From<&LogDriver> for v1::LogDriver {
+    fn from(driver: &LogDriver) -> Self {
+        Self { name: driver.name.clone(), options: driver.options.clone() }
+    }
+}
+
+impl From<v1::LogDriver> for LogDriver {
+    fn from(driver: v1::LogDriver) -> Self {
+        Self { name: driver.name, options: driver.options }
     }
 }
 
@@ -108,9 +117,7 @@ impl TryFrom<v1::TaskSpec> for TaskSpec {
             },
             restart: spec.restart.map(TryInto::try_into).transpose()?.unwrap_or_default(),
             placement: spec.placement.map(Into::into).unwrap_or_default(),
-            log_driver: spec
-                .log_driver
-                .map(|driver| LogDriver { name: driver.name, options: driver.options }),
+            log_driver: spec.log_driver.map(Into::into),
             networks: spec.networks.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
             force_update: spec.force_update,
             runtime: TaskRuntime::Container,

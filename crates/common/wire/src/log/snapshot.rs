@@ -66,6 +66,7 @@ pub fn encode_snapshot<E>(
             spec: Some((&*revision.spec).into()),
             host_ports: revision.host_ports.iter().map(Into::into).collect(),
             mesh: revision.mesh,
+            default_log_driver: revision.default_log_driver.as_ref().map(Into::into),
         }))?;
     }
     for task in view.tasks() {
@@ -149,7 +150,8 @@ fn restore_record(restore: &mut SnapshotBuilder, record: Record) -> Result<(), S
             let service = identity(&f.service, "service")?;
             let ports = f.host_ports.into_iter().map(TryInto::try_into);
             let ports = ports.collect::<Result<Vec<types::PortSpec>, Fault>>()?;
-            let revision = types::Revision::new(service, f.revision, Arc::new(spec));
+            let mut revision = types::Revision::new(service, f.revision, Arc::new(spec));
+            revision.default_log_driver = f.default_log_driver.map(Into::into);
             restore.revision(revision.with_ports(ports, f.mesh));
         }
         Record::Network(network) => restore.network(network.try_into()?),

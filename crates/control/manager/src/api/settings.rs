@@ -25,11 +25,15 @@ impl ClusterRequest {
     pub async fn update_cluster(
         &self,
         expect: u64,
-        spec: ClusterSpec,
+        mut spec: ClusterSpec,
         pools: Vec<String>,
     ) -> Result<(), Fault> {
         let view = self.api.snapshot();
         let known = cluster_record(&view)?;
+        // Older clients don't know this setting, and leave it out.
+        let log_driver = spec.log_driver.or_else(|| known.spec.log_driver.clone());
+        spec.log_driver = log_driver.filter(|driver| *driver != types::LogDriver::default());
+
         types::validate_cluster_spec(&spec, view.format_level())?;
         let lock = autolock_change(spec.autolock, &known.unlock_key)?;
         // Programs that do not know the counter leave it at zero.

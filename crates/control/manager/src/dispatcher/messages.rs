@@ -123,7 +123,7 @@ fn revision(view: &Snapshot, service: types::ServiceId, number: u64) -> Option<A
         revision: number,
         service_name: known.map_or_else(|| service.to_string(), |s| s.spec.name.clone()),
         service_labels: known.map(|s| s.spec.labels.clone()).unwrap_or_default(),
-        spec: Some(without_login(&revision.spec)),
+        spec: Some(without_login(&revision.spec_with_defaults())),
     })
 }
 

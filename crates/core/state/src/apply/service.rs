@@ -278,6 +278,10 @@ impl Snapshot {
         let spec = self.with_old_contents(service, spec);
         let mut revision = Revision::from_service_spec(service, number, &spec);
         revision.mesh |= spec.uses_proxy(self.label_dialect());
+        if spec.task.log_driver.as_ref().is_none_or(|driver| *driver == types::LogDriver::default())
+        {
+            revision.default_log_driver = self.cluster().and_then(|it| it.spec.log_driver.clone());
+        }
         self.revisions.insert((service, number), Arc::new(revision));
     }
 

@@ -6,6 +6,14 @@
 use super::{needs_upgrade, unsupported};
 use crate::{Fault, LogDriver, parse_size};
 
+pub(super) fn validate_default(driver: Option<&LogDriver>, level: u32) -> Result<(), Fault> {
+    match driver {
+        None => Ok(()),
+        Some(_) if level < crate::limits::TASK_DEFAULTS_LEVEL => Err(needs_upgrade("--log-driver")),
+        Some(driver) => validate_log_driver(driver, level),
+    }
+}
+
 pub(super) fn validate_log_driver(driver: &LogDriver, level: u32) -> Result<(), Fault> {
     if level < 2 {
         return Err(needs_upgrade("--log-driver"));

@@ -18,18 +18,22 @@ pub(crate) async fn get(cluster_request: ClusterRequest, _: ApiRequest) -> ApiRe
     Ok(docker_api::json(&Swarm {
         join_tokens: Some(JoinTokens { worker: tokens.worker, manager: tokens.manager }),
         join_address: tokens.address,
+        spec: (&cluster.spec).into(),
         ..to_api(cluster)
     }))
 }
 
-/// Leaves out the join tokens.
+/// Leaves out the join tokens, and the log driver's options, which may contain a password.
 pub(crate) fn to_api(cluster: &types::Cluster) -> Swarm {
+    let mut spec = SwarmSpec::from(&cluster.spec);
+    spec.task_defaults.log_driver.iter_mut().for_each(|driver| driver.options.clear());
+
     Swarm {
         id: cluster.id.to_string(),
         version: ObjectVersion { index: cluster.meta.spec_version },
         created_at: cluster.meta.created,
         updated_at: cluster.meta.updated,
-        spec: (&cluster.spec).into(),
+        spec,
         tls_info: objects::root(cluster),
         root_rotation_in_progress: cluster.ca_rotation.is_some(),
         default_addr_pool: cluster.address_pools.clone(),

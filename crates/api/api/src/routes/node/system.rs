@@ -132,7 +132,14 @@ pub(crate) async fn info(node: Arc<Node>, _: ApiRequest) -> ApiResult {
         cpu_cfs_quota: true,
         pids_limit: true,
         ipv4_forwarding: true,
-        logging_driver: "json-file".into(),
+        logging_driver: node
+            .runtime
+            .options()
+            .defaults
+            .log_driver
+            .as_deref()
+            .unwrap_or("json-file")
+            .into(),
         cgroup_driver: "cgroupfs".into(),
         cgroup_version: machine.cgroup_version.clone(),
         kernel_version: machine.kernel.clone(),

@@ -196,6 +196,10 @@ async fn add_task(node: &Node, facts: &ContainerInfo, shown: &mut Value) {
     let Some(task) = view.task(id) else { return };
     if let Some(revision) = view.revision(task.service, task.revision) {
         add_settings(shown, &revision.spec);
+        if let Some(driver) = revision.default_log_driver.as_ref().filter(|it| !it.name.is_empty())
+        {
+            shown["HostConfig"]["LogConfig"]["Type"] = json!(driver.name);
+        }
     }
     let began = task.status.ran_since;
     if shown["State"]["StartedAt"] == NEVER && began > Timestamp::ZERO {
