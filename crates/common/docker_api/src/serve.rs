@@ -27,6 +27,9 @@ use crate::unread_body::UnreadBody;
 /// Connection preface of an HTTP/2 client (RFC 9113, section 3.4).
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
+/// Longer request lines are passed on unchanged.
+const REQUEST_LINE_BYTES_MAX: usize = 8 * 1024;
+
 /// Serves requests on `stream` until it closes. A hijacked stream lives on after this returns.
 ///
 /// # Errors
@@ -129,10 +132,36 @@ async fn sniff_protocol(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(By
         }
         head.extend_from_slice(&rest[..count]);
         if !HTTP2_PREFACE.starts_with(&head) {
-            return Ok((head.into(), false));
+            return Ok((escape_request_line(head, stream).await?, false));
         }
     }
     Ok((head.into(), true))
+}
+
+/// Percent-encodes the characters in a connection's first request line that dockerd accepts and
+/// hyper doesn't. They come from commands such as `curl -g '…?filters={"name":["web"]}'`.
+async fn escape_request_line(
+    mut head: Vec<u8>,
+    stream: &mut (impl AsyncRead + Unpin),
+) -> io::Result<Bytes> {
+    let line_end = |head: &[u8]| head.iter().position(u8::is_ascii_control);
+    while line_end(&head).is_none() && head.len() < REQUEST_LINE_BYTES_MAX {
+        head.reserve(1024);
+        if stream.read_buf(&mut head).await? == 0 {
+            break;
+        }
+    }
+
+    let (line, rest) = head.split_at(line_end(&head).unwrap_or(0));
+    let mut escaped = Vec::with_capacity(head.len());
+    for byte in line {
+        match byte {
+            b'"' | b'<' | b'>' => escaped.extend(format!("%{byte:02X}").bytes()),
+            _ => escaped.push(*byte),
+        }
+    }
+    escaped.extend(rest);
+    Ok(escaped.into())
 }
 
 #[cfg(test)]
@@ -179,6 +208,20 @@ mod tests {
         let mut response = String::new();
         near.read_to_string(&mut response).await.unwrap();
         assert!(response.starts_with("HTTP/1.1 200 OK") && response.ends_with("/a"), "{response}");
+    }
+
+    #[tokio::test]
+    async fn a_query_may_contain_quotes() {
+        let (mut near, far) = tokio::io::duplex(1024);
+        tokio::spawn(serve(far, async |request: Request<Body>| {
+            crate::text(request.uri().to_string())
+        }));
+        let request = "GET /tasks?filters={\"service\":[\"web\"]} HTTP/1.0\r\n\r\n";
+        near.write_all(request.as_bytes()).await.unwrap();
+
+        let mut response = String::new();
+        near.read_to_string(&mut response).await.unwrap();
+        assert!(response.ends_with("{%22service%22:[%22web%22]}"), "{response}");
     }
 
     #[tokio::test(start_paused = true)]
