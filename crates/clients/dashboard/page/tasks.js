@@ -20,7 +20,7 @@ function sort(tasks, isOfService) {
   // The last result of a slot that doesn't run is not history yet.
   const seen = new Set(sound);
   for (const task of tasks.filter(({ Active }) => !Active)) {
-    task.IsHistory = !isOfService || seen.has(task.Name) || task.State === 'shutdown';
+    task.IsHistory = isOfService ? seen.has(task.Name) || task.State === 'shutdown' : !task.AwaitsNode;
     seen.add(task.Name);
   }
 }

@@ -178,6 +178,7 @@ fn service_lines(
         lines.push(reason.message.clone());
         if reason.code == "no-suitable-node" {
             lines.extend(unsatisfiable_constraints(view, service));
+            lines.extend(suitable_down_nodes(view, service));
         }
         lines.extend(remedy(&reason.code).map(str::to_owned));
     }
@@ -216,6 +217,13 @@ fn service_lines(
     lines
 }
 
+fn suitable_down_nodes(view: &Snapshot, service: &Service) -> Vec<String> {
+    let Some(revision) = view.revision(service.id, service.revision) else { return Vec::new() };
+    let down = view.nodes().filter(|it| it.is_lost() && !it.is_drained() && revision.allows(it));
+    let line = |name: &str| format!("node {name} meets its constraints, but is down");
+    down.take(TASKS_SHOWN).map(|node| line(node.hostname())).collect()
+}
+
 /// Returns advice for the user on a reason, by its code; `None` if there is none.
 fn remedy(code: &str) -> Option<&'static str> {
     Some(match code {
@@ -247,7 +255,7 @@ fn task_lines(view: &Snapshot, task: &Task) -> Vec<String> {
         lines[0] += &format!(": {message}");
     }
     lines.extend(task.status.failed_health_check().map(str::to_owned));
-    if task.desired == TaskState::Ready {
+    if task.desired == TaskState::Ready && task.status.state >= TaskState::Assigned {
         lines.push(
             "it is ready, and will start once its delay has passed and the previous task has \
              stopped or that task's node is unreachable"

@@ -61,6 +61,13 @@ fn service(cluster: &ClusterRequest, service: &Service, more: &[ServiceReason]) 
     }
     let ports = service.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
     let volumes = container.mounts.iter().filter(|mount| mount.kind == MountKind::Volume);
+    let mut volumes = Vec::from_iter(volumes.map(|mount| mount.source.as_str()));
+    if volumes.iter().any(|name| name.contains("{{")) {
+        let by_slot = view
+            .volumes()
+            .filter(|it| it.services.contains(&service.id) && !volumes.contains(&it.name.as_str()));
+        volumes.extend(Vec::from_iter(by_slot.map(|volume| volume.name.as_str())));
+    }
     let files = container.secrets.iter().chain(&container.configs);
     let replicas = match spec.mode {
         ServiceMode::Replicated(replicas) => Some(replicas),
@@ -89,7 +96,7 @@ fn service(cluster: &ClusterRequest, service: &Service, more: &[ServiceReason]) 
             .any(|task| task.status.state == TaskState::Failed),
         "Reasons": reasons,
         "Ports": ports.map(|port| port.published).filter(|port| *port > 0).collect::<Json>(),
-        "Volumes": volumes.map(|mount| mount.source.as_str()).collect::<Json>(),
+        "Volumes": volumes,
         "Files": files.map(|file| file.id.to_string()).collect::<Json>(),
     })
 }
@@ -123,7 +130,7 @@ fn node(cluster: &ClusterRequest, node: &Node) -> Json {
         "Cores": described.resources.cpu_nanos as f64 / 1e9,
         "Memory": described.resources.memory_bytes,
         "Labels": node.spec.labels,
-        "Tasks": facts.tasks,
+        "Tasks": cluster.view.tasks_on_node(node.id).filter(|task| task.is_active()).count(),
         "OnlyCopies": if node.is_lost() { sole_volumes(&cluster.view, node) } else { Vec::new() },
         "Site": node.site().unwrap_or(types::site::NO_SITE),
         "Certificate": facts.tls_status,
@@ -164,6 +171,7 @@ fn task(cluster: &ClusterRequest, task: &Task) -> Json {
         "Node": task.node.map(|node| node.to_string()),
         "State": if is_unknown { "unknown" } else { task.status.state.name() },
         "Active": task.is_active() && !is_unknown,
+        "AwaitsNode": task.is_active() && is_unknown,
         "Since": task.status.at.0,
         "Why": reason.collect::<Vec<_>>().join("; "),
     })
