@@ -106,7 +106,7 @@ fn with_real_ids(view: &Snapshot, spec: &Arc<types::TaskSpec>) -> Arc<types::Tas
     spec
 }
 
-pub(super) fn task(view: &Snapshot, task: &Task) -> object::Task {
+pub(crate) fn task(view: &Snapshot, task: &Task) -> object::Task {
     let spec = view.revision(task.service, task.revision).map(|it| with_real_ids(view, &it.spec));
     let is_of_job = view.service(task.service).is_some_and(|service| service.spec.mode.is_job());
     let none = types::ResourceClaims::new();

@@ -17,6 +17,7 @@ use types::{Fault, TaskId};
 use super::find;
 use super::long_id;
 use super::view::{ContainerView, NEVER, endpoint};
+use crate::routes::cluster::objects;
 use crate::server::cluster_of;
 
 pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
@@ -55,7 +56,7 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         Some(settings) => add_request(&node, settings, &mut shown),
         None => {
             add_configuration(&node, &view, &mut shown).await?;
-            add_task(&node, facts, &mut shown).await;
+            add_task(&node, facts, &request.parameter, &mut shown).await;
         }
     }
     if request.query.flag("size") {
@@ -188,7 +189,7 @@ async fn add_configuration(
 }
 
 /// Adds the data that managers have on the container's task: its settings, and when it began.
-async fn add_task(node: &Node, facts: &ContainerInfo, shown: &mut Value) {
+async fn add_task(node: &Node, facts: &ContainerInfo, reference: &str, shown: &mut Value) {
     let (Ok(cluster), Ok(id)) = (cluster_of(node).await, facts.id.parse::<TaskId>()) else {
         return;
     };
@@ -201,6 +202,17 @@ async fn add_task(node: &Node, facts: &ContainerInfo, shown: &mut Value) {
             shown["HostConfig"]["LogConfig"]["Type"] = json!(driver.name);
         }
     }
+
+    // `docker inspect TASK_ID` tries containers first, but Swarm's users expect the task's fields.
+    if facts.id.starts_with(reference)
+        && let Value::Object(fields) = json!(objects::task(&view, task))
+    {
+        // Go would read `ID` as the container's `Id`.
+        for (name, value) in fields.into_iter().filter(|(name, _)| name != "ID") {
+            shown[name] = value;
+        }
+    }
+
     let began = task.status.ran_since;
     if shown["State"]["StartedAt"] == NEVER && began > Timestamp::ZERO {
         shown["State"]["StartedAt"] = json!(began.to_string());

@@ -202,7 +202,7 @@ impl ContainerFilter {
         self.is_task != Some(facts.standalone)
             && self.before.is_none_or(|before| facts.created < before)
             && self.since.is_none_or(|since| facts.created > since)
-            && filters.prefix("id", &long_id(facts))
+            && (filters.prefix("id", &long_id(facts)) || is_task_named(facts, filters.values("id")))
             && (filters.values("name").is_empty() || self.names.iter().any(is_name))
             && filters.exact("status", view.status.name())
             && filters.any("exited", is_code)
@@ -279,4 +279,9 @@ fn check_values(filters: &Filters) -> Result<(), Fault> {
         }
     }
     Ok(())
+}
+
+/// A task's default host name is the first 12 characters of its ID, and finds its container.
+fn is_task_named(facts: &runtime::ContainerInfo, ids: &[String]) -> bool {
+    !facts.standalone && ids.iter().any(|id| id.len() >= 12 && facts.id.starts_with(id))
 }
