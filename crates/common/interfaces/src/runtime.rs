@@ -40,8 +40,10 @@ pub struct ContainerConfig {
     /// Size of one log file and how many are kept, the current one included; none: no logs.
     pub log_file_bytes: u64,
     pub log_files: u32,
-    /// Sends the lines to another program, too.
+    /// Selects the lines' metadata, and may send them to another program too.
     pub log_driver: Option<LogDriver>,
+    /// The task's restart policy never replaces it.
+    pub runs_once: bool,
 }
 
 /// A secret or config as a file that only one container can see.

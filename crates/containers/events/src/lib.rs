@@ -120,6 +120,8 @@ impl EventLog {
             ContainerEvent::Created => emit("create", &[]),
             ContainerEvent::Started => emit("start", &[]),
             ContainerEvent::Exited(code) => emit("die", &[("exitCode", &code.to_string())]),
+            ContainerEvent::Stopping(signal) => emit("kill", &[("signal", &signal.to_string())]),
+            ContainerEvent::Stopped => emit("stop", &[]),
             ContainerEvent::Removed => emit("destroy", &[]),
         }
     }

@@ -86,6 +86,8 @@ pub(crate) struct SharedAcrossRuns {
     pub(crate) layer_lock: Arc<tokio::sync::Mutex<()>>,
     /// Held while its output is sent to a log driver.
     pub(crate) forwarding: tokio::sync::Mutex<()>,
+    /// See [`crate::ContainerRuntime::fail_on_exit`].
+    pub(crate) fails_on_exit: std::sync::atomic::AtomicBool,
     /// Held while its settings are written.
     pub(crate) saving: Mutex<()>,
     /// The current name. A run's record has the name from when that run started.
@@ -489,6 +491,9 @@ impl Container {
                 Phase::Failed { error: self.start_error(kind, code, message), exit }
             }
             ShimReport::Exited { code, oom, at_ms } => {
+                let fails = code == 0
+                    && self.shared.fails_on_exit.load(std::sync::atomic::Ordering::Relaxed);
+                let code = if fails { 128 + self.record.stop_signal } else { code };
                 Phase::Exited(ContainerExit { code, oom, at: Timestamp(at_ms) })
             }
         };

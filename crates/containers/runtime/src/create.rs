@@ -86,12 +86,13 @@ pub(crate) fn new_record(
             image: config.spec.image.clone(),
             command: program.args.clone(),
             labels: config.labels.clone(),
+            runs_once: config.runs_once,
         },
         volumes: mounts.named.clone(),
         own_volumes: mounts.anonymous.clone(),
         health_retries: program.health.as_ref().map_or(0, |health| health.retries),
         tty: config.spec.tty,
-        log_driver: config.log_driver.clone(),
+        log_driver: config.log_driver.clone().filter(types::LogDriver::forwards),
         owner: Owner::Task,
     }
 }

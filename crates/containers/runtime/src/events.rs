@@ -27,7 +27,10 @@ pub enum ContainerEvent {
     Started,
     /// The kernel killed a process of the run that is ending because it was out of memory.
     Oom,
+    /// A stop has begun with this signal.
+    Stopping(i32),
     Exited(i32),
+    Stopped,
     Removed,
     /// The health status has changed.
     Health(Health),

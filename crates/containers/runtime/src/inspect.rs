@@ -23,6 +23,8 @@ pub(crate) struct DisplayInfo {
     pub(crate) image: String,
     pub(crate) command: Vec<String>,
     pub(crate) labels: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) runs_once: bool,
 }
 
 impl DisplayInfo {
@@ -49,6 +51,8 @@ pub struct ContainerInfo {
     pub checks: Vec<HealthReport>,
     /// The container does not belong to a task.
     pub standalone: bool,
+    /// Its task's restart policy never replaces it.
+    pub runs_once: bool,
     /// The run of a standalone container that `state` describes. Zero until the first is prepared.
     pub run: u64,
     /// When that run started. It stays set after the run has exited.
@@ -89,6 +93,7 @@ impl Inner {
             tty: record.tty,
             checks: container.checks(),
             standalone: record.standalone().is_some(),
+            runs_once: record.shown.runs_once,
             run: record.run(),
             started_at: container.started_at.get().copied(),
             paused: container.is_paused(),

@@ -120,15 +120,18 @@ pub(crate) async fn stop(container: &Arc<Container>, grace: Millis) -> Result<()
     if !container.phase().is_alive() {
         return Ok(());
     }
+    container.emit(ContainerEvent::Stopping(container.record.stop_signal));
     container.request(ShimRequest::Signal(container.record.stop_signal)).await;
     // A frozen process does not handle signals until it is thawed.
     container.thaw()?;
     drop(guard);
     let ended = container.wait_for(Phase::has_ended);
-    if tokio::time::timeout(grace.as_duration(), ended).await.is_ok() {
-        return Ok(());
+    if tokio::time::timeout(grace.as_duration(), ended).await.is_err() {
+        container.emit(ContainerEvent::Stopping(nix::libc::SIGKILL));
+        kill(container).await?;
     }
-    kill(container).await
+    container.emit(ContainerEvent::Stopped);
+    Ok(())
 }
 
 /// Kills all of the container's processes, and returns once its exit is known.

@@ -30,6 +30,13 @@ impl ContainerRuntime {
         })
     }
 
+    /// Makes a clean exit count as an exit by the stop signal, so that a task with the restart
+    /// policy `on-failure` is replaced too.
+    pub fn fail_on_exit(&self, id: &str) -> Result<(), RuntimeError> {
+        self.container(id)?.shared.fails_on_exit.store(true, std::sync::atomic::Ordering::Relaxed);
+        Ok(())
+    }
+
     /// Resumes a paused container. Does nothing if it is not paused.
     pub fn unpause<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {

@@ -90,7 +90,8 @@ impl Supervisor {
         for name in [&host.pid_mode, &host.ipc_mode].into_iter().filter_map(|m| container_in(m)) {
             find(self.runtime(), name).map_err(|fault| invalid(fault.message))?;
         }
-        let mut mounts = mounts::resolve(&config, &host, self.mounts_from(&host.volumes_from)?)?;
+        let inherited = self.mounts_from(&host.volumes_from).await?;
+        let mut mounts = mounts::resolve(&config, &host, inherited)?;
         host.mounts.iter().try_for_each(check_bind_source)?;
         for point in mounts.iter_mut().filter(|point| point.mount.kind == MountKind::Bind) {
             let data_dir = &self.runtime().options().data_dir;
@@ -144,18 +145,16 @@ impl Supervisor {
     }
 
     /// Returns the mounts inherited through `--volumes-from`.
-    fn mounts_from(&self, sources: &[String]) -> Result<Vec<MountPoint>, Fault> {
+    async fn mounts_from(&self, sources: &[String]) -> Result<Vec<MountPoint>, Fault> {
         let mut all = Vec::new();
         for source in sources {
             let (name, read_only) = mounts::parse_volumes_from(source)?;
             let other = find(self.runtime(), name).map_err(|fault| invalid(fault.message))?;
-            let other = self.get(&other.id).ok_or_else(|| {
-                Fault::invalid(
-                    "VolumesFrom",
-                    format!("{name} is a task: mount its volumes by name with -v"),
-                )
-            })?;
-            for mut point in other.draft().mounts {
+            let points = match self.get(&other.id) {
+                Some(other) => other.draft().mounts,
+                None => self.mounts_of_task(&other.id).await?,
+            };
+            for mut point in points {
                 point.mount.read_only |= read_only;
                 if point.mount.kind == MountKind::Volume {
                     point.mount.volume.get_or_insert_default().no_copy = true;
@@ -164,6 +163,27 @@ impl Supervisor {
             }
         }
         Ok(all)
+    }
+
+    /// Returns a task's volumes and bind mounts, but not its secrets or configs.
+    async fn mounts_of_task(&self, id: &str) -> Result<Vec<MountPoint>, Fault> {
+        let point = |found: runtime::MountInfo| {
+            let (kind, source) = match found.kind {
+                "volume" => (MountKind::Volume, found.name),
+                "bind" => (MountKind::Bind, found.source),
+                _ => return None,
+            };
+            let mount = types::Mount {
+                kind,
+                source,
+                target: found.target,
+                read_only: !found.writable,
+                ..types::Mount::default()
+            };
+            Some(MountPoint { mount, ..MountPoint::default() })
+        };
+        let all = self.runtime().mounts(id).await.map_err(|error| invalid(error.to_string()))?;
+        Ok(all.into_iter().filter_map(point).collect())
     }
 
     async fn resolve_endpoints(

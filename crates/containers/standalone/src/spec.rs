@@ -41,7 +41,7 @@ pub(crate) fn runtime_config(
             labels: config.labels.clone(),
             log_file_bytes,
             log_files,
-            log_driver: driver.forwards().then_some(driver),
+            log_driver: Some(driver),
             ..ContainerConfig::default()
         },
         image_name: config.image.clone(),

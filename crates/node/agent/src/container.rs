@@ -191,7 +191,8 @@ pub(crate) fn container_config(
         resolv_conf: network.resolv_conf,
         log_file_bytes,
         log_files,
-        log_driver: spec.log_driver.clone().filter(types::LogDriver::forwards),
+        log_driver: spec.log_driver.clone(),
+        runs_once: spec.restart.condition == types::RestartCondition::None,
     }
 }
 

@@ -1,6 +1,4 @@
 //! Resolves names and IDs to this node's containers, both standalone ones and those of tasks.
-//!
-//! These handlers never remove a task's container, since that is up to the cluster.
 
 pub(crate) mod attach;
 pub(crate) mod control;

@@ -1,7 +1,7 @@
 //! Creates, starts, stops, updates and removes containers.
 //!
-//! A task's container can be stopped, killed and waited for. Everything else is done through its
-//! service.
+//! A task's container can be stopped, killed, restarted and removed, after which its service
+//! replaces the task. Everything else is done through that service.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use interfaces::runtime::ImageRecord;
 use interfaces::runtime::{ContainerBackend, ContainerState, RuntimeError};
 use interfaces::runtime_faults::{FaultStyle, OrFault};
 use node::Node;
-use runtime::platform;
+use runtime::{ContainerInfo, platform};
 use serde_json::json;
 use standalone::request::{parse_signal, stop_grace_period};
 use standalone::{
@@ -125,8 +125,7 @@ pub(crate) async fn stop(node: Arc<Node>, request: ApiRequest) -> ApiResult {
             return node.containers.stop(&container, options).await;
         }
         if is_running(&facts.state) {
-            stop_task(&node, &facts.id, options).await.or_fault(FaultStyle::Node)?;
-            node.events.container(&facts, "stop", &[]);
+            stop_task(&node, &facts, options).await.or_fault(FaultStyle::Node)?;
         }
         Ok(is_running(&facts.state))
     });
@@ -134,24 +133,63 @@ pub(crate) async fn stop(node: Arc<Node>, request: ApiRequest) -> ApiResult {
 }
 
 /// The service then starts a replacement, as in Docker.
-async fn stop_task(node: &Node, id: &str, options: StopOptions) -> Result<(), RuntimeError> {
+async fn stop_task(
+    node: &Node,
+    facts: &ContainerInfo,
+    options: StopOptions,
+) -> Result<(), RuntimeError> {
+    let id = &facts.id;
     let grace = options.grace.unwrap_or(limits::STOP_GRACE_DEFAULT);
     let Some(signal) = options.signal else { return node.runtime.stop(id, grace).await };
     node.runtime.signal(id, signal).await?;
     match tokio::time::timeout(grace.as_duration(), node.runtime.wait(id)).await {
-        Ok(ended) => ended.map(drop),
+        Ok(ended) => ended.map(|_| node.events.container(facts, "stop", &[])),
         Err(_) => node.runtime.stop(id, Millis::ZERO).await,
     }
 }
 
 pub(crate) async fn restart(node: Arc<Node>, request: ApiRequest) -> ApiResult {
-    let container = standalone(&node, &request.parameter)?;
+    let facts = find(&node, &request.parameter)?;
     let step = format!("Cannot restart container {}", request.parameter);
-    let options = stop_options(&request).map_err(with_step(&step))?;
-    run_to_completion(async move { node.containers.restart(&container, options).await })
-        .await
-        .map_err(with_step(&step))?;
-    Ok(docker_api::no_content())
+    let restarted = run_to_completion(async move {
+        let options = stop_options(&request)?;
+        if !facts.standalone {
+            return replace_task(&node, &facts, options).await;
+        }
+        node.containers.restart(&standalone(&node, &facts.id)?, options).await
+    });
+    restarted.await.map(|()| docker_api::no_content()).map_err(with_step(&step))
+}
+
+/// A task runs only once, so restarting it means having its service replace it.
+async fn replace_task(
+    node: &Node,
+    facts: &ContainerInfo,
+    options: StopOptions,
+) -> Result<(), Fault> {
+    if facts.runs_once || !is_running(&facts.state) {
+        let fault = Fault::new(ErrorCode::Conflict, "its service would not replace this task");
+        return Err(fault.hint("run `shoal service restart` instead"));
+    }
+
+    node.runtime.fail_on_exit(&facts.id).or_fault(FaultStyle::Node)?;
+    stop_task(node, facts, options).await.or_fault(FaultStyle::Node)
+}
+
+async fn remove_task_container(
+    node: &Node,
+    facts: &ContainerInfo,
+    force: bool,
+) -> Result<(), Fault> {
+    let problem = match facts.state {
+        ContainerState::Created => "its task is about to start: change its service instead",
+        ContainerState::Running { .. } if !force => {
+            "container is running: stop the container before removing or force remove"
+        }
+        _ => return node.runtime.remove(&facts.id).await.or_fault(FaultStyle::Node),
+    };
+    let message = format!("cannot remove container \"{}\": {problem}", facts.name);
+    Err(Fault::new(ErrorCode::Conflict, message))
 }
 
 pub(crate) async fn kill(node: Arc<Node>, request: ApiRequest) -> ApiResult {
@@ -234,6 +272,11 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> ApiResult {
             let (owner, alias) = link.ok_or_else(|| Fault::invalid("link", "use /NAME/ALIAS"))?;
             return node.containers.unlink(&*standalone(&node, owner)?, alias).await;
         }
+        let facts = find(&node, &name)?;
+        if !facts.standalone {
+            return remove_task_container(&node, &facts, query.flag("force")).await;
+        }
+
         let container = standalone(&node, &name)?;
         let goal = if query.flag("v") {
             ContainerGoal::RemovedWithVolumes
