@@ -40,6 +40,27 @@ pub fn expand_tag(template: &str, container: &ContainerMetadata) -> String {
     LogFormatter::new(&driver, container, &[], &LogAddress::Tcp(String::new())).tag
 }
 
+/// Returns the `attrs` that the log options select for each line of a json-file log.
+#[must_use]
+pub fn line_attrs(
+    driver: &LogDriver,
+    container: &ContainerMetadata,
+    env: &[String],
+) -> std::collections::BTreeMap<String, String> {
+    let formatter = LogFormatter::new(driver, container, env, &LogAddress::Tcp(String::new()));
+    let tag = driver.options.contains_key("tag").then(|| ("tag".to_owned(), formatter.tag));
+
+    let mut bytes = 0;
+    let fits = |(name, value): &(String, String)| {
+        bytes += name.len() + value.len();
+        bytes <= ATTRS_BYTES_MAX
+    };
+    tag.into_iter().chain(formatter.extra).take_while(fits).collect()
+}
+
+/// Every line repeats them.
+const ATTRS_BYTES_MAX: usize = 4 * 1024;
+
 /// Sends a container's log to `address` until the container has ended and all lines have arrived.
 ///
 /// All runs of a container share one log, so only one call per container may be active.

@@ -13,7 +13,7 @@ use std::path::Path;
 
 use futures::future::BoxFuture;
 
-pub use crate::driver::{PluginForwarder, expand_tag, forward};
+pub use crate::driver::{PluginForwarder, expand_tag, forward, line_attrs};
 pub use crate::stream::read;
 
 /// One run of a container whose log is read.

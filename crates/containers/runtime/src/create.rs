@@ -79,7 +79,8 @@ pub(crate) fn new_record(
         image_id: image.id.clone(),
         layers: Vec::new(),
         stop_signal: program.stop_signal,
-        cgroup: inner.options.instance_cgroup().join(&config.id),
+        // cAdvisor finds a container by the ID in its cgroup's name.
+        cgroup: inner.options.instance_cgroup().join(types::container_id_for_name(&config.id)),
         boot_id: inner.boot_id.clone(),
         created_at_ms: now_ms(),
         shown: DisplayInfo {
@@ -216,6 +217,10 @@ fn build_launch(
         },
         false => PathBuf::new(),
     };
+    let log_attrs = config.log_driver.as_ref().filter(|driver| !driver.forwards()).map(|driver| {
+        logs::line_attrs(driver, &crate::log_driver::metadata(record), &resolved.config.process.env)
+    });
+
     Ok(LaunchRecord {
         format: files::FORMAT,
         id: config.id.clone(),
@@ -231,6 +236,7 @@ fn build_launch(
         log_file_bytes: config.log_file_bytes,
         log_files: config.log_files,
         more: LaunchExtras {
+            log_attrs: log_attrs.unwrap_or_default(),
             stdin: config.spec.open_stdin,
             init: config.spec.init.unwrap_or_default(),
             files: config.spec.files().count() as u32,

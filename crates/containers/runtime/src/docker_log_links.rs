@@ -1,17 +1,18 @@
-//! Exposes container logs under Docker's file names, which log collectors look for.
+//! Exposes container logs and metadata under Docker's file names, which collectors look for.
 //!
-//! The `docker` directory in the data directory holds only symlinks, so it can be rebuilt at any
-//! time. `spec::docker_paths` mounts it into containers.
+//! The `docker` directory in the data directory holds only derived files, so it can be rebuilt at
+//! any time. `spec::docker_paths` mounts it into containers.
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use shim::files;
 use types::container_id_for_name;
 
+use crate::record::ContainerRecord;
 use crate::spec::LOG_LINKS_DIR;
 
 /// The links `containers/ID/ID-json.log`. Each leads to a container's log once the directory of
@@ -39,7 +40,42 @@ impl DockerLogLinks {
             }
         }
         ids.iter().for_each(|id| self.add(id));
+
+        // cAdvisor reads `image/overlay2/layerdb/mounts/ID/mount-id` below the data directory.
+        let layers = self.dir.with_file_name("image").join("overlay2/layerdb");
+        fs::create_dir_all(&layers)?;
+        for (target, link) in [
+            (PathBuf::from("../../../containers"), layers.join("mounts")),
+            (Path::new(LOG_LINKS_DIR).join("image"), self.dir.join("../../image")),
+        ] {
+            if link.symlink_metadata().is_err() {
+                symlink(target, link)?;
+            }
+        }
         Ok(())
+    }
+
+    /// Writes the files that tell collectors whose log this is. They contain no variables.
+    pub(crate) fn describe(&self, record: &ContainerRecord) {
+        let id = container_id_for_name(&record.id);
+        let config = serde_json::json!({
+            "ID": id,
+            "Name": format!("/{}", record.name),
+            "Created": base::Timestamp(record.created_at_ms).to_string(),
+            "Image": record.image_id,
+            "Config": { "Image": record.shown.image, "Labels": record.shown.labels },
+        });
+
+        for (name, content) in [("config.v2.json", &config.to_string()), ("mount-id", &id)] {
+            let path = self.dir.join(&id).join(name);
+            // A collector may have write access, so this never follows a link that it has left.
+            let _ = fs::remove_file(&path);
+            let written =
+                fs::File::create_new(&path).and_then(|mut file| file.write_all(content.as_bytes()));
+            if let Err(error) = written {
+                tracing::warn!(task.id = %record.id, %error, "cannot write {name} for collectors");
+            }
+        }
     }
 
     /// A failure is not an error, because containers do not depend on the links.

@@ -338,6 +338,7 @@ impl Inner {
         {
             tracing::warn!(%error, "cannot link the containers' logs for log collectors");
         }
+        found.iter().for_each(|container| self.docker_log_links.describe(&container.record));
         Ok(found)
     }
 
@@ -368,15 +369,23 @@ impl Inner {
             names.extend(dirs.map(|entry| entry.file_name().to_string_lossy().into_owned()));
         }
         names.remove(shim::SHIMS_CGROUP);
-        for name in names.iter().filter(|name| self.container(name).is_none()) {
+        for name in &names {
+            // A cgroup is named after the ID that clients see, unless an older release created it.
+            let task =
+                types::task_of_container(name).filter(|id| types::container_id(*id) == *name);
+            let id = task.map_or_else(|| name.clone(), |id| id.to_string());
+            if self.container(name).or_else(|| self.container(&id)).is_some() {
+                continue;
+            }
+
             tracing::warn!(task.id = %name, "removed leftover container files that had no record");
-            let group = group.join(name);
-            let ended = self
-                .cgroups
-                .kill(&group, ORPHAN_TIMEOUT)
-                .and_then(|()| self.cgroups.remove(&group, ORPHAN_TIMEOUT));
+            let ended =
+                [&id, &types::container_id_for_name(&id)].into_iter().try_for_each(|name| {
+                    self.cgroups.kill(&group.join(name), ORPHAN_TIMEOUT)?;
+                    self.cgroups.remove(&group.join(name), ORPHAN_TIMEOUT)
+                });
             // Its shim is still writing the exit record.
-            let run_dir = run_dirs.join(name);
+            let run_dir = run_dirs.join(&id);
             if !wait_for_shim_exit(&run_dir, ORPHAN_TIMEOUT) {
                 tracing::error!(task.id = %name, "cannot stop a shim that has no record");
             }
@@ -397,6 +406,7 @@ impl Inner {
     /// Registers a container whose directory has just been given its final name.
     fn add(self: &Arc<Self>, record: ContainerRecord) {
         self.docker_log_links.add(&record.id);
+        self.docker_log_links.describe(&record);
         self.insert(Container::new(self, record, Phase::Created)).emit(ContainerEvent::Created);
     }
 

@@ -120,7 +120,7 @@ fn spawn_forwarder(
     (PendingForwarder(Some(launch)), rejection)
 }
 
-fn metadata(record: &ContainerRecord) -> ContainerMetadata {
+pub(crate) fn metadata(record: &ContainerRecord) -> ContainerMetadata {
     ContainerMetadata {
         id: record.id.clone(),
         name: record.name.clone(),

@@ -48,6 +48,9 @@ pub struct LaunchExtras {
     /// Keeps standard input open for clients that attach.
     #[serde(skip_serializing_if = "is_default")]
     pub stdin: bool,
+    /// Metadata for each line of the log.
+    #[serde(skip_serializing_if = "is_default")]
+    pub log_attrs: std::collections::BTreeMap<String, String>,
     /// Runs our init as PID 1, to reap orphaned processes.
     #[serde(skip_serializing_if = "is_default")]
     pub init: bool,

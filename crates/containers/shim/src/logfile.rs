@@ -3,6 +3,7 @@
 //! Writing never blocks the container, and the files never exceed `file_bytes × files` plus one
 //! line. Lines that do not fit on a full disk are dropped and counted.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -73,6 +74,8 @@ pub struct LogWriter {
     partial: [Vec<u8>; 2],
     out: Vec<u8>,
     dropped: u64,
+    /// The encoded `attrs` field of every line, or nothing.
+    attrs: String,
 }
 
 impl LogWriter {
@@ -93,7 +96,17 @@ impl LogWriter {
             partial: [Vec::new(), Vec::new()],
             out: Vec::new(),
             dropped: 0,
+            attrs: String::new(),
         })
+    }
+
+    /// Adds metadata to every line, for log collectors.
+    #[must_use]
+    pub fn with_attrs(mut self, attrs: &BTreeMap<String, String>) -> Self {
+        if !attrs.is_empty() {
+            self.attrs = format!("\"attrs\":{},", serde_json::json!(attrs));
+        }
+        self
     }
 
     /// Logs bytes that were read from `stream` at `now_ns`, counted from the Unix epoch.
@@ -136,7 +149,7 @@ impl LogWriter {
         let mut line = std::mem::take(&mut self.partial[stream as usize]);
         let split = split_point(&line);
         let before = self.out.len();
-        encode_line(&mut self.out, &line[..split], stream, time);
+        encode_line(&mut self.out, &line[..split], stream, &self.attrs, time);
         let added = (self.out.len() - before) as u64;
         // The lines before this one in `out` still go into the current file.
         if self.size + self.out.len() as u64 > self.file_bytes
@@ -200,12 +213,14 @@ fn split_point(line: &[u8]) -> usize {
     }
 }
 
-fn encode_line(out: &mut Vec<u8>, line: &[u8], stream: OutputStream, time: &str) {
+fn encode_line(out: &mut Vec<u8>, line: &[u8], stream: OutputStream, attrs: &str, time: &str) {
     out.extend(b"{\"log\":\"");
     escape(out, &String::from_utf8_lossy(line));
     out.extend(b"\",\"stream\":\"");
     out.extend(stream.name().as_bytes());
-    out.extend(b"\",\"time\":\"");
+    out.extend(b"\",");
+    out.extend(attrs.as_bytes());
+    out.extend(b"\"time\":\"");
     out.extend(time.as_bytes());
     out.extend(b"\"}\n");
 }

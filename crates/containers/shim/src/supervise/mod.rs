@@ -198,7 +198,7 @@ impl Shim {
         let path = self.dir.join(files::LOG);
         let bytes = self.launch.log_file_bytes;
         LogWriter::open(&path, bytes, self.launch.log_files)
-            .map(Some)
+            .map(|writer| Some(writer.with_attrs(&self.launch.more.log_attrs)))
             .map_err(|error| StartFailure::step("cannot open the log file", &error))
     }
 
