@@ -102,7 +102,8 @@ pub(crate) async fn observe(
     let shown: object::Service = daemon.get(&format!("/services/{id}")).await?;
     let mut wanted = ListFilters::default();
     wanted.add("service", id);
-    let list: Vec<object::Task> = daemon.get(&wanted.append_to("/tasks")).await?;
+    let path = wanted.append_to("/tasks") + "&storedState=1";
+    let list: Vec<object::Task> = daemon.get(&path).await?;
     let mut tasks = Vec::new();
     for task in list {
         let shown = TaskRow::new(task)?;

@@ -306,7 +306,8 @@ fn with_failure(reason: String, tasks: &[TaskView], since: Timestamp) -> String 
 
 /// `true` if the update that this wait is about has finished.
 fn has_just_ended(service: &Service, since: Timestamp) -> bool {
-    let update = service.update.as_ref();
+    // A change of ports completes as soon as it is stored, before the nodes have applied it.
+    let update = service.update.as_ref().filter(|update| update.completed != update.started);
     update
         .is_some_and(|u| !u.state.is_in_progress() && !u.state.is_paused() && u.completed >= since)
 }

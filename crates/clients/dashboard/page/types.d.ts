@@ -23,7 +23,7 @@ interface PeerPath { PeerID: string; Peer: string; Path: string; Reason: string;
 
 interface Network extends Named { Driver: string; Ingress: boolean; Encrypted: boolean; Subnets: string[]; Services: string[] }
 interface DataFile extends Named { Kind: string; Updated: number }
-interface Task extends Named { Node: string | null; State: string; Active: boolean; Since: number; Why: string; IsHistory?: boolean }
+interface Task extends Named { Node: string | null; State: string; Active: boolean; AwaitsNode?: boolean; Since: number; Why: string; IsHistory?: boolean }
 interface Version {
   Number: number; CreatedAt: string; Caller: string; Image: string; Changes: string; Failed: boolean;
   Files: { Kind: string; Name: string; Revision: number | null }[];

@@ -22,6 +22,7 @@ mod damaged_files;
 mod deploy_cycles;
 mod disk_full;
 mod dns;
+mod swarm_tools;
 mod docker;
 mod docker_habits;
 mod drain;

@@ -150,7 +150,7 @@ pub(crate) struct Settings {
     #[arg(long, value_name = "DRIVER")]
     pub(crate) log_driver: Option<String>,
     /// Option of that log driver, such as max-size=10m
-    #[arg(long, value_name = "KEY=VALUE", value_parser = crate::flags::parse_label)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = crate::flags::values::parse_label)]
     pub(crate) log_opt: Vec<(String, String)>,
     /// Whether images built or loaded on a worker can run on other nodes. Turn this off in
     /// production [default: on]

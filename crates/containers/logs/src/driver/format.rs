@@ -35,7 +35,7 @@ pub(super) struct LogFormatter {
     command: String,
     created: f64,
     /// The labels and environment variables that the log options select.
-    extra: Vec<(String, String)>,
+    pub(super) extra: Vec<(String, String)>,
     /// The number of messages so far, from which their IDs are derived.
     count: u64,
     /// Timestamp of the last line that is completely contained in the messages so far.
