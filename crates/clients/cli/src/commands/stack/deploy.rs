@@ -206,10 +206,15 @@ async fn apply(
     }
     let is_same = differences.is_empty()
         && !old.as_ref().is_some_and(|old| starts_creating_sources(old, &spec));
+    // Deploying the good spec again clears the status, which scripts read as a failed deploy.
+    let status = old.as_ref().and_then(|old| old.update_status.as_ref());
+    let is_rolled_back =
+        status.is_some_and(|it| it.state == types::UpdateState::RollbackCompleted.name());
+
     let (path, words) = match old {
         None => ("/services/create".to_owned(), CREATE),
         // A login may have been renewed, and no daemon shows the stored one. A job would run again.
-        Some(_) if is_same && (login.is_none() || spec.mode.is_job()) => {
+        Some(_) if is_same && (login.is_none() && !is_rolled_back || spec.mode.is_job()) => {
             let result = if has_new_content { UPDATE.1 } else { UNCHANGED };
             board.done(&line, result);
             return Ok(result);
