@@ -27,7 +27,7 @@ pub(crate) async fn inspect(cluster: ClusterRequest, request: ApiRequest) -> Api
     if !shown["Config"].is_object() || !shown["HostConfig"].is_object() {
         return Err(invalid("the node's response has no Config or HostConfig".into()));
     }
-    add_settings(&mut shown, &revision.spec);
+    add_settings(&mut shown, &revision.spec, &revision.host_ports);
     Ok(docker_api::json(&shown))
 }
 

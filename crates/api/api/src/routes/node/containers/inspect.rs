@@ -196,7 +196,7 @@ async fn add_task(node: &Node, facts: &ContainerInfo, reference: &str, shown: &m
     let view = cluster.snapshot();
     let Some(task) = view.task(id) else { return };
     if let Some(revision) = view.revision(task.service, task.revision) {
-        add_settings(shown, &revision.spec);
+        add_settings(shown, &revision.spec, &revision.host_ports);
         if let Some(driver) = revision.default_log_driver.as_ref().filter(|it| !it.name.is_empty())
         {
             shown["HostConfig"]["LogConfig"]["Type"] = json!(driver.name);

@@ -153,6 +153,9 @@ impl ContainerView {
                 let mut shown = endpoint(&EndpointSettings::default(), Some(item));
                 if !item.network.is_predefined() {
                     shown["Aliases"] = json!([short_id]);
+                    if let Some((address, _)) = item.v4 {
+                        shown["IPAMConfig"] = json!({ "IPv4Address": address.to_string() });
+                    }
                 }
                 shown
             };
@@ -253,7 +256,7 @@ fn mount(node: &Node, mount: &MountInfo, mode: &str) -> Value {
     let mut shown = json!({
         "Type": mount.kind,
         "Name": (!mount.name.is_empty()).then_some(&mount.name),
-        "Source": mount.source,
+        "Source": if mount.kind == "tmpfs" { "" } else { mount.source.as_str() },
         "Destination": mount.target,
         "Driver": is_volume.then(|| node.runtime.volumes().driver_of(&mount.name)),
         "Mode": mode,
