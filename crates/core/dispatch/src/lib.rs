@@ -35,7 +35,7 @@ pub use network_check::{
     NodeCheckResult, PathVerdict, data_path_address, diagnose_paths, is_down, members,
     path_condition, paths_on,
 };
-pub use network_map::{NetworkMap, SentNetworkMap};
+pub use network_map::{NetworkMap, SentNetworkMap, TemplateExpander};
 pub use orphans::OrphanDecider;
 pub use reachability::ReachabilityProblems;
 pub use secrets::{SecretChanges, SentSecrets};

@@ -6,6 +6,7 @@
 //!
 //! After `update`, a session knows exactly the parts of its node's networks.
 
+mod hostnames;
 mod journal;
 mod parts;
 mod site_table;
@@ -19,6 +20,8 @@ use types::{
 };
 use web::WebAudience;
 
+use self::hostnames::Hostnames;
+pub use self::hostnames::TemplateExpander;
 use self::journal::Journal;
 use self::site_table::{SentSites, SiteTable};
 use self::web_table::{WebParts, WebTable};
@@ -38,6 +41,7 @@ pub struct NetworkMap {
     ingress: Option<NetworkId>,
     services: BTreeMap<ServiceId, BTreeSet<NetworkId>>,
     tasks: BTreeMap<TaskId, Vec<NetworkId>>,
+    hostnames: Hostnames,
     memberships: BTreeMap<NodeId, BTreeSet<NetworkId>>,
     /// The node numbers, which are sent with the endpoints of their tasks.
     numbers: BTreeMap<NodeId, u32>,
@@ -84,11 +88,18 @@ impl SentNetworkMap {
 }
 
 impl NetworkMap {
+    /// Sets how templates in host names are expanded. Call this before [`Self::rebuild`].
+    pub fn set_template_expander(&mut self, expander: TemplateExpander) {
+        self.hostnames.expander = Some(expander);
+    }
+
     /// Rebuilds the map from scratch, which invalidates what sessions were sent.
     pub fn rebuild(&mut self, view: &Snapshot) {
         let suspected = std::mem::take(&mut self.suspected);
+        let expander = self.hostnames.expander;
         *self = Self { index: view.index(), sequence: self.sequence, ..Self::default() };
         self.suspected = suspected;
+        self.hostnames.expander = expander;
         self.generation = generation(view);
         self.dialect = view.label_dialect();
         self.web.refresh(view);
@@ -286,6 +297,11 @@ impl NetworkMap {
             let reported = received.networks.insert(*id, self.sequence);
             journal.append_changes(view, node, reported, update);
         }
+
+        // Nobody looks up names on the ingress network.
+        for part in update.endpoints.iter_mut().filter(|part| Some(part.network) != self.ingress) {
+            self.hostnames.add_to(part);
+        }
     }
 
     fn refresh_network(&mut self, view: &Snapshot, id: NetworkId) {
@@ -453,6 +469,12 @@ impl NetworkMap {
                     journal.set_endpoint(id, seat.entry(suspected), at)
                 });
             }
+        }
+
+        if wanted.is_empty() {
+            self.hostnames.remove(id);
+        } else if old.is_empty() {
+            self.hostnames.insert(view, id);
         }
         match wanted.is_empty() {
             true => self.tasks.remove(&id),

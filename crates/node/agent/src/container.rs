@@ -84,7 +84,7 @@ impl TaskNetworking {
     ) -> Result<Self, Fault> {
         let mut container = ContainerNetwork {
             id: task.id.to_string(),
-            names: names(task),
+            names: names(task, spec),
             hostname: hostname(task, spec, &[]),
             hosts: spec.container.hosts.clone(),
             dns: spec.container.dns.clone().unwrap_or_default(),
@@ -134,11 +134,17 @@ pub(crate) fn connected(assigned: Option<&v1::AssignedNetwork>) -> Option<Vec<At
 }
 
 /// Returns the task's DNS names on local networks, with the container name first as in Docker.
-fn names(task: &TaskIdentity) -> Vec<String> {
+fn names(task: &TaskIdentity, spec: &TaskSpec) -> Vec<String> {
     let id = task.id.to_string();
     let name = task.name();
     let short = id[..HOSTNAME_CHARS].to_owned();
-    vec![format!("{name}.{id}"), name, short]
+    let container = types::container_id(task.id)[..HOSTNAME_CHARS].to_owned();
+
+    let mut names = vec![format!("{name}.{id}"), name, container, short];
+    if types::is_valid_endpoint_name(&spec.container.hostname) {
+        names.push(spec.container.hostname.clone());
+    }
+    names
 }
 
 /// Returns the container's host name, as Docker does (`newContainer` in moby's
@@ -239,5 +245,6 @@ mod tests {
         assert_eq!(name(&spec, None), short);
         spec.container.hostname = "own".into();
         assert_eq!(name(&spec, Some(&on(NetworkId::HOST))), "own");
+        assert_eq!(names(&task, &spec).last().unwrap(), "own");
     }
 }

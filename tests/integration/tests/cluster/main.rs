@@ -74,6 +74,7 @@ mod standalone_networks;
 mod storm;
 mod supervision;
 mod task_containers;
+mod task_networks;
 mod tls;
 mod tokens;
 mod unknown_image;

@@ -19,6 +19,7 @@ mod session_info;
 mod session_reader;
 mod subscriptions;
 mod suspicion;
+mod templates;
 mod unknown_tasks;
 pub(crate) mod volume_orders;
 mod volumes;

@@ -252,6 +252,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     pub(super) fn rebuild_network_map(&mut self) {
         let networks = &mut self.networks;
         networks.view = self.view.clone();
+        networks.network_map.set_template_expander(super::templates::expand);
         networks.network_map.rebuild(&networks.view);
         networks.draining = DrainingTasks::default();
         self.sessions.values_mut().for_each(Session::reset_network_map);

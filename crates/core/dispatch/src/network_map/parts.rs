@@ -244,5 +244,6 @@ fn dns_names(view: &Snapshot, task: &Task) -> Vec<String> {
         (Slot::Node, Some(node)) => format!("{}.{node}", service.spec.name),
         (slot, _) => format!("{}.{}", service.spec.name, slot.number()),
     };
-    vec![format!("{name}.{id}"), name, short]
+    let container = types::container_id(task.id)[..SHORT_ID_CHARS].to_owned();
+    vec![format!("{name}.{id}"), name, container, short]
 }
