@@ -70,6 +70,8 @@ pub struct ServicePart {
     pub network: NetworkId,
     pub service: ServiceId,
     pub name: String,
+    /// Empty if the service is not in a stack.
+    pub stack: String,
     /// Further names of the service on this network.
     pub aliases: Vec<String>,
     pub mode: EndpointMode,

@@ -14,7 +14,7 @@ use crate::forward::matches_query;
 use crate::part::MapChange;
 use crate::proto::{CHUNK_BYTES_MAX, Decoder, Reply, Request};
 use crate::query::{MalformedQuery, Query, refuse_malformed};
-use crate::resolve::{Records, Resolution, Scratch};
+use crate::resolve::{LookupScope, Records, Resolution, Scratch};
 use crate::resolver::Transport;
 use crate::tunnels::{TunnelConfig, TunnelPeer, TunnelPeerStatus, TunnelStatus, TunnelTraffic};
 use crate::zones::NetworkMap;
@@ -59,7 +59,8 @@ impl Resolver {
         };
         let via = if by_stream { Transport::Stream } else { Transport::Datagram };
         let bytes_max = via.bytes_max(&query);
-        match self.records.resolve(&query, networks, bytes_max, &mut self.scratch, &mut out) {
+        let scope = LookupScope { networks, stack: None };
+        match self.records.resolve(&query, scope, bytes_max, &mut self.scratch, &mut out) {
             Resolution::Answered => {
                 assert!(out.len() <= bytes_max, "{} bytes of {bytes_max}", out.len());
                 Outcome::Answer(out)

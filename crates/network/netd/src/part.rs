@@ -32,6 +32,8 @@ pub(crate) struct ServiceEntry<'a> {
     /// Its own name, and its aliases.
     pub(crate) names: Texts<'a>,
     ports: Reader<'a>,
+    /// Empty if it is not in a stack.
+    pub(crate) stack: &'a str,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -260,6 +262,9 @@ fn service(part: &ServicePart) -> Box<[u8]> {
     addresses(&mut w, part.v4, part.v6);
     w.texts(std::iter::once(&part.name).chain(&part.aliases));
     w.list(&part.ports, port);
+    if !part.stack.is_empty() {
+        w.text(&part.stack);
+    }
     w.bytes.into()
 }
 
@@ -323,7 +328,9 @@ impl<'a> ServiceEntry<'a> {
         let ports = r.clone();
         // Validate everything once, so that later reads can't fail.
         r.list(|r| read_port(r).map(drop))?;
-        Ok(Self { mode, v4, v6, names, ports })
+        // The field is absent outside a stack, or if the daemon is older.
+        let stack = r.str().unwrap_or_default();
+        Ok(Self { mode, v4, v6, names, ports, stack })
     }
 
     /// Its own name.

@@ -7,16 +7,26 @@ use std::net::IpAddr;
 use hickory_proto::op::{Edns as WireEdns, Message, OpCode};
 use hickory_proto::rr::rdata::{A, AAAA, PTR, SRV};
 use hickory_proto::rr::{Name, RData, Record};
-use types::NetworkId;
+use types::{NetworkId, TaskId};
 
 use crate::DnsClient;
 use crate::query::{Query, ResponseCode, TYPE_PTR, TYPE_SRV};
-use crate::zones::{NameMatch, NetworkMap, ReverseLookup, SrvTarget, is_named, key_of};
+use crate::zones::{
+    NameMatch, NetworkMap, NetworkZone, ReverseLookup, SrvTarget, is_named, key_of,
+};
 
 /// The DNS records of the cluster's networks and of the node's local networks.
 #[derive(Debug, Default)]
 pub(crate) struct Records {
     pub(crate) scopes: [NetworkMap; 2],
+}
+
+/// The names that a client sees.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LookupScope<'a> {
+    pub(crate) networks: &'a [NetworkId],
+    /// The stack whose names come first.
+    pub(crate) stack: Option<&'a str>,
 }
 
 /// The result of resolving a query from the known records.
@@ -45,22 +55,23 @@ impl Records {
         scratch: &mut Scratch,
         out: &mut Vec<u8>,
     ) -> Resolution {
+        let scope = LookupScope { networks: &container.networks, stack: self.stack_of(container) };
         let is_plain = query.is_internet() && query.edns.is_none_or(|edns| edns.version == 0);
         let links =
             container.links.iter().filter(|(_, alias)| is_plain && is_named(alias, query.key()));
         for key in links.filter_map(|(name, _)| key_of(name)) {
-            if let Some(found) = self.find(&container.networks, &key) {
+            if let Some(found) = self.find(scope, &key) {
                 return scratch.answer(query, &found, bytes_max, out);
             }
         }
-        self.resolve(query, &container.networks, bytes_max, scratch, out)
+        self.resolve(query, scope, bytes_max, scratch, out)
     }
 
-    /// Answers a query of a container on `networks`, in at most `bytes_max` bytes.
+    /// Answers a query in at most `bytes_max` bytes.
     pub(crate) fn resolve(
         &self,
         query: &Query<'_>,
-        networks: &[NetworkId],
+        scope: LookupScope<'_>,
         bytes_max: usize,
         scratch: &mut Scratch,
         out: &mut Vec<u8>,
@@ -72,25 +83,45 @@ impl Records {
         if !query.is_internet() {
             return Resolution::Foreign;
         }
-        if let Some(found) = self.find(networks, query.key()) {
+        if let Some(found) = self.find(scope, query.key()) {
             return scratch.answer(query, &found, bytes_max, out);
         }
         match query.kind {
-            TYPE_PTR => self.reverse(query, networks, bytes_max, out),
-            TYPE_SRV => self.service(query, networks, bytes_max, out),
+            TYPE_PTR => self.reverse(query, scope.networks, bytes_max, out),
+            TYPE_SRV => self.service(query, scope, bytes_max, out),
             _ => Resolution::Foreign,
         }
     }
 
+    fn zone(&self, id: NetworkId) -> Option<&NetworkZone> {
+        self.scopes.iter().find_map(|scope| scope.network(id))
+    }
+
+    /// A task's container has the task's ID.
+    fn stack_of(&self, container: &DnsClient) -> Option<&str> {
+        let task: TaskId = container.id.parse().ok()?;
+        container.networks.iter().find_map(|id| self.zone(*id)?.stack_of_task(task))
+    }
+
+    /// Prefers the client's own stack, because stacks on a shared network often use the same
+    /// aliases.
+    fn find<'a>(&'a self, scope: LookupScope<'a>, key: &'a [u8]) -> Option<NameMatch<'a>> {
+        let LookupScope { networks, stack } = scope;
+        let own = stack.and_then(|stack| self.find_on(networks, key, Some(stack)));
+        own.or_else(|| self.find_on(networks, key, None))
+    }
+
     /// Uses the first network that has the name, or else the first whose own name is a suffix of
     /// it.
-    fn find<'a>(&'a self, networks: &[NetworkId], key: &'a [u8]) -> Option<NameMatch<'a>> {
-        let tables =
-            || networks.iter().filter_map(|id| self.scopes.iter().find_map(|s| s.network(*id)));
-        let plain = tables().find_map(|names| names.find(key));
-        plain.or_else(|| {
-            tables().find_map(|names| names.prefix_of(key).and_then(|key| names.find(key)))
-        })
+    fn find_on<'a>(
+        &'a self,
+        networks: &[NetworkId],
+        key: &'a [u8],
+        stack: Option<&'a str>,
+    ) -> Option<NameMatch<'a>> {
+        let zones = || networks.iter().filter_map(|id| self.zone(*id));
+        let plain = zones().find_map(|zone| zone.find(key, stack));
+        plain.or_else(|| zones().find_map(|zone| zone.find(zone.prefix_of(key)?, stack)))
     }
 
     fn reverse(
@@ -106,7 +137,7 @@ impl Records {
         };
         let mut is_ours = false;
         for id in networks {
-            let Some(names) = self.scopes.iter().find_map(|scope| scope.network(*id)) else {
+            let Some(names) = self.zone(*id) else {
                 continue;
             };
             match names.reverse(address) {
@@ -131,7 +162,7 @@ impl Records {
     fn service(
         &self,
         query: &Query<'_>,
-        networks: &[NetworkId],
+        scope: LookupScope<'_>,
         bytes_max: usize,
         out: &mut Vec<u8>,
     ) -> Resolution {
@@ -142,7 +173,7 @@ impl Records {
             return Resolution::Foreign;
         };
         let skip = query.key().len() - name.iter().map(|label| label.len() + 1).sum::<usize>();
-        let Some(found) = self.find(networks, &query.key()[skip..]) else {
+        let Some(found) = self.find(scope, &query.key()[skip..]) else {
             return Resolution::Foreign;
         };
         let locations = found.srv_targets(port, protocol);

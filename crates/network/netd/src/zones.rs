@@ -8,7 +8,7 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use types::{EndpointMode, NetworkId, ServiceId};
+use types::{EndpointMode, NetworkId, ServiceId, TaskId};
 
 use crate::codec::CodecError;
 use crate::index::HashIndex;
@@ -75,6 +75,8 @@ pub(crate) struct NameMatch<'a> {
     name: NameLookup<'a>,
     /// The rest of the name after the prefix `tasks.`.
     tasks_of: Option<NameLookup<'a>>,
+    /// If set, only this stack's services and tasks count.
+    stack: Option<&'a str>,
 }
 
 /// A name to look up, and its hash.
@@ -287,11 +289,28 @@ impl NetworkZone {
 }
 
 impl NetworkZone {
-    pub(crate) fn find<'a>(&'a self, key: &'a [u8]) -> Option<NameMatch<'a>> {
+    pub(crate) fn find<'a>(
+        &'a self,
+        key: &'a [u8],
+        stack: Option<&'a str>,
+    ) -> Option<NameMatch<'a>> {
         let looked = |key: &'a [u8]| NameLookup { key, hash: self.hash(key) };
         let tasks_of = key.strip_prefix(TASKS).filter(|rest| !rest.is_empty()).map(looked);
-        let found = NameMatch { network: self, name: looked(key), tasks_of };
+        let found = NameMatch { network: self, name: looked(key), tasks_of, stack };
         found.targets().next().is_some().then_some(found)
+    }
+
+    /// Returns the stack of a task whose service is on this network.
+    pub(crate) fn stack_of_task(&self, task: TaskId) -> Option<&str> {
+        self.stack_of(self.number_of(&PartKey::endpoint(NetworkId::MIN, task).object)?)
+    }
+
+    fn stack_of(&self, number: u32) -> Option<&str> {
+        match self.part(number)? {
+            Part::Service(part) => Some(part.stack).filter(|stack| !stack.is_empty()),
+            Part::Endpoint(part) => self.stack_of(self.services.get(&part.service?)?.part?),
+            Part::Network(_) => None,
+        }
     }
 
     /// Strips this network's name from the end of `key`.
@@ -389,7 +408,13 @@ impl<'a> NameMatch<'a> {
         });
         let tasks_of = self.tasks_of.into_iter().flat_map(|name| network.named(name));
         let services = tasks_of.filter(|(_, part)| matches!(part, Part::Service(_)));
-        own.chain(services.map(|(number, _)| Target::Tasks(number)))
+
+        let stack = self.stack;
+        own.chain(services.map(|(number, _)| Target::Tasks(number))).filter(move |target| {
+            let (Target::Service(number) | Target::Tasks(number) | Target::Endpoint(number)) =
+                *target;
+            stack.is_none() || network.stack_of(number) == stack
+        })
     }
 
     /// Adds all addresses of both families, and returns their TTL in seconds.

@@ -69,6 +69,7 @@ prop_compose! {
                 network: network_id(on),
                 service: ServiceId(Id::from_u128(1_000 + at as u128).unwrap()),
                 name: name.into(),
+                stack: String::new(),
                 aliases: alias.into_iter().map(str::to_owned).collect(),
                 mode: if is_dnsrr { EndpointMode::Dnsrr } else { EndpointMode::Vip },
                 v4: (has_v4 && !is_dnsrr).then(|| v4(on, 1_000 + at)),

@@ -173,6 +173,7 @@ fn service(number: u32) -> ServicePart {
         network: id(NETWORK),
         service: id(u128::from(SERVICE + number)),
         name: format!("service-{number}"),
+        stack: String::new(),
         aliases: Vec::new(),
         mode: EndpointMode::Vip,
         v4: Some(Ipv4Addr::from_bits(VIRTUAL + number)),

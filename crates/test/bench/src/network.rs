@@ -115,6 +115,7 @@ fn service(number: u32) -> ServicePart {
         network: id(1001),
         service: id(1_000_000 + u128::from(number)),
         name: format!("service{number}"),
+        stack: String::new(),
         aliases: Vec::new(),
         mode: types::EndpointMode::Vip,
         v4: Some(Ipv4Addr::from_bits(VIRTUAL + number)),

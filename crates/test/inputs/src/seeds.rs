@@ -324,6 +324,7 @@ pub(crate) fn network_map() -> NetworkMapUpdate {
         network,
         service: ServiceId(id(number)),
         name: name.into(),
+        stack: String::new(),
         aliases: vec!["alias".into()],
         mode: if v4 == 0 { EndpointMode::Dnsrr } else { EndpointMode::Vip },
         v4: (v4 != 0).then(|| [10, 0, 1, v4].into()),

@@ -4877,6 +4877,8 @@ pub struct ServicePart {
     pub v6: ::prost::bytes::Bytes,
     #[prost(message, repeated, tag = "8")]
     pub ports: ::prost::alloc::vec::Vec<PortPart>,
+    #[prost(string, tag = "9")]
+    pub stack: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PortPart {

@@ -77,6 +77,7 @@ fn update() -> NetworkMapUpdate {
             network,
             service,
             name: "web".into(),
+            stack: "shop".into(),
             aliases: vec!["www".into()],
             mode: EndpointMode::Dnsrr,
             v4,

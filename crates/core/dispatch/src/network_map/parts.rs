@@ -97,6 +97,7 @@ pub(super) fn services(
             network,
             service: service.id,
             name: spec.name.clone(),
+            stack: spec.stack().unwrap_or_default().to_owned(),
             aliases: aliases.to_vec(),
             mode,
             v4: vip.and_then(|vip| vip.v4),

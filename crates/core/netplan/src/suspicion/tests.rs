@@ -59,6 +59,7 @@ fn service(network: u8, number: u8) -> ServicePart {
         network: id(u128::from(network)),
         service: id(100 + u128::from(number)),
         name: format!("s{number}"),
+        stack: String::new(),
         aliases: Vec::new(),
         mode: EndpointMode::Vip,
         v4: Some([10, 0, network, 200 + number].into()),

@@ -53,6 +53,7 @@ fn service(network: u32, number: u32) -> ServicePart {
         network: id(network),
         service: id(1_000 + number),
         name: format!("s{number}"),
+        stack: String::new(),
         aliases: Vec::new(),
         mode: EndpointMode::Vip,
         v4: Some(Ipv4Addr::from_bits(0x0a01_0000 + number)),

@@ -187,6 +187,7 @@ impl Lab {
             network: id(1000 + u128::from(network)),
             service,
             name: format!("service{number}"),
+            stack: String::new(),
             aliases: Vec::new(),
             mode: EndpointMode::Vip,
             v4: ipv4(v4(network, 200 + number)),

@@ -27,6 +27,7 @@ fn add_crowd(update: &mut NetworkMapUpdate, lab: &Lab, network: u8) {
             network: id(1000 + u128::from(network)),
             service: id(base + 500_000 + u128::from(number)),
             name: format!("crowd{network}-{number}"),
+            stack: String::new(),
             aliases: Vec::new(),
             mode: types::EndpointMode::Vip,
             v4: Some(address(100_000 + number)),

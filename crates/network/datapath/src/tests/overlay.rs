@@ -476,6 +476,7 @@ fn update_time_grows_linearly_with_services() {
                     network: id(1001),
                     service,
                     name: format!("s{number}"),
+                    stack: String::new(),
                     aliases: Vec::new(),
                     mode: types::EndpointMode::Vip,
                     v4: address(0x10_0000 + number),

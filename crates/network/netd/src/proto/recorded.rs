@@ -274,6 +274,7 @@ fn parts() -> NetworkMapUpdate {
         network,
         service,
         name: "web".into(),
+        stack: String::new(),
         aliases: vec!["w".into()],
         mode: EndpointMode::Vip,
         v4: Some([10, 0, 1, 2].into()),

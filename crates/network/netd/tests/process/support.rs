@@ -220,6 +220,7 @@ pub(crate) fn service(network: u128, number: u128, name: &str, vip: &str) -> Ser
         network: network_id(network),
         service: service_id(number),
         name: name.into(),
+        stack: String::new(),
         aliases: vec![],
         mode: if vip.is_empty() { EndpointMode::Dnsrr } else { EndpointMode::Vip },
         v4: vip.parse().ok(),

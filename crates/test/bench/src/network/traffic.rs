@@ -125,6 +125,7 @@ fn network_map(host: &Host) -> types::NetworkMapUpdate {
             network,
             service,
             name: "service".into(),
+            stack: String::new(),
             aliases: Vec::new(),
             mode: EndpointMode::Vip,
             v4: Some(v4.into()),
