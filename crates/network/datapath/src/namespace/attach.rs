@@ -136,11 +136,20 @@ impl DataPathState {
         Ok(plan)
     }
 
-    /// A container that has no published ports and its own default route needs no link to the mesh.
+    /// A container needs no link to the mesh if it publishes no ports, and is only on local and
+    /// internal networks. A running container keeps the link that it has.
     pub(crate) fn is_on_mesh(&self, wanted: &ContainerNetwork) -> bool {
-        let is_own = |item: &Attachment| self.is_local(item.network);
-        let own_only = !wanted.attachments.is_empty() && wanted.attachments.iter().all(is_own);
-        !own_only || wanted.mesh.is_some() || !wanted.host_ports.is_empty()
+        let leads_out = |item: &Attachment| {
+            !self.is_local(item.network)
+                && self.planner.network(item.network).is_none_or(|part| !part.internal)
+        };
+        let known = self.planner.containers().get(&wanted.id);
+
+        wanted.attachments.is_empty()
+            || wanted.attachments.iter().any(leads_out)
+            || wanted.mesh.is_some()
+            || !wanted.host_ports.is_empty()
+            || known.is_some_and(|known| known.link(None).is_some())
     }
 
     /// Returns `true` for a local network, or one on which containers have no links.

@@ -253,7 +253,7 @@ fn with_subnet(address: IpAddr, part: &NetworkPart) -> Option<(IpAddr, u8, IpAdd
     Some((address, net.prefix_len(), *gateway))
 }
 
-/// Returns the lines for `/etc/hosts`: the host name with the first interface's addresses, and the
+/// Returns the lines for `/etc/hosts`: the host name with its addresses on each network, and the
 /// user's entries.
 pub(crate) fn host_lines(
     wanted: &ContainerNetwork,
@@ -261,8 +261,10 @@ pub(crate) fn host_lines(
 ) -> io::Result<Vec<(IpAddr, String)>> {
     let mut lines = Vec::new();
     let own: Vec<IpAddr> = match container.links.first() {
-        Some(first) => {
-            first.v4.map(IpAddr::V4).into_iter().chain(first.v6.map(IpAddr::V6)).collect()
+        Some(first) if first.network.is_none() => first.addresses().collect(),
+        Some(_) => {
+            let networks = container.links.iter().filter(|end| end.network.is_some());
+            networks.flat_map(LocalLink::addresses).collect()
         }
         // With the `host` or `none` network, the container's address is loopback.
         None => vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],

@@ -287,7 +287,11 @@ impl DataPathState {
             part.is_some_and(|part| !part.driver.is_per_node())
         };
         let all_are = all.iter().all(is_overlay) && once.len() == all.len();
-        if all_are && all.len() <= NETWORKS_MAX { all } else { Vec::new() }
+        if all_are && self.is_on_mesh(wanted) && all.len() <= NETWORKS_MAX {
+            all
+        } else {
+            Vec::new()
+        }
     }
 
     /// Returns a namespace for a container that needs its own and has none yet.
@@ -369,7 +373,7 @@ impl PooledNamespace {
     }
 
     fn connect(&mut self, planned: PlannedPair, place: &OwnedFd) {
-        match veth::prepare(place, &planned, &self.namespace, &mut self.inside) {
+        match veth::prepare(place, &planned, &mut self.inside) {
             Ok((far, mac)) => self.links.push(PreparedPair { planned, far, mac }),
             Err(error) => tracing::debug!(%error, "cannot prepare a spare interface"),
         }
@@ -550,5 +554,26 @@ mod tests {
             pool.all.iter().filter(|item| item.networks == networks).count()
         };
         assert_eq!((count(&[]), count(&[network(1)]), count(&[network(2)])), (1, 2, 1));
+    }
+
+    #[test]
+    fn a_prepared_mesh_link_is_listed_after_later_links() {
+        let host = new();
+        let mesh = new();
+        let sandbox = new();
+        let mut pool = start(&host);
+        order(&mut pool, &[], &[(None, &mesh)]);
+        let mut spare = pool.take(&[network(1)]).unwrap();
+
+        let overlay = PlannedPair {
+            network: Some(network(1)),
+            near: "t9".into(),
+            name: "later".into(),
+            mtu: 1400,
+        };
+        spare.connect(overlay, &sandbox);
+        let links = spare.inside.refresh_links().unwrap().into_iter();
+        let names: Vec<String> = links.filter(|it| it.kind == "veth").map(|it| it.name).collect();
+        assert_eq!(names, ["later", "eth0"]);
     }
 }

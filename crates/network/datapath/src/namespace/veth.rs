@@ -71,16 +71,17 @@ impl VethPair<'_> {
 pub(crate) fn prepare(
     place: &OwnedFd,
     planned: &PlannedPair,
-    namespace: &OwnedFd,
     inside: &mut NamespaceHandle,
 ) -> io::Result<(u32, MacAddress)> {
     let PlannedPair { network, near, name, mtu } = planned;
-    let ours = VethEnd { name: near, mac: GATEWAY_MAC, mtu: *mtu, namespace: None };
-    let far = VethEnd { name, mac: KERNELS_CHOICE, namespace: Some(namespace), ..ours };
+    let ours = VethEnd { name: near, mac: GATEWAY_MAC, mtu: *mtu, namespace: Some(place) };
+    let far = VethEnd { name, mac: KERNELS_CHOICE, namespace: None, ..ours };
+    let index = if network.is_none() { PREPARED_MESH_INDEX } else { 0 };
+    inside.route.request(add_pair_at(index, &far, &ours))?;
+
     let named = |message: Message| message.text(libc::IFLA_IFNAME, near);
     let strict = network.is_some();
-    let all =
-        vec![add_pair(&ours, &far), named(route::harden_link(0, strict)), named(route::set_up(0))];
+    let all = vec![named(route::harden_link(0, strict)), named(route::set_up(0))];
     let mut outside = enter(place, RouteSocket::open)?;
     outside.batch(all, &[])?;
     let far = inside.refresh_links()?.into_iter().find(|link| link.name == *name);
@@ -109,6 +110,11 @@ fn configure(link: u32, mac: MacAddress, mtu: u32) -> Message {
 /// a single queue, because the kernel would otherwise remove the unused ones again, and wait while
 /// doing so.
 pub(crate) fn add_pair(near: &VethEnd<'_>, far: &VethEnd<'_>) -> Message {
+    add_pair_at(0, near, far)
+}
+
+/// Gives `near` this index, unless it is zero. The kernel can't do that for `far` alone.
+fn add_pair_at(index: u32, near: &VethEnd<'_>, far: &VethEnd<'_>) -> Message {
     let end = |message: Message, end: &VethEnd<'_>| {
         let message = message
             .text(libc::IFLA_IFNAME, end.name)
@@ -124,7 +130,7 @@ pub(crate) fn add_pair(near: &VethEnd<'_>, far: &VethEnd<'_>) -> Message {
             None => message,
         }
     };
-    let message = Message::new(libc::RTM_NEWLINK, CREATE | EXCLUSIVE, &link_header(0, 0));
+    let message = Message::new(libc::RTM_NEWLINK, CREATE | EXCLUSIVE, &link_header(index, 0));
     end(message, near).nested(libc::IFLA_LINKINFO, |info| {
         info.text(libc::IFLA_INFO_KIND, "veth").nested(libc::IFLA_INFO_DATA, |data| {
             data.nested(VETH_INFO_PEER, |peer| end(peer.raw(&link_header(0, 0)), far))
@@ -134,5 +140,9 @@ pub(crate) fn add_pair(near: &VethEnd<'_>, far: &VethEnd<'_>) -> Message {
 
 /// The kernel picks a random, locally administered address.
 const KERNELS_CHOICE: MacAddress = [0; 6];
+
+/// Programs advertise their first address, so the mesh must be listed after the links that are
+/// created later. Kernels list links by index, and older ones by its lowest byte.
+const PREPARED_MESH_INDEX: u32 = 255;
 
 const VETH_INFO_PEER: u16 = 1;

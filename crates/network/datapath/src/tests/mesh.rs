@@ -252,6 +252,7 @@ fn an_internal_network_has_no_way_out() {
         for to in [host_v4(100), host_v4(11)] {
             assert!(request(&from, (to, 80)).is_err(), "{to}");
         }
+        assert_eq!(run_in(&from, "ip route show default"), "");
     });
 }
 

@@ -254,11 +254,12 @@ fn a_task_on_two_networks_has_both_in_order_and_the_mesh_last() {
         assert!(text("ip route get 10.0.1.99").contains("via 10.0.1.1 dev eth1"));
         // The node has no outbound IPv6, so the container has none either.
         assert_eq!(text("ip -6 route show default"), "");
-        let (gateway, _) = attached.hosts[3];
+        let (gateway, _) = attached.hosts[5];
         assert_eq!(attached.hosts[0], (v4(2, 12), "both".to_owned()));
         assert_eq!(attached.hosts[1], (v6(2, 12), "both".to_owned()));
-        assert_eq!(attached.hosts[2], ("10.1.2.3".parse().unwrap(), "db".to_owned()));
-        assert_eq!(attached.hosts[4], ("fd00::1".parse().unwrap(), "six".to_owned()));
+        assert_eq!(attached.hosts[2], (v4(1, 11), "both".to_owned()));
+        assert_eq!(attached.hosts[4], ("10.1.2.3".parse().unwrap(), "db".to_owned()));
+        assert_eq!(attached.hosts[6], ("fd00::1".parse().unwrap(), "six".to_owned()));
         let _host = Server::start_in(&lab.hosts[0].namespace, "host", 7000);
         assert!(request(&from, (gateway, 7000)).unwrap().starts_with("host "));
     });
