@@ -7,7 +7,7 @@ from pathlib import Path
 DIRECTIVE = re.compile(r"\s*<!-- test: (.*) -->")
 FENCE = re.compile(r"( *)```(\w*)")
 HEREDOC = re.compile(r"<<-?'?(\w+)'?")
-SETUPS = ("cluster", "host", "machine")
+SETUPS = ("cluster", "host", "machine", "swarm")
 
 
 class PageError(Exception):

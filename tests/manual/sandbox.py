@@ -6,6 +6,7 @@ the default paths. Nothing in the sandbox has a route to the outside.
 """
 
 import contextlib
+import os
 import select
 import shutil
 import subprocess
@@ -115,20 +116,25 @@ class Sandbox:
             raise SandboxError(f"this page has no host named {node}")
         return self.shells[node]
 
-    def start(self, setup: str) -> None:
+    def add_hosts(self, names: list[str]) -> None:
         (self.directory / "share/backup").mkdir(parents=True)
         ip("link set lo up")
         ip("link add br0 type bridge")
         ip(f"addr add {SWITCH}/24 dev br0")
         ip("link set br0 up")
-        for name in NODES if setup == "cluster" else ["node1"]:
+        for name in names:
             self.add_host(name)
+
+    def start(self, setup: str) -> None:
+        self.add_hosts(list(NODES)[: {"cluster": 3, "swarm": 2}.get(setup, 1)])
         if setup == "machine":
             checkout = self.shell("node1").home / "srv"
             shutil.copytree(ROOT / "deploy", checkout / "deploy")
             shutil.copy(ROOT / "Cargo.toml", checkout)
             return
         self.start_registry()
+        if setup == "swarm":
+            self.start_swarm()
         for shell in self.shells.values():
             shell.check("systemctl start shoal")
         if setup == "cluster":
@@ -137,6 +143,19 @@ class Sandbox:
             token = first.check("shoal swarm join-token -q manager")
             for name in ["node2", "node3"]:
                 self.shell(name).check(f"shoal swarm join --token {token} {NODES['node1']}:2377")
+
+    def start_swarm(self) -> None:
+        """Runs Docker on every host, in a Swarm whose only manager is node1."""
+        first, *others = self.shells.values()
+        for shell in self.shells.values():
+            shell.check("systemctl start docker")
+
+        # Swarm's default pool overlaps with the hosts' own network.
+        pool = "--default-addr-pool 10.20.0.0/16"
+        first.check(f"docker swarm init --advertise-addr {NODES['node1']} {pool}")
+        token = first.check("docker swarm join-token -q worker")
+        for shell in others:
+            shell.check(f"docker swarm join --token {token} {NODES['node1']}:2377")
 
     def add_host(self, name: str) -> None:
         home = self.directory / "hosts" / name
@@ -155,6 +174,8 @@ class Sandbox:
             "LANG": "C.UTF-8",
             "SHOAL_BIN": str(programs / "shoal"),
             "WHOAMI_BIN": str(programs / "whoami-server"),
+            "CLIENTS": str(ROOT / "target/clients"),
+            "DOCKERD_ROOT": os.environ.get("DOCKERD_ROOT", ""),
             "DAEMON_LOG": str(home / "daemon.log"),
         }
         shell = Shell(home, environment)
