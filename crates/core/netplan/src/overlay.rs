@@ -84,6 +84,10 @@ impl Frontend {
 pub(crate) struct Balancers(BTreeMap<Frontend, Vec<Backend>>);
 
 impl Balancers {
+    pub(crate) fn has_backends(&self, frontend: Frontend) -> bool {
+        self.0.contains_key(&frontend)
+    }
+
     /// Balances `front` over the backends. Without backends, the frontend is removed.
     pub(crate) fn set_backends(
         &mut self,

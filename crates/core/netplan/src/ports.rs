@@ -11,6 +11,7 @@ use types::{PortBinding, PortProtocol};
 
 use crate::element_keys::KeyBuilder;
 use crate::mesh::{bindings_of, is_all_addresses, mesh_endpoint, mesh_ports};
+use crate::overlay::Frontend;
 use crate::planner::{
     HostPortPlan, LocalContainer, LocalLink, NamespaceChanges, NamespaceId, NetworkPlanner,
 };
@@ -45,6 +46,26 @@ impl NetworkPlanner {
             // The name of a task's container is SERVICE.SLOT.ID.
             task.names.first()?.rsplitn(3, '.').last()
         })
+    }
+
+    /// Returns the UDP ports that the host forwards, and whether each leads to a container.
+    #[must_use]
+    pub fn forwarded_udp_ports(&self) -> BTreeMap<PortBinding, bool> {
+        let protocol = PortProtocol::Udp;
+        let forwarded = self.host.bindings.difference(&self.unavailable);
+        let mut udp = forwarded.filter(|binding| binding.protocol == protocol).peekable();
+        if udp.peek().is_none() {
+            return BTreeMap::new();
+        }
+
+        let held = self.containers.values().flat_map(|container| &container.host_ports);
+        let held: BTreeSet<u16> =
+            held.filter(|port| port.protocol == protocol).map(|port| port.published).collect();
+        let is_served = |port: u16| {
+            held.contains(&port)
+                || self.mesh.fabric.balancers.has_backends(Frontend::Port(false, protocol, port))
+        };
+        udp.map(|binding| (*binding, is_served(binding.port))).collect()
     }
 
     /// Returns the container that has a port of this node to itself.

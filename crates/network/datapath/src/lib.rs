@@ -29,6 +29,7 @@ mod requirements;
 mod standalone;
 mod state;
 mod tunnel;
+mod udp_flows;
 mod uplink;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -331,9 +332,14 @@ impl NodeNetworking for DataPath {
     async fn detach(&self, id: &str) -> Result<(), RuntimeError> {
         check_id(id)?;
         let id = id.to_owned();
-        Ok(self
-            .with_node("cannot detach the task from the network", move |node| node.detach(&id))
-            .await?)
+        let detach = move |node: &mut DataPathState| {
+            let flows = node.host_port_flows(&id);
+            node.detach(&id).map(|()| flows)
+        };
+
+        let flows = self.with_node("cannot detach the task from the network", detach).await?;
+        self.flush_flows_soon(flows);
+        Ok(())
     }
 
     async fn connections(&self, id: &str) -> Vec<NetworkId> {
@@ -359,6 +365,12 @@ impl Inner {
     ) -> io::Result<T> {
         let mut node = self.node();
         let result = work(&mut node);
+        if result.is_ok()
+            && let Err(error) = node.flush_flows_of_changed_ports()
+        {
+            tracing::warn!(%error, "cannot flush stale UDP flows");
+        }
+
         for id in node.records.take_changed() {
             match node.planner.containers().get(&id) {
                 Some(container) => self.attached().insert(id, container.clone()),

@@ -70,7 +70,7 @@ impl DataPath {
             let stale = node.flows_to_former_link(&wanted.id, &plan);
             node.reset_namespace(&wanted.id, wanted.reset)?;
             node.apply_standalone(&wanted.id, &plan, created)?;
-            if let Err(error) = node.flush_early_flows(&plan) {
+            if let Err(error) = node.flush_flows_for_bridge(&plan) {
                 tracing::warn!(container.id = wanted.id, %error, "cannot flush stale UDP flows");
             }
             Ok(Ok((plan, stale)))

@@ -64,6 +64,8 @@ pub(crate) struct DataPathState {
     pub(crate) pool: NamespacePool,
     /// A service has published a UDP port at some time, so the mesh may have flows to its tasks.
     has_published_udp: bool,
+    /// The forwarded UDP ports when flows were last flushed, and whether each led to a container.
+    pub(crate) udp_ports: BTreeMap<PortBinding, bool>,
 }
 
 /// The state of the host, apart from Shoal's own links and tables.
@@ -147,6 +149,7 @@ impl DataPathState {
             encryption: EncryptionState::default(),
             pool,
             has_published_udp: false,
+            udp_ports: BTreeMap::new(),
         };
 
         node.load_containers()?;

@@ -5,19 +5,16 @@
 //! that it reaches a process that listens only on the address of its host name, as with Docker. The
 //! container's own NAT rules run first, and replies still return through the mesh.
 
-use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 
-use linux_net::netlink::NetlinkSocket;
 use linux_net::netns::enter;
 use linux_net::nft::expression::{ConntrackKey, Family, NEW, Rule};
 use linux_net::nft::table::{Chain, NftSocket, Table, TableState};
 use linux_net::nft::{V4_ONLY, hook, priority};
-use linux_net::{conntrack, devices, route, sysctl};
+use linux_net::{devices, route, sysctl};
 use netplan::{LocalContainer, LocalLink, MARK, RETURN_TABLE, RouteKey, RouteTarget, StateChanges};
-use types::PortProtocol;
 
 use crate::namespace::handle::NamespaceHandle;
 use crate::state::DataPathState;
@@ -67,25 +64,6 @@ impl DataPathState {
             Some(port) => self.host.route.request(devices::enable_hairpin(port)),
             None => Ok(()),
         }
-    }
-
-    /// Forgets the UDP flows that reached the container's ports before they were forwarded. A
-    /// client that keeps sending would otherwise never get through.
-    pub(super) fn flush_early_flows(&mut self, container: &LocalContainer) -> io::Result<()> {
-        let udp = container.host_ports.iter().filter(|port| port.protocol == PortProtocol::Udp);
-        let ports: BTreeSet<u16> = udp.map(|port| port.published).collect();
-        if ports.is_empty() {
-            return Ok(());
-        }
-        let own = self.host.route.addresses()?.into_iter().map(|(_, net)| net.addr());
-        let mut addresses: BTreeSet<IpAddr> = own.collect();
-        if container.port_link().is_some() {
-            addresses.extend([IpAddr::V4(self.links.mesh_v4()), IpAddr::V6(self.links.mesh_v6())]);
-        }
-        enter(&self.namespace, || {
-            let mut socket = NetlinkSocket::open(libc::NETLINK_NETFILTER)?;
-            conntrack::delete_udp_flows_on(&mut socket, &addresses, &ports)
-        })
     }
 }
 

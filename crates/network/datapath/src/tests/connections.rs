@@ -9,7 +9,7 @@ use interfaces::network::{DrainLimits, NodeNetworking};
 use linux_net::conntrack::{Connection, tcp_to};
 use linux_net::netlink::NetlinkSocket;
 use linux_net::netns::enter;
-use types::{NetworkId, NetworkMapUpdate};
+use types::{HostPort, NetworkId, NetworkMapUpdate, PortProtocol};
 
 use super::lab::*;
 
@@ -174,6 +174,48 @@ fn datagrams_of_an_open_socket_leave_a_backend_that_left() {
                 assert!(started.elapsed() < Duration::from_secs(20), "it still goes there");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
+        }
+    });
+}
+
+#[test]
+fn a_udp_sender_that_started_before_its_port_had_a_backend_gets_through() {
+    in_lab(1, async |lab| {
+        lab.add_network(INGRESS);
+        lab.update_all().await;
+        let host = lab.hosts[0].address;
+        let start_sender = |from: &OwnedFd, port: u16| {
+            let socket = enter(from, || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))).unwrap();
+            socket.set_read_timeout(Some(Duration::from_secs(3))).unwrap();
+            socket.send_to(b"?", (host, port)).unwrap();
+            (socket, port)
+        };
+
+        let unpublished = start_sender(&lab.client, 8080);
+        let host_mode = start_sender(&lab.client, 8081);
+        let web = lab.add_service(INGRESS, 2, &[(8080, 80)]);
+        lab.update_all().await;
+        let without_backend = start_sender(&lab.client, 8080);
+
+        let mut task = wanted("web", &[INGRESS], 20);
+        let protocol = PortProtocol::Udp;
+        task.host_ports.push(HostPort {
+            protocol,
+            target: 80,
+            published: 8081,
+            host: String::new(),
+        });
+        let attached = lab.attach(0, &task).await;
+        let _server = Server::start(&attached.netns, "web", 80);
+        lab.add_task(INGRESS, 0, 20, Some(web));
+        lab.update_all().await;
+
+        for (socket, port) in [unpublished, host_mode, without_backend] {
+            let is_answered = (0..3).any(|_| {
+                socket.send_to(b"?", (host, port)).unwrap();
+                socket.recv(&mut [0; 64]).is_ok()
+            });
+            assert!(is_answered, "port {port}");
         }
     });
 }
