@@ -1,6 +1,6 @@
 //! Parses the listen, advertise and data path addresses, and picks one if none is given.
 //!
-//! If the host has several candidates, it is an error to give none.
+//! If the host has several candidates, it is an error to give none, except when joining.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
@@ -168,6 +168,41 @@ pub(crate) async fn read(
     Ok(found)
 }
 
+/// Like [`read`], but a host with several addresses advertises the one that leads to a manager.
+pub(crate) async fn read_for_join(
+    listen: &str,
+    advertise: &str,
+    data_path: &str,
+    managers: &[String],
+) -> Result<Addresses, Fault> {
+    let found = read(listen, advertise, data_path).await;
+    let is_ambiguous = found.as_ref().is_err_and(|it| it.cause == FaultCause::AmbiguousAddress);
+    if is_ambiguous && advertise.is_empty() {
+        for manager in managers {
+            if let Some(source) = source_for_manager(manager).await {
+                return read(listen, &source.to_string(), data_path).await;
+            }
+        }
+    }
+    found
+}
+
+async fn source_for_manager(manager: &str) -> Option<IpAddr> {
+    let addresses = match literal(manager, PORT) {
+        Some(address) => vec![address.ip()],
+        None => advertised_name::look_up(manager.rsplit_once(':')?.0).await.ok()?,
+    };
+    let mut sources = addresses.into_iter().filter_map(|it| route_source((it, PORT).into()).ok());
+    sources.find(|source| !source.is_loopback() && !is_link_local(*source))
+}
+
+/// Returns the source address of the route to `peer`. Connecting a UDP socket sends nothing.
+fn route_source(peer: SocketAddr) -> std::io::Result<IpAddr> {
+    let socket = UdpSocket::bind((unspecified(peer), 0))?;
+    socket.connect(peer)?;
+    Ok(socket.local_addr()?.ip())
+}
+
 impl Addresses {
     fn is_forwarded(&self, interfaces: &[Interface]) -> bool {
         is_routers(self.advertise, self.advertise_name.is_some(), interfaces)
@@ -185,13 +220,9 @@ pub(crate) fn is_forwarded(settings: &MemberSettings) -> bool {
         && is_routers(settings.advertise, settings.advertise_name.is_some(), &interfaces())
 }
 
-/// Returns the host's own address on the way to its router. Connecting a UDP socket sends nothing.
+/// Returns the host's own address on the way to its router.
 fn behind_router(router: SocketAddr, interfaces: &[Interface]) -> Result<DataPathAddress, Fault> {
-    let routed = UdpSocket::bind((unspecified(router), 0)).and_then(|socket| {
-        socket.connect(router)?;
-        socket.local_addr()
-    });
-    let address = routed.map(|own| own.ip()).or_else(|_| only_address(interfaces))?;
+    let address = route_source(router).or_else(|_| only_address(interfaces))?;
     Ok(DataPathAddress { named: String::new(), address })
 }
 

@@ -26,7 +26,7 @@ fn split<'a>(text: &'a str, interfaces: &[Interface]) -> Option<(&'a str, &'a st
 }
 
 /// Returns the addresses that another host could use, IPv4 first.
-async fn look_up(name: &str) -> std::io::Result<Vec<IpAddr>> {
+pub(crate) async fn look_up(name: &str) -> std::io::Result<Vec<IpAddr>> {
     let found = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host((name, 0))).await??;
     let usable = found.map(|it| it.ip()).filter(|it| !it.is_loopback() && !it.is_unspecified());
     let mut all: Vec<IpAddr> = usable.collect();

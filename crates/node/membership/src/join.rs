@@ -38,7 +38,8 @@ impl Membership {
         let remotes = add_default_ports(&request.remotes)?;
         let listen = &request.listen_addr;
         let advertise = &request.advertise_addr;
-        let addresses = address::read(listen, advertise, &request.data_path_addr).await?;
+        let addresses =
+            address::read_for_join(listen, advertise, &request.data_path_addr, &remotes).await?;
         check_joined_ports(&leader_calls::udp_ports(&token, &remotes).await?).await?;
         self.dir.begin(self.clock.now()).map_err(|error| internal(&error))?;
         let key = NodeKey::generate().map_err(|error| internal(&error.into()))?;
