@@ -3,6 +3,7 @@
 //! Every call is idempotent, so an agent that has restarted can simply repeat it. Until the first
 //! full update, nothing that an earlier daemon set up is removed.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -25,6 +26,8 @@ pub struct ContainerNetwork {
     /// One interface each, eth0, eth1… in this order. `NetworkId::HOST` and `NetworkId::NONE` can't
     /// be combined with others. On local networks, missing addresses are allocated.
     pub attachments: Vec<Attachment>,
+    /// The service's driver options on each network.
+    pub driver_options: BTreeMap<NetworkId, BTreeMap<String, String>>,
     /// Cluster networks that it was connected to later. Connections to local networks are not
     /// affected by this list.
     pub connected: Vec<Attachment>,

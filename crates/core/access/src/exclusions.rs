@@ -4,8 +4,9 @@
 //! decided here whether it is safe. References to other objects are checked in `changes`.
 
 use types::{
-    ContainerSpec, EndpointSpec, HostOptions, Labels, LogDriver, Mount, MountKind, NetworkDriver,
-    NetworkSpec, PortSpec, Privileges, Selinux, ServiceSpec, TaskSpec, VolumeOptions, labels,
+    ContainerSpec, EndpointSpec, HostOptions, InterfaceOptions, Labels, LogDriver, Mount,
+    MountKind, NetworkDriver, NetworkSpec, PortSpec, Privileges, Selinux, ServiceSpec, TaskSpec,
+    VolumeOptions, labels,
 };
 
 /// The other log drivers connect to any address from the host's network.
@@ -29,7 +30,7 @@ pub fn excluded_setting(spec: &ServiceSpec) -> Option<&'static str> {
         resources: _,
         restart: _,
         placement: _,
-        networks: _,
+        networks,
         log_driver,
         force_update: _,
         runtime: _,
@@ -42,7 +43,9 @@ pub fn excluded_setting(spec: &ServiceSpec) -> Option<&'static str> {
     let has_low_port =
         |EndpointSpec { mode: _, ports }: &EndpointSpec| ports.iter().any(is_privileged);
     let is_remote = |LogDriver { name, options: _ }: &LogDriver| !LOG_DRIVERS.contains(&&**name);
+    let mut interfaces = networks.iter().map(|it| InterfaceOptions::parse(&it.driver_options));
     let own = first([
+        (interfaces.any(|it| !it.sysctls.is_empty()), "sysctls"),
         (endpoint.as_ref().is_some_and(has_low_port), "published ports below 1024"),
         (log_driver.as_ref().is_some_and(is_remote), "log drivers other than json-file and local"),
     ]);

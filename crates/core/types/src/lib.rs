@@ -26,6 +26,7 @@ mod history;
 mod ids;
 mod image_index;
 mod image_name;
+mod interface_options;
 mod json;
 pub mod labels;
 pub mod last_copy;
@@ -94,6 +95,7 @@ pub use history::{DeployMark, FileRevisions, ServiceHistory, ServiceVersion, Ver
 pub use ids::{ClusterId, NetworkId, NodeId, SecretOrConfigId, ServiceId, TaskId, VolumeId};
 pub use image_index::{ImageIndex, ImageVariant};
 pub use image_name::ImageName;
+pub use interface_options::InterfaceOptions;
 pub use local_network::{GatewayMode, LocalNetwork, local_option};
 pub use log_address::LogAddress;
 pub use network::{

@@ -8,15 +8,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use datapath::{AttachedBy, LinkOptions, LocalLink};
 use ipnet::IpNet;
 use types::limits::NAMES_PER_CONTAINER_MAX;
-use types::{ErrorCode, Fault, NetworkId, is_valid_endpoint_name};
+use types::{ErrorCode, Fault, InterfaceOptions, NetworkId, is_valid_endpoint_name};
 
 use crate::inventory::pick;
 use crate::{KnownNetwork, NodeNetwork};
-
-const IFNAME: &str = "com.docker.network.endpoint.ifname";
-const SYSCTLS: &str = "com.docker.network.endpoint.sysctls";
-/// Options without this prefix are notes for other programs, like labels.
-const DOCKER_OPTION_PREFIX: &str = "com.docker.network.";
 
 /// A standalone container's settings on one network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -137,27 +132,17 @@ impl EndpointConfig {
                 .filter(|name| !is_valid_endpoint_name(name))
                 .map(|name| format!("invalid alias: {name:?}")),
         );
-        for (key, value) in &self.driver_options {
-            match key.as_str() {
-                IFNAME if is_interface_name(value) => {}
-                IFNAME => all.push(format!("invalid interface name: {value:?}")),
-                SYSCTLS => all.extend(value.split(',').filter_map(|item| parse_sysctl(item).err())),
-                _ if key.starts_with(DOCKER_OPTION_PREFIX) => {
-                    all.push(format!("driver option {key} is not supported"))
-                }
-                _ => {}
-            }
-        }
+        all.extend(InterfaceOptions::parse(&self.driver_options).problems);
         all
     }
 
     /// Returns the link that a validated endpoint asks for.
     pub(crate) fn link(&self, target: &TargetNetwork) -> LocalLink {
-        let sysctls = self.driver_options.get(SYSCTLS).into_iter().flat_map(|all| all.split(','));
+        let InterfaceOptions { name, sysctls, .. } = InterfaceOptions::parse(&self.driver_options);
         LocalLink {
             network: Some(target.id),
             asked_by: if target.is_cluster { AttachedBy::Managers } else { AttachedBy::Node },
-            interface: self.driver_options.get(IFNAME).cloned().unwrap_or_default(),
+            interface: name.unwrap_or_default(),
             link: String::new(),
             v4: self.v4,
             v6: self.v6,
@@ -170,61 +155,8 @@ impl EndpointConfig {
                 gateway_priority: self.gateway_priority,
                 link_local: self.link_local.clone(),
                 peer_aliases: self.links.clone(),
-                sysctls: sysctls.filter_map(|item| parse_sysctl(item).ok()).collect(),
+                sysctls,
             },
-        }
-    }
-}
-
-fn is_interface_name(name: &str) -> bool {
-    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    (1..16).contains(&name.len())
-        && name.bytes().all(allowed)
-        && ![".", "..", "all", "default"].contains(&name)
-}
-
-/// Turns `net.ipv4.conf.IFNAME.forwarding=1` into a path below `/proc/sys` and a value.
-fn parse_sysctl(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').unwrap_or((text, ""));
-    let is_word = |word: &str| {
-        !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
-    };
-    match name.split('.').collect::<Vec<_>>()[..] {
-        // The Docker CLI converts the whole option to lower case.
-        ["net", family @ ("ipv4" | "ipv6" | "mpls"), group, "IFNAME" | "ifname", switch]
-            if is_word(group) && is_word(switch) && is_valid_endpoint_name(value) =>
-        {
-            Ok((format!("net/{family}/{group}/IFNAME/{switch}"), value.to_owned()))
-        }
-        _ => Err(format!("unrecognised network interface sysctl '{text}'; use net.X.Y.IFNAME.Z=V")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_mutated_sysctl_is_rejected_or_stays_on_its_interface() {
-        let good = "net.ipv4.conf.ifname.log_martians=1";
-        assert_eq!(
-            parse_sysctl(good),
-            Ok(("net/ipv4/conf/IFNAME/log_martians".into(), "1".into()))
-        );
-        let mut ids = base::IdGenerator::new(30);
-        let pieces = ["/", "..", ".", " ", "\n", "=", "x"];
-        for _ in 0..5_000 {
-            let mut text = good.to_owned();
-            for _ in 0..=ids.random_below(2) {
-                text.insert_str(
-                    ids.random_below(text.len() as u64 + 1) as usize,
-                    pieces[ids.random_below(7) as usize],
-                );
-            }
-            let Ok((path, value)) = parse_sysctl(&text) else { continue };
-            let parts: Vec<&str> = path.split('/').collect();
-            assert!(matches!(parts[..], ["net", "ipv4", _, "IFNAME", _]), "{text:?}");
-            assert!(!path.contains(['.', ' ', '\n']) && !value.contains([' ', '\n']), "{text:?}");
         }
     }
 }

@@ -391,7 +391,7 @@ impl NodeNetwork {
         self.ensure_local(networks)
             .await
             .map_err(|fault| faulted("cannot set up the network on this node", fault))?;
-        let requests = wanted.attachments.iter().chain(&wanted.connected).map(Into::into).collect();
+        let requests = plugins::EndpointRequest::for_task(wanted);
         let _plugins = self
             .prepare_plugin_endpoints(&wanted.id, requests)
             .await

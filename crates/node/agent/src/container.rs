@@ -82,10 +82,14 @@ impl TaskNetworking {
         spec: &TaskSpec,
         assigned: Option<&v1::AssignedNetwork>,
     ) -> Result<Self, Fault> {
+        let with_options = spec.networks.iter().filter(|it| !it.driver_options.is_empty());
+        let options =
+            with_options.filter_map(|it| Some((it.network()?, it.driver_options.clone())));
         let mut container = ContainerNetwork {
             id: task.id.to_string(),
             names: names(task, spec),
             hostname: hostname(task, spec, &[]),
+            driver_options: options.collect(),
             hosts: spec.container.hosts.clone(),
             dns: spec.container.dns.clone().unwrap_or_default(),
             ..ContainerNetwork::default()

@@ -161,3 +161,12 @@ fn a_token_cannot_reach_into_an_administrators_service_through_shared_objects() 
     };
     assert!(denial(shadow).contains("shop_admin depends on it"));
 }
+
+#[test]
+fn the_sysctls_of_an_interface_are_excluded_too() {
+    let options =
+        json!({ "com.docker.network.endpoint.sysctls": "net.ipv4.conf.IFNAME.forwarding=1" });
+    let networks = json!([{ "Target": "back", "DriverOpts": options }]);
+    let spec = spec(json!({ "TaskTemplate": { "Networks": networks } }));
+    assert_eq!(crate::exclusions::excluded_setting(&spec), Some("sysctls"));
+}

@@ -56,6 +56,10 @@ impl DataPathState {
         let connected = self.connect(&wanted.id, RouteRestore::Elsewhere, created);
         self.apply_changes(changes, &BTreeSet::new())?;
         connected?.wait_for_addresses(&container)?;
+        if !wanted.driver_options.is_empty() {
+            // An earlier attempt may have created the links, and then failed to set these.
+            set_sysctls(&self.containers.open_one(&wanted.id)?, &Vec::from_iter(&container.links))?;
+        }
         self.remove_links(&wanted.id, &gone)?;
         Ok(NetworkSandbox {
             netns: self.containers.path(&wanted.id),
@@ -106,6 +110,7 @@ impl DataPathState {
                 && !self.known_network(attachment.network)?.internal;
             self.plan_link(&wanted.id, &mut plan, &known, attachment, AttachedBy::Service)?;
         }
+        container::apply_driver_options(wanted, &known, &mut plan)?;
         for end in &mut plan.links {
             if let Some(created) = created.and_then(|created| created.link(end.network)) {
                 end.link.clone_from(&created.planned.near);

@@ -13,7 +13,7 @@ use netplan::{
     AttachedBy, DesiredState, GATEWAY_MAC, LocalContainer, LocalLink, MAIN_TABLE, MeshSubnets,
     RETURN_TABLE, RouteKey, RouteTarget, StateChanges, task_mac,
 };
-use types::{Attachment, IpFamily, LocalNetwork, NetworkDriver, NetworkPart};
+use types::{Attachment, InterfaceOptions, IpFamily, LocalNetwork, NetworkDriver, NetworkPart};
 
 use crate::namespace::handle::NamespaceHandle;
 
@@ -350,6 +350,38 @@ impl ConnectResult {
         }
         Ok(())
     }
+}
+
+/// Applies a service's driver options to the planned links. The links of a running container stay
+/// as they are.
+pub(crate) fn apply_driver_options(
+    wanted: &ContainerNetwork,
+    known: &LocalContainer,
+    plan: &mut LocalContainer,
+) -> io::Result<()> {
+    if wanted.driver_options.is_empty() {
+        return Ok(());
+    }
+
+    for end in &mut plan.links {
+        let options = end.network.and_then(|network| wanted.driver_options.get(&network));
+        let options = options.map(InterfaceOptions::parse).unwrap_or_default();
+        (end.interface, end.options.sysctls) = match known.link(end.network) {
+            Some(known) => (known.interface.clone(), known.options.sysctls.clone()),
+            None => (options.name.unwrap_or_default(), options.sysctls),
+        };
+    }
+
+    for at in 0..plan.links.len() {
+        let name = plan.links[at].interface.as_str();
+        if name.is_empty() {
+            plan.links[at].interface = free_interface(plan, None);
+        } else if name == "lo" || plan.links[..at].iter().any(|end| end.interface == name) {
+            let message = format!("--network: the container already has an interface {name}");
+            return Err(io::Error::other(message));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the first interface name that the container does not use.

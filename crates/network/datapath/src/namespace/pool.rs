@@ -280,6 +280,11 @@ impl DataPathState {
 
     /// Returns a container's networks in order, if its links can be created ahead of time.
     pub(crate) fn plannable(&self, wanted: &ContainerNetwork) -> Vec<NetworkId> {
+        // A requested name may be that of another prepared link.
+        if !wanted.driver_options.is_empty() {
+            return Vec::new();
+        }
+
         let all: Vec<NetworkId> = wanted.attachments.iter().map(|item| item.network).collect();
         let once: BTreeSet<&NetworkId> = all.iter().collect();
         let is_overlay = |network: &NetworkId| {

@@ -50,6 +50,14 @@ impl From<&Attachment> for EndpointRequest {
 }
 
 impl EndpointRequest {
+    pub(crate) fn for_task(wanted: &interfaces::network::ContainerNetwork) -> Vec<Self> {
+        let request = |attachment: &Attachment| Self {
+            options: wanted.driver_options.get(&attachment.network).cloned().unwrap_or_default(),
+            ..Self::from(attachment)
+        };
+        wanted.attachments.iter().chain(&wanted.connected).map(request).collect()
+    }
+
     pub(crate) fn for_standalone((link, config): (&LocalLink, &EndpointConfig)) -> Option<Self> {
         Some(Self {
             network: link.network?,

@@ -253,9 +253,9 @@ fn warnings(
             "the registry credentials were not stored, so nodes will pull without them".to_owned(),
         );
     }
-    let attached = &spec.task.networks;
-    if attached.iter().any(|network| !network.driver_options.is_empty()) {
-        warnings.push("network driver options are stored but have no effect".to_owned());
+    for network in &spec.task.networks {
+        let problems = types::InterfaceOptions::parse(&network.driver_options).problems;
+        warnings.extend(problems.iter().map(|it| format!("--network: ignoring an option: {it}")));
     }
     let labels = ["node.labels.", "engine.labels."];
     let of_label = |text: &String| {
