@@ -260,11 +260,12 @@ impl NodeNetwork {
         }
         self.delete_local(network).await?;
         drop(changing);
-        self.release_plugin_network(network.id).await.map_err(|fault| {
-            let message =
-                format!("network {name} was removed from this node, but {}", fault.message);
-            Fault::new(ErrorCode::Internal, message).hint(fault.hint)
-        })
+
+        // The network is gone, so the user couldn't repeat the command anyway.
+        if let Err(fault) = self.release_plugin_network(network.id).await {
+            tracing::warn!(name, %fault, "a plugin has not released a removed network");
+        }
+        Ok(())
     }
 
     async fn delete_local(&self, network: &LocalNetwork) -> Result<(), Fault> {

@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use state::{Change, Snapshot};
 use types::{
     Attachment, ErrorCode, Fault, Network, NetworkId, NetworkSpec, Node, NodeEncryption, NodeId,
-    PruneFilter, nets_overlap,
+    PruneFilter, Task, TaskState, nets_overlap,
 };
 
 use super::{ClusterApi, ClusterRequest};
@@ -44,12 +44,21 @@ impl ClusterRequest {
 
     pub async fn remove_network(&self, id: NetworkId) -> Result<(), Fault> {
         let clock = &self.api.clock;
-        let deadline = Millis(clock.monotonic().0 + STOPPING_WAIT_MAX.0);
+        let mut deadline = Millis::ZERO;
+        let mut fewest = usize::MAX;
         loop {
             match self.write(vec![Change::RemoveNetwork(id)]).await {
                 Err(fault) if fault.code == ErrorCode::Conflict => {
+                    let Some(left) = leaving_tasks(&self.api.snapshot(), id) else {
+                        return Err(fault);
+                    };
+
+                    // A rolling update replaces its tasks one after the other.
                     let now = clock.monotonic();
-                    if now >= deadline || !has_only_stopping_tasks(&self.api.snapshot(), id) {
+                    if left < fewest {
+                        fewest = left;
+                        deadline = Millis(now.0 + STOPPING_WAIT_MAX.0);
+                    } else if now >= deadline {
                         return Err(fault);
                     }
                     clock.sleep_until(Millis(now.0 + STOPPING_POLL_PERIOD.0)).await;
@@ -91,14 +100,20 @@ impl ClusterApi {
     }
 }
 
-/// `true` if only tasks of removed services use the network, as after `docker stack rm`.
-fn has_only_stopping_tasks(view: &Snapshot, network: NetworkId) -> bool {
-    view.services_on_network(network).next().is_none()
+/// Counts the tasks on a network if all of them are about to stop, as after `docker stack rm`,
+/// `--network-rm` or `--publish-rm`. Returns `None` if anything else uses it.
+fn leaving_tasks(view: &Snapshot, network: NetworkId) -> Option<usize> {
+    let is_leaving = |task: &Arc<Task>| {
+        task.desired > TaskState::Running
+            || view.service(task.service).is_none_or(|service| service.revision != task.revision)
+    };
+    let is_unwanted = view.services_on_network(network).next().is_none()
         && view.external_endpoints_on_network(network).next().is_none()
-        && view.tasks_on_network(network).all(|task| view.service(task.service).is_none())
+        && view.tasks_on_network(network).all(is_leaving);
+    is_unwanted.then(|| view.tasks_on_network(network).count())
 }
 
-/// How long a removal waits for such tasks: the usual stop grace period plus a margin.
+/// How long a removal waits for the next such task: the usual stop grace period plus a margin.
 const STOPPING_WAIT_MAX: Millis = Millis::from_secs(20);
 const STOPPING_POLL_PERIOD: Millis = Millis(50);
 

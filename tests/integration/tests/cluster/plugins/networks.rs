@@ -106,6 +106,10 @@ fn an_ipam_plugin_that_forgets_its_addresses_takes_none_from_a_container() {
     assert_has(&script(host, "second", "ip address").unwrap(), "10.77.0.252/24");
     host.run("rm --force second").unwrap();
     assert_eq!(mock.count("addresses"), 2, "those of the gateway and the first container");
+
+    host.run("rm --force first").unwrap();
+    mock.configure(json!({ "override": { "IpamDriver.ReleaseAddress": { "Error": "unknown" } } }));
+    host.run("network rm lan").unwrap();
 }
 
 #[test]
