@@ -192,7 +192,7 @@ pub(crate) fn of_network(spec: &NetworkSpec) -> Option<&'static str> {
     let is_plain = *driver == NetworkDriver::Overlay && !config_only && config_from.is_empty();
     first([
         (!is_plain || *ingress, "networks other than overlays"),
-        (*plugins != Default::default(), "network plugins"),
+        (plugins.is_used(), "network plugins"),
         (options.keys().any(|key| !allowed.contains(&key.as_str())), "this network option"),
         (labels.contains_key(labels::SHARED), "the label shoal.shared"),
     ])

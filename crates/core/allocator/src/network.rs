@@ -9,7 +9,8 @@ use base::Timestamp;
 use ipnet::{IpNet, Ipv4Net};
 use state::{Change, ChangeAuthor, ChangeSet, Plan, Quarantined, Snapshot};
 use types::{
-    Cluster, IpFamily, Network, NetworkDriver, NetworkId, POOL_DEFAULT, POOL_MASK, Subnet, limits,
+    Cluster, Fault, IpFamily, Network, NetworkDriver, NetworkId, NetworkSpec, POOL_DEFAULT,
+    POOL_MASK, Subnet, limits,
 };
 
 /// The standard prefix length of a link (RFC 4291, section 2.5.4).
@@ -100,12 +101,34 @@ fn next_free_subnet(
     chosen: &[Subnet],
 ) -> Option<Subnet> {
     let cluster = view.cluster()?;
-    let taken = UsedRanges::of(view, network, chosen);
+    let taken = UsedRanges::of(view, network.subnets.iter().chain(chosen).map(|it| it.net));
     let net = match family {
         IpFamily::V4 => pools(cluster).find_map(|(pool, length)| taken.free(pool.into(), length)),
         IpFamily::V6 => taken.free(cluster.ula_prefix?.into(), PREFIX_V6),
     };
     net.map(|net| Subnet::new(net, None, None))
+}
+
+/// Replaces each subnet such as `0.0.0.0/26` with a free one of that size from the cluster's pools.
+pub fn resolve_size_requests(view: &Snapshot, spec: &mut NetworkSpec) -> Result<(), Fault> {
+    // Validation rejects a longer list.
+    for at in 0..spec.ipam.len().min(limits::SUBNETS_PER_NETWORK_MAX) {
+        let Some(request) = spec.ipam[at].size_request() else { continue };
+        let length = request.prefix_len();
+        let fixed = spec.ipam.iter().filter(|pool| pool.size_request().is_none());
+        let taken = UsedRanges::of(view, fixed.filter_map(|pool| pool.subnet));
+
+        let free = view.cluster().and_then(|cluster| match request {
+            IpNet::V4(_) => pools(cluster).find_map(|(pool, _)| taken.free(pool.into(), length)),
+            IpNet::V6(_) => taken.free(cluster.ula_prefix?.into(), length),
+        });
+        if free.is_none() {
+            let message = format!("the cluster's address pools have no free /{length} subnet");
+            return Err(Fault::invalid("--subnet", message).hint("ask for a smaller subnet"));
+        }
+        spec.ipam[at].subnet = free;
+    }
+    Ok(())
 }
 
 /// The pools with their subnet lengths. Invalid ones were rejected when they were set.
@@ -121,14 +144,14 @@ fn pools(cluster: &Cluster) -> impl Iterator<Item = (Ipv4Net, u8)> {
 struct UsedRanges(BTreeMap<u128, u128>);
 
 impl UsedRanges {
-    fn of(view: &Snapshot, own: &Network, chosen: &[Subnet]) -> Self {
+    fn of(view: &Snapshot, own: impl Iterator<Item = IpNet>) -> Self {
         let mut ranges: Vec<(u128, u128)> = Vec::new();
         let mut take = |net: IpNet| ranges.push((number(net.network()), number(net.broadcast())));
         for network in view.networks() {
             network.subnets.iter().for_each(|subnet| take(subnet.net));
             network.spec.ipam.iter().filter_map(|pool| pool.subnet).for_each(&mut take);
         }
-        own.subnets.iter().chain(chosen).for_each(|subnet| take(subnet.net));
+        own.for_each(&mut take);
         for node in view.nodes() {
             // Default routes overlap everything, so they are ignored.
             let routes = node.description.data_path.routes.iter();

@@ -67,21 +67,28 @@ pub fn choose_subnets(spec: &NetworkSpec, used: &UsedSubnets<'_>) -> Result<Vec<
     let mut all = Vec::new();
     for family in IpFamily::ALL.into_iter().filter(|family| spec.has_family(*family)) {
         let pool = spec.pools_of(family).next();
-        let subnet = match pool.and_then(|pool| Some((pool, pool.subnet?))) {
-            Some((pool, net)) => {
-                check_requested(spec, net, used)?;
-                Subnet::new(net, pool.range, pool.gateway)
-            }
-            None => {
-                let free = candidates(spec, family, used).find(|net| is_free(*net, used));
-                let net = free.ok_or_else(|| {
-                    let message = format!("no free {} subnet is left on this node", family.name());
-                    Fault::new(ErrorCode::FailedPrecondition, message)
-                        .hint("specify one with --subnet")
-                })?;
-                Subnet::new(net, None, None)
-            }
-        };
+        let size = pool.and_then(|pool| pool.size_request()).map(|net| net.prefix_len());
+        let subnet =
+            match pool.filter(|_| size.is_none()).and_then(|pool| Some((pool, pool.subnet?))) {
+                Some((pool, net)) => {
+                    check_requested(spec, net, used)?;
+                    Subnet::new(net, pool.range, pool.gateway)
+                }
+                None => {
+                    let mut usual = candidates(spec, family, used);
+                    let free = match size {
+                        Some(length) => resized(usual, length).find(|net| is_free(*net, used)),
+                        None => usual.find(|net| is_free(*net, used)),
+                    };
+                    let net = free.ok_or_else(|| {
+                        let message =
+                            format!("no free {} subnet is left on this node", family.name());
+                        Fault::new(ErrorCode::FailedPrecondition, message)
+                            .hint("specify one with --subnet")
+                    })?;
+                    Subnet::new(net, None, None)
+                }
+            };
         all.push(subnet);
     }
     Ok(all)
@@ -151,6 +158,27 @@ fn candidates(
         }
     }
 }
+
+/// Divides the ranges that `subnets` cover into subnets of another size.
+fn resized(subnets: impl Iterator<Item = IpNet>, length: u8) -> impl Iterator<Item = IpNet> {
+    let subnets: Vec<IpNet> = subnets.collect();
+    let mut ranges = IpNet::aggregate(&subnets);
+    // The pools stay in their order of preference.
+    ranges.sort_by_cached_key(|range| subnets.iter().position(|net| range.contains(net)));
+
+    // A single used IPv6 subnet can cover more small ones than could ever be tried.
+    let is_smaller = subnets.iter().all(|net| net.prefix_len() <= length);
+    let (ranges, tries) =
+        if is_smaller { (subnets, PARTS_PER_SUBNET_MAX) } else { (ranges, SUBNETS_PER_POOL_MAX) };
+    ranges
+        .into_iter()
+        .flat_map(move |range| range.subnets(length).into_iter().flatten().take(tries))
+        .take(SIZED_CANDIDATES_MAX)
+}
+
+/// These bound the search, which runs under the data path's lock.
+const PARTS_PER_SUBNET_MAX: usize = 256;
+const SIZED_CANDIDATES_MAX: usize = 1 << 18;
 
 /// More than the number of networks that a node can have.
 const SUBNETS_PER_POOL_MAX: usize = 65_536;
@@ -325,5 +353,19 @@ mod tests {
         assert_eq!(first(&[]).unwrap(), "10.99.0.0/24");
         assert_eq!(first(&["10.99.0.7/32"]).unwrap(), "10.99.1.0/24");
         assert!(first(&["10.99.0.0/16"]).is_err(), "there is no fallback to 172.17.0.0/16");
+    }
+
+    #[test]
+    fn a_subnet_can_be_requested_by_size_or_have_two_addresses() {
+        let used = around(&[], &["172.18.0.0/26"]);
+        for (subnet, expected) in [
+            ("0.0.0.0/26", "172.18.0.64/26 172.18.0.65"),
+            ("0.0.0.0/16", "172.19.0.0/16 172.19.0.1"),
+            ("192.168.77.0/31", "192.168.77.0/31 192.168.77.0"),
+        ] {
+            let spec = NetworkSpec { name: "own".into(), ..bridge(subnet) };
+            assert_eq!(types::validate_local_network_spec(&spec), Ok(()));
+            assert_eq!(chosen(&spec, &used).unwrap(), [expected]);
+        }
     }
 }

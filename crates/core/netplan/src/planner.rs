@@ -7,7 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use types::{LocalNodePart, NetworkId, NetworkPart, PortBinding, PortProtocol, ServiceId};
+use types::{
+    LocalNodePart, NetworkId, NetworkMapUpdate, NetworkPart, PortBinding, PortProtocol, ServiceId,
+};
 
 use crate::local_networks::BridgePolicy;
 use crate::mesh::{HostPlan, MeshPlan, MeshSubnets, is_all_addresses, mesh_endpoint};
@@ -239,6 +241,20 @@ impl NetworkPlanner {
     #[must_use]
     pub fn network(&self, id: NetworkId) -> Option<&NetworkPart> {
         self.overlays.get(&id).map(|overlay| &overlay.table.part)
+    }
+
+    /// Returns the peers, services and endpoints of one network.
+    #[must_use]
+    pub fn members(&self, id: NetworkId) -> NetworkMapUpdate {
+        let Some((_, table)) = self.tables().find(|(_, table)| table.part.id == id) else {
+            return NetworkMapUpdate::default();
+        };
+        NetworkMapUpdate {
+            peers: table.peers.values().cloned().collect(),
+            services: table.services.values().cloned().collect(),
+            endpoints: table.endpoints.values().cloned().collect(),
+            ..NetworkMapUpdate::default()
+        }
     }
 
     /// Returns `true` if the network's virtual IPs are load-balanced.

@@ -3,7 +3,7 @@
 //! The indexes are derived from networks, services and tasks. The quarantine list can't be derived,
 //! so it is a stored table.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
@@ -100,6 +100,13 @@ impl Snapshot {
     #[must_use]
     pub fn address_owner(&self, network: NetworkId, address: IpAddr) -> Option<AddressOwner> {
         self.net.owners.get(&(network, address)).copied()
+    }
+
+    /// The addresses that tasks, services and external endpoints hold on a network.
+    pub fn addresses_on_network(&self, network: NetworkId) -> impl Iterator<Item = IpAddr> {
+        let from = (network, IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+        let keys = self.net.owners.range(from..).map(|(key, _)| *key);
+        keys.take_while(move |(id, _)| *id == network).map(|(_, address)| address)
     }
 
     /// The service whose spec requests this address.

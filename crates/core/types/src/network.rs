@@ -223,6 +223,15 @@ pub struct IpamPool {
     pub aux: BTreeMap<String, IpAddr>,
 }
 
+impl IpamPool {
+    /// Returns a subnet such as `0.0.0.0/26`, which asks for any free subnet of that size.
+    #[must_use]
+    pub fn size_request(&self) -> Option<IpNet> {
+        let is_alone = self.range.is_none() && self.gateway.is_none() && self.aux.is_empty();
+        self.subnet.filter(|net| is_alone && net.addr().is_unspecified())
+    }
+}
+
 /// One subnet of a network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subnet {
@@ -238,7 +247,7 @@ impl Subnet {
     /// Creates a subnet with nothing allocated. The default gateway is its first address.
     #[must_use]
     pub fn new(net: IpNet, range: Option<IpNet>, gateway: Option<IpAddr>) -> Self {
-        let first = address_at(net, 1);
+        let first = address_at(net, u64::from(!is_point_to_point(net)));
         Self { net: net.trunc(), range, gateway: gateway.unwrap_or(first), cursor: 0 }
     }
 
@@ -281,11 +290,17 @@ impl Subnet {
     /// 2.6.1), the last one of an IPv4 subnet is its broadcast address.
     #[must_use]
     pub fn is_assignable(&self, address: IpAddr) -> bool {
+        let is_end = address == self.net.network()
+            || (self.family() == IpFamily::V4 && address == self.net.broadcast());
         self.net.contains(&address)
             && address != self.gateway
-            && address != self.net.network()
-            && (self.family() == IpFamily::V6 || address != self.net.broadcast())
+            && (!is_end || is_point_to_point(self.net))
     }
+}
+
+/// A subnet of two addresses reserves neither (RFC 3021, RFC 6164).
+fn is_point_to_point(net: IpNet) -> bool {
+    net.prefix_len() + 1 == net.max_prefix_len()
 }
 
 /// `true` if the two networks have an address in common.

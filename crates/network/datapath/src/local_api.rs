@@ -10,7 +10,8 @@ use std::net::IpAddr;
 use netplan::{AttachedBy, LocalContainer};
 use types::limits::NETWORKS_PER_CONTAINER_MAX;
 use types::{
-    Attachment, ErrorCode, Fault, LocalNetwork, NetworkId, NetworkPart, NetworkSpec, Subnet,
+    Attachment, ErrorCode, Fault, LocalNetwork, NetworkId, NetworkMapUpdate, NetworkPart,
+    NetworkSpec, Subnet,
 };
 
 use crate::namespace::attach::{RouteRestore, missing_links};
@@ -116,6 +117,12 @@ impl DataPath {
     pub fn overlays(&self) -> Vec<NetworkPart> {
         let node = self.inner.node();
         node.planner.networks().chain(node.planner.ingress()).cloned().collect()
+    }
+
+    /// Returns the peers, services and endpoints of a cluster network.
+    #[must_use]
+    pub fn members(&self, network: NetworkId) -> NetworkMapUpdate {
+        self.inner.node().planner.members(network)
     }
 
     pub(crate) async fn try_with_node<T: Send + 'static>(

@@ -1,8 +1,8 @@
 //! Tests that the names, interfaces and ports of tasks behave as Swarm's workloads expect.
 
 use integration::steps::busybox::{create, script};
-use integration::steps::cli::run;
-use integration::{Host, LONG, SHORT, joined, wait_until};
+use integration::steps::cli::{raw_request, run};
+use integration::{Host, LONG, SHORT, booted, joined, load_image, wait_until};
 
 fn start(host: &Host, options: &str) {
     create(host, &format!("--stop-signal KILL {options}"), "exec /bin/busybox sleep 999");
@@ -49,4 +49,38 @@ fn host_names_resolve_before_a_task_is_healthy_and_the_own_stack_comes_first() {
     ] {
         assert_resolves(host, &web, name, &[address]);
     }
+}
+
+#[test]
+fn a_worker_with_two_addresses_runs_a_task_whose_networks_can_be_inspected_and_removed() {
+    let lab = booted(2).unwrap();
+    let [manager, worker] = lab.hosts() else { unreachable!() };
+    run(manager, &format!("swarm init --advertise-addr {}", manager.address()));
+    worker.inside("ip", &["address", "add", "10.63.0.9/32", "dev", "lo"]).unwrap().ok().unwrap();
+    worker.join(manager, "worker").unwrap();
+    assert_eq!(run(worker, "info -f {{.Swarm.NodeAddr}}"), worker.address());
+    load_image(&lab).unwrap();
+
+    run(manager, "network create -d overlay --subnet 0.0.0.0/26 --ipam-opt a=b back");
+    let option = "driver-opt=com.docker.network.endpoint";
+    let sysctl = "net.ipv4.conf.IFNAME.arp_announce=2";
+    let network = format!("--network name=back,{option}.ifname=db0,{option}.sysctls={sysctl}");
+    start(manager, &format!("--name web -p 8080:80 --constraint node.role==worker {network}"));
+    let task = manager.wait_for_running("web", 1, LONG).unwrap().remove(0).id;
+    let value = script(worker, &task, "cat /proc/sys/net/ipv4/conf/db0/arp_announce");
+    assert_eq!(value.unwrap(), "2\n");
+
+    let inspect = |host: &Host| host.attempt("network inspect -v back").unwrap().json().unwrap();
+    let shown = inspect(manager)[0].take();
+    let subnet = shown["IPAM"]["Config"][0]["Subnet"].as_str().unwrap();
+    let usage = serde_json::json!({ "IPsInUse": 5, "DynamicIPsAvailable": 59 });
+    assert_eq!(shown["Status"]["IPAM"]["Subnets"][subnet], usage);
+    assert_eq!(shown["IPAM"]["Options"]["a"], "b");
+    assert_eq!(inspect(worker)[0]["Services"]["web"]["Tasks"][0]["EndpointID"], task);
+
+    run(manager, "service update -d --publish-rm 80 --network-rm back web");
+    let request = b"DELETE /networks/ingress HTTP/1.1\r\nHost: shoal\r\n\r\n";
+    let (head, _) = raw_request(manager, request);
+    assert!(head.starts_with("HTTP/1.1 204"), "{head}");
+    run(manager, "network rm back");
 }

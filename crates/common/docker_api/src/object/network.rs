@@ -2,11 +2,13 @@
 //!
 //! As in Docker, the allocated VNI and MTU are shown among the options.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use base::Timestamp;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use types::{
     ErrorCode, Fault, IpFamily, IpamPool, Labels, NetworkDriver, NetworkPlugins, NetworkSpec,
     Subnet, TunnelCheck,
@@ -46,12 +48,28 @@ pub struct Network {
     /// For an encrypted network, the responding node's tunnels.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tunnels: Option<Vec<TunnelStatus>>,
-    /// Use of the addresses, when one network of a node is asked for.
+    /// Use of the addresses, when a single network is inspected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<serde_json::Value>,
 }
 
 impl Network {
+    /// Counts the addresses in use. As in Docker, a subnet's ends and its gateway are among them.
+    #[must_use]
+    pub fn status_of(subnets: &[Subnet], held: &[IpAddr]) -> serde_json::Value {
+        let count = |subnet: &Subnet| {
+            let ends = [subnet.net.network(), subnet.net.broadcast(), subnet.gateway];
+            let ends = ends.into_iter().filter(|address| !subnet.is_assignable(*address));
+            let used = ends.chain(held.iter().copied());
+            let used: BTreeSet<_> = used.filter(|address| subnet.net.contains(address)).collect();
+            let in_range = used.iter().filter_map(|address| subnet.offset_of(*address)).count();
+            let free = subnet.size().saturating_sub(in_range as u64);
+            (subnet.net.to_string(), json!({ "IPsInUse": used.len(), "DynamicIPsAvailable": free }))
+        };
+        let subnets: BTreeMap<_, _> = subnets.iter().map(count).collect();
+        json!({ "IPAM": { "Subnets": subnets } })
+    }
+
     /// Returns the fields that follow from a specification, no matter who made the network.
     #[must_use]
     pub fn from_spec(spec: &NetworkSpec, subnets: &[Subnet]) -> Self {
@@ -311,8 +329,8 @@ impl NetworkRequest {
         }
         if !ipam.is_default() {
             plugins.ipam = ipam.driver;
-            plugins.ipam_options = ipam.options.unwrap_or_default();
         }
+        plugins.ipam_options = ipam.options.unwrap_or_default();
         if self.enable_ipv4 == Some(false) && !self.enable_ipv6.unwrap_or(false) && of_cluster {
             // Docker's message, which here applies to networks without IPv6.
             let message = "IPv4 cannot be disabled in a Swarm scoped network without IPv6";

@@ -7,7 +7,7 @@ use types::{NetworkSpec, local_option as option};
 use super::NetworkRequest;
 
 impl NetworkRequest {
-    /// Rewrites the request, and returns a warning for each setting that it drops.
+    /// Rewrites the request, and returns a warning for each setting that has no effect.
     pub fn normalize(&mut self) -> Vec<String> {
         self.normalize_values();
         let mut warnings = Vec::new();
@@ -19,7 +19,7 @@ impl NetworkRequest {
         }
         let has_ipv6 = self.enable_ipv6 == Some(true);
         let Some(ipam) = &mut self.ipam else { return warnings };
-        let unused = if ipam.is_default() { ipam.options.take() } else { None };
+        let unused = ipam.options.as_ref().filter(|_| ipam.is_default());
         warnings.extend(unused.into_iter().flatten().map(|(key, _)| {
             format!("IPAM option {key} is ignored, because the default driver has no options")
         }));
@@ -96,6 +96,7 @@ mod tests {
             assert!(warning.contains(subject), "{warnings:?}");
         }
         assert_eq!(warnings.len(), 3);
+        assert_eq!(spec.plugins.ipam_options["a"], "b");
     }
 
     #[test]

@@ -31,11 +31,18 @@ pub struct NetworkPeer {
 
 impl ClusterRequest {
     /// Returns the new network's ID.
-    pub async fn create_network(&self, spec: NetworkSpec) -> Result<NetworkId, Fault> {
+    pub async fn create_network(&self, mut spec: NetworkSpec) -> Result<NetworkId, Fault> {
+        allocator::resolve_size_requests(&self.view, &mut spec)?;
         types::validate_network_spec(&spec)?;
         if spec.plugins.is_used() {
             self.require_level(types::limits::PLUGINS_LEVEL, "network plugins")?;
         }
+        types::validate_labels("--ipam-opt", &spec.plugins.ipam_options)?;
+        if self.view.format_level() < types::limits::PLUGINS_LEVEL {
+            // They have no effect, and an older manager couldn't read them.
+            spec.plugins.ipam_options.clear();
+        }
+
         check_routes(&self.view, &spec)?;
         let id = self.api.new_id();
         let change = Change::CreateNetwork { id: NetworkId(id), spec: Arc::new(spec) };

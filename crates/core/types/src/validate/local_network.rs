@@ -37,14 +37,18 @@ pub fn validate_local_network_spec(spec: &NetworkSpec) -> Result<(), Fault> {
 
 /// Unlike a cluster network, a local one needs no name that is valid in DNS.
 fn validate_local_name(name: &str) -> Result<(), Fault> {
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_. ".contains(c);
+    let is_allowed =
+        |c: char| c.is_alphanumeric() || c == ' ' || (c.is_ascii_graphic() && c != '/');
     if name.len() > NAME_BYTES_MAX {
         let message = format!("name must be {NAME_BYTES_MAX} characters or fewer");
         return Err(Fault::invalid("name", message));
     }
     if !name.chars().all(is_allowed) || name.trim() != name || name.trim_matches('.').is_empty() {
-        let message = "name must consist of letters, digits, -, _, dots and inner spaces";
+        let message = "name must consist of letters, digits, inner spaces and punctuation except /";
         return Err(Fault::invalid("name", message));
+    }
+    if name.starts_with("container:") {
+        return Err(Fault::invalid("name", "name must not start with container:"));
     }
     Ok(())
 }
@@ -307,10 +311,10 @@ mod tests {
 
     #[test]
     fn a_name_need_not_be_valid_in_dns() {
-        for name in ["shop.internal", "_ci-", "two words", &"a".repeat(255)] {
+        for name in ["shop.internal", "_ci-", "two words", "a+b", "büro", &"a".repeat(255)] {
             assert_eq!(validate_local_name(name), Ok(()), "{name}");
         }
-        for name in ["", " a", "..", "a/b", "a\n", &"a".repeat(256)] {
+        for name in ["", " a", "..", "a/b", "container:a", "a\n", &"a".repeat(256)] {
             assert!(validate_local_name(name).is_err(), "{name}");
         }
     }

@@ -267,6 +267,9 @@ fn validate_pool(spec: &NetworkSpec, pool: &IpamPool, rules: &SubnetRules) -> Re
         let max = lengths.end();
         return bad(format!("subnet {net} must have a prefix length between /{min} and /{max}"));
     }
+    if rules.takes_size_requests && pool.size_request().is_some() {
+        return Ok(net);
+    }
     if RESERVED_RANGES
         .iter()
         .chain(rules.reserved)
@@ -285,8 +288,8 @@ fn validate_pool(spec: &NetworkSpec, pool: &IpamPool, rules: &SubnetRules) -> Re
     }
     if let Some(gateway) = pool.gateway {
         // With another gateway the address counts as any other.
-        let other = if gateway == net.network() { None } else { Some(net.network()) };
-        if !Subnet::new(net, None, other).is_assignable(gateway) {
+        let other = if gateway == net.network() { net.broadcast() } else { net.network() };
+        if !Subnet::new(net, None, Some(other)).is_assignable(gateway) {
             let message = format!("gateway {gateway} must be within subnet {net}");
             return Err(Fault::invalid("--gateway", message));
         }
@@ -304,17 +307,24 @@ pub(super) struct SubnetRules {
     prefix_v6: std::ops::RangeInclusive<u8>,
     /// In addition to [`RESERVED_RANGES`].
     reserved: &'static [&'static str],
+    /// The leader resolves such a request before it stores a cluster network.
+    takes_size_requests: bool,
 }
 
-const CLUSTER_SUBNETS: SubnetRules =
-    SubnetRules { prefix_v4: PREFIX_V4, prefix_v6: PREFIX_V6, reserved: &["169.254.0.0/16"] };
+const CLUSTER_SUBNETS: SubnetRules = SubnetRules {
+    prefix_v4: PREFIX_V4,
+    prefix_v6: PREFIX_V6,
+    reserved: &["169.254.0.0/16"],
+    takes_size_requests: false,
+};
 
 /// One container is enough here. Emulators of cloud services need link-local subnets, so only the
 /// resolver for nested containers and the metadata service of the host's own cloud are kept free.
 pub(super) const LOCAL_SUBNETS: SubnetRules = SubnetRules {
-    prefix_v4: 8..=30,
-    prefix_v6: 32..=126,
+    prefix_v4: 8..=31,
+    prefix_v6: 32..=127,
     reserved: &["169.254.0.11/32", "169.254.169.254/32"],
+    takes_size_requests: true,
 };
 
 /// Validates the networks and ports of a service.

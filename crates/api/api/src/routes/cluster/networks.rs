@@ -47,6 +47,8 @@ pub(crate) async fn get(cluster: ClusterRequest, request: ApiRequest) -> ApiResu
     let network = find::network(&cluster.view, &request.parameter)?;
     let mut shown = objects::network(network);
     shown.peers = cluster.api.peers(&cluster.view, network).into_iter().map(peer).collect();
+    let held: Vec<_> = cluster.view.addresses_on_network(network.id).collect();
+    shown.status = Some(object::Network::status_of(&network.subnets, &held));
     if request.query.strict_flag("verbose")? {
         shown.services = services(&cluster.view, network);
     }

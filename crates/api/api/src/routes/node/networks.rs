@@ -3,7 +3,10 @@
 //! If both have a network of the same name, the name means the cluster's, and the local one is
 //! reached by its ID.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod members;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use docker_api::object::create::EndpointSettings;
@@ -77,22 +80,13 @@ fn containers(view: &NetworkView) -> BTreeMap<String, NetworkContainerInfo> {
     view.containers.iter().map(item).collect()
 }
 
-/// Counts the addresses in use; as with Docker, a subnet's ends and its gateway are among them.
+/// Only the managers know all addresses of a cluster network.
 fn status(view: &NetworkView) -> Option<serde_json::Value> {
     let network = &view.network;
     let held = view.containers.iter().flat_map(|container| &container.addresses);
-    let held = held.filter_map(|text| text.split('/').next()?.parse().ok());
-    let count = |subnet: &types::Subnet| {
-        let ends = [subnet.net.network(), subnet.net.broadcast(), subnet.gateway];
-        let ends = ends.into_iter().filter(|address| !subnet.is_assignable(*address));
-        let used = ends.chain(network.reserved()).chain(held.clone());
-        let used: BTreeSet<_> = used.filter(|address| subnet.net.contains(address)).collect();
-        let in_range = used.iter().filter_map(|address| subnet.offset_of(*address)).count();
-        let free = subnet.size().saturating_sub(in_range as u64);
-        (subnet.net.to_string(), json!({ "IPsInUse": used.len(), "DynamicIPsAvailable": free }))
-    };
-    let subnets: BTreeMap<_, _> = network.subnets.iter().map(count).collect();
-    (!network.swarm).then(|| json!({ "IPAM": { "Subnets": subnets } }))
+    let held = held.filter_map(|text| text.split('/').next()?.parse::<IpAddr>().ok());
+    let held: Vec<IpAddr> = held.chain(network.reserved()).collect();
+    (!network.swarm).then(|| Network::status_of(&network.subnets, &held))
 }
 
 /// Docker returns 403 for the conflicts of local networks. A taken name is the exception.
@@ -167,7 +161,13 @@ async fn find(
     let path = format!("/networks/{}?verbose={verbose}", percent_encode(name));
     let there = ask_cluster::<Network>(server, (Method::GET, &path), headers).await;
     let here = match here {
-        Ok(view) => Some(Network { status: status(&view), ..to_api(&view) }),
+        Ok(view) => {
+            let mut shown = Network { status: status(&view), ..to_api(&view) };
+            if verbose && view.network.swarm {
+                shown.services = members::services(&server.node().network, &view.network);
+            }
+            Some(shown)
+        }
         Err(fault) if fault.code == ErrorCode::NotFound => None,
         Err(fault) => return Err(fault),
     };
