@@ -80,17 +80,20 @@ struct ConfigFile {
     /// The program that publishes DNS challenges for certificates.
     acme_dns_hook: Option<PathBuf>,
     // The remaining settings mean the same as in Docker's `daemon.json`.
+    bridge: Option<String>,
     bip: Option<Ipv4Net>,
     fixed_cidr: Option<Ipv4Net>,
     ipv6: Option<bool>,
     fixed_cidr_v6: Option<Ipv6Net>,
     icc: Option<bool>,
+    ip_forward: Option<bool>,
     ip_forward_no_drop: Option<bool>,
     mtu: Option<u32>,
     ip: Option<std::net::Ipv4Addr>,
     default_address_pools: Option<Vec<AddressPool>>,
     default_network_opts: Option<defaults::NetworkOptions>,
     host_gateway_ip: Option<IpAddr>,
+    host_gateway_ips: Option<Vec<IpAddr>>,
     dns: Option<Vec<IpAddr>>,
     dns_search: Option<Vec<String>>,
     dns_opts: Option<Vec<String>>,
@@ -212,7 +215,7 @@ impl DaemonConfig {
             cgroup_parent: file.cgroup_parent.unwrap_or_else(|| "/shoal".into()),
             raft_timing,
             encryption,
-            unrelated_traffic: unrelated_traffic(file.ip_forward_no_drop),
+            unrelated_traffic: unrelated_traffic(file.ip_forward, file.ip_forward_no_drop),
             metrics_addr: metrics_addr(args.metrics_addr.as_deref(), file.metrics_addr.as_deref())?,
             api,
         })
@@ -227,8 +230,12 @@ fn parse_raft_timing(text: Option<&str>) -> Result<store::RaftTiming> {
     }
 }
 
-fn unrelated_traffic(no_drop: Option<bool>) -> UnrelatedTraffic {
-    if no_drop == Some(true) { UnrelatedTraffic::Forward } else { UnrelatedTraffic::Drop }
+fn unrelated_traffic(forward: Option<bool>, no_drop: Option<bool>) -> UnrelatedTraffic {
+    match (forward, no_drop) {
+        (Some(false), _) => UnrelatedTraffic::Unmanaged,
+        (_, Some(true)) => UnrelatedTraffic::Forward,
+        _ => UnrelatedTraffic::Drop,
+    }
 }
 
 fn parse_encryption(argument: Option<Encryption>, file: Option<&str>) -> Result<EncryptionMode> {

@@ -24,10 +24,15 @@ pub struct AddressPool {
 pub struct NetworkDefaults {
     /// The spec of the default bridge, if it differs from the built-in one.
     pub bridge: Option<NetworkSpec>,
+    /// Containers get no network unless they name one.
+    pub is_bridge_disabled: bool,
     pub address_pools: Vec<AddressPool>,
     /// Options for new bridge networks that don't set them.
     pub bridge_options: BTreeMap<String, String>,
-    pub host_gateway: Option<IpAddr>,
+    /// New bridge networks get IPv6 unless the request says otherwise.
+    pub bridge_ipv6: bool,
+    /// At most one for each address family.
+    pub host_gateways: Vec<IpAddr>,
     /// Overrides the host's `resolv.conf`.
     pub dns: DnsConfig,
     /// The subnet that connects the host to the routing mesh.
@@ -54,7 +59,8 @@ impl NetworkDefaults {
                 || bases.is_empty()
                 || bases.iter().any(|base| base.contains(&net))
         };
-        wanted.ipam == bridge.spec.ipam
+        !self.is_bridge_disabled
+            && wanted.ipam == bridge.spec.ipam
             && wanted.ipv6 == bridge.spec.ipv6
             && wanted.options == bridge.spec.options
             && bridge.nets().all(is_in_pools)

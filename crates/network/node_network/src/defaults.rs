@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use types::{DnsConfig, ErrorCode, Fault, NetworkId};
+use types::{DnsConfig, Fault, NetworkId};
 
 use crate::NodeNetwork;
 
@@ -19,29 +19,44 @@ impl NodeNetwork {
         }
     }
 
-    /// Returns the address that `host-gateway` stands for. Unless one is configured, that is the
-    /// gateway of the default bridge, which this creates if necessary.
-    pub async fn host_gateway(&self) -> Result<IpAddr, Fault> {
-        if let Some(address) = self.defaults.host_gateway {
-            return Ok(address);
-        }
-        self.ensure_bridge().await?;
-        let bridge = self.local_networks.get(NetworkId::BRIDGE);
-        let gateway = bridge.and_then(|bridge| Some(bridge.subnets.first()?.gateway));
-        gateway.ok_or_else(|| Fault::new(ErrorCode::Internal, "the default bridge has no gateway"))
+    /// Returns `true` if new bridge networks get IPv6 unless the request says otherwise.
+    pub fn has_ipv6_by_default(&self) -> bool {
+        self.defaults.bridge_ipv6
     }
 
-    /// Replaces `host-gateway` with its address in entries of the form `name:address`.
+    /// Returns `true` for a default bridge that is turned off, once its last containers have left.
+    pub(crate) fn is_disabled(&self, network: NetworkId) -> bool {
+        network == NetworkId::BRIDGE
+            && self.defaults.is_bridge_disabled
+            && self.local_networks.get(network).is_none()
+    }
+
+    /// Returns the addresses that `host-gateway` stands for, IPv4 first. Unless they are
+    /// configured, they are the gateways of the default bridge, which this creates if necessary.
+    pub async fn host_gateways(&self) -> Result<Vec<IpAddr>, Fault> {
+        if !self.defaults.host_gateways.is_empty() {
+            return Ok(self.defaults.host_gateways.clone());
+        }
+
+        self.ensure_bridge().await?;
+        let bridge = self.local_networks.get(NetworkId::BRIDGE);
+        Ok(bridge.iter().flat_map(|it| &it.subnets).map(|subnet| subnet.gateway).collect())
+    }
+
+    /// Replaces `host-gateway` with its addresses in entries of the form `name:address`.
     pub(crate) async fn resolve_host_gateway(
         &self,
         hosts: &[String],
     ) -> Result<Vec<String>, Fault> {
         let mut resolved = Vec::new();
         for entry in hosts {
-            resolved.push(match entry.split_once(['=', ':']) {
-                Some((name, HOST_GATEWAY)) => format!("{name}:{}", self.host_gateway().await?),
-                _ => entry.clone(),
-            });
+            match entry.split_once(['=', ':']) {
+                Some((name, HOST_GATEWAY)) => {
+                    let gateways = self.host_gateways().await?;
+                    resolved.extend(gateways.iter().map(|address| format!("{name}:{address}")));
+                }
+                _ => resolved.push(entry.clone()),
+            }
         }
         Ok(resolved)
     }

@@ -115,14 +115,28 @@ impl NodeNetwork {
 
     pub fn list(&self, filter: &NetworkFilter) -> Vec<NetworkView> {
         let containers = self.path.containers();
-        let listed = |known: &KnownNetwork| is_listed(known, filter, is_used(known, &containers));
+        let listed = |known: &KnownNetwork| {
+            !self.is_disabled(known.id()) && is_listed(known, filter, is_used(known, &containers))
+        };
         let known = self.known_networks().into_iter().filter(listed);
         known.map(|known| view(&known, &containers)).collect()
     }
 
     pub async fn get(&self, text: &str) -> Result<NetworkView, Fault> {
         let containers = self.path.containers();
-        let known = self.find(text)?;
+        let mut known = self.find(text)?;
+        if self.is_disabled(known.id()) {
+            return Err(Fault::new(ErrorCode::NotFound, format!("network {text} not found")));
+        }
+
+        // Setup scripts look up the gateway, and listen on it, before any container has run.
+        if known.id() == NetworkId::BRIDGE {
+            match self.ensure_bridge().await {
+                Ok(()) => known = self.find(text)?,
+                Err(fault) => tracing::warn!(%fault, "cannot create the default bridge"),
+            }
+        }
+
         let mut shown = view(&known, &containers);
         shown.containers = on_network(&known, &containers);
         if let KnownNetwork::Cluster(part) = &known

@@ -281,11 +281,16 @@ impl NodeNetwork {
         Ok(())
     }
 
-    /// The default bridge is created when the first container needs it.
+    /// The default bridge is created when it is first used or inspected.
     pub(super) async fn ensure_bridge(&self) -> Result<(), Fault> {
         let _changing = self.local_networks.changing.lock().await;
         match self.local_networks.get(NetworkId::BRIDGE) {
             Some(known) => self.path.create_local(known).await,
+            None if self.defaults.is_bridge_disabled => {
+                let message = "this node has no default bridge, because its setting bridge is none";
+                Err(Fault::new(ErrorCode::FailedPrecondition, message)
+                    .hint("use another network; for host-gateway, set host_gateway_ip"))
+            }
             None => {
                 let mut network = self.defaults.default_bridge();
                 let pools = self.defaults.address_pools.clone();

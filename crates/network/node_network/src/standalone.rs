@@ -78,6 +78,9 @@ impl NodeNetwork {
             }
             match target.id {
                 NetworkId::HOST | NetworkId::NONE => plan.linkless = Some(target.id),
+                id if self.is_disabled(id) && targets.len() == 1 => {
+                    plan.linkless = Some(NetworkId::NONE)
+                }
                 _ => plan.links.push(endpoint.link(target)),
             }
         }

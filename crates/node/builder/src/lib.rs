@@ -126,8 +126,8 @@ impl BuildBackend for Builder {
 
     fn host_gateway(&self) -> BoxFuture<'_, String> {
         Box::pin(async {
-            let gateway = self.host.networks.network().host_gateway().await;
-            gateway.map(|address| address.to_string()).unwrap_or_default()
+            let gateways = self.host.networks.network().host_gateways().await.unwrap_or_default();
+            gateways.first().map(ToString::to_string).unwrap_or_default()
         })
     }
 

@@ -267,3 +267,38 @@ fn a_container_keeps_the_routes_that_it_sets_itself() {
     host.run("network disconnect bridge plain").unwrap();
     assert!(![before.as_str(), ""].contains(&default("plain").as_str()), "{before}");
 }
+
+#[test]
+fn the_daemons_settings_shape_or_remove_the_default_bridge() {
+    let lab = workstation();
+    let host = lab.host(1);
+    let config = lab.folder().join("shoal.toml");
+    host.set_daemon_options(&["--config", config.to_str().unwrap()]);
+    let start_with = |text: &str| {
+        std::fs::write(&config, text).unwrap();
+        host.start().unwrap();
+    };
+    let shell = |line: &str| host.inside("sh", &["-c", line]).unwrap().ok().unwrap();
+    let run = |options: &str, command: &str| {
+        host.run(&format!("run --rm {options} {BUSYBOX} {IMAGE} {command}")).unwrap()
+    };
+
+    host.stop().unwrap();
+    let ipv6 = "default_network_opts.bridge.'com.docker.network.enable_ipv6' = 'true'";
+    start_with(&format!("bridge = 'docker0'\nipv6 = true\n{ipv6}"));
+    assert!(host.run("network inspect bridge").unwrap().contains("172.17.0.1"));
+    assert!(shell("ip address show docker0").contains("172.17.0.1/16"));
+    assert_eq!(run("--add-host gate:host-gateway", "grep -c gate /etc/hosts"), "2\n");
+
+    host.run("network create six").unwrap();
+    host.run("network create --ipv6=false --subnet 10.64.0.0/31 a+b").unwrap();
+    assert_eq!(host.run("network inspect -f {{.EnableIPv6}} six a+b").unwrap(), "true\nfalse\n");
+    run("--network a+b", "ping -c 1 10.64.0.0");
+
+    host.stop().unwrap();
+    shell("echo 0 >/proc/sys/net/ipv4/ip_forward");
+    start_with("bridge = 'none'\nip_forward = false");
+    assert!(!run("--name alone", "ip link").contains("eth0"));
+    assert!(host.run("network inspect bridge").is_err());
+    assert_eq!(shell("cat /proc/sys/net/ipv4/ip_forward"), "0\n");
+}

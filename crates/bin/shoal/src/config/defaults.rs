@@ -8,9 +8,15 @@ use ipnet::{IpNet, Ipv4Net};
 use serde::Deserialize;
 use types::daemon::{ContainerDefaults, NetworkDefaults};
 use types::limits::MESH_PREFIX;
-use types::{DnsConfig, IpamPool, LocalNetwork, NetworkSpec, Ulimit, validate_local_network_spec};
+use types::{
+    DnsConfig, IpamPool, LocalNetwork, NetworkSpec, Ulimit, local_option,
+    validate_local_network_spec,
+};
 
 use super::ConfigFile;
+
+/// The value of `bridge` that turns the default bridge off.
+pub(super) const NO_BRIDGE: &str = "none";
 
 /// Default options for new networks, by driver.
 #[derive(Debug, Default, Deserialize)]
@@ -45,17 +51,36 @@ pub(super) fn for_networks(file: &ConfigFile) -> Result<NetworkDefaults> {
         "mesh_subnet: must be a /{MESH_PREFIX}"
     );
     let options = file.default_network_opts.as_ref().map(|options| options.bridge.clone());
-    let sample = NetworkSpec { options: options.unwrap_or_default(), ..bridge_named("sample") };
+    let mut options = options.unwrap_or_default();
+    let bridge_ipv6 = match options.remove(local_option::ENABLE_IPV6).as_deref() {
+        Some("true" | "1") => true,
+        None | Some("false" | "0") => false,
+        Some(_) => bail!("default_network_opts: enable_ipv6 must be true or false"),
+    };
+
+    let sample = NetworkSpec { options, ..bridge_named("sample") };
     validate_local_network_spec(&sample)
         .map_err(|fault| anyhow!("default_network_opts: {}", fault.message))?;
     Ok(NetworkDefaults {
         bridge: Some(default_bridge(file)?),
+        is_bridge_disabled: file.bridge.as_deref() == Some(NO_BRIDGE),
         address_pools,
         bridge_options: sample.options,
-        host_gateway: file.host_gateway_ip,
+        bridge_ipv6,
+        host_gateways: host_gateways(file)?,
         dns: dns(file)?,
         mesh_subnet: file.mesh_subnet.map(|net| net.trunc()),
     })
+}
+
+fn host_gateways(file: &ConfigFile) -> Result<Vec<IpAddr>> {
+    let all = file.host_gateway_ip.iter().chain(file.host_gateway_ips.iter().flatten());
+    let (v4, v6): (Vec<IpAddr>, Vec<IpAddr>) = all.copied().partition(IpAddr::is_ipv4);
+    ensure!(
+        v4.len() <= 1 && v6.len() <= 1,
+        "host_gateway_ips: use at most one IPv4 and one IPv6 address"
+    );
+    Ok([v4, v6].concat())
 }
 
 fn bridge_named(name: &str) -> NetworkSpec {
@@ -82,6 +107,7 @@ fn default_bridge(file: &ConfigFile) -> Result<NetworkSpec> {
         spec.ipam.push(IpamPool { subnet: Some(subnet.trunc().into()), ..IpamPool::default() });
     }
     let options = [
+        ("bridge.name", file.bridge.clone().filter(|name| name != NO_BRIDGE)),
         ("bridge.enable_icc", file.icc.filter(|icc| !icc).map(|icc| icc.to_string())),
         ("bridge.host_binding_ipv4", file.ip.map(|ip| ip.to_string())),
         ("driver.mtu", file.mtu.filter(|mtu| *mtu > 0).map(|mtu| mtu.to_string())),
@@ -89,8 +115,9 @@ fn default_bridge(file: &ConfigFile) -> Result<NetworkSpec> {
     for (key, value) in options {
         spec.options.extend(value.map(|value| (format!("com.docker.network.{key}"), value)));
     }
-    validate_local_network_spec(&spec)
-        .map_err(|fault| anyhow!("bip, fixed_cidr, fixed_cidr_v6 or mtu: {}", fault.message))?;
+    validate_local_network_spec(&spec).map_err(|fault| {
+        anyhow!("bridge, bip, fixed_cidr, fixed_cidr_v6 or mtu: {}", fault.message)
+    })?;
     Ok(NetworkSpec { name: "bridge".to_owned(), ..spec })
 }
 
@@ -158,6 +185,8 @@ mod tests {
             "bip = '10.200.0.0/24'",
             "fixed_cidr = '10.201.0.0/25'\nbip = '10.200.0.1/24'",
             "mtu = 5",
+            "bridge = 'a/b'",
+            "host_gateway_ips = ['10.0.0.1', '10.0.0.2']",
             "mesh_subnet = '10.1.0.0/29'",
             "default_address_pools = [{base = '10.8.0.0/16', size = 8}]",
             "default_address_pools = [{base = '10.8.0.0/16', size = 31}]",

@@ -28,10 +28,12 @@ const SAME: &[&str] = &[
     "fixed-cidr",
     "fixed-cidr-v6",
     "host-gateway-ip",
+    "host-gateway-ips",
     "icc",
     "init",
     "insecure-registries",
     "ip",
+    "ip-forward",
     "ip-forward-no-drop",
     "ipv6",
     "log-driver",
@@ -116,7 +118,7 @@ fn translate(key: &str, value: &Value, docker: &Map<String, Value>) -> Result<Tr
         "debug" if value == true && !has_level => setting("log_level", json!("debug")),
         "labels" => setting("labels", labels(value)?),
         "default-ulimits" => setting("default_ulimits", ulimits(value)?),
-        "host-gateway-ips" => setting("host_gateway_ip", value[0].clone()),
+        "bridge" if value == defaults::NO_BRIDGE => setting("bridge", value.clone()),
         "hosts" => match tcp_address(value) {
             Some(address) if docker.get("tlsverify") == Some(&json!(true)) => {
                 setting("api_addr", json!(address))
@@ -166,12 +168,12 @@ fn reason(key: &str) -> &'static str {
         "debug" => "use log_level",
         "live-restore" => "containers always keep running while the daemon restarts",
         "tls" | "tlsverify" => "api_addr always requires TLS and client certificates",
-        "bridge" => "Shoal creates its default bridge only when a container needs it",
+        "bridge" => "Docker may still use that bridge; once it doesn't, set bridge and bip",
         "builder" => "limit the build cache with build_cache_size",
         "proxies" => "set HTTPS_PROXY in the daemon's environment",
         "runtimes" | "default-runtime" => "Shoal has its own runtime, and finds GPUs through CDI",
         "storage-driver" | "storage-opts" => "Shoal always uses overlayfs",
-        "iptables" | "ip6tables" | "ip-forward" | "ip-masq" | "firewall-backend" => {
+        "iptables" | "ip6tables" | "ip-masq" | "firewall-backend" => {
             "Shoal always manages its own nftables rules"
         }
         "exec-opts" | "experimental" | "features" | "userland-proxy" | "containerd" => {
@@ -234,7 +236,7 @@ mod tests {
     #[test]
     fn any_value_for_any_key_is_converted_or_rejected() {
         let values = [json!(1), json!(true), json!("x"), json!([null]), json!({"a": {"b": null}})];
-        let others = ["labels", "default-ulimits", "hosts", "host-gateway-ips", "debug"];
+        let others = ["labels", "default-ulimits", "hosts", "bridge", "debug"];
         for key in SAME.iter().chain(&others) {
             for value in &values {
                 match convert(&json!({ *key: value }).to_string()) {
@@ -243,5 +245,18 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn the_settings_for_bridges_and_forwarding_are_converted() {
+        let text = convert(
+            r#"{"bridge": "none", "ip-forward": false, "host-gateway-ips": ["fd00::1", "10.0.0.1"],
+                "default-network-opts": {"bridge": {"com.docker.network.enable_ipv6": "true"}}}"#,
+        )
+        .unwrap();
+        let file: ConfigFile = toml::from_str(&text).unwrap();
+        let networks = defaults::for_networks(&file).unwrap();
+        assert!(networks.is_bridge_disabled && networks.bridge_ipv6, "{text}");
+        assert_eq!((file.ip_forward, networks.host_gateways.len()), (Some(false), 2));
     }
 }

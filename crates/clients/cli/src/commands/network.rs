@@ -76,9 +76,9 @@ pub(crate) struct Create {
           num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) ipv4: bool,
     /// Enable IPv6
-    #[arg(long, value_name = "BOOL", default_value_t = false, action = clap::ArgAction::Set,
+    #[arg(long, value_name = "BOOL", action = clap::ArgAction::Set,
           num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    pub(crate) ipv6: bool,
+    pub(crate) ipv6: Option<bool>,
     /// Subnet in CIDR notation; can be given once for IPv4 and once for IPv6
     #[arg(long, value_name = "CIDR")]
     pub(crate) subnet: Vec<IpNet>,
@@ -205,7 +205,11 @@ async fn create(daemon: &mut Daemon, args: &Create) -> Result<(), CliError> {
         NetworkScope::Cluster => "swarm",
         NetworkScope::Node => "local",
     };
-    let mut request = NetworkRequest { scope: scope.into(), ..NetworkRequest::from(&spec) };
+    let mut request = NetworkRequest {
+        scope: scope.into(),
+        enable_ipv6: args.ipv6,
+        ..NetworkRequest::from(&spec)
+    };
     if let Some(ipam) = request.ipam.as_mut().filter(|_| !args.ipam_opt.is_empty()) {
         ipam.options = Some(args.ipam_opt.iter().cloned().collect());
     }

@@ -31,6 +31,16 @@ impl NetworkRequest {
         warnings
     }
 
+    /// Turns IPv6 on for a bridge network, unless the request decides that itself.
+    pub fn default_to_ipv6(&mut self) {
+        let is_bridge = matches!(self.driver.as_str(), "" | "default" | "bridge");
+        let has_config = self.config_from.as_ref().is_some_and(|it| !it.network.is_empty());
+        let has_option = self.options.contains_key(option::ENABLE_IPV6);
+        if is_bridge && !has_config && !has_option && !self.config_only {
+            self.enable_ipv6.get_or_insert(true);
+        }
+    }
+
     fn normalize_values(&mut self) {
         let switches = [
             option::MASQUERADE,

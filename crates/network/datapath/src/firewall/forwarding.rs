@@ -26,6 +26,8 @@ pub enum UnrelatedTraffic {
     Drop,
     /// It is left to the host's own firewall, as routers and VPN servers need.
     Forward,
+    /// Shoal never turns forwarding on. If an earlier daemon did, its filter stays.
+    Unmanaged,
 }
 
 /// Remembers the families for which Shoal has turned forwarding on since the host booted.
@@ -87,7 +89,7 @@ impl Forwarding {
     }
 
     fn is_filtering(&self) -> bool {
-        self.unrelated == UnrelatedTraffic::Drop && !self.claimed.is_empty()
+        self.unrelated != UnrelatedTraffic::Forward && !self.claimed.is_empty()
     }
 }
 
@@ -128,6 +130,10 @@ fn was_enabled_by_older_release(family: Family, chains: &[BaseChain], has_vpn: b
 impl DataPathState {
     /// Records the families that Shoal is about to enable, and returns whether there are any.
     pub(crate) fn claim_forwarding(&mut self) -> io::Result<bool> {
+        if self.forwarding.unrelated == UnrelatedTraffic::Unmanaged {
+            return Ok(false);
+        }
+
         let off = enter(&self.namespace, || Ok(sysctl::families_without_forwarding()))?;
         let known = &self.forwarding.claimed;
         let is_ours = |family: &Family| off.contains(family) || known.contains(family);
@@ -140,6 +146,10 @@ impl DataPathState {
 
     /// Call this once the host's tables are in place.
     pub(crate) fn enable_forwarding(&self) -> io::Result<()> {
+        if self.forwarding.unrelated == UnrelatedTraffic::Unmanaged {
+            return Ok(());
+        }
+
         let mut claimed = self.forwarding.claimed.iter().copied();
         enter(&self.namespace, || claimed.try_for_each(sysctl::enable_forwarding))
     }
@@ -165,7 +175,7 @@ impl DataPathState {
     /// Removes the filter of an earlier daemon if the setting has changed since.
     pub(crate) fn remove_unwanted_forwarding_filter(&mut self) -> io::Result<()> {
         match self.forwarding.unrelated {
-            UnrelatedTraffic::Drop => Ok(()),
+            UnrelatedTraffic::Drop | UnrelatedTraffic::Unmanaged => Ok(()),
             UnrelatedTraffic::Forward => self.host.remove_table(INET, NAME),
         }
     }

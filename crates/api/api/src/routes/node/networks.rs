@@ -238,6 +238,10 @@ pub(crate) async fn create(server: ApiServer, mut request: ApiRequest) -> ApiRes
         let body = docker_api::json(&wanted).into_body();
         return server.ask_cluster(&cluster, question, body, request.headers()).await;
     }
+
+    if node.network.has_ipv6_by_default() {
+        wanted.default_to_ipv6();
+    }
     let warning = wanted.normalize().join("; ");
     let spec = wanted.spec()?;
     let name = spec.name.clone();

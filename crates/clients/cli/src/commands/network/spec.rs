@@ -36,7 +36,7 @@ pub(super) fn from_args(args: &Create) -> Result<(NetworkSpec, NetworkScope), Cl
         ingress: args.ingress,
         internal: args.internal,
         ipv4: args.ipv4,
-        ipv6: args.ipv6,
+        ipv6: args.ipv6.unwrap_or(false),
         ipam: pools(args)?,
         options: args.opt.iter().cloned().collect(),
         config_only: args.config_only,
