@@ -28,6 +28,8 @@ pub fn containers(host: &Host) -> Result<BTreeSet<String>> {
         let group = hierarchy.join("shoal").join(instance.trim());
         for entry in subdirectories(&group)? {
             let name = entry.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            // Older releases name a cgroup after the task, and newer ones after the container.
+            let name = types::task_of_container(&name).map_or(name, |task| task.to_string());
             // The shims' cgroup is next to those of the tasks.
             if name.len() == TASK_ID_CHARACTERS && has_process(&entry)? {
                 found.insert(name);

@@ -349,7 +349,8 @@ fn external_names_use_the_services_dns_servers_except_on_internal_networks() {
 fn process_of(task: &Task) -> Option<PathBuf> {
     std::fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path()).find(|process| {
         let read = |name: &str| std::fs::read_to_string(process.join(name)).unwrap_or_default();
-        read("comm") == "whoami\n" && read("cgroup").contains(&task.id)
+        read("comm") == "whoami\n"
+            && read("cgroup").contains(&types::container_id_for_name(&task.id))
     })
 }
 
