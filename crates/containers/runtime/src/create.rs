@@ -33,7 +33,7 @@ use crate::spec::{
     resolve_process,
 };
 use crate::volume::recorded_volume;
-use crate::{Inner, etc_files, kernel, seccomp};
+use crate::{Inner, etc_files, image_labels, kernel, seccomp};
 
 /// Creates the container unless it exists. Blocks.
 pub(crate) fn create(inner: &Arc<Inner>, config: &ContainerConfig) -> Result<(), RuntimeError> {
@@ -41,8 +41,9 @@ pub(crate) fn create(inner: &Arc<Inner>, config: &ContainerConfig) -> Result<(),
     if inner.container(&config.id).is_some() {
         return Ok(());
     }
-    let config = with_hostname(config)?;
+    let mut config = with_hostname(config)?;
     let image = inner.images.get(&config.spec.image)?;
+    image_labels::inherit(&mut config.labels, &image.config_json);
     let image_config = ImageConfig::parse(image.config_json.as_bytes())?;
     let program = resolve_process(&config, &image_config)?;
     let sources = NodeSources { inner, layers: RefCell::new(image.layers.clone()) };

@@ -26,6 +26,7 @@ mod filesystem;
 #[doc(hidden)]
 pub mod fuzzing;
 mod host_features;
+mod image_labels;
 mod inspect;
 mod interface;
 mod kernel;
