@@ -13,7 +13,7 @@ use shim::oci::{Mount, OciConfig};
 use shim::proto::{HealthReport, ShimRequest};
 
 use crate::cdi::CdiDevices;
-use crate::container::Container;
+use crate::container::{Container, Phase};
 use crate::{ContainerRuntime, Inner};
 
 /// Details that are only shown to users. Records of the first release lack them.
@@ -57,6 +57,8 @@ pub struct ContainerInfo {
     pub run: u64,
     /// When that run started. It stays set after the run has exited.
     pub started_at: Option<Timestamp>,
+    /// Its process could not be executed.
+    pub failed_to_start: bool,
     pub paused: bool,
     /// The exec instances that have not exited.
     pub exec_ids: Vec<String>,
@@ -96,6 +98,7 @@ impl Inner {
             runs_once: record.shown.runs_once,
             run: record.run(),
             started_at: container.started_at.get().copied(),
+            failed_to_start: matches!(container.phase(), Phase::Failed { .. }),
             paused: container.is_paused(),
             exec_ids: self.execs.ids(container),
             dir: container.dir.clone(),

@@ -40,6 +40,7 @@ impl ContainerView {
         let status = match (&snapshot, &facts.state) {
             _ if facts.paused => ContainerStatus::Paused,
             (Some(snapshot), _) => snapshot.status(),
+            (None, _) if facts.failed_to_start => ContainerStatus::Created,
             (None, ContainerState::Created) => ContainerStatus::Created,
             (None, ContainerState::Running { .. }) => ContainerStatus::Running,
             (None, ContainerState::Exited(_)) => ContainerStatus::Exited,
