@@ -3,6 +3,8 @@
 //! Containers, images, networks, volumes and builds all publish here. Timestamps never repeat, and
 //! a reader never misses an event: one that falls too far behind is disconnected instead.
 
+mod task_resources;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -14,6 +16,9 @@ use parking_lot::Mutex;
 use runtime::{ContainerEvent, ContainerInfo, RuntimeEvent};
 use tokio::sync::broadcast;
 use types::{Labels, container_id_for_name};
+
+pub use crate::task_resources::JoinedNetwork;
+use crate::task_resources::TaskResources;
 
 pub type Attributes<'a> = &'a [(&'a str, &'a str)];
 
@@ -88,10 +93,22 @@ impl EventLog {
         self.emit("container", action, &container_id_for_name(id), &all);
     }
 
-    /// Publishes the runtime's own events from now on.
-    pub fn subscribe_to(&self, runtime: &runtime::ContainerRuntime) {
+    /// Publishes the runtime's own events from now on. `networks_of` takes a container's ID.
+    pub fn subscribe_to(
+        &self,
+        runtime: &runtime::ContainerRuntime,
+        networks_of: impl Fn(&str) -> Vec<JoinedNetwork> + Send + Sync + 'static,
+    ) {
         let events = self.clone();
-        runtime.on_event(move |event| events.publish_runtime_event(event));
+        let resources = TaskResources::new(networks_of);
+        runtime.on_event(move |event| {
+            if let RuntimeEvent::Container(facts, change) = &event
+                && !facts.standalone
+            {
+                resources.publish(&events, facts, change);
+            }
+            events.publish_runtime_event(event);
+        });
     }
 
     fn publish_runtime_event(&self, event: RuntimeEvent) {

@@ -26,7 +26,7 @@ use types::last_copy::DeletionPermit;
 use types::{ContainerSpec, VolumeOptions};
 
 use crate::cdi::CdiDevices;
-use crate::inspect::DisplayInfo;
+use crate::inspect::{DisplayInfo, TaskVolume};
 use crate::record::{ContainerRecord, Owner, RECORD_FILE};
 use crate::spec::{
     Isolation, MountPlan, MountSources, ProcessConfig, ResolvedSpec, SpecContext, build_spec,
@@ -49,10 +49,12 @@ pub(crate) fn create(inner: &Arc<Inner>, config: &ContainerConfig) -> Result<(),
     let sources = NodeSources { inner, layers: RefCell::new(image.layers.clone()) };
     let dir = inner.container_dir(&config.id);
     let mounts = MountPlan::new(&config, &dir, &program.volumes, &sources)?;
-    let record = ContainerRecord {
+    let mut record = ContainerRecord {
         layers: sources.layers.take(),
         ..new_record(inner, &config, &image, &program, &mounts)
     };
+    record.shown.task_volumes = task_volumes(inner, &mounts);
+
     let own_volumes = record.own_volumes.clone();
     let written = build_and_write(inner, &config, &image, &program, &record, mounts);
     if written.is_err() {
@@ -63,6 +65,16 @@ pub(crate) fn create(inner: &Arc<Inner>, config: &ContainerConfig) -> Result<(),
     written?;
     inner.add(record);
     Ok(())
+}
+
+fn task_volumes(inner: &Inner, mounts: &MountPlan) -> Vec<TaskVolume> {
+    let volumes = mounts.volume_uses.iter().map(|(name, mount)| TaskVolume {
+        name: name.clone(),
+        driver: inner.volumes.driver_of(name),
+        target: mount.target.clone(),
+        writable: !mount.read_only,
+    });
+    volumes.collect()
 }
 
 /// Returns the record of a task's container, without its layers.
@@ -89,6 +101,7 @@ pub(crate) fn new_record(
             command: program.args.clone(),
             labels: config.labels.clone(),
             runs_once: config.runs_once,
+            task_volumes: Vec::new(),
         },
         volumes: mounts.named.clone(),
         own_volumes: mounts.anonymous.clone(),

@@ -25,6 +25,17 @@ pub(crate) struct DisplayInfo {
     pub(crate) labels: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) runs_once: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) task_volumes: Vec<TaskVolume>,
+}
+
+/// A volume of a task's container, as events describe it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskVolume {
+    pub name: String,
+    pub driver: String,
+    pub target: String,
+    pub writable: bool,
 }
 
 impl DisplayInfo {
@@ -53,6 +64,8 @@ pub struct ContainerInfo {
     pub standalone: bool,
     /// Its task's restart policy never replaces it.
     pub runs_once: bool,
+    /// Empty for a standalone container, or if an older release created it.
+    pub task_volumes: Vec<TaskVolume>,
     /// The run of a standalone container that `state` describes. Zero until the first is prepared.
     pub run: u64,
     /// When that run started. It stays set after the run has exited.
@@ -96,6 +109,7 @@ impl Inner {
             checks: container.checks(),
             standalone: record.standalone().is_some(),
             runs_once: record.shown.runs_once,
+            task_volumes: record.shown.task_volumes.clone(),
             run: record.run(),
             started_at: container.started_at.get().copied(),
             failed_to_start: matches!(container.phase(), Phase::Failed { .. }),

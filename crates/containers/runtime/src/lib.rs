@@ -82,7 +82,7 @@ pub use crate::events::{ContainerEvent, RuntimeEvent};
 use crate::exec::ExecTable;
 pub use crate::exec::{ExecConfig, ExecInfo};
 pub use crate::host_features::HostFeatures;
-pub use crate::inspect::{ContainerInfo, MountInfo};
+pub use crate::inspect::{ContainerInfo, MountInfo, TaskVolume};
 pub use crate::processes::ProcessList;
 use crate::record::ContainerRecord;
 use crate::recovery::{leave_foreign_cgroup, recover_phase, wait_for_shim_exit};

@@ -113,6 +113,17 @@ impl NodeNetwork {
         }
     }
 
+    /// Returns the driver of a network that a container is on, without waiting for the data path.
+    #[must_use]
+    pub fn driver_of(&self, id: NetworkId) -> String {
+        match self.local_networks.get(id) {
+            Some(own) => KnownNetwork::Local(own).driver_name().to_owned(),
+            None if id == NetworkId::HOST => "host".to_owned(),
+            None if id == NetworkId::NONE => "null".to_owned(),
+            None => "overlay".to_owned(),
+        }
+    }
+
     pub fn list(&self, filter: &NetworkFilter) -> Vec<NetworkView> {
         let containers = self.path.containers();
         let listed = |known: &KnownNetwork| {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use builder::BuildHost;
-use events::EventLog;
+use events::{EventLog, JoinedNetwork};
 use image_sharing::ImageSharing;
 use interfaces::{Clock as _, SharedIds};
 use managed_plugins::ManagedPlugins;
@@ -84,6 +84,16 @@ pub struct Node {
     pub usage: Arc<UsageSampler>,
 }
 
+fn joined_networks(network: &NodeNetwork, container: &str) -> Vec<JoinedNetwork> {
+    let endpoints = network.inspect(container).into_iter().flat_map(|info| info.endpoints);
+    let joined = endpoints.map(|endpoint| JoinedNetwork {
+        id: endpoint.network.for_clients(),
+        driver: network.driver_of(endpoint.network),
+        name: endpoint.network_name,
+    });
+    joined.collect()
+}
+
 impl Node {
     /// Takes over the standalone containers of an earlier daemon, and starts the background tasks.
     /// The caller resumes the membership once the API can respond to the managers.
@@ -124,7 +134,8 @@ impl Node {
         let membership =
             Membership::new(options.membership(), parts, Arc::clone(&status), description);
         let events = EventLog::default();
-        events.subscribe_to(&runtime);
+        let observed = network.clone();
+        events.subscribe_to(&runtime, move |container| joined_networks(&observed, container));
         // Containers that restart with the daemon may need them.
         let plugins = ManagedPlugins::open(runtime.clone(), network.clone(), events.clone())
             .await

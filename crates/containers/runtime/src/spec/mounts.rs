@@ -41,6 +41,8 @@ pub(crate) struct MountPlan {
     /// The named volumes. `anonymous` lists those that are removed with the container.
     pub(crate) named: Vec<String>,
     pub(crate) anonymous: Vec<String>,
+    /// Each mount of a volume, after that volume's name.
+    pub(crate) volume_uses: Vec<(String, Mount)>,
     /// The propagation of the container's root. If it is empty, no mount reaches the host.
     pub(super) propagation: String,
 }
@@ -178,6 +180,7 @@ impl MountPlan {
         let options = mount.volume.clone().unwrap_or_default();
         let name = Some(mount.source.as_str()).filter(|name| !name.is_empty());
         let (named, path) = sources.volume(name, &options)?;
+        self.volume_uses.push((named.clone(), mount.clone()));
         let list = if name.is_some() { &mut self.named } else { &mut self.anonymous };
         list.push(named);
         let in_dir = !options.subpath.is_empty();
