@@ -19,6 +19,8 @@ pub struct SentAssignments {
     held: BTreeSet<TaskId>,
     /// Tasks to send again, although they haven't changed themselves.
     outdated: BTreeSet<TaskId>,
+    /// Tasks that were told to wait for other nodes' reports on their bind sources.
+    awaiting_binds: BTreeSet<TaskId>,
 }
 
 /// The assignment changes that a session must be sent now.
@@ -41,6 +43,12 @@ impl SentAssignments {
     /// Includes the task in the next update, because its service has changed its assignment.
     pub fn resend(&mut self, task: TaskId) {
         self.outdated.extend(self.tasks.contains_key(&task).then_some(task));
+    }
+
+    /// `true` if a report from another node may change one of these assignments.
+    #[must_use]
+    pub fn awaits_bind_reports(&self) -> bool {
+        !self.awaiting_binds.is_empty()
     }
 
     /// Takes back a task that was counted as sent, so that the next update has it and its revision.
@@ -70,7 +78,13 @@ impl SentAssignments {
         mut holds: impl FnMut(&Task) -> bool,
     ) -> AssignmentChanges {
         let mut difference = AssignmentChanges::default();
-        let outdated = std::mem::take(&mut self.outdated);
+        let mut outdated = std::mem::take(&mut self.outdated);
+        self.awaiting_binds.retain(|id| {
+            let waits = view.task(*id).is_some_and(|task| view.awaits_bind_reports(task));
+            outdated.extend((!waits).then_some(*id));
+            waits
+        });
+
         changed.extend(&outdated);
         changed.append(&mut self.held);
         for id in changed {
@@ -96,6 +110,7 @@ impl SentAssignments {
             }
             self.update_connections(task);
             self.tasks.insert(id, task.desired);
+            self.awaiting_binds.extend(view.awaits_bind_reports(task).then_some(id));
             let key = (task.service, task.revision);
             if view.revision(key.0, key.1).is_some() && self.revisions.insert(key) {
                 difference.revisions.push(key);

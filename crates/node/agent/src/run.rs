@@ -64,6 +64,7 @@ struct LocalTask {
     connected: watch::Sender<ConnectionUpdate>,
     /// The TCP ports that the task should listen on.
     ports: watch::Sender<Vec<u16>>,
+    bind_rules: watch::Sender<crate::task::BindRules>,
     /// Names of the task's volumes.
     mounted: Vec<String>,
     isolation_stop: Option<Millis>,

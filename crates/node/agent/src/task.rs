@@ -22,6 +22,7 @@ use types::{
     Attachment, Fault, ResourceClaims, TaskCause, TaskId, TaskSpec, TaskState, TaskStatus,
 };
 
+pub(crate) use self::bind_sources::BindRules;
 use crate::container::{TaskIdentity, TaskNetworking, container_config};
 use crate::readiness::PortReadiness;
 use crate::secrets::{self, SecretsAndConfigs};
@@ -81,8 +82,7 @@ pub(crate) struct TaskLoop<R, N, C> {
     pub last_acknowledged: watch::Receiver<Option<Millis>>,
     /// Named resources reserved for the task.
     pub claims: ResourceClaims,
-    /// Indexes of the mounts whose sources must not be created.
-    pub required_binds: Vec<u32>,
+    pub bind_rules: watch::Receiver<BindRules>,
     pub volumes: crate::volumes::TaskVolumes,
 }
 
@@ -321,6 +321,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
                 problem: message.clone(),
             });
         }
+        self.report_bind_sources().await;
         let (image, attached) = tokio::join!(self.image(), self.attach());
         let image = image?;
         let attached = attached?;

@@ -5388,6 +5388,9 @@ pub struct TaskAssignment {
     /// indexes of the mounts whose sources must not be created
     #[prost(uint32, repeated, tag = "9")]
     pub required_binds: ::prost::alloc::vec::Vec<u32>,
+    /// another node may still add to `required_binds`
+    #[prost(bool, tag = "10")]
+    pub awaits_bind_reports: bool,
 }
 /// A task's network configuration and connection draining.
 #[derive(Clone, PartialEq, ::prost::Message)]

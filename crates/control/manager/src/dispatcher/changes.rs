@@ -34,6 +34,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                         self.networks.mark(event);
                         if !is_repeated {
                             self.mark_volumes(event);
+                            self.mark_bind_waiters(event);
                         }
                         self.mark_event(event);
                     });
@@ -94,6 +95,16 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             | StateEvent::Records
             | StateEvent::ExternalEndpoint(_)
             | StateEvent::Volume(_) => {}
+        }
+    }
+
+    /// A task's report on its bind sources, or its end, may release tasks on other nodes.
+    fn mark_bind_waiters(&mut self, event: &StateEvent) {
+        if let StateEvent::Task { service, .. } = event
+            && self.view.service(*service).is_some_and(|it| !it.bind_sources.is_empty())
+        {
+            let waiting = self.sessions.iter().filter(|(_, session)| session.awaits_bind_reports());
+            self.dirty.extend(waiting.map(|(node, _)| *node));
         }
     }
 

@@ -151,6 +151,7 @@ fn assignment(view: &Snapshot, id: TaskId, node_level: u32) -> Option<TaskAssign
             .map(|volume| volume.name.clone())
             .collect(),
         required_binds: view.required_binds(task),
+        awaits_bind_reports: view.awaits_bind_reports(task),
         claims: task.claims.as_deref().map(wire::names_to_wire).unwrap_or_default(),
     })
 }

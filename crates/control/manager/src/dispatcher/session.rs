@@ -136,6 +136,10 @@ impl Session {
         self.sent_assignments.resend(task);
     }
 
+    pub(crate) fn awaits_bind_reports(&self) -> bool {
+        self.sent_assignments.awaits_bind_reports()
+    }
+
     pub(crate) fn mark_all_tasks(&mut self) {
         self.changed_tasks = None;
     }

@@ -33,6 +33,31 @@ impl Snapshot {
         required.map(|(index, ..)| index).collect()
     }
 
+    /// `true` if the task must not create a source yet, because a task that starts together with it
+    /// may still find that source on another node.
+    #[must_use]
+    pub fn awaits_bind_reports(&self, task: &Task) -> bool {
+        let service = self.service(task.service).filter(|it| it.spec.stack().is_some());
+        let revision = self.revision(task.service, task.revision);
+        let (Some(service), Some(revision)) = (service, revision) else { return false };
+
+        let can_decide = |task: &Task| {
+            (TaskState::Assigned..=TaskState::Preparing).contains(&task.status.state)
+                && task.desired <= TaskState::Running
+                && revision.spec.container.bind_sources().any(|(_, path, mount)| {
+                    mount.creates_source() && is_undecided(service.bind_sources.get(&path), task)
+                })
+        };
+        self.format_level() >= limits::BIND_SOURCES_LEVEL
+            && can_decide(task)
+            && self.tasks_of_service(task.service).any(|other| {
+                other.status.missing_binds.is_none()
+                    && other.node != task.node
+                    && other.revision == task.revision
+                    && can_decide(other)
+            })
+    }
+
     /// The tasks whose nodes report on their bind sources for the first time.
     pub(super) fn first_bind_reports(&self, reports: &[(TaskId, TaskStatus)]) -> Vec<TaskId> {
         let checked = reports.iter().filter(|(_, status)| status.missing_binds.is_some());
@@ -56,9 +81,7 @@ impl Snapshot {
         let mut sources = service.bind_sources.clone();
         for (index, path, mount) in revision.spec.container.bind_sources() {
             let is_missing = missing.contains(&index);
-            // Among the first tasks, which start together, one that finds the source decides.
-            let is_open = sources.get(&path).is_none_or(|it| !it.existed && since <= it.since);
-            if is_open && (!is_missing || mount.creates_source()) {
+            if is_undecided(sources.get(&path), task) && (!is_missing || mount.creates_source()) {
                 let existed = !is_missing && !self.was_created_by_stack(service, task, &path);
                 sources.insert(path, BindSource { existed, since });
             }
@@ -79,7 +102,13 @@ impl Snapshot {
     fn was_created_by_stack(&self, service: &Service, task: &Task, source: &str) -> bool {
         let has_created = |other: &Task| {
             let missing = other.status.missing_binds.as_ref().filter(|it| !it.is_empty())?;
-            self.service(other.service).filter(|it| it.spec.stack() == service.spec.stack())?;
+            let owner =
+                self.service(other.service).filter(|it| it.spec.stack() == service.spec.stack())?;
+            // That task was rejected instead.
+            if owner.bind_sources.get(source).is_some_and(|it| it.existed) {
+                return None;
+            }
+
             let revision = self.revision(other.service, other.revision)?;
             Some(revision.spec.container.bind_sources().any(|(index, path, mount)| {
                 path == source && mount.creates_source() && missing.contains(&index)
@@ -89,4 +118,9 @@ impl Snapshot {
             self.tasks_on_node(node).any(|other| has_created(other) == Some(true))
         })
     }
+}
+
+/// Among the first tasks, which start together, one that finds the source decides.
+fn is_undecided(source: Option<&BindSource>, task: &Task) -> bool {
+    source.is_none_or(|it| !it.existed && task.meta.created <= it.since)
 }

@@ -45,7 +45,7 @@ fn task(view: &Snapshot, slot: u32) -> &Task {
 }
 
 /// Each report has a slot, and whether its task has found the source.
-fn is_required_after(reports: &[(u32, bool)]) -> bool {
+fn after(reports: &[(u32, bool)]) -> Snapshot {
     let mut view = cluster();
     let report = |&(slot, is_found): &(u32, bool)| {
         let missing_binds = Some(Arc::new(if is_found { vec![] } else { vec![0] }));
@@ -56,6 +56,11 @@ fn is_required_after(reports: &[(u32, bool)]) -> bool {
 
     let stamp = EntryStamp { index: view.index() + 1, time: view.time() };
     view.apply(stamp, &ChangeSet::one(ChangeAuthor::Dispatch, change), &mut Vec::new()).unwrap();
+    view
+}
+
+fn is_required_after(reports: &[(u32, bool)]) -> bool {
+    let view = after(reports);
     view.required_binds(task(&view, 4)) == [0]
 }
 
@@ -71,4 +76,13 @@ fn a_source_that_shoal_created_is_created_again() {
     assert!(!is_required_after(&[(1, false)]));
     assert!(!is_required_after(&[(2, true), (1, false)]));
     assert!(!is_required_after(&[(1, false), (4, true)]));
+}
+
+#[test]
+fn a_first_task_creates_nothing_until_the_other_nodes_have_looked() {
+    let waits = |view: Snapshot| view.awaits_bind_reports(task(&view, 1));
+    assert!(waits(cluster()));
+    assert!(waits(after(&[(1, false)])));
+    assert!(!waits(after(&[(1, false), (3, false)])));
+    assert!(!waits(after(&[(1, false), (3, true)])));
 }

@@ -105,6 +105,9 @@ where
                     if !task.is_halted {
                         task.wanted.send_replace(desired_task(desired));
                     }
+                    if let Some(assignment) = &stored.assignment {
+                        task.bind_rules.send_replace(assignment.into());
+                    }
                     let network = stored.assignment.as_ref().and_then(|a| a.network.as_ref());
                     let ports = assigned_ports(network);
                     task.ports.send_if_modified(|known| std::mem::replace(known, ports) != *known);

@@ -21,7 +21,7 @@ use crate::container::{TaskIdentity, TaskNetworking, scope};
 use crate::db::DbError;
 use crate::logs::LogUplink;
 use crate::readiness::{PortReadiness, assigned_ports};
-use crate::task::{TaskLoop, assigned, observed};
+use crate::task::{BindRules, TaskLoop, assigned, observed};
 use crate::volumes::TaskVolumes;
 
 /// Delay before listing containers again, if that failed at startup.
@@ -185,6 +185,7 @@ where
         let number = self.network_maps.max(1);
         let connected = watch::Sender::new((number, network.container.connected.clone()));
         let ports = watch::Sender::new(assigned_ports(assignment.network.as_ref()));
+        let bind_rules = watch::Sender::new(BindRules::from(&assignment));
         self.loops.spawn(
             TaskLoop {
                 node: Arc::clone(&self.node),
@@ -206,7 +207,7 @@ where
                 given: Vec::new(),
                 last_acknowledged: self.last_acknowledged.subscribe(),
                 claims: wire::names_from_wire(assignment.claims),
-                required_binds: assignment.required_binds,
+                bind_rules: bind_rules.subscribe(),
             }
             .run(),
         );
@@ -216,6 +217,7 @@ where
             wanted,
             connected,
             ports,
+            bind_rules,
             mounted,
             isolation_stop,
             is_halted: false,

@@ -4,40 +4,104 @@
 
 use std::sync::Arc;
 
+use base::Millis;
 use interfaces::Clock;
 use interfaces::network::NodeNetworking;
 use interfaces::runtime::{ContainerBackend, RuntimeError};
 use types::{Mount, MountKind, TaskStatus};
+use wire::v1;
 
 use super::TaskLoop;
 
+/// Long enough for the managers to give up on a node that is down.
+const REPORTS_WAIT_MAX: Millis = Millis::from_secs(120);
+
+/// What the managers have decided about a task's bind sources.
+pub(crate) struct BindRules {
+    /// Indexes of the mounts whose sources must not be created.
+    required: Vec<u32>,
+    /// Another node's report may still add to them.
+    awaits_reports: bool,
+}
+
+impl From<&v1::TaskAssignment> for BindRules {
+    fn from(assignment: &v1::TaskAssignment) -> Self {
+        Self {
+            required: assignment.required_binds.clone(),
+            awaits_reports: assignment.awaits_bind_reports,
+        }
+    }
+}
+
 impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
+    /// Call this before the image is pulled, because other nodes may be waiting for the report.
+    pub(super) async fn report_bind_sources(&mut self) {
+        let mounts = &self.spec.container.mounts;
+        // After a restart of the daemon, the task would find the sources that it created itself.
+        if self.status.missing_binds.is_some() || mounts.iter().all(|it| it.kind != MountKind::Bind)
+        {
+            return;
+        }
+
+        // The managers take a reported source for one that this task creates.
+        let missing = self.missing_sources(mounts).await;
+        if self.first_required(&missing).is_none() {
+            let missing_binds = Some(Arc::new(missing));
+            self.report(TaskStatus { missing_binds, ..self.status.clone() }).await;
+        }
+    }
+
     /// Fails if a required source is missing, and keeps the runtime from creating one.
     pub(super) async fn check_bind_sources(
         &mut self,
         mounts: &mut [Mount],
     ) -> Result<(), RuntimeError> {
-        let mut missing = Vec::new();
-        for (index, mount) in (0_u32..).zip(mounts.iter_mut()) {
-            let is_missing = mount.kind == MountKind::Bind
-                && !self.node.runtime.has_bind_source(&mount.source).await;
-            missing.extend(is_missing.then_some(index));
+        // A required source may have appeared since the first attempt.
+        self.report_bind_sources().await;
 
-            if self.required_binds.contains(&index) {
-                if is_missing {
-                    return Err(missing_data(&mount.source));
-                }
+        let missing = self.missing_sources(mounts).await;
+        if !missing.is_empty() && self.first_required(&missing).is_none() {
+            self.wait_for_bind_reports().await?;
+        }
+        if let Some(index) = self.first_required(&missing) {
+            return Err(missing_data(&mounts[index as usize].source));
+        }
+
+        for (index, mount) in (0_u32..).zip(mounts) {
+            if self.bind_rules.borrow().required.contains(&index) {
                 mount.bind.get_or_insert_default().create_mountpoint = false;
             }
         }
-
-        // After a restart of the daemon, the task would find the sources that it created itself.
-        let is_first_check = self.status.missing_binds.is_none();
-        if is_first_check && mounts.iter().any(|mount| mount.kind == MountKind::Bind) {
-            let missing_binds = Some(Arc::new(missing));
-            self.report(TaskStatus { missing_binds, ..self.status.clone() }).await;
-        }
         Ok(())
+    }
+
+    async fn missing_sources(&self, mounts: &[Mount]) -> Vec<u32> {
+        let mut missing = Vec::new();
+        for (index, mount) in (0_u32..).zip(mounts) {
+            if mount.kind == MountKind::Bind
+                && !self.node.runtime.has_bind_source(&mount.source).await
+            {
+                missing.push(index);
+            }
+        }
+        missing
+    }
+
+    fn first_required(&self, indexes: &[u32]) -> Option<u32> {
+        indexes.iter().copied().find(|index| self.bind_rules.borrow().required.contains(index))
+    }
+
+    async fn wait_for_bind_reports(&self) -> Result<(), RuntimeError> {
+        let mut rules = self.bind_rules.clone();
+        let until = Millis(self.node.clock.monotonic().0 + REPORTS_WAIT_MAX.0);
+        tokio::select! {
+            biased;
+            true = async { rules.wait_for(|rules| !rules.awaits_reports).await.is_ok() } => Ok(()),
+            () = self.node.clock.sleep_until(until) => Err(RuntimeError::Failed {
+                step: "cannot create the source of a bind mount",
+                problem: "timed out waiting for the service's other nodes to look for it".into(),
+            }),
+        }
     }
 }
 
