@@ -53,7 +53,8 @@ fn collectors_can_tell_whose_logs_and_cgroups_they_read() {
     let shown = get_json(host, &format!("/containers/{id}/json")).unwrap();
     let log = || fs::read_to_string(shown["LogPath"].as_str().unwrap());
     let pair = format!(r#""{label}":"web""#);
-    wait_until("a log line", LONG, || Ok(log()?.contains(&format!(r#""attrs":{{{pair}}}"#)))).unwrap();
+    wait_until("a log line", LONG, || Ok(log()?.contains(&format!(r#""attrs":{{{pair}}}"#))))
+        .unwrap();
 
     let read = |path: String| fs::read_to_string(host.data_dir().join(path)).unwrap();
     assert!(read(format!("docker/containers/{id}/config.v2.json")).contains(&pair));
@@ -73,7 +74,7 @@ fn statuses_tell_scripts_that_a_run_or_an_update_is_over() {
     integration::load_image(&lab).unwrap();
     let host = lab.host(1);
     let create = "service create --update-monitor 1ms";
-let once = "--name once --restart-condition none";
+    let once = "--name once --restart-condition none";
     run(host, &format!("{create} {once} {SERVICE_BUSYBOX} {IMAGE} true"));
     let desired = || run(host, "service ps --format {{.DesiredState}} once");
     wait_until("the end of the run", LONG, || Ok(desired().trim() == "Shutdown")).unwrap();
@@ -95,6 +96,10 @@ fn cgroups_are_writable_on_request() {
     for (value, expected) in [("true", true), ("false", false)] {
         let options = format!("--security-opt writable-cgroups={value} {BUSYBOX}");
         let mounts = run(lab.host(1), &format!("run --rm {options} {IMAGE} cat /proc/mounts"));
-        assert_eq!(mounts.contains(" cgroup rw") || mounts.contains(" cgroup2 rw"), expected, "{mounts}");
+        assert_eq!(
+            mounts.contains(" cgroup rw") || mounts.contains(" cgroup2 rw"),
+            expected,
+            "{mounts}"
+        );
     }
 }

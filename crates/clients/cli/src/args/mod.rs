@@ -50,7 +50,7 @@ pub(crate) enum Command {
     Daemon(Box<daemon::DaemonArgs>),
     /// Manage the swarm
     #[command(subcommand)]
-    Swarm(swarm::Command),
+    Swarm(Box<swarm::Command>),
     /// Manage the nodes in the swarm
     #[command(subcommand)]
     Node(node::Command),

@@ -105,7 +105,7 @@ pub(crate) async fn run(
         Command::Login(args) => login::run(&mut connect().await?, args).await,
         Command::Push(args) => push(&mut connect().await?, &args).await,
         Command::Search(args) => search(&mut connect().await?, &args).await,
-        Command::Swarm(command) => swarm::run(&mut connect().await?, command).await,
+        Command::Swarm(command) => swarm::run(&mut connect().await?, *command).await,
         Command::Node(node::Command::Add(args)) if args.init => node_add::run(None, &args).await,
         Command::Node(command) => node::run(&mut connect().await?, command).await,
         Command::Service(command) => service::run(&mut connect().await?, command).await,

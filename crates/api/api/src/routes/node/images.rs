@@ -351,10 +351,10 @@ fn removed(lines: &[ImageRemoval]) -> Vec<Value> {
 /// Returns `None` if the request covers all platforms of the image.
 async fn remove_platforms(
     node: &Node,
-    request: &ApiRequest,
+    name: &str,
+    wanted: Vec<ImagePlatform>,
+    force: bool,
 ) -> Result<Option<Vec<ImageRemoval>>, Fault> {
-    let name = &request.parameter;
-    let wanted = platforms(request)?;
     if wanted.is_empty() {
         return Ok(None);
     }
@@ -368,13 +368,13 @@ async fn remove_platforms(
     if variants.iter().all(|image| ids.contains(&image.id)) {
         return Ok(None);
     }
-    if !request.query.flag("force") {
+    if !force {
         let message = "this removes the platform from every name of the image";
         return Err(Fault::invalid("--platform", message).hint("add --force"));
     }
 
     let origin = node.image_sharing.origin_of_image(&variants[0]);
-    let lines = node.runtime.images().remove_variants(name.clone(), ids).await;
+    let lines = node.runtime.images().remove_variants(name.to_owned(), ids).await;
     let lines = lines.or_fault(FaultStyle::Node)?;
     lines.iter().filter_map(ImageRemoval::deleted).for_each(|id| emit(node, "delete", id, id));
     image_sharing::announce(node, &variants[0].references, origin).await;
@@ -382,7 +382,9 @@ async fn remove_platforms(
 }
 
 pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> ApiResult {
-    if let Some(lines) = remove_platforms(&node, &request).await? {
+    let force = request.query.flag("force");
+    let wanted = platforms(&request)?;
+    if let Some(lines) = remove_platforms(&node, &request.parameter, wanted, force).await? {
         return Ok(docker_api::json(&removed(&lines)));
     }
 
@@ -392,7 +394,6 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> ApiResult {
             return image_sharing::remove_elsewhere(&node, &request.parameter, missing).await;
         }
     };
-    let force = request.query.flag("force");
     // Removing one of several names keeps the image.
     if !force && image.references.len() <= 1 {
         node.image_sharing.check_replica_removal(&image).await?;

@@ -156,7 +156,7 @@ pub(crate) async fn restart(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         if !facts.standalone {
             return replace_task(&node, &facts, options).await;
         }
-        node.containers.restart(&standalone(&node, &facts.id)?, options).await
+        node.containers.restart(&*standalone(&node, &facts.id)?, options).await
     });
     restarted.await.map(|()| docker_api::no_content()).map_err(with_step(&step))
 }
