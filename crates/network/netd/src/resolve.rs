@@ -112,7 +112,7 @@ impl Records {
     }
 
     /// Uses the first network that has the name, or else the first whose own name is a suffix of
-    /// it.
+    /// it. A task's host name comes last, so that it can't hide a service on another network.
     fn find_on<'a>(
         &'a self,
         networks: &[NetworkId],
@@ -120,8 +120,17 @@ impl Records {
         stack: Option<&'a str>,
     ) -> Option<NameMatch<'a>> {
         let zones = || networks.iter().filter_map(|id| self.zone(*id));
-        let plain = zones().find_map(|zone| zone.find(key, stack));
-        plain.or_else(|| zones().find_map(|zone| zone.find(zone.prefix_of(key)?, stack)))
+        let plain = zones().filter_map(|zone| zone.find(key, stack));
+        let qualified = zones().filter_map(|zone| zone.find(zone.prefix_of(key)?, stack));
+
+        let mut host_name = None;
+        for found in plain.chain(qualified) {
+            if !found.is_only_host_name() {
+                return Some(found);
+            }
+            host_name = host_name.or(Some(found));
+        }
+        host_name
     }
 
     fn reverse(

@@ -417,6 +417,17 @@ impl<'a> NameMatch<'a> {
         })
     }
 
+    /// Returns `true` if only tasks have this name, and as their last one. That is where the
+    /// managers put the host name.
+    pub(crate) fn is_only_host_name(&self) -> bool {
+        self.targets().all(|target| {
+            let Target::Endpoint(number) = target else { return false };
+            let Some(Part::Endpoint(part)) = self.network.part(number) else { return false };
+            part.service.is_some()
+                && part.names.last().is_some_and(|it| is_named(it, self.name.key))
+        })
+    }
+
     /// Adds all addresses of both families, and returns their TTL in seconds.
     pub(crate) fn addresses(&self, into: &mut Vec<IpAddr>) -> u32 {
         let mut ttl = VIRTUAL_TTL_SECS;

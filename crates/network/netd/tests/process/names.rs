@@ -11,6 +11,7 @@ use crate::support::*;
 
 pub(crate) const TESTS: &[Test] = &[
     ("each_container_is_answered_from_its_own_networks", own_networks),
+    ("a_host_name_hides_no_name_on_a_later_network", host_names),
     ("changes_are_answered_at_once", changes),
     ("a_released_port_is_free_at_once", released),
     ("udp_is_truncated_and_tcp_is_not", sizes),
@@ -48,6 +49,25 @@ fn own_networks() {
     let ports = both.query(both_port, "_http._tcp.db.", RecordType::SRV);
     let RData::SRV(found) = &ports.answers[0].data else { panic!("{ports:?}") };
     assert_eq!((found.port, found.target.to_ascii().as_str()), (8_080, "db.1.ghi."));
+}
+
+fn host_names() {
+    let lab = Lab::new();
+    let space = Namespace::create();
+    let client = lab.start();
+    let port = lab.serve(&client, "a", &space, &[1, 2]);
+
+    let mut map = network_map();
+    for (number, name) in [(11, "db"), (12, "db.back"), (13, "tasks.db"), (14, "member")] {
+        map.endpoints.push(endpoint(1, number, 1, &format!("10.0.1.{number}"), &["web.3", name]));
+    }
+    lab.wait(client.update(&map)).unwrap();
+
+    for name in ["db.", "db.back.", "tasks.db."] {
+        assert_eq!(space.addresses(port, name), ["10.0.2.1"], "{name}");
+    }
+    assert_eq!(space.addresses(port, "db.front."), ["10.0.1.11"]);
+    assert_eq!(space.addresses(port, "member."), ["10.0.1.14"]);
 }
 
 fn changes() {
