@@ -84,3 +84,16 @@ fn a_worker_with_two_addresses_runs_a_task_whose_networks_can_be_inspected_and_r
     assert!(head.starts_with("HTTP/1.1 204"), "{head}");
     run(manager, "network rm back");
 }
+
+#[test]
+fn concurrent_requests_by_size_each_get_a_subnet() {
+    let lab = joined(1, 0).unwrap();
+    let host = lab.host(1);
+    std::thread::scope(|scope| {
+        for number in 0..12 {
+            let command = format!("network create -d overlay --subnet 0.0.0.0/26 sized{number}");
+            scope.spawn(move || run(host, &command));
+        }
+    });
+    assert_eq!(run(host, "network ls -q --filter name=sized").lines().count(), 12);
+}

@@ -31,8 +31,22 @@ pub struct NetworkPeer {
 
 impl ClusterRequest {
     /// Returns the new network's ID.
-    pub async fn create_network(&self, mut spec: NetworkSpec) -> Result<NetworkId, Fault> {
-        allocator::resolve_size_requests(&self.view, &mut spec)?;
+    pub async fn create_network(&self, spec: NetworkSpec) -> Result<NetworkId, Fault> {
+        let is_by_size = spec.ipam.iter().any(|pool| pool.size_request().is_some());
+        let retries = if is_by_size { SUBNET_RETRIES_MAX } else { 0 };
+
+        // A concurrent request may take the subnet that was chosen for this one.
+        for _ in 0..retries {
+            match self.try_create_network(spec.clone()).await {
+                Err(fault) if fault.code == ErrorCode::Conflict && fault.field == "--subnet" => {}
+                result => return result,
+            }
+        }
+        self.try_create_network(spec).await
+    }
+
+    async fn try_create_network(&self, mut spec: NetworkSpec) -> Result<NetworkId, Fault> {
+        allocator::resolve_size_requests(&self.api.snapshot(), &mut spec)?;
         types::validate_network_spec(&spec)?;
         if spec.plugins.is_used() {
             self.require_level(types::limits::PLUGINS_LEVEL, "network plugins")?;
@@ -119,6 +133,9 @@ fn leaving_tasks(view: &Snapshot, network: NetworkId) -> Option<usize> {
         && view.tasks_on_network(network).all(is_leaving);
     is_unwanted.then(|| view.tasks_on_network(network).count())
 }
+
+/// One request wins each round, so this many can ask for a subnet by size at once.
+const SUBNET_RETRIES_MAX: usize = 64;
 
 /// How long a removal waits for the next such task: the usual stop grace period plus a margin.
 const STOPPING_WAIT_MAX: Millis = Millis::from_secs(20);
