@@ -82,9 +82,21 @@ impl ClusterRequest {
                     } else if now >= deadline {
                         return Err(fault);
                     }
-                    clock.sleep_until(Millis(now.0 + STOPPING_POLL_PERIOD.0)).await;
+                    self.wait_for_a_task_to_leave(id, left).await;
                 }
                 removed => return removed.map(drop),
+            }
+        }
+    }
+
+    /// Even a rejected removal is written to the log, so this polls the state instead. It returns
+    /// after a while anyway, because a task on a node that is lost stops blocking without leaving.
+    async fn wait_for_a_task_to_leave(&self, id: NetworkId, left: usize) {
+        let clock = &self.api.clock;
+        for _ in 0..POLLS_PER_ATTEMPT_MAX {
+            clock.sleep_until(Millis(clock.monotonic().0 + STOPPING_POLL_PERIOD.0)).await;
+            if left == 0 || leaving_tasks(&self.api.snapshot(), id) != Some(left) {
+                return;
             }
         }
     }
@@ -140,6 +152,7 @@ const SUBNET_RETRIES_MAX: usize = 64;
 /// How long a removal waits for the next such task: the usual stop grace period plus a margin.
 const STOPPING_WAIT_MAX: Millis = Millis::from_secs(20);
 const STOPPING_POLL_PERIOD: Millis = Millis(50);
+const POLLS_PER_ATTEMPT_MAX: usize = 20;
 
 /// Rejects subnets that would capture traffic for a node's own neighbours.
 fn check_routes(view: &Snapshot, spec: &NetworkSpec) -> Result<(), Fault> {
