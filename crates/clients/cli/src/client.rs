@@ -382,9 +382,14 @@ fn lost(unsent: &SendError) -> CliError {
     CliError::disconnected(format!("lost the connection to the daemon: {error}"))
 }
 
+/// `true` if a manager has responded from its own copy, because it can't reach a leader.
+pub(crate) fn is_stale(headers: &HeaderMap) -> bool {
+    headers.get("shoal-leader").is_some_and(|leader| leader == "none")
+}
+
 /// Says how old a list is when no leader confirmed it.
 fn warn_when_stale(headers: &HeaderMap) {
-    if headers.get("shoal-leader").is_some_and(|leader| leader == "none") {
+    if is_stale(headers) {
         let behind = headers.get("shoal-behind-ms").and_then(|value| value.to_str().ok());
         let seconds = behind.and_then(|text| text.parse::<u64>().ok()).unwrap_or(0) / 1_000;
         eprintln!("WARNING: no leader is reachable; this information may be {seconds} s old");

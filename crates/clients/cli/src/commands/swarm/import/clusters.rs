@@ -2,7 +2,8 @@
 //!
 //! Each request has its own connection to a local socket, so requests can run at the same time.
 
-use http::{HeaderValue, Method};
+use docker_api::Body;
+use http::{HeaderValue, Method, Response};
 use serde_json::Value as Json;
 use swarm_import::json::{id_of, items, name_of};
 use swarm_import::{DOCKER_SOCKET, NodePair, NodeRequest, Side};
@@ -44,7 +45,11 @@ impl Clusters {
     }
 
     pub(super) async fn get(&self, side: Side, path: &str) -> Result<Json, CliError> {
-        self.open(side).await?.get_raw(path).await.map_err(|error| about(side.name(), error))
+        let mut daemon = self.open(side).await?;
+        let response = daemon.send(client::request(Method::GET, path, Body::default())?).await;
+        let response =
+            response.and_then(reject_stale).map_err(|error| about(side.name(), error))?;
+        client::read_json(response).await
     }
 
     pub(super) async fn list(&self, side: Side, path: &str) -> Result<Vec<Json>, CliError> {
@@ -127,9 +132,29 @@ impl Clusters {
     }
 }
 
+/// An outdated response could hide a running task, or a newer command that has taken over.
+fn reject_stale(response: Response<Body>) -> Result<Response<Body>, CliError> {
+    if client::is_stale(response.headers()) {
+        return Err(CliError::failed("no leader is reachable").hint("check `shoal status`"));
+    }
+    Ok(response)
+}
+
 /// Says which cluster or node an error comes from.
 fn about(source: &str, mut error: CliError) -> CliError {
     error.message = printable(&format!("{source}: {}", error.message));
     error.hint = printable(&error.hint);
     error
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_response_that_no_leader_has_confirmed_is_rejected() {
+        let stale = Response::builder().header("shoal-leader", "none").body(Body::default());
+        assert!(reject_stale(stale.unwrap()).is_err());
+        assert!(reject_stale(Response::new(Body::default())).is_ok());
+    }
 }

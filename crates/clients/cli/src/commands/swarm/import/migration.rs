@@ -4,7 +4,9 @@ use std::io::Write;
 use std::time::Duration;
 
 use serde_json::Value as Json;
-use swarm_import::{Goal, ImportedVolume, Side, Step, VolumeRequest, decide_fallback, decide_step};
+use swarm_import::{
+    Goal, ImportedVolume, Phase, Side, Step, VolumeRequest, decide_fallback, decide_step,
+};
 use tokio::time::Instant;
 
 use super::clusters::Clusters;
@@ -26,10 +28,14 @@ pub(super) struct Deadline(Instant);
 impl Migration<'_> {
     pub(super) async fn run(mut self, goal: Goal) -> Result<(), CliError> {
         let Err(error) = Box::pin(self.reach(goal)).await else { return Ok(()) };
-        let Some(fallback) = decide_fallback(self.journal.phase, goal) else { return Err(error) };
-        if self.journal.check(self.clusters).await.is_err() {
+        let is_in_control = self.journal.check(self.clusters).await.is_ok();
+        let fallback = decide_fallback(self.journal.phase, goal).filter(|_| is_in_control);
+        let Some(fallback) = fallback else {
+            if matches!(self.journal.phase, Phase::Leaving(_) | Phase::Starting(_)) {
+                report("The services may be stopped until --apply or --back succeeds.");
+            }
             return Err(error);
-        }
+        };
 
         report(&format!("Undoing the move: {}", error.message));
         if let Err(second) = Box::pin(self.reach(fallback)).await {
