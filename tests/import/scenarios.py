@@ -166,6 +166,15 @@ def a_missing_disk_never_replaces_dockers_data(shop: Shop) -> None:
     shop.check_is_in("docker")
 
 
+def a_rollback_in_shoal_is_repaired(shop: Shop) -> None:
+    shop.move("apply")
+    shop.shell.check("shoal service rollback shop_web")
+    shop.refuses("--finish shop", "has been rolled back")
+    shop.shell.check(f"{IMPORT} --apply shop")
+    shop.load.check()
+    shop.move("back")
+
+
 def swarm_stays_stopped_until_the_finish(shop: Shop) -> None:
     shop.refuses("--finish shop", "no import of shop")
     shop.shell.check(f"echo '{PASSWORD}' >password")
@@ -191,6 +200,7 @@ SCENARIOS = [
     conflicts_leave_the_shop_in_swarm,
     a_failed_start_is_undone,
     a_missing_disk_never_replaces_dockers_data,
+    a_rollback_in_shoal_is_repaired,
     a_newer_command_takes_over,
     a_killed_command_can_be_repeated_or_reversed,
     swarm_stays_stopped_until_the_finish,

@@ -80,8 +80,15 @@ pub fn is_marked(spec: &Json) -> bool {
 pub fn is_parked(side: Side, spec: &Json) -> bool {
     match side {
         Side::Swarm => constraints(spec).iter().any(|constraint| text(constraint) == NO_NODE),
-        Side::Shoal => spec["Labels"][SAVED_PORTS].is_string() && spec["Labels"][STOPPED] == "true",
+        Side::Shoal => has_saved_ports(spec) && spec["Labels"][STOPPED] == "true",
     }
+}
+
+/// `true` if a service in Shoal is parked, or has been rolled back to its parked spec. A rollback
+/// leaves it running, but without its ports.
+#[must_use]
+pub fn has_saved_ports(spec: &Json) -> bool {
+    spec["Labels"][SAVED_PORTS].is_string()
 }
 
 /// Stops a service and frees its ports. `mark` identifies the command.

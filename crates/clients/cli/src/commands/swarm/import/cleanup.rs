@@ -21,6 +21,11 @@ impl Migration<'_> {
             }
 
             let current = self.clusters.require(Side::Shoal, "service", name).await?;
+            if specs::has_saved_ports(&current["Spec"]) {
+                return Err(CliError::failed(format!("{name} has been rolled back in Shoal"))
+                    .hint("use --apply to restore it"));
+            }
+
             let tasks = self.clusters.tasks(Side::Shoal, name).await?;
             if let Some(problem) = shortfall(Side::Shoal, service, &current, &tasks) {
                 return Err(CliError::failed(printable(&problem)).hint("fix it, or use --back"));

@@ -75,11 +75,22 @@ impl Migration<'_> {
     /// Stops Swarm's remaining services, and waits until Shoal has their ports.
     pub(super) async fn settle(&self) -> Result<(), CliError> {
         let record = &self.journal.record;
+        // If Shoal's services have been removed, Swarm's may be the only ones that run.
+        for service in record.moving_services() {
+            self.clusters.require(Side::Shoal, "service", &service.name).await?;
+        }
+
         self.park_all(Side::Swarm).await?;
         for service in record.moving_services() {
             // After a second write, `docker service rollback` returns to a parked spec too.
             self.rewrite(Side::Swarm, &service.name, &|spec| Some(spec.clone())).await?;
             self.wait_until_stopped(Side::Swarm, service).await?;
+
+            let current = self.clusters.require(Side::Shoal, "service", &service.name).await?;
+            if specs::has_saved_ports(&current["Spec"]) {
+                self.start_service(Side::Shoal, service).await?;
+                self.wait_until_healthy(Side::Shoal).await?;
+            }
             self.wait_for_ports(&service.name).await?;
         }
 
