@@ -166,6 +166,16 @@ def a_missing_disk_never_replaces_dockers_data(shop: Shop) -> None:
     shop.check_is_in("docker")
 
 
+def a_late_request_of_an_earlier_import_changes_nothing(shop: Shop) -> None:
+    shop.move("apply")
+    request = json.dumps({"RetireVolume": {"Name": "shop_data", "Import": "earlier", "Run": 9}})
+    shop.hosts.database_host.check(
+        "curl -fsS -o /dev/null --unix-socket /run/shoal/shoal.sock "
+        f"-H 'Content-Type: application/json' -d '{request}' http://localhost/shoal/node/import"
+    )
+    shop.move("back")
+
+
 def a_rollback_in_shoal_is_repaired(shop: Shop) -> None:
     shop.move("apply")
     shop.shell.check("shoal service rollback shop_web")
@@ -202,6 +212,7 @@ SCENARIOS = [
     a_missing_disk_never_replaces_dockers_data,
     a_rollback_in_shoal_is_repaired,
     a_newer_command_takes_over,
+    a_late_request_of_an_earlier_import_changes_nothing,
     a_killed_command_can_be_repeated_or_reversed,
     swarm_stays_stopped_until_the_finish,
 ]

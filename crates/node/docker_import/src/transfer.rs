@@ -24,7 +24,10 @@ pub(crate) enum TransferError {
     Foreign,
     #[error("the imported volume is no longer on this node: move it back here first")]
     Missing,
-    #[error("it is empty, but the volume that it would replace is not: check the node's disks")]
+    #[error(
+        "it is empty, but the volume that it would replace is not: check the node's disks, or \
+         create a file in it if it was emptied on purpose"
+    )]
     Empty,
     #[error(transparent)]
     Directory(#[from] VolumeDirError),
@@ -41,6 +44,8 @@ pub(crate) struct Transfer {
     /// The directory for the state, and for a copy on its way to Shoal.
     directory: PathBuf,
     state: TransferState,
+    /// The stored state belongs to a different import, which may be a later one.
+    has_other_import: bool,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -63,7 +68,8 @@ impl Transfer {
     ) -> Result<Self, TransferError> {
         let directory = runtime.volumes().dir().join(format!(".import-{}", request.name));
         let stored: Option<TransferState> = safefs::read_record(&directory.join(STATE_FILE))?;
-        let state = stored.filter(|state| state.import == request.import).unwrap_or_else(|| {
+        let has_other_import = stored.as_ref().is_some_and(|state| state.import != request.import);
+        let state = stored.filter(|_| !has_other_import).unwrap_or_else(|| {
             let import = request.import.clone();
             TransferState { import, created_at_ms: clock::now_ms(), ..TransferState::default() }
         });
@@ -72,7 +78,7 @@ impl Transfer {
         }
 
         let state = TransferState { run: request.run, ..state };
-        Ok(Self { runtime, name: request.name.clone(), directory, state })
+        Ok(Self { runtime, name: request.name.clone(), directory, state, has_other_import })
     }
 
     /// `docker` and `labels` are the directory and the labels of Docker's volume.
@@ -142,6 +148,10 @@ impl Transfer {
 
     /// Removes the state and any incomplete copy.
     pub(crate) fn close(self) -> Result<(), TransferError> {
+        if self.has_other_import {
+            return Ok(());
+        }
+
         if let Some(scratch) = self.state.scratch.filter(|path| path.exists()) {
             safefs::remove(&scratch)?;
         }
