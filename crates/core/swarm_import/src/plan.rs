@@ -69,6 +69,7 @@ pub fn decide_plan(input: &PlanInput, validate: fn(Json) -> Result<(), Fault>) -
         }
         planner.check_nodes_are_up();
         planner.check_other_containers();
+        planner.check_binds_into_volumes();
         planner.check_disk_space();
         plans.push(planner.plan);
     }

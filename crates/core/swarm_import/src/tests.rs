@@ -103,6 +103,20 @@ fn volumes_and_secrets_come_only_from_the_nodes_that_run_their_tasks() {
 }
 
 #[test]
+fn a_share_is_defined_on_every_node_where_docker_has_it() {
+    let mut input = shop();
+    for inventory in input.inventories.values_mut().flatten() {
+        inventory.volumes.get_mut("data").unwrap().has_options = true;
+    }
+
+    let record = plan(&input).record;
+    let volumes: Vec<_> =
+        record.volumes.iter().map(|it| (it.node.hostname.as_str(), it.is_copied)).collect();
+    assert_eq!(volumes, [("a", false), ("b", false)]);
+    assert_eq!(record.services[0].data_nodes.len(), 1);
+}
+
+#[test]
 fn anything_that_endangers_data_blocks_the_group() {
     let blocks = |expected: &str, change: fn(&mut PlanInput)| {
         let mut input = shop();
@@ -118,6 +132,10 @@ fn anything_that_endangers_data_blocks_the_group() {
     blocks("anonymous volume", |it| add_container(it, "db", &"a".repeat(64)));
     blocks("already has a volume", |it| worker(it).shoal_volumes = ["data".to_owned()].into());
     blocks("already has a service", |it| it.shoal.services.clone_from(&it.swarm.services));
+    blocks("mount the volume by name", |it| {
+        let bind = json!({ "Type": "bind", "Source": "/var/lib/docker/volumes/data/_data" });
+        add_service(it, "upload", &json!({ "Mounts": [bind] }), &["b"]);
+    });
     blocks("don't fit", |it| worker(it).shoal_free_bytes = 9);
     blocks("has no volume data", |it| worker(it).volumes.clear());
     blocks("several nodes have volume data", |it| it.swarm.tasks.clear());

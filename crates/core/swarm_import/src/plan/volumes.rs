@@ -139,10 +139,37 @@ impl<'a> Planner<'a> {
             self.block(format!("Shoal already has a volume named {name} on {node}: remove it"));
         }
 
-        let volume =
-            ImportedVolume { name, node: host.node.clone(), bytes: found.bytes, is_copied };
-        if !self.plan.record.volumes.contains(&volume) {
-            self.plan.record.volumes.push(volume);
+        // After the import, a task would get an empty volume on any node that lacks the share.
+        let has_share = |other: &Host<'_>| {
+            let volume = other.inventory.volumes.get(&name);
+            !is_copied && volume.is_some_and(|it| it.has_options && !it.is_from_plugin)
+        };
+        for other in hosts.iter().filter(|it| it.node == host.node || has_share(it)) {
+            let node = other.node.clone();
+            let volume = ImportedVolume { name: name.clone(), node, bytes: found.bytes, is_copied };
+            if !self.plan.record.volumes.contains(&volume) {
+                self.plan.record.volumes.push(volume);
+            }
+        }
+    }
+
+    /// A bind mount would stay on Docker's directory, while the other services use the copy.
+    pub(super) fn check_binds_into_volumes(&mut self) {
+        let record = self.plan.record.clone();
+        let hosts = self.hosts;
+        for volume in record.volumes.iter().filter(|volume| volume.is_copied) {
+            let Some(host) = hosts.iter().find(|host| host.node == volume.node) else { continue };
+            let directory = format!("{}/volumes/{}/", host.inventory.docker_root, volume.name);
+            let is_inside = |it: &Json| format!("{}/", text(&it["Source"])).starts_with(&directory);
+
+            for service in &record.services {
+                if items(&container_of(&service.spec)["Mounts"]).iter().any(is_inside) {
+                    self.block(format!(
+                        "{} mounts the directory of volume {}: mount the volume by name",
+                        service.name, volume.name
+                    ));
+                }
+            }
         }
     }
 
