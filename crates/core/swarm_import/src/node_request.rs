@@ -64,8 +64,8 @@ pub struct NodeInventory {
     pub containers: Vec<DockerContainer>,
     /// The IDs of the secrets that can be read here.
     pub secrets: BTreeSet<String>,
-    /// The tags and IDs of Docker's images.
-    pub images: BTreeSet<String>,
+    /// The IDs of Docker's images, by tag and by ID.
+    pub images: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -136,6 +136,11 @@ fn anything_that_endangers_data_blocks_the_group() {
         let bind = json!({ "Type": "bind", "Source": "/var/lib/docker/volumes/data/_data" });
         add_service(it, "upload", &json!({ "Mounts": [bind] }), &["b"]);
     });
+    blocks("image db:latest on a", |it| {
+        for inventory in it.inventories.values_mut().flatten() {
+            inventory.images.insert("db:latest".to_owned(), inventory.swarm_node.clone());
+        }
+    });
     blocks("don't fit", |it| worker(it).shoal_free_bytes = 9);
     blocks("has no volume data", |it| worker(it).volumes.clear());
     blocks("several nodes have volume data", |it| it.swarm.tasks.clear());

@@ -27,8 +27,6 @@ pub async fn observe_inventory(runtime: ContainerRuntime) -> Result<NodeInventor
         let root = text(&info["DockerRootDir"]);
         let volumes = items(&volumes["Volumes"]);
         let own = runtime.volumes().list().map_err(|error| failed(error.to_string()))?;
-        let images = items(&images).iter();
-        let image_names = images.flat_map(|it| items(&it["RepoTags"]).iter().chain([&it["Id"]]));
         let socket = runtime.options().run_dir.join(runtime::API_SOCKET);
 
         Ok(NodeInventory {
@@ -41,7 +39,7 @@ pub async fn observe_inventory(runtime: ContainerRuntime) -> Result<NodeInventor
             shoal_volumes: own.into_iter().map(|volume| volume.name).collect(),
             containers: items(&containers).iter().map(|it| describe(it, volumes)).collect(),
             secrets: secret_files(&info, &containers).into_keys().collect(),
-            images: image_names.map(|name| text(name).to_owned()).collect(),
+            images: items(&images).iter().flat_map(image_names).collect(),
         })
     })
     .await
@@ -74,6 +72,12 @@ fn secret_files(info: &Json, containers: &Json) -> BTreeMap<String, PathBuf> {
         items(containers).iter().map(|it| root.join(id_of(it)).join("mounts/secrets"));
     let files = directories.flat_map(fs::read_dir).flatten().flatten();
     files.map(|file| (file.file_name().to_string_lossy().into_owned(), file.path())).collect()
+}
+
+/// Returns each name of an image, with the image's ID.
+fn image_names(image: &Json) -> Vec<(String, String)> {
+    let names = items(&image["RepoTags"]).iter().chain([&image["Id"]]);
+    names.map(|name| (text(name).to_owned(), id_of(image).to_owned())).collect()
 }
 
 /// Leaves out a volume whose directory is missing.

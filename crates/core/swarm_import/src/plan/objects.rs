@@ -95,12 +95,23 @@ impl Planner<'_> {
         let hosts = self.hosts;
         let mut needs_source = true;
         for host in hosts {
-            let tag = tags.iter().find(|tag| host.inventory.images.contains(tag.as_str()));
+            let tag = tags.iter().find(|tag| host.inventory.images.contains_key(tag.as_str()));
             let runs_it = replicas.iter().any(|(_, other)| other.node == host.node);
             let is_source =
                 needs_source && tag.is_some() && (host.node.is_manager || replicas.is_empty());
             if !runs_it && !is_source {
                 continue;
+            }
+
+            // Shoal shares a manager's image, which could start an old version on current data.
+            if let Some(tag) = tag.filter(|_| !replicas.is_empty()) {
+                let id = host.inventory.images.get(tag);
+                if replicas.iter().all(|(_, other)| other.inventory.images.get(tag) != id) {
+                    self.block(format!(
+                        "image {tag} on {} is not the one that {} runs: remove it from Docker",
+                        host.node.hostname, service.name
+                    ));
+                }
             }
 
             needs_source = false;
