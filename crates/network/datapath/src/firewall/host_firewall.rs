@@ -169,7 +169,7 @@ impl DataPathState {
         Ok(())
     }
 
-    /// Describes the traffic of Shoal that other firewalls drop, or would drop.
+    /// Describes the traffic of Shoal that other firewalls drop despite Shoal's rules.
     pub(crate) fn foreign_drops(&mut self) -> io::Result<Vec<String>> {
         let mut all = self.legacy_drops()?;
         let comment = self.names.table.clone();
@@ -178,7 +178,6 @@ impl DataPathState {
         let chains = socket.base_chains()?;
         for table in tables_of(&chains) {
             let mut dropped = BTreeMap::<_, BTreeSet<_>>::new();
-            let mut left = BTreeSet::new();
             let mut without_ours = Tracer::new(socket, &comment);
             let mut passed = Vec::new();
             for (chain, traffic) in traffic_for(&table, &required) {
@@ -195,14 +194,13 @@ impl DataPathState {
             let mut with_ours = Tracer::new(socket, "\0");
             for (chain, traffic, name) in passed {
                 match with_ours.trace(chain, &traffic.packet)? {
-                    TraceResult::Passes => drop(left.insert((name, traffic.hook))),
+                    TraceResult::Passes => {}
                     TraceResult::DroppedByDefault(_) | TraceResult::DroppedByRule { .. } => {
                         dropped.entry(name).or_default().insert(traffic.allowance.clone());
                     }
                 }
             }
             let table = &table[0].table;
-            all.extend(left.into_iter().map(|(chain, hook)| allowed_message(table, &chain, hook)));
             all.extend(dropped.iter().map(|(chain, what)| dropped_message(table, chain, what)));
         }
         Ok(all)
@@ -280,17 +278,6 @@ impl Allowance {
             ),
         }
     }
-}
-
-fn allowed_message(table: &str, chain: &str, hook: u32) -> String {
-    let what = match hook {
-        hook::FORWARD => "published ports and outbound container traffic are allowed",
-        _ => "only the data path port of this node is allowed",
-    };
-    format!(
-        "the firewall chain {chain} of table {table} drops by default: {what} by rules that Shoal \
-         added at its end"
-    )
 }
 
 fn dropped_message(table: &str, chain: &str, what: &BTreeSet<Allowance>) -> String {

@@ -150,11 +150,7 @@ fn check_passes(recording: &'static str) {
         }
         assert_eq!(all(), (true, true, true));
         for host in &lab.hosts {
-            let output = conditions(host).await;
-            assert!(
-                output.contains("by rules that Shoal added") && !output.contains("allow it"),
-                "{output}"
-            );
+            assert_eq!(conditions(host).await, "", "traffic that passes is no problem");
             host.path.with_node("leave", DataPathState::remove_firewall_rules).await.unwrap();
         }
         assert_ne!(all(), (true, true, true), "nothing of ours is left");
