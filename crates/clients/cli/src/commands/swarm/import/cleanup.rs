@@ -2,8 +2,8 @@
 
 use serde_json::Value as Json;
 use swarm_import::json::id_of;
-use swarm_import::{ImportedObject, NodeRequest, Side, specs};
-use types::ErrorCode;
+use swarm_import::{ImportedObject, NodeRequest, ObjectKind, Side, specs};
+use types::{ErrorCode, labels};
 
 use super::handover::shortfall;
 use super::migration::{Migration, report};
@@ -46,6 +46,7 @@ impl Migration<'_> {
             self.rewrite(Side::Shoal, &service.name, &release).await?;
         }
 
+        self.release_objects().await?;
         self.end_volumes(NodeRequest::ReleaseVolume).await?;
         self.clusters.remove(Side::Shoal, "config", &self.journal.id).await?;
         report(&format!("The import of {} is finished. Docker's volumes remain.", record.name()));
@@ -63,21 +64,31 @@ impl Migration<'_> {
             }
         }
         for object in record.objects.iter().filter(|it| it.is_new && !it.is_predefined()) {
-            self.remove_unless_used(object).await?;
+            self.remove_unless_needed(object).await?;
         }
 
+        self.release_objects().await?;
         self.end_volumes(NodeRequest::RetireVolume).await?;
         self.clusters.remove(Side::Shoal, "config", &self.journal.id).await?;
         report(&format!("{} is running in Swarm.", record.name()));
         Ok(())
     }
 
-    /// Another group may have started to use the object.
-    async fn remove_unless_used(&self, object: &ImportedObject) -> Result<(), CliError> {
+    /// Another group may have started to use the object, or it may have content that Swarm lacks.
+    async fn remove_unless_needed(&self, object: &ImportedObject) -> Result<(), CliError> {
         let kind = object.kind.name();
         let Some(found) = self.clusters.find(Side::Shoal, kind, &object.name).await? else {
             return Ok(());
         };
+
+        let is_unchanged = self.journal.owns(&found) && found["UpdatedAt"] == found["CreatedAt"];
+        if object.kind != ObjectKind::Network && !is_unchanged {
+            report(&format!(
+                "Keeping {kind} {}, which was changed in Shoal. Swarm uses its original.",
+                object.name
+            ));
+            return Ok(());
+        }
 
         self.journal.check(self.clusters).await?;
         let in_use = [ErrorCode::Conflict, ErrorCode::FailedPrecondition, ErrorCode::Invalid];
@@ -85,6 +96,22 @@ impl Migration<'_> {
             Err(error) if error.code.is_some_and(|code| in_use.contains(&code)) => Ok(()),
             removed => removed,
         }
+    }
+
+    /// Removes the import's label from the secrets and configs that stay in Shoal.
+    async fn release_objects(&self) -> Result<(), CliError> {
+        for object in &self.journal.record.objects {
+            let kind = object.kind.name();
+            let found = self.clusters.find(Side::Shoal, kind, &object.name).await?;
+            let Some(own) = found.filter(|it| self.journal.owns(it)) else { continue };
+
+            let mut spec = own["Spec"].clone();
+            if let Some(names) = spec["Labels"].as_object_mut() {
+                names.remove(labels::IMPORT);
+            }
+            self.clusters.update(Side::Shoal, kind, &own, &spec).await?;
+        }
+        Ok(())
     }
 
     async fn end_volumes(

@@ -56,14 +56,14 @@ impl Journal {
         Ok(Self { id: id_of(&created).to_owned(), run: 0, phase, record: record.clone() })
     }
 
-    /// The value of the label on the services that this command writes.
+    /// The value of the label on the objects that this command writes.
     pub(super) fn mark(&self) -> String {
         format!("{}/{}", self.id, self.run)
     }
 
-    /// `true` if any command of this import has written the service.
-    pub(super) fn owns(&self, service: &Json) -> bool {
-        text(&service["Spec"]["Labels"][IMPORT]).starts_with(&self.id)
+    /// `true` if any command of this import has written the service, secret or config.
+    pub(super) fn owns(&self, object: &Json) -> bool {
+        text(&object["Spec"]["Labels"][IMPORT]).starts_with(&self.id)
     }
 
     /// Fails if another command has changed the import. Returns the config.

@@ -70,8 +70,13 @@ impl Migration<'_> {
         }
 
         let kind = object.kind.name();
-        let original =
+        let mut original =
             self.clusters.get(Side::Swarm, &format!("/{kind}s/{}", object.swarm_id)).await?;
+        if object.kind != ObjectKind::Network {
+            // The label tells the copy from an object that a user creates under the same name.
+            original["Spec"]["Labels"][labels::IMPORT] = json!(self.journal.mark());
+        }
+
         let existing = self.clusters.find(Side::Shoal, kind, &object.name).await?;
         match (object.kind, existing) {
             (ObjectKind::Secret, existing) => self.copy_secret(object, &original, existing).await?,
