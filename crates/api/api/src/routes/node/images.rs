@@ -369,8 +369,8 @@ async fn remove_platforms(
         return Ok(None);
     }
     if !force {
-        let message = "this removes the platform from every name of the image";
-        return Err(Fault::invalid("--platform", message).hint("add --force"));
+        let message = "this removes the platform from every name of the image: add --force";
+        return Err(Fault::invalid("--platform", message));
     }
 
     let origin = node.image_sharing.origin_of_image(&variants[0]);

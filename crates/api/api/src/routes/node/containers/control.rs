@@ -168,8 +168,8 @@ async fn replace_task(
     options: StopOptions,
 ) -> Result<(), Fault> {
     if facts.runs_once || !is_running(&facts.state) {
-        let fault = Fault::new(ErrorCode::Conflict, "its service would not replace this task");
-        return Err(fault.hint("run `shoal service restart` instead"));
+        let message = "its service would not replace this task: run `shoal service restart`";
+        return Err(Fault::new(ErrorCode::Conflict, message));
     }
 
     node.runtime.fail_on_exit(&facts.id).or_fault(FaultStyle::Node)?;
