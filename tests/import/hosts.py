@@ -47,7 +47,7 @@ class Hosts:
         for shell in shells[1:]:
             shell.check(f"shoal swarm join {listen} --token {token} {address}")
 
-    def deploy_shop(self) -> None:
+    def deploy_shop(self, keeps_templates: bool) -> None:
         self.witness.mkdir()
         self.witness.chmod(0o777)
         self.manager.check(f"sh {SHOP}/image.sh | docker import - {IMAGE}")
@@ -57,6 +57,7 @@ class Hosts:
         self.manager.check(f"docker node update --label-add disk=ssd {self.database_node}")
 
         self.manager.check(f"export SERVERS={ROOT}/target/tools/servers")
+        self.manager.check(f"export KEEP_TEMPLATES={keeps_templates:d}")
         self.manager.check(f"docker stack deploy --resolve-image never -c {SHOP}/stack.yml shop")
 
     def swarm_specs(self) -> list[object]:

@@ -7,12 +7,14 @@ import sys
 from datetime import datetime
 from pathlib import Path
 
-from hosts import IMAGE, PASSWORD, Hosts, wait_until
+from hosts import IMAGE, PASSWORD, SHOP, Hosts, wait_until
 from load import Load
 from sandbox import Sandbox
 
 IMPORT = "shoal swarm import --force"
 EXTRA_DOWNTIME_SECONDS_MAX = 3
+# The times match the database's log, and show which step causes the downtime.
+ADD_TIMES = 'while read -r line; do echo "$(date -u +%T.%3N) $line"; done'
 # The start of the line that a command prints before each of its steps.
 HANDOVER = ["Copying the volumes", "Stopping", "Copying the last", "Starting", "Waiting"]
 STEPS = {
@@ -31,16 +33,17 @@ class Shop:
         self.specs = hosts.swarm_specs()
         self.tasks = len(hosts.sandbox.shells) + 1
 
-    def move(self, action: str, options: str = "") -> None:
+    def move(self, action: str, options: str = "") -> str:
         output = self.shell.check(f"{IMPORT} --{action} shop {options}")
         assert PASSWORD not in output
         self.check_is_in("docker" if action == "back" else "shoal")
         if action == "back":
             assert self.hosts.swarm_specs() == self.specs, "Swarm's specs have changed"
-            assert not self.shell.check("shoal service ls -q; shoal config ls -q")
+            assert not self.shell.check("shoal service ls -q; shoal config ls -q; shoal secret ls -q")
 
         status = "\n".join(self.shell.run("shoal status")[1])
         assert ("import of shop" in status) == (action == "apply"), status
+        return output
 
     def check_is_in(self, program: str) -> None:
         self.load.check()
@@ -67,13 +70,15 @@ class Shop:
     def report_downtime(self, title: str) -> float:
         """Returns the length of the database's last stop, according to its own log."""
         log = (self.hosts.witness / "postgres.log").read_text()
-        stopped, started = (
+        stopping, stopped, starting, ready = (
             datetime.fromisoformat(re.findall(rf"(?m)^(\S+ \S+) .*{event}", log)[-1])
-            for event in ["fast shutdown request", "ready to accept connections"]
+            for event in ["fast shutdown", "is shut down", "starting Postgre", "ready to accept"]
         )
-        seconds = (started - stopped).total_seconds()
+        seconds = (ready - stopping).total_seconds()
         gap = self.load.longest_gap
         print(f"{title}: the database was down for {seconds:.1f} s, the shop for {gap:.1f} s")
+        print(f"  it stopped from {stopping.time()} to {stopped.time()}")
+        print(f"  it started from {starting.time()} to {ready.time()}")
         self.load.longest_gap = 0
         return seconds
 
@@ -103,9 +108,11 @@ def downtime_is_one_restart(shop: Shop) -> None:
     shop.specs = shop.hosts.swarm_specs()
     limit = shop.report_downtime("restart in Swarm") + EXTRA_DOWNTIME_SECONDS_MAX
 
+    downtimes = []
     for action in ["apply", "back"]:
-        shop.move(action)
-        assert shop.report_downtime(f"--{action}") <= limit
+        print(shop.move(action, f"| {ADD_TIMES}"))
+        downtimes.append(shop.report_downtime(f"--{action}"))
+    assert max(downtimes) <= limit, f"the database was down for more than {limit:.1f} s"
 
 
 def a_killed_command_can_be_repeated_or_reversed(shop: Shop) -> None:
@@ -157,9 +164,9 @@ def a_missing_disk_never_replaces_dockers_data(shop: Shop) -> None:
     host = shop.hosts.database_host
     # The daemon now sees an empty directory, while the database keeps its own mount.
     directory = "/var/lib/shoal/volumes/shop_data/_data"
-    host.check(f"mount -t tmpfs none {directory}")
+    host.check(f"mv {directory} /var/lib/disk && mkdir {directory}")
     shop.refuses("--back shop", "cannot copy volume shop_data")
-    host.check(f"umount {directory}")
+    host.check(f"mv -T /var/lib/disk {directory}")
     host.check("test -s /var/lib/docker/volumes/shop_data/_data/pg/PG_VERSION")
 
     wait_until("the shop moves back", lambda: shop.shell.run(f"{IMPORT} --back shop")[0] == 0)
@@ -185,6 +192,24 @@ def a_rollback_in_shoal_is_repaired(shop: Shop) -> None:
     shop.move("back")
 
 
+def edited_secrets_and_configs_stay_in_shoal(shop: Shop) -> None:
+    shop.move("apply")
+    # The web service strips the password, and the database reads it only once.
+    shop.shell.check(f"echo '{PASSWORD} ' | shoal secret update password -")
+    shop.shell.check(f"(cat {SHOP}/web.py; echo) | shoal config update shop_web.py -")
+    assert "Keeping secret password" in shop.shell.check(f"{IMPORT} --back shop")
+    shop.check_is_in("docker")
+    shop.shell.check("shoal secret rm password && shoal config rm shop_web.py")
+    assert not shop.shell.check("shoal config ls -q"), "an unchanged config was kept"
+
+    shop.move("apply")
+    shop.shell.check("shoal service rm shop_db shop_web")
+    wait_until("the secret is unused", lambda: shop.shell.run("shoal secret rm password")[0] == 0)
+    shop.shell.check("echo other | shoal secret create password -")
+    shop.shell.check(f"{IMPORT} --back shop && shoal secret rm password")
+    shop.check_is_in("docker")
+
+
 def swarm_stays_stopped_until_the_finish(shop: Shop) -> None:
     shop.refuses("--finish shop", "no import of shop")
     shop.shell.check(f"echo '{PASSWORD}' >password")
@@ -201,6 +226,7 @@ def swarm_stays_stopped_until_the_finish(shop: Shop) -> None:
     shop.move("finish")
     assert shop.shell.check(running) == before, "--finish has restarted tasks"
     assert not shop.shell.check("docker service ls -q")
+    assert "shoal.import" not in shop.shell.check("shoal secret inspect password")
     shop.hosts.database_host.check("docker volume inspect shop_data")
 
 
@@ -211,6 +237,7 @@ SCENARIOS = [
     a_failed_start_is_undone,
     a_missing_disk_never_replaces_dockers_data,
     a_rollback_in_shoal_is_repaired,
+    edited_secrets_and_configs_stay_in_shoal,
     a_newer_command_takes_over,
     a_late_request_of_an_earlier_import_changes_nothing,
     a_killed_command_can_be_repeated_or_reversed,
@@ -228,7 +255,7 @@ def main() -> None:
     try:
         hosts = Hosts(sandbox, 2 if is_long else 1)
         hosts.start_clusters()
-        hosts.deploy_shop()
+        hosts.deploy_shop(keeps_templates=is_long)
         shop = Shop(hosts)
         for scenario in selected:
             scenario(shop)

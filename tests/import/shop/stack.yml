@@ -6,6 +6,7 @@ services:
     image: localhost:1/shop
     command: [sh, /database.sh]
     user: postgres
+    environment: [KEEP_TEMPLATES]
     stop_signal: SIGINT
     configs: [database.sh]
     secrets: [password]
