@@ -151,6 +151,15 @@ def conflicts_leave_the_shop_in_swarm(shop: Shop) -> None:
     shop.check_is_in("docker")
 
 
+def a_container_that_outlives_its_task_stops_the_move(shop: Shop) -> None:
+    host = shop.hosts.database_host
+    label = "com.docker.swarm.service.name=shop_db"
+    host.check(f"docker run -d --name straggler --label {label} {IMAGE} busybox sleep 1d")
+    shop.refuses("--apply shop --wait-timeout 20s", "straggler has not stopped")
+    host.check("docker rm -f straggler")
+    shop.check_is_in("docker")
+
+
 def a_failed_start_is_undone(shop: Shop) -> None:
     # The web service exits if its password isn't valid UTF-8.
     shop.shell.check(r"printf '\377' >invalid")
@@ -234,6 +243,7 @@ SCENARIOS = [
     moves_there_and_back,
     downtime_is_one_restart,
     conflicts_leave_the_shop_in_swarm,
+    a_container_that_outlives_its_task_stops_the_move,
     a_failed_start_is_undone,
     a_missing_disk_never_replaces_dockers_data,
     a_rollback_in_shoal_is_repaired,

@@ -45,6 +45,12 @@ pub async fn observe_inventory(runtime: ContainerRuntime) -> Result<NodeInventor
     .await
 }
 
+/// Unlike the inventory, this measures no volumes, so it is fast enough for polling.
+pub async fn observe_containers() -> Result<Vec<DockerContainer>, Fault> {
+    let containers = dockerd::get("/containers/json").await?;
+    Ok(items(&containers).iter().map(|it| describe(it, &[])).collect())
+}
+
 /// Reads the Swarm secret with this ID from a running task.
 pub async fn read_secret(id: String) -> Result<SensitiveBytes, Fault> {
     let info = dockerd::get("/info").await?;

@@ -45,6 +45,10 @@ pub(crate) async fn handle(server: ApiServer, mut request: ApiRequest) -> ApiRes
             let inventory = docker_import::observe_inventory(node.runtime.clone()).await?;
             json!(inventory)
         }
+        NodeRequest::Containers => {
+            let containers = docker_import::observe_containers().await?;
+            json!(containers)
+        }
         NodeRequest::CopySecret { id, .. } => {
             let content = docker_import::read_secret(id).await?;
             Json::String(STANDARD.encode(&content.0))

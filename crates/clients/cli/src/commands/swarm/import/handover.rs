@@ -8,7 +8,9 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use serde_json::Value as Json;
 use swarm_import::json::{hostname_of, id_of, is_live, is_ready, is_running, items, text};
-use swarm_import::{ImportedService, ImportedVolume, NodeRequest, Side, SyncRequest, specs};
+use swarm_import::{
+    ImportedService, ImportedVolume, NodePair, NodeRequest, Side, SyncRequest, specs,
+};
 use tokio::time::Instant;
 
 use super::migration::{Migration, report};
@@ -35,6 +37,9 @@ impl Migration<'_> {
             self.park_all(cluster).await?;
             for service in record.services.iter().filter(|service| service.has_data) {
                 self.wait_until_stopped(cluster, service).await?;
+            }
+            if cluster == Side::Swarm && record.has_data() {
+                self.wait_for_dockers_containers().await?;
             }
         }
         self.check_nodes_are_up(side).await?;
@@ -250,6 +255,32 @@ impl Migration<'_> {
             self.pause(&deadline, &problem).await?;
         }
         Ok(())
+    }
+
+    /// Swarm can report the end of a task whose container still runs, so this asks the nodes.
+    async fn wait_for_dockers_containers(&self) -> Result<(), CliError> {
+        let mut nodes: Vec<&NodePair> = self.journal.record.nodes.iter().collect();
+        for side in [Side::Swarm, Side::Shoal] {
+            let members = self.clusters.list(side, "/nodes").await?;
+            nodes.retain(|node| members.iter().any(|it| id_of(it) == node.id_in(side)));
+        }
+
+        try_join_all(nodes.into_iter().map(|node| self.wait_for_containers_on(node))).await?;
+        Ok(())
+    }
+
+    async fn wait_for_containers_on(&self, node: &NodePair) -> Result<(), CliError> {
+        let services = &self.journal.record.services;
+        let has_data = |name: &str| services.iter().any(|it| it.has_data && it.name == name);
+        let deadline = self.deadline();
+        loop {
+            let containers = self.clusters.ask(node, &NodeRequest::Containers, None).await?;
+            let found = items(&containers).iter().find(|it| has_data(text(&it["Service"])));
+            let Some(name) = found.map(|it| text(&it["Name"])) else { return Ok(()) };
+
+            let problem = format!("Docker's container {name} has not stopped on {}", node.hostname);
+            self.pause(&deadline, &problem).await?;
+        }
     }
 
     /// Waits until the same tasks have been running for [`STABLE_RUN`].
