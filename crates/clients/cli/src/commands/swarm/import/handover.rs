@@ -259,7 +259,9 @@ impl Migration<'_> {
 
     /// Swarm can report the end of a task whose container still runs, so this asks the nodes.
     async fn wait_for_dockers_containers(&self) -> Result<(), CliError> {
-        let mut nodes: Vec<&NodePair> = self.journal.record.nodes.iter().collect();
+        let record = &self.journal.record;
+        let mut nodes: Vec<&NodePair> = record.nodes.iter().collect();
+        nodes.retain(|node| record.services.iter().any(|it| it.data_nodes.contains(node)));
         for side in [Side::Swarm, Side::Shoal] {
             let members = self.clusters.list(side, "/nodes").await?;
             nodes.retain(|node| members.iter().any(|it| id_of(it) == node.id_in(side)));
