@@ -7,6 +7,7 @@ import sys
 from datetime import datetime
 from pathlib import Path
 
+from guards import GUARDS
 from hosts import IMAGE, PASSWORD, SHOP, Hosts, wait_until
 from load import Load
 from sandbox import Sandbox
@@ -259,7 +260,9 @@ def main() -> None:
     names = sys.argv[2:]
     is_long = bool(names or os.environ.get("SHOAL_LONG_TESTS"))
     by_name = {scenario.__name__: scenario for scenario in SCENARIOS}
-    selected = [by_name[name] for name in names] or (SCENARIOS if is_long else SCENARIOS[:1])
+    guards = {guard.__name__: guard for guard in GUARDS}
+    names = names or ([*by_name, *guards] if is_long else [SCENARIOS[0].__name__])
+    selected = [by_name[name] for name in names if name not in guards]
 
     sandbox = Sandbox(Path(sys.argv[1]))
     try:
@@ -270,6 +273,11 @@ def main() -> None:
         for scenario in selected:
             scenario(shop)
             print(f"ok {scenario.__name__} ({len(shop.load.confirmed)} orders so far)")
+
+        for name in names:
+            if name in guards:
+                guards[name](hosts)
+                print(f"ok {name}")
     finally:
         sandbox.stop()
 

@@ -54,6 +54,21 @@ pub(crate) fn container_of(spec: &Json) -> &Json {
     &spec["TaskTemplate"]["ContainerSpec"]
 }
 
+/// Returns the name of the mount's volume, which may be a template.
+pub(crate) fn named_source(mount: &Json) -> Option<&str> {
+    mount["Source"].as_str().filter(|source| mount["Type"] == "volume" && !source.is_empty())
+}
+
+pub(crate) fn volumes_of(spec: &Json) -> Vec<&str> {
+    items(&container_of(spec)["Mounts"]).iter().filter_map(named_source).collect()
+}
+
+/// `true` if each replica has a volume with its own name.
+pub(crate) fn has_slot_volumes(spec: &Json) -> bool {
+    spec["Mode"]["Replicated"].is_object()
+        && volumes_of(spec).iter().any(|name| name.contains(".Task.Slot"))
+}
+
 /// Old clients put the networks next to the task template.
 #[must_use]
 pub fn networks_of(spec: &Json) -> &[Json] {

@@ -7,20 +7,24 @@
 
 pub mod json;
 mod node_request;
+mod obstacles;
 mod phase;
 mod plan;
 mod record;
 pub mod specs;
+mod updates;
 
 pub use node_request::{
     DockerContainer, DockerVolume, NodeInventory, NodeRequest, SyncRequest, VolumeRequest,
 };
+pub use obstacles::{find_closed_node, find_left_behind};
 pub use phase::{Goal, Phase, Side, Step, decide_fallback, decide_step};
 pub use plan::{ClusterObjects, GroupPlan, PlanInput, decide_plan, pair_nodes};
 pub use record::{
     ImportRecord, ImportedImage, ImportedObject, ImportedService, ImportedVolume, NodePair,
     ObjectKind,
 };
+pub use updates::keep_import_settings;
 
 /// Where the command and the nodes reach Docker.
 pub const DOCKER_SOCKET: &str = "/var/run/docker.sock";

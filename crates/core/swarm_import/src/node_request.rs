@@ -14,6 +14,8 @@ use crate::Side;
 pub enum NodeRequest {
     /// Returns the [`NodeInventory`].
     Inventory,
+    /// Returns the IDs of Shoal's tasks that have files in an anonymous volume.
+    FindAnonymousData,
     /// Returns each running [`DockerContainer`], without its volumes.
     Containers,
     /// The node reads a secret from a running task, and the leader stores it with this spec.

@@ -127,7 +127,7 @@ pub fn decide_step(phase: Phase, goal: Goal) -> Step {
     match (phase, goal) {
         (Phase::Moved, Goal::Finish) => Step::CheckFinish,
         (Phase::Finishing, Goal::Finish) => Step::Finish,
-        (_, Goal::Finish) => Step::Refuse("it has not moved yet: use --apply or --back"),
+        (_, Goal::Finish) => Step::Refuse("its last move is incomplete: use --apply or --back"),
         (Phase::Finishing, _) => Step::Refuse("Swarm's services are being removed: use --finish"),
         (Phase::Discarding, _) => Step::Discard,
         (Phase::Preparing, Goal::Apply) => Step::Prepare,
@@ -142,11 +142,13 @@ pub fn decide_step(phase: Phase, goal: Goal) -> Step {
 }
 
 /// Returns the goal that gets the services running again after a step has failed, if there is one.
+/// `first` is the phase in which the command began.
 #[must_use]
-pub fn decide_fallback(phase: Phase, goal: Goal) -> Option<Goal> {
+pub fn decide_fallback(first: Phase, phase: Phase, goal: Goal) -> Option<Goal> {
     match decide_step(phase, goal) {
         Step::Prepare | Step::Leave(Side::Swarm) | Step::Start(Side::Shoal) => Some(Goal::Back),
         Step::Leave(Side::Shoal) => Some(Goal::Apply),
+        Step::Start(Side::Swarm) if first == Phase::Moved => Some(Goal::Apply),
         _ => None,
     }
 }

@@ -11,8 +11,10 @@ use serde_json::Value as Json;
 use types::{Fault, labels};
 
 pub use self::placement::pair_nodes;
-use crate::json::{container_of, id_of, is_live, is_running, items, name_of, networks_of, text};
-use crate::{ImportRecord, ImportedService, NodeInventory, NodePair, specs};
+use crate::json::{id_of, is_live, is_running, items, name_of, networks_of, text, volumes_of};
+use crate::{
+    ImportRecord, ImportedService, NodeInventory, NodePair, Side, find_closed_node, specs,
+};
 
 /// The lists that a cluster's API returns.
 #[derive(Clone, Debug, Default)]
@@ -71,6 +73,10 @@ pub fn decide_plan(input: &PlanInput, validate: fn(Json) -> Result<(), Fault>) -
         planner.check_other_containers();
         planner.check_binds_into_volumes();
         planner.check_disk_space();
+
+        // A move that fails must be able to start the tasks in Swarm again.
+        let closed = find_closed_node(&planner.plan.record, Side::Swarm, &input.swarm.nodes);
+        planner.plan.blockers.extend(closed);
         plans.push(planner.plan);
     }
     plans
@@ -217,7 +223,6 @@ fn shared_keys(swarm: &ClusterObjects, spec: &Json) -> BTreeSet<String> {
         }
     }
 
-    let volumes = items(&container_of(spec)["Mounts"]).iter().filter_map(volumes::named_source);
-    keys.extend(volumes.map(|name| format!("volume/{name}")));
+    keys.extend(volumes_of(spec).into_iter().map(|name| format!("volume/{name}")));
     keys
 }

@@ -1,12 +1,14 @@
 //! Everything that the steps need to know about a group. It is stored when an import begins, and
 //! never changes.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 use types::{Labels, labels};
 
 use crate::Side;
-use crate::json::{is_live, text};
+use crate::json::{container_of, is_live, text};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -142,6 +144,27 @@ impl ImportedService {
         self.spec["Labels"][labels::STACK].as_str()
     }
 
+    /// `true` if no two of its replicas share a node's data, which the import has to preserve.
+    #[must_use]
+    pub fn has_one_replica_per_node(&self) -> bool {
+        let nodes = self.data_nodes.len();
+        nodes > 1 && self.running == nodes && self.spec["Mode"]["Replicated"]["Replicas"] == nodes
+    }
+
+    /// How long its tasks may take to stop before they are killed.
+    #[must_use]
+    pub fn stop_grace_period(&self) -> Duration {
+        let nanos = container_of(&self.spec)["StopGracePeriod"].as_u64();
+        nanos.map_or(STOP_GRACE_DEFAULT, Duration::from_nanos)
+    }
+
+    /// How long its new tasks must run before the move counts as a success, as in an update.
+    #[must_use]
+    pub fn monitor_period(&self) -> Duration {
+        let nanos = self.spec["UpdateConfig"]["Monitor"].as_u64().unwrap_or(0);
+        Duration::from_nanos(nanos).clamp(MONITOR_MIN, MONITOR_MAX)
+    }
+
     /// `true` if the task is on a node whose data the import doesn't copy for it.
     #[must_use]
     pub fn is_misplaced(&self, side: Side, task: &Json) -> bool {
@@ -172,3 +195,7 @@ impl ImportedObject {
         self.kind == ObjectKind::Network && ["host", "bridge", "none"].contains(&self.name.as_str())
     }
 }
+
+const STOP_GRACE_DEFAULT: Duration = Duration::from_secs(10);
+const MONITOR_MIN: Duration = Duration::from_secs(5);
+const MONITOR_MAX: Duration = Duration::from_secs(60);

@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 use types::labels::{IMPORT, STACK_RULES, STACK_RULES_SWARM, STOPPED};
 use types::volume_policy::FOLLOW;
 
-use crate::json::{items, networks_of, text};
+use crate::json::{has_slot_volumes, items, networks_of, text};
 use crate::{ImportRecord, ImportedService, NodePair, Side};
 
 /// Returns the spec for Shoal. `ids` maps Swarm's IDs of networks, secrets and configs to Shoal's.
@@ -51,8 +51,9 @@ pub fn translate(
     if service.stack().is_some() {
         spec["Labels"][STACK_RULES] = json!(STACK_RULES_SWARM);
     }
-    if service.is_placed_by_slot {
+    if has_slot_volumes(&service.spec) {
         spec["Labels"][FOLLOW] = json!("on");
+        spec["Labels"][ADDED_FOLLOW] = json!("true");
     }
     spec
 }
@@ -164,7 +165,7 @@ pub fn release(service: &ImportedService, current: &Json) -> Json {
     if let Some(list) = spec.pointer_mut(CONSTRAINTS).and_then(Json::as_array_mut) {
         list.retain(|constraint| !pins.contains(constraint));
     }
-    if service.is_placed_by_slot {
+    if service.has_one_replica_per_node() {
         let original = &service.spec["TaskTemplate"]["Placement"]["MaxReplicas"];
         spec["TaskTemplate"]["Placement"]["MaxReplicas"] = original.clone();
     }
@@ -182,7 +183,7 @@ pub(crate) fn constraints(spec: &Json) -> &[Json] {
 /// No constraint applies to a single replica. But if replicas and nodes are added one at a time,
 /// with one replica for each node, then the new replica can only go to the new node.
 fn limit_slots(service: &ImportedService, spec: &mut Json, count: usize) {
-    if service.is_placed_by_slot {
+    if service.has_one_replica_per_node() {
         spec["Mode"]["Replicated"]["Replicas"] = json!(count);
         spec["TaskTemplate"]["Placement"]["MaxReplicas"] = json!(1);
     }
@@ -192,7 +193,7 @@ fn limit_slots(service: &ImportedService, spec: &mut Json, count: usize) {
 fn any_of(nodes: &[NodePair]) -> String {
     let mut choices: Vec<String> =
         nodes.iter().map(|it| format!("node.id=={}", it.shoal)).collect();
-    choices.push("node.id==pinned-by-import".to_owned());
+    choices.push(PIN_SUFFIX.to_owned());
     choices.join(" || ")
 }
 
@@ -217,4 +218,7 @@ fn remove(object: &mut Json, field: &str) -> Option<Json> {
 const CONSTRAINTS: &str = "/TaskTemplate/Placement/Constraints";
 const NO_NODE: &str = "node.id==moved-to-shoal";
 /// The label that holds the ports of a service that is parked in Shoal.
-const SAVED_PORTS: &str = "shoal.import-ports";
+pub(crate) const SAVED_PORTS: &str = "shoal.import-ports";
+/// The label that says that [`FOLLOW`] comes from an import, and not from a stack file.
+pub(crate) const ADDED_FOLLOW: &str = "shoal.keep-follow-volume";
+pub(crate) const PIN_SUFFIX: &str = "node.id==pinned-by-import";

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value as Json, json};
-use types::{Fault, labels};
+use types::volume_policy::FOLLOW;
+use types::{Fault, ServiceSpec, labels};
 
 use super::*;
 
@@ -127,6 +128,7 @@ fn anything_that_endangers_data_blocks_the_group() {
     blocks("down in Swarm", |it| it.swarm.nodes[0]["Status"]["State"] = json!("down"));
     blocks("down in Shoal", |it| it.shoal.nodes[0]["Status"]["State"] = json!("down"));
     blocks("unique host name", |it| it.shoal.nodes.push(node("other", "b", "worker")));
+    blocks("no tasks in Swarm", |it| it.swarm.nodes[1]["Spec"]["Availability"] = json!("pause"));
     blocks("different host", |it| worker(it).swarm_node.clear());
     blocks("also uses volume data", |it| add_container(it, "", "data"));
     blocks("anonymous volume", |it| add_container(it, "db", &"a".repeat(64)));
@@ -217,4 +219,78 @@ fn any_command_in_any_phase_starts_only_the_cluster_with_the_current_data() {
             assert_eq!(Phase::from_name(phase.name()), Some(phase));
         }
     }
+}
+
+/// The shop with a cache, which is the record's first service.
+fn with_cache(volume: &str, hosts: &[&str]) -> ImportRecord {
+    let mut input = shop();
+    let mounts = json!({ "Mounts": [{ "Type": "volume", "Source": volume }] });
+    add_service(&mut input, "cache", &mounts, hosts);
+    plan(&input).record
+}
+
+fn typed(spec: &Json) -> ServiceSpec {
+    serde_json::from_str(&spec.to_string()).unwrap()
+}
+
+#[test]
+fn a_deploy_keeps_the_settings_of_an_import() {
+    for hosts in [["b", "a"], ["b", "b"]] {
+        let record = with_cache("d-{{.Task.Slot}}", &hosts);
+        let cache = &record.services[0];
+        let finished = specs::translate(&record, cache, &BTreeMap::new());
+        let moved = specs::start_in_shoal(cache, &finished, cache.data_nodes.len(), "1");
+        let deploy = |old: &Json, phase: Option<Phase>| {
+            let mut new = typed(&cache.spec);
+            keep_import_settings(&typed(old), &mut new, phase).ok().map(|()| new)
+        };
+
+        assert_eq!(deploy(&moved, Some(Phase::Moved)), Some(typed(&moved)));
+        assert_eq!(deploy(&moved, Some(Phase::Finishing)), Some(typed(&finished)));
+        assert_eq!(deploy(&moved, Some(Phase::Starting(Side::Swarm))), None);
+        assert_eq!(deploy(&specs::park(Side::Shoal, &moved, "1"), Some(Phase::Moved)), None);
+
+        let mut edited = deploy(&finished, None).unwrap();
+        assert!(edited.labels.remove(FOLLOW).is_some());
+        keep_import_settings(&typed(&finished), &mut edited, None).unwrap();
+        assert!(!edited.labels.contains_key(FOLLOW));
+    }
+}
+
+#[test]
+fn replicas_on_separate_nodes_never_come_to_share_a_volume() {
+    let record = with_cache("d-1", &["b", "a"]);
+    let cache = &record.services[0];
+    let limit = |spec: &Json| spec["TaskTemplate"]["Placement"]["MaxReplicas"].as_u64();
+
+    let moved = specs::start_in_shoal(cache, &cache.spec, 2, "1");
+    assert_eq!(limit(&moved), Some(1));
+    assert_eq!(limit(&specs::start_in_swarm(cache, &[], 2, "1")), Some(1));
+    assert_eq!(limit(&specs::release(cache, &moved)), None);
+}
+
+#[test]
+fn a_move_back_leaves_no_service_or_volume_behind() {
+    let record = with_cache("d-{{.Task.Slot}}", &["b", "a"]);
+    let find = |spec: &Json| find_left_behind(&record, &[json!({ "Spec": spec })], &[]);
+    let mut cache = record.services[0].spec.clone();
+    assert_eq!(find(&cache), None);
+
+    cache["Mode"]["Replicated"]["Replicas"] = json!(3);
+    assert!(find(&cache).unwrap().contains("scale cache to 2"));
+    cache["TaskTemplate"]["ContainerSpec"]["Mounts"][0]["Source"] = json!("extra");
+    assert!(find(&cache).unwrap().contains("volume extra"));
+
+    let mut other = record.services[1].spec.clone();
+    other["Name"] = json!("other");
+    assert!(find(&other).unwrap().contains("other shares volume data"));
+    other["Labels"][labels::STOPPED] = json!("true");
+    assert_eq!(find(&other), None);
+}
+
+#[test]
+fn a_failed_move_back_is_undone_only_if_the_group_ran_in_shoal() {
+    let fallback = |first| decide_fallback(first, Phase::Starting(Side::Swarm), Goal::Back);
+    assert_eq!(fallback(Phase::Moved), Some(Goal::Apply));
+    assert_eq!(fallback(Phase::Leaving(Side::Swarm)), None);
 }

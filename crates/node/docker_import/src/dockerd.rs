@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use docker_api::{Body, HttpConnection, percent_encode};
-use http::Request;
+use http::{Request, Response, StatusCode};
 use serde_json::Value as Json;
 use swarm_import::DOCKER_SOCKET;
 use swarm_import::json::{items, text};
@@ -23,6 +23,21 @@ pub async fn save_image(name: &str) -> Result<Body, Fault> {
 
 pub(crate) async fn get(path: &str) -> Result<Json, Fault> {
     let body = timeout(TIMEOUT, open(path)).await.map_err(unreadable)??;
+    read_json(body).await
+}
+
+/// Returns `None` if Docker doesn't have the object.
+pub(crate) async fn find(path: &str) -> Result<Option<Json>, Fault> {
+    let response = timeout(TIMEOUT, send(path)).await.map_err(unreadable)??;
+    if response.status() == StatusCode::NOT_FOUND {
+        return Ok(None);
+    }
+
+    let body = timeout(TIMEOUT, successful_body(response)).await.map_err(unreadable)??;
+    read_json(body).await.map(Some)
+}
+
+async fn read_json(body: Body) -> Result<Json, Fault> {
     let bytes = timeout(TIMEOUT, docker_api::read_body(body)).await.map_err(unreadable)??;
     serde_json::from_slice(&bytes).map_err(unreadable)
 }
@@ -51,11 +66,18 @@ pub(crate) fn container_name(container: &Json) -> &str {
 }
 
 async fn open(path: &str) -> Result<Body, Fault> {
+    let response = send(path).await?;
+    successful_body(response).await
+}
+
+async fn send(path: &str) -> Result<Response<Body>, Fault> {
     let stream = UnixStream::connect(DOCKER_SOCKET).await.map_err(unreadable)?;
     let mut connection = HttpConnection::open(stream).await.map_err(unreadable)?;
     let request = Request::get(path).body(Body::default()).map_err(unreadable)?;
-    let response = connection.send(request).await.map_err(|unsent| unreadable(unsent.error))?;
+    connection.send(request).await.map_err(|unsent| unreadable(unsent.error))
+}
 
+async fn successful_body(response: Response<Body>) -> Result<Body, Fault> {
     let (head, body) = response.into_parts();
     if head.status.is_success() {
         return Ok(body);

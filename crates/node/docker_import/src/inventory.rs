@@ -51,6 +51,25 @@ pub async fn observe_containers() -> Result<Vec<DockerContainer>, Fault> {
     Ok(items(&containers).iter().map(|it| describe(it, &[])).collect())
 }
 
+/// Returns the IDs of Shoal's tasks that have files in an anonymous volume.
+pub async fn find_anonymous_data(runtime: ContainerRuntime) -> Result<Vec<String>, Fault> {
+    blocking(move || {
+        let store = runtime.volumes();
+        let volumes = store.list().map_err(|error| failed(error.to_string()))?;
+        let anonymous = volumes.into_iter().filter(|it| it.anonymous).map(|it| it.name);
+        let filled: Vec<String> =
+            anonymous.filter(|name| safefs::size(&store.path(name)) > 0).collect();
+
+        let mut containers = runtime.containers();
+        containers.retain(|it| it.task_volumes.iter().any(|volume| filled.contains(&volume.name)));
+        Ok(containers
+            .into_iter()
+            .filter_map(|mut it| it.labels.remove("com.docker.swarm.task.id"))
+            .collect())
+    })
+    .await
+}
+
 /// Reads the Swarm secret with this ID from a running task.
 pub async fn read_secret(id: String) -> Result<SensitiveBytes, Fault> {
     let info = dockerd::get("/info").await?;

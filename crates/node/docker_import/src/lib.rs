@@ -9,7 +9,7 @@ mod transfer;
 mod volumes;
 
 pub use dockerd::save_image;
-pub use inventory::{observe_containers, observe_inventory, read_secret};
+pub use inventory::{find_anonymous_data, observe_containers, observe_inventory, read_secret};
 pub use volumes::VolumeImporter;
 
 use types::{ErrorCode, Fault};

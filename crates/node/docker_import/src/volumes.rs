@@ -10,7 +10,7 @@ use interfaces::runtime_faults::{FaultStyle, OrFault};
 use runtime::{ContainerRuntime, Volume};
 use serde_json::Value as Json;
 use swarm_import::json::{items, text};
-use swarm_import::{SyncRequest, VolumeRequest};
+use swarm_import::{Side, SyncRequest, VolumeRequest};
 use tokio::sync::Mutex;
 use types::{Fault, Labels};
 
@@ -65,7 +65,7 @@ impl VolumeImporter {
             let labels = string_map(&found["Labels"]);
             Transfer::open(runtime, &request.volume)
                 .and_then(|mut transfer| transfer.sync(&mut copies, &request, directory, labels))
-                .map_err(|error| failed(format!("cannot copy volume {name}: {error}")))
+                .map_err(|error| copy_failure(&request, &error))
         })
         .await
     }
@@ -99,7 +99,28 @@ impl VolumeImporter {
 
 async fn inspect(name: &str) -> Result<Json, Fault> {
     types::validate_volume_name("Name", name)?;
-    dockerd::get(&format!("/volumes/{name}")).await
+    let found = dockerd::find(&format!("/volumes/{name}")).await?;
+    found.ok_or_else(|| {
+        failed(format!("Docker no longer has volume {name}")).hint(format!(
+            "run `docker volume create {name}` on that node, with the options that it had"
+        ))
+    })
+}
+
+fn copy_failure(request: &SyncRequest, error: &TransferError) -> Fault {
+    let fault = failed(format!("cannot copy volume {}: {error}", request.volume.name));
+    let is_lost = matches!(
+        error,
+        TransferError::Missing | TransferError::Empty | TransferError::Directory(_)
+    );
+    if request.to == Side::Swarm && is_lost {
+        return fault.hint(format!(
+            "to return to Docker's older data instead, remove the services and config {} from \
+             Shoal, and deploy them on Swarm again",
+            request.volume.import
+        ));
+    }
+    fault
 }
 
 fn string_map(object: &Json) -> Labels {

@@ -6,13 +6,8 @@
 use serde_json::Value as Json;
 
 use super::{Host, Planner, Replica};
-use crate::json::{container_of, id_of, items, text};
+use crate::json::{container_of, id_of, items, named_source, text};
 use crate::{ImportedService, ImportedVolume, ObjectKind, specs};
-
-/// Returns the name of the mount's volume, which may be a template.
-pub(super) fn named_source(mount: &Json) -> Option<&str> {
-    mount["Source"].as_str().filter(|source| mount["Type"] == "volume" && !source.is_empty())
-}
 
 impl<'a> Planner<'a> {
     pub(super) fn add_mounts(&mut self, service: &mut ImportedService, replicas: &[Replica<'a>]) {

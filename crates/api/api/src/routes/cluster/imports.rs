@@ -14,8 +14,8 @@ use http::Response;
 use http_body_util::BodyExt;
 use manager::ClusterRequest;
 use serde_json::{Value as Json, json};
-use swarm_import::NodeRequest;
-use types::{ErrorCode, Fault, SecretOrConfigKind};
+use swarm_import::{NodeRequest, Phase};
+use types::{ErrorCode, Fault, SecretOrConfigKind, ServiceSpec, labels};
 
 use super::node_disks::{redirect, send_to_node};
 use crate::routes::node::image_transfer;
@@ -49,6 +49,9 @@ pub(crate) async fn handle(server: ApiServer, mut request: ApiRequest) -> ApiRes
             let containers = docker_import::observe_containers().await?;
             json!(containers)
         }
+        NodeRequest::FindAnonymousData => {
+            Json::from(docker_import::find_anonymous_data(node.runtime.clone()).await?)
+        }
         NodeRequest::CopySecret { id, .. } => {
             let content = docker_import::read_secret(id).await?;
             Json::String(STANDARD.encode(&content.0))
@@ -71,6 +74,14 @@ pub(crate) async fn handle(server: ApiServer, mut request: ApiRequest) -> ApiRes
         NodeRequest::ReleaseVolume(volume) => volumes.release(volume).await.map(|()| Json::Null)?,
     };
     Ok(docker_api::json(&response))
+}
+
+/// Returns the phase of the unfinished import that the service belongs to.
+pub(super) fn phase_of(view: &state::Snapshot, spec: &ServiceSpec) -> Option<Phase> {
+    let mark = spec.labels.get(labels::IMPORT)?;
+    let config = view.secrets_and_configs().find(|it| mark.starts_with(&it.id.to_string()))?;
+    let (_, phase) = labels::import_progress(&config.spec.labels)?;
+    Phase::from_name(phase)
 }
 
 fn parse(document: Json) -> Result<NodeRequest, Fault> {

@@ -14,7 +14,7 @@ use types::{
     random_name,
 };
 
-use super::{objects, unsupported};
+use super::{imports, objects, unsupported};
 use crate::server::set_object_name;
 use crate::token_access;
 
@@ -120,6 +120,9 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
             previous
         }
     };
+    let phase = imports::phase_of(&cluster.view, &service.spec);
+    swarm_import::keep_import_settings(&service.spec, &mut spec, phase)?;
+
     let kept = store_credentials(&cluster, &mut spec, request.headers());
     let login = &mut spec.task.container.registry_auth;
     match request.query.get("registryAuthFrom") {

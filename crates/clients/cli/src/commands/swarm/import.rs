@@ -9,6 +9,7 @@ mod journal;
 mod migration;
 mod plan;
 mod prepare;
+mod way_back;
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -77,7 +78,7 @@ pub(super) async fn run(daemon: &Daemon, args: &Import) -> Result<(), CliError> 
         }
         // A move back that is nearly complete has to end before a new import can begin.
         let starts_over = goal == Goal::Apply && journal.phase == Phase::Discarding;
-        Migration { clusters: &clusters, args, secrets: &secrets, journal }.run(goal).await?;
+        Migration::new(&clusters, args, &secrets, journal).run(goal).await?;
         if !starts_over {
             return Ok(());
         }
@@ -90,7 +91,7 @@ pub(super) async fn run(daemon: &Daemon, args: &Import) -> Result<(), CliError> 
         return Ok(());
     }
     let journal = Journal::create(&clusters, &record).await?;
-    Migration { clusters: &clusters, args, secrets: &secrets, journal }.run(goal).await
+    Migration::new(&clusters, args, &secrets, journal).run(goal).await
 }
 
 fn warning(goal: Goal, name: &str) -> String {

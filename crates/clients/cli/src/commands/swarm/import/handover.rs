@@ -9,12 +9,14 @@ use futures::future::try_join_all;
 use serde_json::Value as Json;
 use swarm_import::json::{hostname_of, id_of, is_live, is_ready, is_running, items, text};
 use swarm_import::{
-    ImportedService, ImportedVolume, NodePair, NodeRequest, Side, SyncRequest, specs,
+    ImportedService, ImportedVolume, NodePair, NodeRequest, Side, SyncRequest, find_closed_node,
+    specs,
 };
 use tokio::time::Instant;
 
 use super::migration::{Migration, report};
 use crate::error::CliError;
+use crate::output::printable;
 
 impl Migration<'_> {
     pub(super) async fn leave(&self, side: Side) -> Result<(), CliError> {
@@ -121,6 +123,10 @@ impl Migration<'_> {
         let record = &self.journal.record;
         self.check_nodes_are_up(side).await?;
         self.check_nodes_are_up(side.other()).await?;
+        let nodes = self.clusters.list(side.other(), "/nodes").await?;
+        if let Some(reason) = find_closed_node(record, side.other(), &nodes) {
+            return Err(CliError::failed(printable(&reason)));
+        }
 
         for service in record.moving_services() {
             let name = &service.name;
@@ -227,7 +233,8 @@ impl Migration<'_> {
 
         let count = service.data_nodes.len();
         let deadline = self.deadline();
-        for slot in (1..count).filter(|_| service.is_placed_by_slot) {
+        let is_stepwise = service.has_one_replica_per_node() && specs::is_marked(&current["Spec"]);
+        for slot in (1..count).filter(|_| is_stepwise) {
             if !self.is_assigned(side, name, slot).await? {
                 self.rewrite(side, name, &|spec| Some(started(spec, slot))).await?;
             }
@@ -249,7 +256,7 @@ impl Migration<'_> {
         side: Side,
         service: &ImportedService,
     ) -> Result<(), CliError> {
-        let deadline = self.deadline();
+        let deadline = self.deadline().extended_by(service.stop_grace_period());
         let problem = format!("{} has not stopped in {}", service.name, side.name());
         while self.clusters.tasks(side, &service.name).await?.iter().any(is_live) {
             self.pause(&deadline, &problem).await?;
@@ -274,7 +281,8 @@ impl Migration<'_> {
     async fn wait_for_containers_on(&self, node: &NodePair) -> Result<(), CliError> {
         let services = &self.journal.record.services;
         let has_data = |name: &str| services.iter().any(|it| it.has_data && it.name == name);
-        let deadline = self.deadline();
+        let grace = services.iter().map(ImportedService::stop_grace_period).max();
+        let deadline = self.deadline().extended_by(grace.unwrap_or_default());
         loop {
             let containers = self.clusters.ask(node, &NodeRequest::Containers, None).await?;
             let found = items(&containers).iter().find(|it| has_data(text(&it["Service"])));
@@ -285,9 +293,15 @@ impl Migration<'_> {
         }
     }
 
-    /// Waits until the same tasks have been running for [`STABLE_RUN`].
+    /// Waits until the same tasks have been running for long enough to count as healthy.
     async fn wait_until_healthy(&self, side: Side) -> Result<(), CliError> {
-        let deadline = self.deadline();
+        let periods = self.journal.record.services.iter().map(ImportedService::monitor_period);
+        let stable_run = match side {
+            Side::Shoal => periods.max().unwrap_or_default(),
+            Side::Swarm => STABLE_RUN_IN_SWARM,
+        };
+
+        let deadline = self.deadline().extended_by(stable_run);
         let mut stable: Vec<String> = Vec::new();
         let mut since = Instant::now();
         loop {
@@ -308,7 +322,7 @@ impl Migration<'_> {
             if problem.is_some() || running != stable {
                 stable = running;
                 since = Instant::now();
-            } else if since.elapsed() >= STABLE_RUN {
+            } else if since.elapsed() >= stable_run {
                 return Ok(());
             }
             self.pause(&deadline, problem.as_deref().unwrap_or("tasks keep restarting")).await?;
@@ -362,7 +376,7 @@ fn check_placement(side: Side, service: &ImportedService, tasks: &[Json]) -> Res
 
 const PASSES_MAX: usize = 10;
 const SHORT_PASS: Duration = Duration::from_secs(1);
-/// A service without a health check counts as healthy once it has run for this long.
-const STABLE_RUN: Duration = Duration::from_secs(2);
+/// Swarm has run the same specs before, so a short check is enough.
+const STABLE_RUN_IN_SWARM: Duration = Duration::from_secs(2);
 /// Polling slowly leaves the CPU to the services that are starting, and adds no downtime.
 const HEALTH_POLL_DELAY: Duration = Duration::from_millis(200);

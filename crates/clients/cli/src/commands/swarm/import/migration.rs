@@ -20,29 +20,60 @@ pub(super) struct Migration<'a> {
     pub(super) args: &'a Import,
     pub(super) secrets: &'a SuppliedSecrets,
     pub(super) journal: Journal,
+    wait_timeout: Duration,
 }
 
 /// The end of a wait.
 pub(super) struct Deadline(Instant);
 
-impl Migration<'_> {
+impl Deadline {
+    pub(super) fn extended_by(self, extra: Duration) -> Self {
+        Self(self.0 + extra)
+    }
+}
+
+impl<'a> Migration<'a> {
+    pub(super) fn new(
+        clusters: &'a Clusters,
+        args: &'a Import,
+        secrets: &'a SuppliedSecrets,
+        journal: Journal,
+    ) -> Self {
+        Self { clusters, args, secrets, journal, wait_timeout: args.wait_timeout.as_duration() }
+    }
+
     pub(super) async fn run(mut self, goal: Goal) -> Result<(), CliError> {
+        let first = self.journal.phase;
+        let is_in_shoal = matches!(
+            first,
+            Phase::Starting(Side::Shoal) | Phase::Moved | Phase::Leaving(Side::Shoal)
+        );
+        if goal == Goal::Back && is_in_shoal {
+            Box::pin(self.check_way_back()).await?;
+        }
+
         let Err(error) = Box::pin(self.reach(goal)).await else { return Ok(()) };
         let is_in_control = self.journal.check(self.clusters).await.is_ok();
-        let fallback = decide_fallback(self.journal.phase, goal).filter(|_| is_in_control);
+        let fallback = decide_fallback(first, self.journal.phase, goal).filter(|_| is_in_control);
         let Some(fallback) = fallback else {
-            if matches!(self.journal.phase, Phase::Leaving(_) | Phase::Starting(_)) {
-                report("The services may be stopped until --apply or --back succeeds.");
-            }
+            self.report_outage();
             return Err(error);
         };
 
         report(&format!("Undoing the move: {}", error.message));
+        self.wait_timeout = self.wait_timeout.max(UNDO_TIMEOUT_MIN);
         if let Err(second) = Box::pin(self.reach(fallback)).await {
             error.print();
+            self.report_outage();
             return Err(second.hint("fix this, and run the command again with --apply or --back"));
         }
         Err(error)
+    }
+
+    fn report_outage(&self) {
+        if matches!(self.journal.phase, Phase::Leaving(_) | Phase::Starting(_)) {
+            report("The services may be down in both clusters until --apply or --back succeeds.");
+        }
     }
 
     async fn reach(&mut self, goal: Goal) -> Result<(), CliError> {
@@ -113,7 +144,7 @@ impl Migration<'_> {
     }
 
     pub(super) fn deadline(&self) -> Deadline {
-        Deadline(Instant::now() + self.args.wait_timeout.as_duration())
+        Deadline(Instant::now() + self.wait_timeout)
     }
 
     /// Waits before the next poll. Fails with `problem` if the deadline has passed.
@@ -133,6 +164,8 @@ pub(super) fn report(line: &str) {
     let _ = writeln!(std::io::stdout(), "{}", printable(line));
 }
 
+/// A timeout that was too short for the move must not also end its undo.
+const UNDO_TIMEOUT_MIN: Duration = Duration::from_secs(60);
 const WRITE_ATTEMPTS_MAX: usize = 10;
 /// Each wait during a handover adds up to this much downtime.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

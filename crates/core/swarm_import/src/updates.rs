@@ -1,0 +1,50 @@
+//! Keeps a user's update from separating an imported service from its data.
+//!
+//! A deploy replaces the whole spec, and the stack file has none of the import's settings.
+
+use types::labels::IMPORT;
+use types::volume_policy::FOLLOW;
+use types::{ErrorCode, Fault, ServiceSpec};
+
+use crate::Phase;
+use crate::specs::{ADDED_FOLLOW, PIN_SUFFIX, SAVED_PORTS};
+
+/// Copies the import's settings from `old` to `new`, or rejects an update that would start the
+/// service in the middle of a move. `phase` is that of the service's import, if it has one.
+pub fn keep_import_settings(
+    old: &ServiceSpec,
+    new: &mut ServiceSpec,
+    phase: Option<Phase>,
+) -> Result<(), Fault> {
+    // `--label-rm` removes only one of the two labels, so it still works.
+    let labels = [FOLLOW, ADDED_FOLLOW];
+    if labels.iter().all(|it| old.labels.contains_key(*it) && !new.labels.contains_key(*it)) {
+        for label in labels {
+            new.labels.insert(label.to_owned(), old.labels[label].clone());
+        }
+    }
+
+    let is_open = phase.is_some_and(|phase| phase != Phase::Finishing);
+    let Some(mark) = old.labels.get(IMPORT).filter(|_| is_open) else { return Ok(()) };
+    let is_moving = phase != Some(Phase::Moved) || old.labels.contains_key(SAVED_PORTS);
+    let is_replaced = !new.labels.contains_key(IMPORT);
+    let is_started_by_user = new.labels.contains_key(SAVED_PORTS) && !new.is_stopped();
+    if is_moving && (is_replaced || is_started_by_user) {
+        let name = &old.name;
+        let message = format!("service {name} is being moved between Swarm and Shoal");
+        let hint = format!("run `shoal swarm import --apply {name}` first");
+        return Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint));
+    }
+
+    if is_replaced {
+        new.labels.insert(IMPORT.to_owned(), mark.clone());
+        let before = &old.task.placement;
+        let after = &mut new.task.placement;
+        if let Some(pin) = before.constraints.iter().find(|it| it.ends_with(PIN_SUFFIX)) {
+            after.constraints.retain(|constraint| constraint != pin);
+            after.constraints.push(pin.clone());
+            after.max_replicas = before.max_replicas;
+        }
+    }
+    Ok(())
+}

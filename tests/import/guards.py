@@ -1,0 +1,121 @@
+"""Scenarios in which a user changes something during an import. Each has its own small stack."""
+
+import json
+
+from hosts import IMAGE, Hosts, wait_until
+
+IMPORT = "shoal swarm import --force"
+CLIENTS = ["shoal", "docker -H unix:///run/shoal/shoal.sock"]
+IDLE = "exec busybox sleep 1d"
+
+
+class Stack:
+    """A stack on Swarm with one service, which has a replica and a volume on each host."""
+
+    def __init__(self, hosts: Hosts, name: str, suffix: str = "", **settings: object) -> None:
+        self.shell = hosts.manager
+        self.name = name
+        self.service = f"{name}_app"
+        self.deploy = f"stack deploy --resolve-image never -c /mnt/witness/{name}.yml {name}"
+
+        app = {
+            "image": f"{IMAGE}:latest",
+            "command": ["sh", "-c", IDLE],
+            "stop_grace_period": "1s",
+            "volumes": ["data:/data"],
+            "deploy": {"replicas": 2, "endpoint_mode": "dnsrr"},
+            **settings,
+        }
+        volumes = {"data": {"name": name + suffix}}
+        content = {"version": "3.8", "services": {"app": app}, "volumes": volumes}
+        (hosts.witness / f"{name}.yml").write_text(json.dumps(content))
+
+        self.shell.check(f"docker {self.deploy}")
+        tasks = f"docker service ps --format '{{{{.CurrentState}}}}' {self.service}"
+        wait_until(f"{name} runs", lambda: self.shell.check(tasks).count("Running") == 2)
+
+    def move(self, action: str, options: str = "") -> None:
+        self.shell.check(f"{IMPORT} --{action} {self.name} {options}")
+
+    def fails(self, command: str, reason: str) -> None:
+        status, lines = self.shell.run(command)
+        assert status != 0 and reason in "\n".join(lines), lines
+
+    def places(self, program: str) -> str:
+        options = "--filter desired-state=running --format '{{.Name}} {{.Node}}'"
+        return self.shell.check(f"{program} service ps {options} {self.service} | sort")
+
+    def spec(self) -> str:
+        return self.shell.check(f"shoal service inspect -f '{{{{json .Spec}}}}' {self.service}")
+
+
+def a_deploy_keeps_replicas_with_their_data(hosts: Hosts) -> None:
+    stack = Stack(hosts, "slots", "{{.Task.Slot}}")
+    places = stack.places("docker")
+    for action in ["apply", "finish"]:
+        stack.move(action)
+        for client in CLIENTS:
+            stack.shell.check(f"{client} {stack.deploy}")
+            assert "shoal.follow-volume" in stack.spec()
+            assert ("pinned-by-import" in stack.spec()) == (action == "apply")
+
+    stack.shell.check("shoal service update --force --update-parallelism 0 slots_app")
+    assert stack.places("shoal") == places
+    stack.shell.check("shoal stack rm slots")
+
+
+def an_unsafe_move_back_is_refused(hosts: Hosts) -> None:
+    stack = Stack(hosts, "pair", volumes=["data:/data", "/scratch"])
+    shell, back = stack.shell, f"{IMPORT} --back pair"
+    places = stack.places("docker")
+    stack.move("apply")
+    assert stack.places("shoal") == places
+
+    shell.check("docker node update --availability pause node2")
+    stack.fails(back, "node2 accepts no tasks in Swarm")
+    shell.check("docker node update --availability active node2")
+
+    shell.check(f"shoal service create -d --name extra --replicas 0 --network pair_default {IMAGE}")
+    stack.fails(back, "extra shares network pair_default")
+    shell.check("shoal service rm extra")
+
+    wait_until("Docker's volume is unused", lambda: shell.run("docker volume rm pair")[0] == 0)
+    stack.fails(back, "docker volume create pair")
+    shell.check("docker volume create pair")
+
+    shell.check("shoal exec $(shoal ps -q --filter name=pair_app) sh -c 'echo x >/scratch/file'")
+    stack.fails(back, "anonymous volume")
+    stack.move("back", "--drop-anonymous-volumes")
+    assert stack.places("docker") == places
+    shell.check("docker service rm pair_app")
+
+
+def nothing_starts_during_a_slow_stop(hosts: Hosts) -> None:
+    stack = Stack(hosts, "slow", stop_grace_period="20s")
+    log = hosts.witness / "slow.log"
+    log.write_text("")
+    stack.shell.check(f"{IMPORT} --apply slow --wait-timeout 10s >{log} 2>&1 &")
+    wait_until("the services are stopping", lambda: "Stopping" in log.read_text())
+
+    for client in CLIENTS:
+        stack.fails(f"{client} {stack.deploy}", "is being moved")
+    stack.fails("shoal service start slow_app", "is being moved")
+
+    stack.shell.check("wait $!")
+    stack.move("finish")
+    stack.shell.check("shoal stack rm slow")
+
+
+def a_late_crash_is_undone(hosts: Hosts) -> None:
+    script = f"busybox grep -q shoal/volumes /proc/self/mountinfo || {IDLE}; busybox sleep 4; false"
+    stack = Stack(hosts, "crash", command=["sh", "-c", script])
+    stack.fails(f"{IMPORT} --apply crash --wait-timeout 10s", "crash is running in Swarm")
+    stack.shell.check("docker service rm crash_app")
+
+
+GUARDS = [
+    a_deploy_keeps_replicas_with_their_data,
+    an_unsafe_move_back_is_refused,
+    nothing_starts_during_a_slow_stop,
+    a_late_crash_is_undone,
+]
