@@ -86,10 +86,11 @@ impl ContainerSpec {
     fn normalize(&mut self) {
         // The tag stays, because a node's own images are found by it even if they have a digest.
         let (name, digest) = self.image.split_at(self.image.find('@').unwrap_or(self.image.len()));
-        if let Ok(name) = ImageName::parse(name)
-            && !ImageName::has_explicit_registry(&self.image)
-        {
-            self.image = format!("{}:{}{digest}", name.path, name.tag.unwrap_or_default());
+        if let Ok(name) = ImageName::parse(name) {
+            // Naming the default registry makes a difference: it excludes the images of workers.
+            let is_explicit = ImageName::has_explicit_registry(&self.image);
+            let repository = if is_explicit { name.repository() } else { name.path };
+            self.image = format!("{repository}:{}{digest}", name.tag.unwrap_or_default());
         }
         if self.isolation == "default" {
             self.isolation.clear();
@@ -172,6 +173,9 @@ mod tests {
         assert!(old.satisfies(&task("web:latest", ["B=2", "A=1"], ["a", "b"])));
         assert!(!old.satisfies(&task("web:2", ["A=1", "B=2"], ["a", "b"])));
         assert!(!old.satisfies(&task("web", ["A=1", "B=2"], ["b", "a"])));
+
+        let hosted = |image| task(image, ["A=1", "B=2"], ["a", "b"]);
+        assert!(hosted("localhost:1/web").satisfies(&hosted("localhost:1/web:latest")));
 
         let repeated = task("web", ["A=1", "A=2"], ["a", "b"]);
         assert!(!repeated.satisfies(&task("web", ["A=2", "A=1"], ["a", "b"])));
