@@ -63,6 +63,9 @@ fn collectors_can_tell_whose_logs_and_cgroups_they_read() {
 
     let info = get_json(host, "/info").unwrap().to_string();
     assert!(!info.contains(label), "viewers can read this: {info}");
+    for (flag, value) in [("--log-driver", "nonsense"), ("--log-opt", "max-size=x")] {
+        assert!(host.attempt(&format!("swarm update {flag} {value}")).unwrap().err.contains(flag));
+    }
     run(host, "swarm update --log-driver local");
     run(host, "service update --constraint-add node.role==manager web");
     assert_eq!(container_after(host, ""), id, "a new default replaces no task");

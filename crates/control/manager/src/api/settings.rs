@@ -19,6 +19,20 @@ pub struct JoinTokens {
     pub address: String,
 }
 
+/// A misspelled driver reads as the name of a plugin, and would leave every new task pending.
+fn check_log_plugin(view: &Snapshot, spec: &ClusterSpec) -> Result<(), Fault> {
+    let Some(name) = spec.log_driver.as_ref().and_then(|it| it.plugin()) else { return Ok(()) };
+    let mut installed = view.nodes().flat_map(|node| &node.description.plugins);
+    if installed
+        .any(|it| it.kind == types::PluginKind::Log && types::is_same_plugin(&it.name, name))
+    {
+        return Ok(());
+    }
+
+    let message = format!("no node has a log driver named {name}: install its plugin first");
+    Err(Fault::invalid("--log-driver", message))
+}
+
 impl ClusterRequest {
     /// Replaces the settings; `expect` is the version that the user has seen. `pools` are further
     /// pools of addresses, behind those that the cluster has.
@@ -35,6 +49,10 @@ impl ClusterRequest {
         spec.log_driver = log_driver.filter(|driver| *driver != types::LogDriver::default());
 
         types::validate_cluster_spec(&spec, view.format_level())?;
+        if spec.log_driver != known.spec.log_driver {
+            check_log_plugin(&view, &spec)?;
+        }
+
         let lock = autolock_change(spec.autolock, &known.unlock_key)?;
         // Programs that do not know the counter leave it at zero.
         let succession = (spec.force_rotate > known.spec.force_rotate)

@@ -7,11 +7,21 @@ use super::{needs_upgrade, unsupported};
 use crate::{Fault, LogDriver, parse_size};
 
 pub(super) fn validate_default(driver: Option<&LogDriver>, level: u32) -> Result<(), Fault> {
-    match driver {
-        None => Ok(()),
-        Some(_) if level < crate::limits::TASK_DEFAULTS_LEVEL => Err(needs_upgrade("--log-driver")),
-        Some(driver) => validate_log_driver(driver, level),
+    let Some(driver) = driver else { return Ok(()) };
+    if level < crate::limits::TASK_DEFAULTS_LEVEL {
+        return Err(needs_upgrade("--log-driver"));
     }
+
+    for (key, value) in &driver.options {
+        let example = match key.as_str() {
+            "max-size" if parse_size(value).is_none() => "10m",
+            "max-file" if !value.parse().is_ok_and(|count: u32| count > 0) => "5",
+            _ => continue,
+        };
+        let message = format!("{key} `{value}`: use a value such as {example}");
+        return Err(Fault::invalid("--log-opt", message));
+    }
+    validate_log_driver(driver, level)
 }
 
 pub(super) fn validate_log_driver(driver: &LogDriver, level: u32) -> Result<(), Fault> {
