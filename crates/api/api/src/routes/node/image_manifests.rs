@@ -20,10 +20,10 @@ pub(super) fn add_fields(node: &Node, request: &ApiRequest, reference: &str, sho
     if request.version() >= (1, 48) {
         shown["Descriptor"] =
             registry_descriptor(node, image).unwrap_or_else(|| config_descriptor(image));
-        // An older CLI would take the digest for a registry's, and pin the registry's image.
-        if variants[0].digests.is_empty() && !request.is_from_older_cli() {
-            shown["RepoDigests"] = json!(pinned_by_id(&variants[0]));
-        }
+    }
+    // An older CLI would take the digest for a registry's, and pin the registry's image.
+    if variants[0].digests.is_empty() && !request.is_from_older_cli() {
+        shown["RepoDigests"] = json!(pinned_by_id(&variants[0]));
     }
     if request.query.flag("manifests") {
         shown["Manifests"] = variants.iter().map(|image| manifest_summary(node, image)).collect();
