@@ -37,14 +37,20 @@ impl NewBindSources {
         }
     }
 
-    pub(super) async fn warn_of_created(&self, daemon: &mut Daemon, board: &ProgressBoard) {
+    pub(super) async fn warn_of_created(
+        &self,
+        daemon: &mut Daemon,
+        board: &ProgressBoard,
+        has_started: bool,
+    ) {
+        let verb = if has_started { "was" } else { "may have been" };
         for (service, path) in &self.0 {
             let live: Result<object::Service, _> =
                 daemon.get(&format!("/services/{service}")).await;
             if live.is_ok_and(|live| live.created_bind_sources.contains(path)) {
                 board.warn(&format!(
-                    "service {service}: bind source {path} didn't exist, so it was created as an \
-                     empty directory"
+                    "service {service}: bind source {path} didn't exist, so it {verb} created as \
+                     an empty directory"
                 ));
             }
         }

@@ -172,7 +172,7 @@ pub(super) async fn deploy(host: &Host, args: &Deploy) -> Result<(), CliError> {
     }
 
     let outcome = wait(daemon, &board, results, (since, &args.waiting)).await;
-    bind_sources.warn_of_created(daemon, &board).await;
+    bind_sources.warn_of_created(daemon, &board, outcome.is_ok()).await;
     outcome
 }
 
