@@ -240,7 +240,9 @@ fn a_new_daemon_finds_networks_and_connections_as_they_were() {
         let at: IpAddr = [10, 77, 0, 9].into();
         assert_eq!(request(&lab.hosts[0].namespace, (at, 80)).unwrap(), "task 10.77.0.1");
         // Repairing a service's networks doesn't touch those that were connected later.
-        assert_eq!(lab.attach(0, &wanted("task", &[1], 20)).await, task);
+        let mut connected = task.clone();
+        connected.hosts.push((at, "task".into()));
+        assert_eq!(lab.attach(0, &wanted("task", &[1], 20)).await, connected);
         assert_eq!(lab.hosts[0].path.containers(), before);
     });
 }
