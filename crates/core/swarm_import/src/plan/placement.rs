@@ -60,7 +60,10 @@ impl<'a> Planner<'a> {
     pub(super) fn block_on_node(&mut self, id: &str) {
         let input = self.input;
         let name = input.swarm.nodes.iter().find(|node| id_of(node) == id).map_or(id, hostname_of);
-        self.block(match input.inventories.get(name) {
+        let is_unique = [&input.swarm.nodes, &input.shoal.nodes]
+            .iter()
+            .all(|nodes| nodes.iter().filter(|node| hostname_of(node) == name).count() == 1);
+        self.block(match input.inventories.get(name).filter(|_| is_unique) {
             Some(Err(reason)) => reason.clone(),
             Some(Ok(_)) => format!("{name} is a different host in each cluster: rename one"),
             None => {
