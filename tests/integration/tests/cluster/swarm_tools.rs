@@ -4,7 +4,8 @@ use std::fs;
 
 use integration::steps::busybox::{BUSYBOX, SERVICE_BUSYBOX};
 use integration::steps::cli::run;
-use integration::{Host, IMAGE, LONG, get_json, joined, wait_until};
+use integration::steps::web::get_json;
+use integration::{Host, IMAGE, LONG, joined, wait_until};
 
 /// Waits for the only container of the service `web`, and returns its ID.
 fn container_after(host: &Host, previous: &str) -> String {
