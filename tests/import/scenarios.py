@@ -40,7 +40,8 @@ class Shop:
         self.check_is_in("docker" if action == "back" else "shoal")
         if action == "back":
             assert self.hosts.swarm_specs() == self.specs, "Swarm's specs have changed"
-            assert not self.shell.check("shoal service ls -q; shoal config ls -q; shoal secret ls -q")
+            for kind in ["service", "config", "secret"]:
+                assert not self.shell.check(f"shoal {kind} ls -q"), f"a {kind} is left in Shoal"
 
         status = "\n".join(self.shell.run("shoal status")[1])
         assert ("import of shop" in status) == (action == "apply"), status
