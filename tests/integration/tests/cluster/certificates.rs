@@ -111,7 +111,8 @@ fn managers_recover_after_all_their_certificates_expired() {
         host.spawn().unwrap();
     }
     wait_until("the managers to lead again", LONG, || {
-        first.shoal(&["node", "ls"])?.ok().map(|_| true)
+        // A manager answers reads even without a leader.
+        first.run("node update --label-add a=b h1").map(|_| true)
     })
     .unwrap();
     first.wait_for_nodes(3, LONG).unwrap();
