@@ -302,6 +302,11 @@ async fn rm(daemon: &mut Daemon, args: &Rm) -> Result<(), CliError> {
 
 /// Returns `false` if the user declined.
 async fn remove(daemon: &mut Daemon, name: &str) -> Result<bool, CliError> {
+    // Inspecting `bridge` would set it up, only for the daemon to refuse its removal.
+    if types::NetworkId::from_predefined_name(name).is_some() {
+        return daemon.delete::<()>(&format!("/networks/{name}")).await.map(|()| true);
+    }
+
     let network: Network = daemon.get(&format!("/networks/{}", percent_encode(name))).await?;
     if network.ingress && !prompt(INGRESS_WARNING, &mut io::stdin().lock())? {
         return Ok(false);
