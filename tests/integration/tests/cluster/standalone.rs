@@ -63,7 +63,7 @@ fn a_container_outlives_the_daemon_and_the_cluster() {
     host.shoal(&["service", "create", "-d", "--name", "web", IMAGE]).unwrap().ok().unwrap();
     host.wait_for_running("web", 1, LONG).unwrap();
     let task = docker(host, "ps -q --filter is-task=true");
-    assert!(try_docker(host, &format!("rm -f {task}")).failure().unwrap().contains("its service"));
+    assert!(try_docker(host, &format!("pause {task}")).failure().unwrap().contains("its service"));
     let format = "--format {{.Type}}:{{.Action}} --filter event=start --filter event=create";
     let kinds = "--filter type=container --filter type=service";
     // Docker's client cuts the time to whole seconds, so "now" may lie before the last event.
