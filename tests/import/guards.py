@@ -66,9 +66,10 @@ def a_deploy_keeps_replicas_with_their_data(hosts: Hosts) -> None:
 
 def an_unsafe_move_back_is_refused(hosts: Hosts) -> None:
     stack = Stack(hosts, "pair", volumes=["data:/data", "/scratch"])
-    shell, back = stack.shell, f"{IMPORT} --back pair"
+    shell, back = stack.shell, f"{IMPORT} --back pair --drop-anonymous-volumes"
     places = stack.places("docker")
-    stack.move("apply")
+    stack.fails(f"{IMPORT} --apply pair", "anonymous volume")
+    stack.move("apply", "--drop-anonymous-volumes")
     assert stack.places("shoal") == places
 
     shell.check("docker node update --availability pause node2")
@@ -83,8 +84,7 @@ def an_unsafe_move_back_is_refused(hosts: Hosts) -> None:
     stack.fails(back, "docker volume create pair")
     shell.check("docker volume create pair")
 
-    shell.check("shoal exec $(shoal ps -q --filter name=pair_app) sh -c 'echo x >/scratch/file'")
-    stack.fails(back, "anonymous volume")
+    stack.fails(f"{IMPORT} --back pair", "anonymous volume")
     stack.move("back", "--drop-anonymous-volumes")
     assert stack.places("docker") == places
     shell.check("docker service rm pair_app")
@@ -100,9 +100,11 @@ def nothing_starts_during_a_slow_stop(hosts: Hosts) -> None:
     for client in CLIENTS:
         stack.fails(f"{client} {stack.deploy}", "is being moved")
     stack.fails("shoal service start slow_app", "is being moved")
+    stack.fails("shoal service rollback -d --to 1 slow_app", "is being moved")
 
     stack.shell.check("wait $!")
     stack.move("finish")
+    stack.fails("shoal service rollback -d slow_app", "has not changed since its import")
     stack.shell.check("shoal stack rm slow")
 
 
@@ -113,9 +115,41 @@ def a_late_crash_is_undone(hosts: Hosts) -> None:
     stack.shell.check("docker service rm crash_app")
 
 
+def a_removed_service_keeps_its_name_and_data(hosts: Hosts) -> None:
+    stack = Stack(hosts, "gone")
+    shell = stack.shell
+    stack.move("apply")
+    shell.check("touch /var/lib/shoal/volumes/gone/_data/new && shoal service rm gone_app")
+    wait_until("it is removed", lambda: not shell.check("shoal ps -aq --filter name=gone_app"))
+
+    shell.check("shoal volume prune -af")
+    stack.fails(f"shoal {stack.deploy}", "unfinished import")
+    stack.move("back")
+    shell.check("test -e /var/lib/docker/volumes/gone/_data/new && docker service rm gone_app")
+
+
+def a_replaced_volume_stops_the_import(hosts: Hosts) -> None:
+    stack = Stack(hosts, "lost", stop_grace_period="5s")
+    log = hosts.witness / "lost.log"
+    log.write_text("")
+    stack.shell.check(f"{IMPORT} --apply lost >{log} 2>&1 &")
+    wait_until("the services are stopping", lambda: "Stopping" in log.read_text())
+    stack.shell.check("kill -KILL $!")
+
+    for program, action in [("docker", "apply"), ("shoal", "finish")]:
+        directory = f"/var/lib/{program}/volumes/lost/_data"
+        stack.shell.check(f"mv {directory} {directory}.disk && mkdir {directory}")
+        stack.fails(f"{IMPORT} --{action} lost", "volume lost")
+        stack.shell.check(f"mv -T {directory}.disk {directory}")
+        stack.move(action)
+    stack.shell.check("shoal stack rm lost")
+
+
 GUARDS = [
     a_deploy_keeps_replicas_with_their_data,
     an_unsafe_move_back_is_refused,
     nothing_starts_during_a_slow_stop,
     a_late_crash_is_undone,
+    a_removed_service_keeps_its_name_and_data,
+    a_replaced_volume_stops_the_import,
 ]

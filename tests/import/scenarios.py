@@ -176,7 +176,7 @@ def a_missing_disk_never_replaces_dockers_data(shop: Shop) -> None:
     # The daemon now sees an empty directory, while the database keeps its own mount.
     directory = "/var/lib/shoal/volumes/shop_data/_data"
     host.check(f"mv {directory} /var/lib/disk && mkdir {directory}")
-    shop.refuses("--back shop", "cannot copy volume shop_data")
+    shop.refuses("--back shop", "volume shop_data in Shoal")
     host.check(f"mv -T /var/lib/disk {directory}")
     host.check("test -s /var/lib/docker/volumes/shop_data/_data/pg/PG_VERSION")
 

@@ -24,7 +24,7 @@ pub use record::{
     ImportRecord, ImportedImage, ImportedObject, ImportedService, ImportedVolume, NodePair,
     ObjectKind,
 };
-pub use updates::keep_import_settings;
+pub use updates::{check_rollback, keep_import_settings};
 
 /// Where the command and the nodes reach Docker.
 pub const DOCKER_SOCKET: &str = "/var/run/docker.sock";

@@ -14,7 +14,7 @@ use crate::Side;
 pub enum NodeRequest {
     /// Returns the [`NodeInventory`].
     Inventory,
-    /// Returns the IDs of Shoal's tasks that have files in an anonymous volume.
+    /// Returns the IDs of Shoal's tasks that have an anonymous volume.
     FindAnonymousData,
     /// Returns each running [`DockerContainer`], without its volumes.
     Containers,
@@ -28,6 +28,8 @@ pub enum NodeRequest {
     /// Creates a volume with the mount options of Docker's volume of the same name.
     DefineVolume(String),
     SyncVolume(SyncRequest),
+    /// Fails if this cluster's copy has been removed or replaced.
+    CheckVolume(VolumeRequest, Side),
     /// Sets Shoal's copy aside, after the service has returned to Swarm.
     RetireVolume(VolumeRequest),
     /// Makes Shoal's copy an ordinary volume.

@@ -26,14 +26,10 @@ pub fn keep_import_settings(
 
     let is_open = phase.is_some_and(|phase| phase != Phase::Finishing);
     let Some(mark) = old.labels.get(IMPORT).filter(|_| is_open) else { return Ok(()) };
-    let is_moving = phase != Some(Phase::Moved) || old.labels.contains_key(SAVED_PORTS);
     let is_replaced = !new.labels.contains_key(IMPORT);
     let is_started_by_user = new.labels.contains_key(SAVED_PORTS) && !new.is_stopped();
-    if is_moving && (is_replaced || is_started_by_user) {
-        let name = &old.name;
-        let message = format!("service {name} is being moved between Swarm and Shoal");
-        let hint = format!("run `shoal swarm import --apply {name}` first");
-        return Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint));
+    if is_moving(old, phase) && (is_replaced || is_started_by_user) {
+        return Err(being_moved(&old.name));
     }
 
     if is_replaced {
@@ -47,4 +43,26 @@ pub fn keep_import_settings(
         }
     }
     Ok(())
+}
+
+/// Rejects a rollback in the middle of a move, because it could start the service.
+pub fn check_rollback(current: &ServiceSpec, phase: Option<Phase>) -> Result<(), Fault> {
+    if is_moving(current, phase) {
+        return Err(being_moved(&current.name));
+    }
+    Ok(())
+}
+
+fn is_moving(spec: &ServiceSpec, phase: Option<Phase>) -> bool {
+    match phase {
+        None | Some(Phase::Finishing) => false,
+        Some(Phase::Moved) => spec.labels.contains_key(SAVED_PORTS),
+        Some(_) => true,
+    }
+}
+
+fn being_moved(name: &str) -> Fault {
+    let message = format!("service {name} is being moved between Swarm and Shoal");
+    let hint = format!("run `shoal swarm import --apply {name}` first");
+    Fault::new(ErrorCode::FailedPrecondition, message).hint(hint)
 }

@@ -51,17 +51,16 @@ pub async fn observe_containers() -> Result<Vec<DockerContainer>, Fault> {
     Ok(items(&containers).iter().map(|it| describe(it, &[])).collect())
 }
 
-/// Returns the IDs of Shoal's tasks that have files in an anonymous volume.
+/// Returns the IDs of Shoal's tasks that have an anonymous volume, even an empty one.
 pub async fn find_anonymous_data(runtime: ContainerRuntime) -> Result<Vec<String>, Fault> {
     blocking(move || {
         let store = runtime.volumes();
         let volumes = store.list().map_err(|error| failed(error.to_string()))?;
-        let anonymous = volumes.into_iter().filter(|it| it.anonymous).map(|it| it.name);
-        let filled: Vec<String> =
-            anonymous.filter(|name| safefs::size(&store.path(name)) > 0).collect();
+        let names: Vec<String> =
+            volumes.into_iter().filter(|it| it.anonymous).map(|it| it.name).collect();
 
         let mut containers = runtime.containers();
-        containers.retain(|it| it.task_volumes.iter().any(|volume| filled.contains(&volume.name)));
+        containers.retain(|it| it.task_volumes.iter().any(|volume| names.contains(&volume.name)));
         Ok(containers
             .into_iter()
             .filter_map(|mut it| it.labels.remove("com.docker.swarm.task.id"))

@@ -10,6 +10,7 @@ mod volumes;
 
 pub use dockerd::save_image;
 pub use inventory::{find_anonymous_data, observe_containers, observe_inventory, read_secret};
+pub use transfer::is_being_imported;
 pub use volumes::VolumeImporter;
 
 use types::{ErrorCode, Fault};

@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
 use local_volumes::CONTENT_DIR;
 use replication::LocalCopy;
@@ -29,6 +31,11 @@ pub(crate) enum TransferError {
          create a file in it if it was emptied on purpose"
     )]
     Empty,
+    #[error(
+        "its directory has been replaced by an empty one: check the node's disks, or restore its \
+         files"
+    )]
+    Replaced,
     #[error(transparent)]
     Directory(#[from] VolumeDirError),
     #[error(transparent)]
@@ -58,6 +65,18 @@ struct TransferState {
     completed: Option<(Side, u64)>,
     /// The scratch directory that was used last.
     scratch: Option<PathBuf>,
+    /// The directories that had files when they were last copied from or to.
+    in_docker: Option<DirectoryIdentity>,
+    in_shoal: Option<DirectoryIdentity>,
+}
+
+/// The inode number, which may be reused, and the creation time if the file system stores it.
+type DirectoryIdentity = (u64, Option<Duration>);
+
+/// `true` until the volume's import is finished or undone.
+#[must_use]
+pub fn is_being_imported(runtime: &ContainerRuntime, volume: &str) -> bool {
+    state_directory(runtime, volume).exists()
 }
 
 impl Transfer {
@@ -66,7 +85,7 @@ impl Transfer {
         runtime: ContainerRuntime,
         request: &VolumeRequest,
     ) -> Result<Self, TransferError> {
-        let directory = runtime.volumes().dir().join(format!(".import-{}", request.name));
+        let directory = state_directory(&runtime, &request.name);
         let stored: Option<TransferState> = safefs::read_record(&directory.join(STATE_FILE))?;
         let has_other_import = stored.as_ref().is_some_and(|state| state.import != request.import);
         let state = stored.filter(|_| !has_other_import).unwrap_or_else(|| {
@@ -96,9 +115,12 @@ impl Transfer {
             Side::Swarm => (&shoal, &docker, docker.with_added_extension("shoal-copy")),
         };
         let own = self.check(request, source, target)?;
+        self.check_not_replaced(request.to.other(), source)?;
+        self.remember(request.to.other(), source)?;
         if let Some((side, fingerprint)) = self.state.completed
             && side == request.to
             && own.is_some()
+            && self.check_not_replaced(side, target).is_ok()
             && fingerprint == LocalCopy::fingerprint(source)?
         {
             self.save()?;
@@ -128,9 +150,42 @@ impl Transfer {
             Side::Shoal => self.install_in_shoal(&scratch, own, labels)?,
             Side::Swarm => Some(install_in_docker(&scratch, &docker)?),
         };
+        self.remember(request.to, target)?;
         self.state.completed = Some((request.to, fingerprint));
         self.save()?;
         Ok(kept)
+    }
+
+    pub(crate) fn check_shoals_copy(&self) -> Result<(), TransferError> {
+        self.own_volume()?.ok_or(TransferError::Missing)?;
+        self.runtime.volumes().check_directory(&self.name)?;
+        self.check_not_replaced(Side::Shoal, &self.runtime.volumes().path(&self.name))
+    }
+
+    /// Accepts a directory that its service has emptied, and one that a user has restored.
+    pub(crate) fn check_not_replaced(
+        &self,
+        side: Side,
+        directory: &Path,
+    ) -> Result<(), TransferError> {
+        let known = match side {
+            Side::Swarm => self.state.in_docker,
+            Side::Shoal => self.state.in_shoal,
+        };
+        let found = identify(directory)?;
+        if known.is_some_and(|known| known != found) && is_empty(directory)? {
+            return Err(TransferError::Replaced);
+        }
+        Ok(())
+    }
+
+    fn remember(&mut self, side: Side, directory: &Path) -> io::Result<()> {
+        let identity = if is_empty(directory)? { None } else { Some(identify(directory)?) };
+        match side {
+            Side::Swarm => self.state.in_docker = identity,
+            Side::Shoal => self.state.in_shoal = identity,
+        }
+        Ok(())
     }
 
     pub(crate) fn retire(self) -> Result<Option<String>, TransferError> {
@@ -171,7 +226,7 @@ impl Transfer {
         }?;
         if own.is_some() {
             self.runtime.volumes().check_directory(&self.name)?;
-            if fs::read_dir(source)?.next().is_none() && fs::read_dir(target)?.next().is_some() {
+            if is_empty(source)? && !is_empty(target)? {
                 return Err(TransferError::Empty);
             }
         }
@@ -207,6 +262,20 @@ impl Transfer {
         safefs::create_private_dir(&self.directory)?;
         safefs::write_record(&self.directory.join(STATE_FILE), &self.state)
     }
+}
+
+fn state_directory(runtime: &ContainerRuntime, volume: &str) -> PathBuf {
+    runtime.volumes().dir().join(format!(".import-{volume}"))
+}
+
+fn identify(directory: &Path) -> io::Result<DirectoryIdentity> {
+    let metadata = fs::metadata(directory)?;
+    let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    Ok((metadata.ino(), created))
+}
+
+fn is_empty(directory: &Path) -> io::Result<bool> {
+    Ok(fs::read_dir(directory)?.next().is_none())
 }
 
 /// Returns the new path of Docker's previous directory.

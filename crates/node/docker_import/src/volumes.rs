@@ -70,6 +70,37 @@ impl VolumeImporter {
         .await
     }
 
+    /// Fails if this cluster's copy is lost. It only reads, so it doesn't wait for a turn.
+    pub async fn check(&self, request: VolumeRequest, side: Side) -> Result<(), Fault> {
+        types::validate_volume_name("Name", &request.name)?;
+        let found = match side {
+            Side::Swarm => inspect(&request.name).await?,
+            Side::Shoal => Json::Null,
+        };
+
+        let runtime = self.runtime.clone();
+        blocking(move || {
+            let docker = Path::new(text(&found["Mountpoint"]));
+            let shoal = runtime.volumes().path(&request.name);
+            let checked = Transfer::open(runtime, &request).and_then(|transfer| match side {
+                Side::Swarm => transfer.check_not_replaced(side, docker),
+                Side::Shoal => transfer.check_shoals_copy(),
+            });
+
+            checked.map_err(|error| {
+                let fault = failed(format!("volume {} in {}: {error}", request.name, side.name()));
+                match side {
+                    Side::Shoal => fault.hint(older_data_hint(&request.import)),
+                    Side::Swarm if shoal.exists() => {
+                        fault.hint(format!("Shoal's copy is in {}", shoal.display()))
+                    }
+                    Side::Swarm => fault,
+                }
+            })
+        })
+        .await
+    }
+
     /// Sets Shoal's copy aside and ends the volume's import. Returns the copy's new name.
     pub async fn retire(&self, request: VolumeRequest) -> Result<Option<String>, Fault> {
         self.end(request, Transfer::retire).await
@@ -114,13 +145,16 @@ fn copy_failure(request: &SyncRequest, error: &TransferError) -> Fault {
         TransferError::Missing | TransferError::Empty | TransferError::Directory(_)
     );
     if request.to == Side::Swarm && is_lost {
-        return fault.hint(format!(
-            "to return to Docker's older data instead, remove the services and config {} from \
-             Shoal, and deploy them on Swarm again",
-            request.volume.import
-        ));
+        return fault.hint(older_data_hint(&request.volume.import));
     }
     fault
+}
+
+fn older_data_hint(import: &str) -> String {
+    format!(
+        "to return to Docker's older data instead, remove the services and config {import} from \
+         Shoal, and deploy them on Swarm again"
+    )
 }
 
 fn string_map(object: &Json) -> Labels {

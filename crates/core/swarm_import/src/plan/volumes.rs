@@ -182,11 +182,11 @@ impl<'a> Planner<'a> {
             for name in &container.volumes {
                 let planned =
                     record.volumes.iter().find(|it| it.name == *name && it.node == host.node);
-                let has_files = host.inventory.volumes.get(name).is_some_and(|it| it.bytes > 0);
-                let is_lost = is_member && planned.is_none() && has_files && is_anonymous(name);
+                // An empty volume counts too, because a program may save its data when it stops.
+                let is_lost = is_member && planned.is_none() && is_anonymous(name);
                 if is_lost && !self.input.drops_anonymous_volumes {
                     self.block(format!(
-                        "{user} has files in an anonymous volume, which Swarm deletes: save them, \
+                        "{user} has an anonymous volume, which Swarm deletes: save its files, \
                          and add --drop-anonymous-volumes"
                     ));
                 }

@@ -49,11 +49,18 @@ pub(crate) async fn restore(cluster: ClusterRequest, request: ApiRequest) -> Api
     let number = request.query.number("to")?;
     let number = number.ok_or_else(|| Fault::invalid("to", "specify a version number"))?;
     let expect = request.query.number("version")?.unwrap_or(service.meta.spec_version);
+    super::imports::check_rollback(&cluster.view, &service.spec)?;
     cluster.restore_version(service, expect, number).await?;
     Ok(docker_api::no_content())
 }
 
 pub(crate) async fn roll_back_stack(mut cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    for service in cluster.view.services() {
+        if service.spec.labels.get(types::labels::STACK) == Some(&request.parameter) {
+            super::imports::check_rollback(&cluster.view, &service.spec)?;
+        }
+    }
+
     let steps = cluster.roll_back_stack(&request.parameter).await?.into_iter();
     Ok(docker_api::list(steps.map(|(id, name, step)| {
         let (version, changed) = match step {

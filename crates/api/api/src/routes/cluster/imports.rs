@@ -14,7 +14,7 @@ use http::Response;
 use http_body_util::BodyExt;
 use manager::ClusterRequest;
 use serde_json::{Value as Json, json};
-use swarm_import::{NodeRequest, Phase};
+use swarm_import::{ImportRecord, NodeRequest, Phase};
 use types::{ErrorCode, Fault, SecretOrConfigKind, ServiceSpec, labels};
 
 use super::node_disks::{redirect, send_to_node};
@@ -70,6 +70,9 @@ pub(crate) async fn handle(server: ApiServer, mut request: ApiRequest) -> ApiRes
         }
         NodeRequest::DefineVolume(name) => volumes.define(&name).await.map(|()| Json::Null)?,
         NodeRequest::SyncVolume(sync) => Json::from(volumes.sync(sync).await?),
+        NodeRequest::CheckVolume(volume, side) => {
+            volumes.check(volume, side).await.map(|()| Json::Null)?
+        }
         NodeRequest::RetireVolume(volume) => Json::from(volumes.retire(volume).await?),
         NodeRequest::ReleaseVolume(volume) => volumes.release(volume).await.map(|()| Json::Null)?,
     };
@@ -82,6 +85,41 @@ pub(super) fn phase_of(view: &state::Snapshot, spec: &ServiceSpec) -> Option<Pha
     let config = view.secrets_and_configs().find(|it| mark.starts_with(&it.id.to_string()))?;
     let (_, phase) = labels::import_progress(&config.spec.labels)?;
     Phase::from_name(phase)
+}
+
+/// Only an import may create its services. Another one could run beside Swarm's, or lack its data.
+pub(super) fn check_create(view: &state::Snapshot, spec: &ServiceSpec) -> Result<(), Fault> {
+    let name = &spec.name;
+    let is_reserved = view
+        .secrets_and_configs()
+        .filter(|it| {
+            labels::import_progress(&it.spec.labels)
+                .is_some_and(|(_, phase)| phase != Phase::Finishing.name())
+        })
+        .filter_map(|it| serde_json::from_slice::<ImportRecord>(&it.spec.content.0).ok())
+        .any(|record| record.services.iter().any(|service| service.name == *name));
+
+    if is_reserved && phase_of(view, spec) != Some(Phase::Preparing) {
+        let message = format!("service {name} belongs to an unfinished import");
+        let hint = format!("run `shoal swarm import --back {name}`, and import it again");
+        return Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint));
+    }
+    Ok(())
+}
+
+pub(super) fn check_rollback(view: &state::Snapshot, current: &ServiceSpec) -> Result<(), Fault> {
+    swarm_import::check_rollback(current, phase_of(view, current))
+}
+
+/// Rejects a return to the label and the pin of an import that has ended.
+pub(super) fn check_previous(current: &ServiceSpec, previous: &ServiceSpec) -> Result<(), Fault> {
+    if previous.labels.contains_key(labels::IMPORT) && !current.labels.contains_key(labels::IMPORT)
+    {
+        let message = format!("service {} has not changed since its import", current.name);
+        let hint = "deploy the version that you want instead";
+        return Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint));
+    }
+    Ok(())
 }
 
 fn parse(document: Json) -> Result<NodeRequest, Fault> {

@@ -85,6 +85,7 @@ pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> 
         spec.name = random_name(cluster.api.new_id().as_u128() as u64);
     }
     set_object_name(&request, &spec.name);
+    imports::check_create(&cluster.view, &spec)?;
     let adapted = spec.adapt_swarm_settings();
     let kept = store_credentials(&cluster, &mut spec, request.headers());
     let source = worker_image_warning(&cluster.view, &spec.task.container.image);
@@ -112,6 +113,8 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
                     _ => fault.hint(format!("see `shoal service history {name}`, and use --to")),
                 }
             })?;
+            imports::check_rollback(&cluster.view, &service.spec)?;
+            imports::check_previous(&service.spec, &previous)?;
             if cluster.view.format_level() >= 2 {
                 let warning = cluster.preview_rollback(&service).and_then(|it| it.warning);
                 cluster.roll_back_service(service.id, spec_version).await?;

@@ -187,6 +187,7 @@ pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         let Ok(permit) = last_copy::check(deletion) else { continue };
         // A plugin's volume may be in use on other hosts.
         let wanted = (all || volume.anonymous)
+            && !docker_import::is_being_imported(&node.runtime, &volume.name)
             && !volume.is_from_plugin()
             && filters.labels("label", &volume.labels)
             && (filters.values("label!").is_empty() || !filters.labels("label!", &volume.labels));

@@ -272,7 +272,8 @@ fn keep_live_settings(
         spec.labels.insert(STACK_RULES.to_owned(), rules_of(project).to_owned());
     }
     // A deploy token can't read an import's phase, but the spec shows if a move has stopped it.
-    swarm_import::keep_import_settings(old, spec, Some(swarm_import::Phase::Moved))?;
+    swarm_import::keep_import_settings(old, spec, Some(swarm_import::Phase::Moved))
+        .map_err(CliError::from_daemon)?;
     // Swarm goes back to one replica.
     let keeps_count = project.replicas(name).is_none() && !project.uses_swarm_rules;
     if matches!(old.mode, ServiceMode::Replicated(_)) && keeps_count {

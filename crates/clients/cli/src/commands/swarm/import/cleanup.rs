@@ -31,7 +31,7 @@ impl Migration<'_> {
                 return Err(CliError::failed(printable(&problem)).hint("fix it, or use --back"));
             }
         }
-        Ok(())
+        self.check_volumes(Side::Shoal).await
     }
 
     pub(super) async fn finish(&self) -> Result<(), CliError> {

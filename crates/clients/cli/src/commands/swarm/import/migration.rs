@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use serde_json::Value as Json;
 use swarm_import::{
-    Goal, ImportedVolume, Phase, Side, Step, VolumeRequest, decide_fallback, decide_step,
+    Goal, ImportedVolume, NodeRequest, Phase, Side, Step, VolumeRequest, decide_fallback,
+    decide_step,
 };
 use tokio::time::Instant;
+use types::ErrorCode;
 
 use super::clusters::Clusters;
 use super::journal::Journal;
@@ -50,6 +52,9 @@ impl<'a> Migration<'a> {
         );
         if goal == Goal::Back && is_in_shoal {
             Box::pin(self.check_way_back()).await?;
+        }
+        if let Step::Start(side) = decide_step(first, goal) {
+            Box::pin(self.check_volumes(side)).await?;
         }
 
         let Err(error) = Box::pin(self.reach(goal)).await else { return Ok(()) };
@@ -96,6 +101,7 @@ impl<'a> Migration<'a> {
             Step::Prepare => self.prepare().await,
             Step::Leave(side) => self.leave(side).await,
             Step::Start(side) => self.start(side).await,
+            Step::Switch(Phase::Starting(side)) => self.check_reachable_volumes(side).await,
             Step::Switch(_) => Ok(()),
             Step::Settle => self.settle().await,
             Step::CheckBack => self.check_can_leave(Side::Shoal).await,
@@ -136,6 +142,34 @@ impl<'a> Migration<'a> {
             tried_version = service["Version"].clone();
         }
         result
+    }
+
+    /// Fails unless this cluster still has the volumes that were copied.
+    pub(super) async fn check_volumes(&self, side: Side) -> Result<(), CliError> {
+        // A node that has been removed from the cluster isn't found.
+        self.find_volume_error(side, |error| !error.is_not_found()).await
+    }
+
+    /// A node that is down must not keep an undo from starting the services on the other nodes.
+    pub(super) async fn check_reachable_volumes(&self, side: Side) -> Result<(), CliError> {
+        self.find_volume_error(side, |error| error.code == Some(ErrorCode::FailedPrecondition))
+            .await
+    }
+
+    async fn find_volume_error(
+        &self,
+        side: Side,
+        is_fatal: fn(&CliError) -> bool,
+    ) -> Result<(), CliError> {
+        for volume in self.journal.record.volumes.iter().filter(|volume| volume.is_copied) {
+            let request = NodeRequest::CheckVolume(self.volume_request(volume), side);
+            if let Err(error) = self.clusters.ask(&volume.node, &request, None).await
+                && is_fatal(&error)
+            {
+                return Err(error);
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn volume_request(&self, volume: &ImportedVolume) -> VolumeRequest {

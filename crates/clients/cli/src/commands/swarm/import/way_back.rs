@@ -23,6 +23,7 @@ impl Migration<'_> {
                 self.clusters.ask(&volume.node, &request, None).await?;
             }
         }
+        self.check_reachable_volumes(Side::Shoal).await?;
         if !self.args.drop_anonymous_volumes {
             self.check_anonymous_volumes().await?;
         }
@@ -53,9 +54,9 @@ impl Migration<'_> {
             if let Some(id) = ids.find(|id| tasks.iter().any(|task| id_of(task) == *id)) {
                 let host = printable(&pair.hostname);
                 return Err(CliError::failed(format!(
-                    "task {id} on {host} has files in an anonymous volume, which would be deleted"
+                    "task {id} on {host} has an anonymous volume, which would be deleted"
                 ))
-                .hint("save them, and add --drop-anonymous-volumes"));
+                .hint("save its files, and add --drop-anonymous-volumes"));
             }
         }
         Ok(())
