@@ -25,8 +25,9 @@ pub struct VolumeOrder {
     pub standby_address: Option<String>,
     /// For the primary: the standby's IP address, for reconnecting without a manager.
     pub standby_host: Option<String>,
-    /// For a former standby: the lineage that the primary last reported.
-    pub lineage: Lineage,
+    /// For a former standby: the lineage that the primary last reported. It is `None` if a user has
+    /// removed the primary's data.
+    pub lineage: Option<Lineage>,
     /// Never stored on a node's disk, so this is `None` after a restart until a manager sends it.
     pub backup_keys: Option<BackupKeys>,
     /// The volumes that share a task with this one, itself included, in ascending order. Empty if

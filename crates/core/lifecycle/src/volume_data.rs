@@ -203,17 +203,18 @@ pub fn decide_former_primary(
     Disposal::Retain(reason.into())
 }
 
-/// Decides about the copy on a node that is no longer the standby.
+/// Decides about the copy on a node that is no longer the standby. `primary` is `None` if a user
+/// has removed the primary's data.
 #[must_use]
 pub fn decide_former_standby(
     me: NodeId,
     volume: &Volume,
     copy: &DataVersion,
-    primary: &Lineage,
+    primary: Option<&Lineage>,
 ) -> Disposal {
-    let ancestry = primary.compare(None, &copy.lineage);
+    let ancestry = primary.map_or(Ancestry::Unrecorded, |it| it.compare(None, &copy.lineage));
     // The primary has recorded syncs before. It may be down, or rolled back to before the first.
-    if ancestry == Ancestry::Unrecorded && copy.lineage != Lineage::default() {
+    if primary == Some(&Lineage::default()) && copy.lineage != Lineage::default() {
         return Disposal::Retain("was a copy that could not be compared with the primary".into());
     }
 

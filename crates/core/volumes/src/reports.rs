@@ -156,7 +156,8 @@ impl<'a> VolumeInput<'a> {
     }
 
     /// `true` if no service mounts it and a user has removed its data, or its only node.
-    pub(crate) fn is_abandoned(self, volume: &Volume) -> bool {
+    #[must_use]
+    pub fn is_abandoned(self, volume: &Volume) -> bool {
         let is_gone = |primary: NodeId| match self.view.node(primary) {
             None => volume.standby.is_none_or(|standby| self.view.node(standby).is_none()),
             Some(_) => self.is_open(volume) && self.local(&volume.name, volume.primary).is_none(),

@@ -224,8 +224,8 @@ impl VolumeWorker {
         let primary = self.shared.orders.borrow().as_ref().map(|order| order.lineage.clone());
 
         self.check_current()?;
-        let primary = primary.unwrap_or_default();
-        Ok(volume_data::decide_former_standby(self.host.id, &self.volume, &copy, &primary))
+        let primary = primary.unwrap_or_else(|| Some(types::lineage::Lineage::default()));
+        Ok(volume_data::decide_former_standby(self.host.id, &self.volume, &copy, primary.as_ref()))
     }
 
     /// Turns a complete copy into a retained volume, and removes an incomplete one.

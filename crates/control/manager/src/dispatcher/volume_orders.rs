@@ -37,6 +37,7 @@ pub(super) fn orders(input: VolumeInput<'_>) -> BTreeMap<NodeId, v1::VolumeOrder
                 .filter(|node| volumes::should_send_record(input, volume, *node))
             {
                 let mut order = order(input.view, volume, node);
+                order.is_removed = input.is_abandoned(volume);
                 // The lineage changes with each sync, so only nodes without a role get it.
                 if ![volume.primary, volume.standby].contains(&Some(node))
                     && let Some(primary) = input.replica(volume, volume.primary)
@@ -68,6 +69,7 @@ fn order(view: &Snapshot, volume: &Volume, node: NodeId) -> v1::VolumeOrder {
             .standby
             .and_then(|standby| Some(view.node(standby)?.status.address.clone())),
         lineage: Default::default(),
+        is_removed: false,
         holder_address: volume
             .standby
             .and_then(|standby| Some(view.node(standby)?.manager.clone()?.address)),

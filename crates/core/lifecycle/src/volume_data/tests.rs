@@ -70,7 +70,7 @@ fn a_copy_goes_only_if_the_primary_includes_its_last_sync() {
         let mut volume = Volume::new(VolumeId::MAX, "data".into(), base::Timestamp(0));
         volume.generation = primary.tenure.generation;
 
-        let dropped = decide_former_standby(node(2), &volume, &copy, &primary.lineage);
+        let dropped = decide_former_standby(node(2), &volume, &copy, Some(&primary.lineage));
         assert_eq!(outcome(dropped), expected, "{syncs:?}");
         assert_eq!(outcome(decide_overwrite(&copy, &primary)), expected, "{syncs:?}");
     }
@@ -111,9 +111,10 @@ fn a_former_standby_retains_its_copy_if_the_primary_shows_no_sync() {
     let volume = Volume::new(VolumeId::MAX, "data".into(), base::Timestamp(0));
     let mut copy = after(&[(volume.generation, 2)]);
     let decide = |copy: &DataVersion| {
-        outcome(decide_former_standby(node(2), &volume, copy, &Lineage::default()))
+        outcome(decide_former_standby(node(2), &volume, copy, Some(&Lineage::default())))
     };
     assert_eq!(decide(&copy), "retained");
+    assert_eq!(outcome(decide_former_standby(node(2), &volume, &copy, None)), "deleted");
 
     copy.lineage = Lineage::default();
     assert_eq!(decide(&copy), "deleted", "an earlier release records no syncs");

@@ -204,7 +204,7 @@ fn read(orders: &[v1::VolumeOrder]) -> Vec<VolumeOrder> {
             volume: volume.ok()?,
             standby_address: form.holder_address,
             standby_host: form.standby_host,
-            lineage: Lineage::from_bytes(&form.lineage),
+            lineage: (!form.is_removed).then(|| Lineage::from_bytes(&form.lineage)),
             backup_keys: form.password.map(keys),
             group: form.group.iter().filter_map(|id| VolumeId::from_bytes(id)).collect(),
         })

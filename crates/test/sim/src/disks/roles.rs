@@ -133,7 +133,8 @@ impl Disks {
         let Some(copy) = part.copy.take() else { return };
 
         let version = copy.data.version(&part.copy_lineage);
-        let disposal = volume_data::decide_former_standby(id, volume, &version, &order.lineage);
+        let disposal =
+            volume_data::decide_former_standby(id, volume, &version, order.lineage.as_ref());
         self.dispose(id, volume.id, copy.data, &disposal);
     }
 
