@@ -133,19 +133,23 @@ impl NodeNetwork {
         known.map(|known| view(&known, &containers)).collect()
     }
 
+    /// Creates the default bridge if `text` refers to it. Setup scripts look up its gateway, and
+    /// listen on it, before any container has run.
+    pub async fn prepare_for_inspect(&self, text: &str) {
+        let is_bridge = self.find(text).is_ok_and(|known| known.id() == NetworkId::BRIDGE);
+        if is_bridge
+            && !self.is_disabled(NetworkId::BRIDGE)
+            && let Err(fault) = self.ensure_bridge().await
+        {
+            tracing::warn!(%fault, "cannot create the default bridge");
+        }
+    }
+
     pub async fn get(&self, text: &str) -> Result<NetworkView, Fault> {
         let containers = self.path.containers();
-        let mut known = self.find(text)?;
+        let known = self.find(text)?;
         if self.is_disabled(known.id()) {
             return Err(Fault::new(ErrorCode::NotFound, format!("network {text} not found")));
-        }
-
-        // Setup scripts look up the gateway, and listen on it, before any container has run.
-        if known.id() == NetworkId::BRIDGE {
-            match self.ensure_bridge().await {
-                Ok(()) => known = self.find(text)?,
-                Err(fault) => tracing::warn!(%fault, "cannot create the default bridge"),
-            }
         }
 
         let mut shown = view(&known, &containers);

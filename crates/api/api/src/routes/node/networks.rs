@@ -215,6 +215,7 @@ async fn find(
 }
 
 pub(crate) async fn get(server: ApiServer, request: ApiRequest) -> ApiResult {
+    server.node().network.prepare_for_inspect(&request.parameter).await;
     let found = find(&server, (&request.parameter, &request.query), request.headers()).await?;
     let (KnownNetwork::Local(network) | KnownNetwork::Cluster(network)) = found;
     Ok(docker_api::json(&network))
