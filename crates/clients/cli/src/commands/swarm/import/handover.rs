@@ -258,10 +258,23 @@ impl Migration<'_> {
     ) -> Result<(), CliError> {
         let deadline = self.deadline().extended_by(service.stop_grace_period());
         let problem = format!("{} has not stopped in {}", service.name, side.name());
-        while self.clusters.tasks(side, &service.name).await?.iter().any(is_live) {
+        while self.may_be_running(side, &service.name).await? {
             self.pause(&deadline, &problem).await?;
         }
         Ok(())
+    }
+
+    async fn may_be_running(&self, side: Side, name: &str) -> Result<bool, CliError> {
+        let mut tasks = self.clusters.tasks(side, name).await?;
+        // The tasks of a removed service keep running for a while, but no longer have its name.
+        if side == Side::Shoal
+            && tasks.is_empty()
+            && self.clusters.find(side, "service", name).await?.is_none()
+        {
+            tasks = self.clusters.list(side, "/tasks").await?;
+            tasks.retain(|task| text(&task["ServiceName"]).is_empty());
+        }
+        Ok(tasks.iter().any(is_live))
     }
 
     /// Swarm can report the end of a task whose container still runs, so this asks the nodes.
