@@ -566,7 +566,10 @@ pub struct Resources {
     #[prost(uint64, tag = "3")]
     pub pids: u64,
     #[prost(btree_map = "string, uint64", tag = "4")]
-    pub generic: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, u64>,
+    pub generic: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestartPolicy {
@@ -911,8 +914,10 @@ pub struct Service {
     pub balance: ::core::option::Option<Balance>,
     /// by path; stored from format level 5
     #[prost(btree_map = "string, message", tag = "11")]
-    pub bind_sources:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, BindSource>,
+    pub bind_sources: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        BindSource,
+    >,
 }
 /// Whether the source of a bind mount existed where the service first ran.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -994,7 +999,10 @@ pub struct Task {
     pub network: ::core::option::Option<TaskNetwork>,
     /// named resources reserved for the task, by kind
     #[prost(btree_map = "string, message", tag = "10")]
-    pub claims: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, Names>,
+    pub claims: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        Names,
+    >,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MountIndexes {
@@ -1045,7 +1053,10 @@ pub struct NodeDescription {
     pub devices: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// named resources, by kind
     #[prost(btree_map = "string, message", tag = "9")]
-    pub named: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, Names>,
+    pub named: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        Names,
+    >,
     /// digest of the authorities that it trusts
     #[prost(string, tag = "10")]
     pub trust: ::prost::alloc::string::String,
@@ -1150,7 +1161,10 @@ pub struct TunnelCheck {
     pub received_bytes: u64,
     /// packets by cause
     #[prost(btree_map = "string, uint64", tag = "6")]
-    pub drops: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, u64>,
+    pub drops: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
     /// fault that the node sees; empty if there is none
     #[prost(string, tag = "7")]
     pub trouble: ::prost::alloc::string::String,
@@ -2628,10 +2642,10 @@ pub mod control_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct ControlClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -2670,13 +2684,14 @@ pub mod control_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ControlClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -2715,52 +2730,84 @@ pub mod control_client {
             &mut self,
             request: impl tonic::IntoRequest<super::GetClusterRequest>,
         ) -> std::result::Result<tonic::Response<super::ClusterView>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/GetCluster");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/GetCluster",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "GetCluster"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "GetCluster"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn update_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateClusterRequest>,
         ) -> std::result::Result<tonic::Response<super::ClusterView>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/UpdateCluster");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/UpdateCluster",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "UpdateCluster"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "UpdateCluster"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn rotate_join_token(
             &mut self,
             request: impl tonic::IntoRequest<super::RotateJoinTokenRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinTokens>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/RotateJoinToken");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/RotateJoinToken",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "RotateJoinToken"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "RotateJoinToken"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn get_join_tokens(
             &mut self,
             request: impl tonic::IntoRequest<super::GetJoinTokensRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinTokens>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/GetJoinTokens");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/GetJoinTokens",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "GetJoinTokens"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "GetJoinTokens"));
             self.inner.unary(req, path, codec).await
         }
         /// Rotates every node's key for encrypted networks. Refused while the previous rotation is in
@@ -2768,28 +2815,46 @@ pub mod control_client {
         pub async fn rotate_network_key(
             &mut self,
             request: impl tonic::IntoRequest<super::RotateNetworkKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::NetworkKeyProgress>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::NetworkKeyProgress>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/RotateNetworkKey");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/RotateNetworkKey",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "RotateNetworkKey"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "RotateNetworkKey"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn get_network_key_progress(
             &mut self,
             request: impl tonic::IntoRequest<super::GetNetworkKeyProgressRequest>,
-        ) -> std::result::Result<tonic::Response<super::NetworkKeyProgress>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::NetworkKeyProgress>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/shoal.v1.Control/GetNetworkKeyProgress");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/GetNetworkKeyProgress",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("shoal.v1.Control", "GetNetworkKeyProgress"));
@@ -2799,22 +2864,35 @@ pub mod control_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ListNodesRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeList>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/ListNodes");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/ListNodes",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "ListNodes"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "ListNodes"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn get_node(
             &mut self,
             request: impl tonic::IntoRequest<super::ObjectRef>,
         ) -> std::result::Result<tonic::Response<super::NodeView>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/GetNode");
             let mut req = request.into_request();
@@ -2825,115 +2903,188 @@ pub mod control_client {
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateNodeRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeView>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/UpdateNode");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/UpdateNode",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "UpdateNode"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "UpdateNode"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn remove_node(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveNodeRequest>,
         ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/RemoveNode");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/RemoveNode",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "RemoveNode"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "RemoveNode"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn create_service(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateServiceResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateServiceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/CreateService");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/CreateService",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "CreateService"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "CreateService"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn list_services(
             &mut self,
             request: impl tonic::IntoRequest<super::ListServicesRequest>,
         ) -> std::result::Result<tonic::Response<super::ServiceList>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/ListServices");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/ListServices",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "ListServices"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "ListServices"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn get_service(
             &mut self,
             request: impl tonic::IntoRequest<super::ObjectRef>,
         ) -> std::result::Result<tonic::Response<super::ServiceView>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/GetService");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/GetService",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "GetService"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "GetService"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn update_service(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateServiceResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateServiceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/UpdateService");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/UpdateService",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "UpdateService"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "UpdateService"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn remove_service(
             &mut self,
             request: impl tonic::IntoRequest<super::ObjectRef>,
         ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/RemoveService");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/RemoveService",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "RemoveService"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "RemoveService"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn list_tasks(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTasksRequest>,
         ) -> std::result::Result<tonic::Response<super::TaskList>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/ListTasks");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/ListTasks",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "ListTasks"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "ListTasks"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn get_task(
             &mut self,
             request: impl tonic::IntoRequest<super::ObjectRef>,
         ) -> std::result::Result<tonic::Response<super::TaskView>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/GetTask");
             let mut req = request.into_request();
@@ -2943,68 +3094,112 @@ pub mod control_client {
         pub async fn create_network(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateNetworkResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateNetworkResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/CreateNetwork");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/CreateNetwork",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "CreateNetwork"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "CreateNetwork"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn list_networks(
             &mut self,
             request: impl tonic::IntoRequest<super::ListNetworksRequest>,
         ) -> std::result::Result<tonic::Response<super::NetworkList>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/ListNetworks");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/ListNetworks",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "ListNetworks"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "ListNetworks"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn get_network(
             &mut self,
             request: impl tonic::IntoRequest<super::GetNetworkRequest>,
         ) -> std::result::Result<tonic::Response<super::NetworkView>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/GetNetwork");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/GetNetwork",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "GetNetwork"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "GetNetwork"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn remove_network(
             &mut self,
             request: impl tonic::IntoRequest<super::ObjectRef>,
         ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/RemoveNetwork");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/RemoveNetwork",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "RemoveNetwork"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "RemoveNetwork"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn prune_networks(
             &mut self,
             request: impl tonic::IntoRequest<super::PruneNetworksRequest>,
-        ) -> std::result::Result<tonic::Response<super::PruneNetworksResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::PruneNetworksResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/PruneNetworks");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/PruneNetworks",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "PruneNetworks"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "PruneNetworks"));
             self.inner.unary(req, path, codec).await
         }
         /// Makes every node check its paths to all peers. Streams the number of nodes asked, then each
@@ -3016,13 +3211,21 @@ pub mod control_client {
             tonic::Response<tonic::codec::Streaming<super::CheckNetworksItem>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/CheckNetworks");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/CheckNetworks",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "CheckNetworks"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "CheckNetworks"));
             self.inner.server_streaming(req, path, codec).await
         }
         pub async fn logs(
@@ -3032,9 +3235,14 @@ pub mod control_client {
             tonic::Response<tonic::codec::Streaming<super::LogsItem>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/Logs");
             let mut req = request.into_request();
@@ -3050,7 +3258,7 @@ pub mod control_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ControlServer.
@@ -3077,11 +3285,17 @@ pub mod control_server {
         async fn rotate_network_key(
             &self,
             request: tonic::Request<super::RotateNetworkKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::NetworkKeyProgress>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::NetworkKeyProgress>,
+            tonic::Status,
+        >;
         async fn get_network_key_progress(
             &self,
             request: tonic::Request<super::GetNetworkKeyProgressRequest>,
-        ) -> std::result::Result<tonic::Response<super::NetworkKeyProgress>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::NetworkKeyProgress>,
+            tonic::Status,
+        >;
         async fn list_nodes(
             &self,
             request: tonic::Request<super::ListNodesRequest>,
@@ -3101,7 +3315,10 @@ pub mod control_server {
         async fn create_service(
             &self,
             request: tonic::Request<super::CreateServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateServiceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateServiceResponse>,
+            tonic::Status,
+        >;
         async fn list_services(
             &self,
             request: tonic::Request<super::ListServicesRequest>,
@@ -3113,7 +3330,10 @@ pub mod control_server {
         async fn update_service(
             &self,
             request: tonic::Request<super::UpdateServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateServiceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateServiceResponse>,
+            tonic::Status,
+        >;
         async fn remove_service(
             &self,
             request: tonic::Request<super::ObjectRef>,
@@ -3129,7 +3349,10 @@ pub mod control_server {
         async fn create_network(
             &self,
             request: tonic::Request<super::CreateNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateNetworkResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateNetworkResponse>,
+            tonic::Status,
+        >;
         async fn list_networks(
             &self,
             request: tonic::Request<super::ListNetworksRequest>,
@@ -3145,22 +3368,30 @@ pub mod control_server {
         async fn prune_networks(
             &self,
             request: tonic::Request<super::PruneNetworksRequest>,
-        ) -> std::result::Result<tonic::Response<super::PruneNetworksResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PruneNetworksResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the CheckNetworks method.
         type CheckNetworksStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::CheckNetworksItem, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Makes every node check its paths to all peers. Streams the number of nodes asked, then each
         /// reply, and finally the findings.
         async fn check_networks(
             &self,
             request: tonic::Request<super::CheckNetworksRequest>,
-        ) -> std::result::Result<tonic::Response<Self::CheckNetworksStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::CheckNetworksStream>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the Logs method.
         type LogsStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::LogsItem, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         async fn logs(
             &self,
@@ -3188,7 +3419,10 @@ pub mod control_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -3243,16 +3477,23 @@ pub mod control_server {
                 "/shoal.v1.Control/GetCluster" => {
                     #[allow(non_camel_case_types)]
                     struct GetClusterSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::GetClusterRequest> for GetClusterSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::GetClusterRequest>
+                    for GetClusterSvc<T> {
                         type Response = super::ClusterView;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetClusterRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::get_cluster(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::get_cluster(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3281,9 +3522,15 @@ pub mod control_server {
                 "/shoal.v1.Control/UpdateCluster" => {
                     #[allow(non_camel_case_types)]
                     struct UpdateClusterSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::UpdateClusterRequest> for UpdateClusterSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::UpdateClusterRequest>
+                    for UpdateClusterSvc<T> {
                         type Response = super::ClusterView;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::UpdateClusterRequest>,
@@ -3320,11 +3567,15 @@ pub mod control_server {
                 "/shoal.v1.Control/RotateJoinToken" => {
                     #[allow(non_camel_case_types)]
                     struct RotateJoinTokenSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::RotateJoinTokenRequest>
-                        for RotateJoinTokenSvc<T>
-                    {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::RotateJoinTokenRequest>
+                    for RotateJoinTokenSvc<T> {
                         type Response = super::JoinTokens;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RotateJoinTokenRequest>,
@@ -3361,9 +3612,15 @@ pub mod control_server {
                 "/shoal.v1.Control/GetJoinTokens" => {
                     #[allow(non_camel_case_types)]
                     struct GetJoinTokensSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::GetJoinTokensRequest> for GetJoinTokensSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::GetJoinTokensRequest>
+                    for GetJoinTokensSvc<T> {
                         type Response = super::JoinTokens;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetJoinTokensRequest>,
@@ -3400,11 +3657,15 @@ pub mod control_server {
                 "/shoal.v1.Control/RotateNetworkKey" => {
                     #[allow(non_camel_case_types)]
                     struct RotateNetworkKeySvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::RotateNetworkKeyRequest>
-                        for RotateNetworkKeySvc<T>
-                    {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::RotateNetworkKeyRequest>
+                    for RotateNetworkKeySvc<T> {
                         type Response = super::NetworkKeyProgress;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RotateNetworkKeyRequest>,
@@ -3441,19 +3702,23 @@ pub mod control_server {
                 "/shoal.v1.Control/GetNetworkKeyProgress" => {
                     #[allow(non_camel_case_types)]
                     struct GetNetworkKeyProgressSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control>
-                        tonic::server::UnaryService<super::GetNetworkKeyProgressRequest>
-                        for GetNetworkKeyProgressSvc<T>
-                    {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::GetNetworkKeyProgressRequest>
+                    for GetNetworkKeyProgressSvc<T> {
                         type Response = super::NetworkKeyProgress;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetNetworkKeyProgressRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Control>::get_network_key_progress(&inner, request).await
+                                <T as Control>::get_network_key_progress(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -3483,16 +3748,21 @@ pub mod control_server {
                 "/shoal.v1.Control/ListNodes" => {
                     #[allow(non_camel_case_types)]
                     struct ListNodesSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::ListNodesRequest> for ListNodesSvc<T> {
+                    impl<T: Control> tonic::server::UnaryService<super::ListNodesRequest>
+                    for ListNodesSvc<T> {
                         type Response = super::NodeList;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListNodesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::list_nodes(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::list_nodes(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3521,16 +3791,21 @@ pub mod control_server {
                 "/shoal.v1.Control/GetNode" => {
                     #[allow(non_camel_case_types)]
                     struct GetNodeSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::ObjectRef> for GetNodeSvc<T> {
+                    impl<T: Control> tonic::server::UnaryService<super::ObjectRef>
+                    for GetNodeSvc<T> {
                         type Response = super::NodeView;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ObjectRef>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::get_node(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::get_node(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3559,16 +3834,23 @@ pub mod control_server {
                 "/shoal.v1.Control/UpdateNode" => {
                     #[allow(non_camel_case_types)]
                     struct UpdateNodeSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::UpdateNodeRequest> for UpdateNodeSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::UpdateNodeRequest>
+                    for UpdateNodeSvc<T> {
                         type Response = super::NodeView;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::UpdateNodeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::update_node(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::update_node(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3597,16 +3879,23 @@ pub mod control_server {
                 "/shoal.v1.Control/RemoveNode" => {
                     #[allow(non_camel_case_types)]
                     struct RemoveNodeSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::RemoveNodeRequest> for RemoveNodeSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::RemoveNodeRequest>
+                    for RemoveNodeSvc<T> {
                         type Response = super::Empty;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RemoveNodeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::remove_node(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::remove_node(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3635,9 +3924,15 @@ pub mod control_server {
                 "/shoal.v1.Control/CreateService" => {
                     #[allow(non_camel_case_types)]
                     struct CreateServiceSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::CreateServiceRequest> for CreateServiceSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::CreateServiceRequest>
+                    for CreateServiceSvc<T> {
                         type Response = super::CreateServiceResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CreateServiceRequest>,
@@ -3674,16 +3969,23 @@ pub mod control_server {
                 "/shoal.v1.Control/ListServices" => {
                     #[allow(non_camel_case_types)]
                     struct ListServicesSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::ListServicesRequest> for ListServicesSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::ListServicesRequest>
+                    for ListServicesSvc<T> {
                         type Response = super::ServiceList;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListServicesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::list_services(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::list_services(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3712,16 +4014,21 @@ pub mod control_server {
                 "/shoal.v1.Control/GetService" => {
                     #[allow(non_camel_case_types)]
                     struct GetServiceSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::ObjectRef> for GetServiceSvc<T> {
+                    impl<T: Control> tonic::server::UnaryService<super::ObjectRef>
+                    for GetServiceSvc<T> {
                         type Response = super::ServiceView;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ObjectRef>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::get_service(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::get_service(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3750,9 +4057,15 @@ pub mod control_server {
                 "/shoal.v1.Control/UpdateService" => {
                     #[allow(non_camel_case_types)]
                     struct UpdateServiceSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::UpdateServiceRequest> for UpdateServiceSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::UpdateServiceRequest>
+                    for UpdateServiceSvc<T> {
                         type Response = super::UpdateServiceResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::UpdateServiceRequest>,
@@ -3789,9 +4102,13 @@ pub mod control_server {
                 "/shoal.v1.Control/RemoveService" => {
                     #[allow(non_camel_case_types)]
                     struct RemoveServiceSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::ObjectRef> for RemoveServiceSvc<T> {
+                    impl<T: Control> tonic::server::UnaryService<super::ObjectRef>
+                    for RemoveServiceSvc<T> {
                         type Response = super::Empty;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ObjectRef>,
@@ -3828,16 +4145,21 @@ pub mod control_server {
                 "/shoal.v1.Control/ListTasks" => {
                     #[allow(non_camel_case_types)]
                     struct ListTasksSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::ListTasksRequest> for ListTasksSvc<T> {
+                    impl<T: Control> tonic::server::UnaryService<super::ListTasksRequest>
+                    for ListTasksSvc<T> {
                         type Response = super::TaskList;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListTasksRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::list_tasks(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::list_tasks(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3866,16 +4188,21 @@ pub mod control_server {
                 "/shoal.v1.Control/GetTask" => {
                     #[allow(non_camel_case_types)]
                     struct GetTaskSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::ObjectRef> for GetTaskSvc<T> {
+                    impl<T: Control> tonic::server::UnaryService<super::ObjectRef>
+                    for GetTaskSvc<T> {
                         type Response = super::TaskView;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ObjectRef>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::get_task(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::get_task(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3904,9 +4231,15 @@ pub mod control_server {
                 "/shoal.v1.Control/CreateNetwork" => {
                     #[allow(non_camel_case_types)]
                     struct CreateNetworkSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::CreateNetworkRequest> for CreateNetworkSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::CreateNetworkRequest>
+                    for CreateNetworkSvc<T> {
                         type Response = super::CreateNetworkResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CreateNetworkRequest>,
@@ -3943,16 +4276,23 @@ pub mod control_server {
                 "/shoal.v1.Control/ListNetworks" => {
                     #[allow(non_camel_case_types)]
                     struct ListNetworksSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::ListNetworksRequest> for ListNetworksSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::ListNetworksRequest>
+                    for ListNetworksSvc<T> {
                         type Response = super::NetworkList;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListNetworksRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::list_networks(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::list_networks(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3981,16 +4321,23 @@ pub mod control_server {
                 "/shoal.v1.Control/GetNetwork" => {
                     #[allow(non_camel_case_types)]
                     struct GetNetworkSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::GetNetworkRequest> for GetNetworkSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::GetNetworkRequest>
+                    for GetNetworkSvc<T> {
                         type Response = super::NetworkView;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetNetworkRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::get_network(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::get_network(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4019,9 +4366,13 @@ pub mod control_server {
                 "/shoal.v1.Control/RemoveNetwork" => {
                     #[allow(non_camel_case_types)]
                     struct RemoveNetworkSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::ObjectRef> for RemoveNetworkSvc<T> {
+                    impl<T: Control> tonic::server::UnaryService<super::ObjectRef>
+                    for RemoveNetworkSvc<T> {
                         type Response = super::Empty;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ObjectRef>,
@@ -4058,9 +4409,15 @@ pub mod control_server {
                 "/shoal.v1.Control/PruneNetworks" => {
                     #[allow(non_camel_case_types)]
                     struct PruneNetworksSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::PruneNetworksRequest> for PruneNetworksSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::PruneNetworksRequest>
+                    for PruneNetworksSvc<T> {
                         type Response = super::PruneNetworksResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::PruneNetworksRequest>,
@@ -4097,14 +4454,16 @@ pub mod control_server {
                 "/shoal.v1.Control/CheckNetworks" => {
                     #[allow(non_camel_case_types)]
                     struct CheckNetworksSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control>
-                        tonic::server::ServerStreamingService<super::CheckNetworksRequest>
-                        for CheckNetworksSvc<T>
-                    {
+                    impl<
+                        T: Control,
+                    > tonic::server::ServerStreamingService<super::CheckNetworksRequest>
+                    for CheckNetworksSvc<T> {
                         type Response = super::CheckNetworksItem;
                         type ResponseStream = T::CheckNetworksStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CheckNetworksRequest>,
@@ -4141,17 +4500,24 @@ pub mod control_server {
                 "/shoal.v1.Control/Logs" => {
                     #[allow(non_camel_case_types)]
                     struct LogsSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::ServerStreamingService<super::LogsRequest> for LogsSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::ServerStreamingService<super::LogsRequest>
+                    for LogsSvc<T> {
                         type Response = super::LogsItem;
                         type ResponseStream = T::LogsStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::LogsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Control>::logs(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::logs(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4177,16 +4543,25 @@ pub mod control_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -5006,7 +5381,10 @@ pub struct TaskAssignment {
     pub network: ::core::option::Option<AssignedNetwork>,
     /// named resources reserved for the task, by kind
     #[prost(btree_map = "string, message", tag = "7")]
-    pub claims: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, Names>,
+    pub claims: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        Names,
+    >,
     /// must be open on the node before the task is created
     #[prost(string, repeated, tag = "8")]
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -5181,10 +5559,10 @@ pub mod dispatcher_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct DispatcherClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -5223,13 +5601,14 @@ pub mod dispatcher_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             DispatcherClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -5271,27 +5650,46 @@ pub mod dispatcher_client {
             tonic::Response<tonic::codec::Streaming<super::ManagerMessage>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Dispatcher/Session");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Dispatcher/Session",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Dispatcher", "Session"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "Session"));
             self.inner.streaming(req, path, codec).await
         }
         /// Returns the addresses of the leader and the other managers. Any manager can answer.
         pub async fn managers(
             &mut self,
             request: impl tonic::IntoRequest<super::ManagersRequest>,
-        ) -> std::result::Result<tonic::Response<super::ManagersResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ManagersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Dispatcher/Managers");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Dispatcher/Managers",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Dispatcher", "Managers"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "Managers"));
             self.inner.unary(req, path, codec).await
         }
         /// Looks up networks that a user names on a node. A node may only ask about its own tasks.
@@ -5299,40 +5697,66 @@ pub mod dispatcher_client {
             &mut self,
             request: impl tonic::IntoRequest<super::FindNetworkRequest>,
         ) -> std::result::Result<tonic::Response<super::FoundNetwork>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Dispatcher/FindNetwork");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Dispatcher/FindNetwork",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Dispatcher", "FindNetwork"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "FindNetwork"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn connect_task(
             &mut self,
             request: impl tonic::IntoRequest<super::ConnectTaskRequest>,
-        ) -> std::result::Result<tonic::Response<super::ConnectTaskResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ConnectTaskResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Dispatcher/ConnectTask");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Dispatcher/ConnectTask",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Dispatcher", "ConnectTask"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "ConnectTask"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn disconnect_task(
             &mut self,
             request: impl tonic::IntoRequest<super::DisconnectTaskRequest>,
         ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Dispatcher/DisconnectTask");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Dispatcher/DisconnectTask",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Dispatcher", "DisconnectTask"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "DisconnectTask"));
             self.inner.unary(req, path, codec).await
         }
         /// Attaches one of the caller's standalone containers to exactly these networks. Addresses that
@@ -5341,13 +5765,21 @@ pub mod dispatcher_client {
             &mut self,
             request: impl tonic::IntoRequest<super::Guest>,
         ) -> std::result::Result<tonic::Response<super::Guest>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Dispatcher/SetGuest");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Dispatcher/SetGuest",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Dispatcher", "SetGuest"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "SetGuest"));
             self.inner.unary(req, path, codec).await
         }
         /// Reports a change to an image on the calling node to the leader.
@@ -5355,13 +5787,21 @@ pub mod dispatcher_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ImageReport>,
         ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Dispatcher/ReportImage");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Dispatcher/ReportImage",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Dispatcher", "ReportImage"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "ReportImage"));
             self.inner.unary(req, path, codec).await
         }
         /// Lines of a log subscription, pushed by a node.
@@ -5369,13 +5809,21 @@ pub mod dispatcher_client {
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::LogsPublish>,
         ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Dispatcher/PublishLogs");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Dispatcher/PublishLogs",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Dispatcher", "PublishLogs"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "PublishLogs"));
             self.inner.client_streaming(req, path, codec).await
         }
     }
@@ -5387,7 +5835,7 @@ pub mod dispatcher_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with DispatcherServer.
@@ -5396,7 +5844,8 @@ pub mod dispatcher_server {
         /// Server streaming response type for the Session method.
         type SessionStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ManagerMessage, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         async fn session(
             &self,
@@ -5406,7 +5855,10 @@ pub mod dispatcher_server {
         async fn managers(
             &self,
             request: tonic::Request<super::ManagersRequest>,
-        ) -> std::result::Result<tonic::Response<super::ManagersResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ManagersResponse>,
+            tonic::Status,
+        >;
         /// Looks up networks that a user names on a node. A node may only ask about its own tasks.
         async fn find_network(
             &self,
@@ -5415,7 +5867,10 @@ pub mod dispatcher_server {
         async fn connect_task(
             &self,
             request: tonic::Request<super::ConnectTaskRequest>,
-        ) -> std::result::Result<tonic::Response<super::ConnectTaskResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ConnectTaskResponse>,
+            tonic::Status,
+        >;
         async fn disconnect_task(
             &self,
             request: tonic::Request<super::DisconnectTaskRequest>,
@@ -5458,7 +5913,10 @@ pub mod dispatcher_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -5513,18 +5971,24 @@ pub mod dispatcher_server {
                 "/shoal.v1.Dispatcher/Session" => {
                     #[allow(non_camel_case_types)]
                     struct SessionSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<T: Dispatcher> tonic::server::StreamingService<super::NodeMessage> for SessionSvc<T> {
+                    impl<
+                        T: Dispatcher,
+                    > tonic::server::StreamingService<super::NodeMessage>
+                    for SessionSvc<T> {
                         type Response = super::ManagerMessage;
                         type ResponseStream = T::SessionStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::NodeMessage>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Dispatcher>::session(&inner, request).await };
+                            let fut = async move {
+                                <T as Dispatcher>::session(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5553,16 +6017,23 @@ pub mod dispatcher_server {
                 "/shoal.v1.Dispatcher/Managers" => {
                     #[allow(non_camel_case_types)]
                     struct ManagersSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<T: Dispatcher> tonic::server::UnaryService<super::ManagersRequest> for ManagersSvc<T> {
+                    impl<
+                        T: Dispatcher,
+                    > tonic::server::UnaryService<super::ManagersRequest>
+                    for ManagersSvc<T> {
                         type Response = super::ManagersResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ManagersRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Dispatcher>::managers(&inner, request).await };
+                            let fut = async move {
+                                <T as Dispatcher>::managers(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5591,9 +6062,15 @@ pub mod dispatcher_server {
                 "/shoal.v1.Dispatcher/FindNetwork" => {
                     #[allow(non_camel_case_types)]
                     struct FindNetworkSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<T: Dispatcher> tonic::server::UnaryService<super::FindNetworkRequest> for FindNetworkSvc<T> {
+                    impl<
+                        T: Dispatcher,
+                    > tonic::server::UnaryService<super::FindNetworkRequest>
+                    for FindNetworkSvc<T> {
                         type Response = super::FoundNetwork;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::FindNetworkRequest>,
@@ -5630,9 +6107,15 @@ pub mod dispatcher_server {
                 "/shoal.v1.Dispatcher/ConnectTask" => {
                     #[allow(non_camel_case_types)]
                     struct ConnectTaskSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<T: Dispatcher> tonic::server::UnaryService<super::ConnectTaskRequest> for ConnectTaskSvc<T> {
+                    impl<
+                        T: Dispatcher,
+                    > tonic::server::UnaryService<super::ConnectTaskRequest>
+                    for ConnectTaskSvc<T> {
                         type Response = super::ConnectTaskResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ConnectTaskRequest>,
@@ -5669,11 +6152,15 @@ pub mod dispatcher_server {
                 "/shoal.v1.Dispatcher/DisconnectTask" => {
                     #[allow(non_camel_case_types)]
                     struct DisconnectTaskSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<T: Dispatcher> tonic::server::UnaryService<super::DisconnectTaskRequest>
-                        for DisconnectTaskSvc<T>
-                    {
+                    impl<
+                        T: Dispatcher,
+                    > tonic::server::UnaryService<super::DisconnectTaskRequest>
+                    for DisconnectTaskSvc<T> {
                         type Response = super::Empty;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DisconnectTaskRequest>,
@@ -5710,13 +6197,21 @@ pub mod dispatcher_server {
                 "/shoal.v1.Dispatcher/SetGuest" => {
                     #[allow(non_camel_case_types)]
                     struct SetGuestSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<T: Dispatcher> tonic::server::UnaryService<super::Guest> for SetGuestSvc<T> {
+                    impl<T: Dispatcher> tonic::server::UnaryService<super::Guest>
+                    for SetGuestSvc<T> {
                         type Response = super::Guest;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::Guest>) -> Self::Future {
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::Guest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Dispatcher>::set_guest(&inner, request).await };
+                            let fut = async move {
+                                <T as Dispatcher>::set_guest(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5745,9 +6240,13 @@ pub mod dispatcher_server {
                 "/shoal.v1.Dispatcher/ReportImage" => {
                     #[allow(non_camel_case_types)]
                     struct ReportImageSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<T: Dispatcher> tonic::server::UnaryService<super::ImageReport> for ReportImageSvc<T> {
+                    impl<T: Dispatcher> tonic::server::UnaryService<super::ImageReport>
+                    for ReportImageSvc<T> {
                         type Response = super::Empty;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ImageReport>,
@@ -5784,11 +6283,15 @@ pub mod dispatcher_server {
                 "/shoal.v1.Dispatcher/PublishLogs" => {
                     #[allow(non_camel_case_types)]
                     struct PublishLogsSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<T: Dispatcher> tonic::server::ClientStreamingService<super::LogsPublish>
-                        for PublishLogsSvc<T>
-                    {
+                    impl<
+                        T: Dispatcher,
+                    > tonic::server::ClientStreamingService<super::LogsPublish>
+                    for PublishLogsSvc<T> {
                         type Response = super::Empty;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::LogsPublish>>,
@@ -5822,16 +6325,25 @@ pub mod dispatcher_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -5938,10 +6450,10 @@ pub mod bootstrap_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct BootstrapClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -5980,13 +6492,14 @@ pub mod bootstrap_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             BootstrapClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -6025,14 +6538,25 @@ pub mod bootstrap_client {
         pub async fn get_root(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRootRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetRootResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::GetRootResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Bootstrap/GetRoot");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Bootstrap/GetRoot",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Bootstrap", "GetRoot"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Bootstrap", "GetRoot"));
             self.inner.unary(req, path, codec).await
         }
         /// Issues a certificate to a new node that presents a join token.
@@ -6040,9 +6564,14 @@ pub mod bootstrap_client {
             &mut self,
             request: impl tonic::IntoRequest<super::IssueRequest>,
         ) -> std::result::Result<tonic::Response<super::IssueResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/shoal.v1.Bootstrap/Issue");
             let mut req = request.into_request();
@@ -6058,7 +6587,7 @@ pub mod bootstrap_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with BootstrapServer.
@@ -6096,7 +6625,10 @@ pub mod bootstrap_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -6151,16 +6683,21 @@ pub mod bootstrap_server {
                 "/shoal.v1.Bootstrap/GetRoot" => {
                     #[allow(non_camel_case_types)]
                     struct GetRootSvc<T: Bootstrap>(pub Arc<T>);
-                    impl<T: Bootstrap> tonic::server::UnaryService<super::GetRootRequest> for GetRootSvc<T> {
+                    impl<T: Bootstrap> tonic::server::UnaryService<super::GetRootRequest>
+                    for GetRootSvc<T> {
                         type Response = super::GetRootResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetRootRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Bootstrap>::get_root(&inner, request).await };
+                            let fut = async move {
+                                <T as Bootstrap>::get_root(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6189,15 +6726,21 @@ pub mod bootstrap_server {
                 "/shoal.v1.Bootstrap/Issue" => {
                     #[allow(non_camel_case_types)]
                     struct IssueSvc<T: Bootstrap>(pub Arc<T>);
-                    impl<T: Bootstrap> tonic::server::UnaryService<super::IssueRequest> for IssueSvc<T> {
+                    impl<T: Bootstrap> tonic::server::UnaryService<super::IssueRequest>
+                    for IssueSvc<T> {
                         type Response = super::IssueResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::IssueRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Bootstrap>::issue(&inner, request).await };
+                            let fut = async move {
+                                <T as Bootstrap>::issue(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6223,16 +6766,25 @@ pub mod bootstrap_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -6261,10 +6813,10 @@ pub mod certificates_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// For nodes that hold a certificate of this cluster.
     #[derive(Debug, Clone)]
     pub struct CertificatesClient<T> {
@@ -6304,13 +6856,14 @@ pub mod certificates_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             CertificatesClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -6350,13 +6903,21 @@ pub mod certificates_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RenewRequest>,
         ) -> std::result::Result<tonic::Response<super::IssueResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Certificates/Renew");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Certificates/Renew",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Certificates", "Renew"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Certificates", "Renew"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -6368,7 +6929,7 @@ pub mod certificates_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with CertificatesServer.
@@ -6402,7 +6963,10 @@ pub mod certificates_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -6457,16 +7021,22 @@ pub mod certificates_server {
                 "/shoal.v1.Certificates/Renew" => {
                     #[allow(non_camel_case_types)]
                     struct RenewSvc<T: Certificates>(pub Arc<T>);
-                    impl<T: Certificates> tonic::server::UnaryService<super::RenewRequest> for RenewSvc<T> {
+                    impl<
+                        T: Certificates,
+                    > tonic::server::UnaryService<super::RenewRequest> for RenewSvc<T> {
                         type Response = super::IssueResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RenewRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Certificates>::renew(&inner, request).await };
+                            let fut = async move {
+                                <T as Certificates>::renew(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6492,16 +7062,25 @@ pub mod certificates_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -6530,10 +7109,10 @@ pub mod membership_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Joining the managers. The caller holds a manager's certificate.
     #[derive(Debug, Clone)]
     pub struct MembershipClient<T> {
@@ -6573,13 +7152,14 @@ pub mod membership_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             MembershipClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -6617,11 +7197,18 @@ pub mod membership_client {
         pub async fn join(
             &mut self,
             request: impl tonic::IntoRequest<super::MembershipJoinRequest>,
-        ) -> std::result::Result<tonic::Response<super::MembershipJoinResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::MembershipJoinResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/shoal.v1.Membership/Join");
             let mut req = request.into_request();
@@ -6632,13 +7219,22 @@ pub mod membership_client {
         pub async fn leave(
             &mut self,
             request: impl tonic::IntoRequest<super::MembershipLeaveRequest>,
-        ) -> std::result::Result<tonic::Response<super::MembershipLeaveResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::MembershipLeaveResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Membership/Leave");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Membership/Leave",
+            );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Membership", "Leave"));
             self.inner.unary(req, path, codec).await
@@ -6648,13 +7244,21 @@ pub mod membership_client {
             &mut self,
             request: impl tonic::IntoRequest<super::SetAddressRequest>,
         ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Membership/SetAddress");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Membership/SetAddress",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Membership", "SetAddress"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Membership", "SetAddress"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -6666,7 +7270,7 @@ pub mod membership_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with MembershipServer.
@@ -6675,12 +7279,18 @@ pub mod membership_server {
         async fn join(
             &self,
             request: tonic::Request<super::MembershipJoinRequest>,
-        ) -> std::result::Result<tonic::Response<super::MembershipJoinResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::MembershipJoinResponse>,
+            tonic::Status,
+        >;
         /// Removes the caller from the managers. Returns once it is no longer a member.
         async fn leave(
             &self,
             request: tonic::Request<super::MembershipLeaveRequest>,
-        ) -> std::result::Result<tonic::Response<super::MembershipLeaveResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::MembershipLeaveResponse>,
+            tonic::Status,
+        >;
         /// Changes the caller's address, once the leader has reached it there.
         async fn set_address(
             &self,
@@ -6709,7 +7319,10 @@ pub mod membership_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -6764,15 +7377,23 @@ pub mod membership_server {
                 "/shoal.v1.Membership/Join" => {
                     #[allow(non_camel_case_types)]
                     struct JoinSvc<T: Membership>(pub Arc<T>);
-                    impl<T: Membership> tonic::server::UnaryService<super::MembershipJoinRequest> for JoinSvc<T> {
+                    impl<
+                        T: Membership,
+                    > tonic::server::UnaryService<super::MembershipJoinRequest>
+                    for JoinSvc<T> {
                         type Response = super::MembershipJoinResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::MembershipJoinRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Membership>::join(&inner, request).await };
+                            let fut = async move {
+                                <T as Membership>::join(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6801,16 +7422,23 @@ pub mod membership_server {
                 "/shoal.v1.Membership/Leave" => {
                     #[allow(non_camel_case_types)]
                     struct LeaveSvc<T: Membership>(pub Arc<T>);
-                    impl<T: Membership> tonic::server::UnaryService<super::MembershipLeaveRequest> for LeaveSvc<T> {
+                    impl<
+                        T: Membership,
+                    > tonic::server::UnaryService<super::MembershipLeaveRequest>
+                    for LeaveSvc<T> {
                         type Response = super::MembershipLeaveResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::MembershipLeaveRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Membership>::leave(&inner, request).await };
+                            let fut = async move {
+                                <T as Membership>::leave(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6839,9 +7467,15 @@ pub mod membership_server {
                 "/shoal.v1.Membership/SetAddress" => {
                     #[allow(non_camel_case_types)]
                     struct SetAddressSvc<T: Membership>(pub Arc<T>);
-                    impl<T: Membership> tonic::server::UnaryService<super::SetAddressRequest> for SetAddressSvc<T> {
+                    impl<
+                        T: Membership,
+                    > tonic::server::UnaryService<super::SetAddressRequest>
+                    for SetAddressSvc<T> {
                         type Response = super::Empty;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SetAddressRequest>,
@@ -6875,16 +7509,25 @@ pub mod membership_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -7270,10 +7913,10 @@ pub mod local_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct LocalClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -7312,13 +7955,14 @@ pub mod local_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             LocalClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -7356,10 +8000,18 @@ pub mod local_client {
         pub async fn version(
             &mut self,
             request: impl tonic::IntoRequest<super::VersionRequest>,
-        ) -> std::result::Result<tonic::Response<super::VersionResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::VersionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Version");
             let mut req = request.into_request();
@@ -7370,9 +8022,14 @@ pub mod local_client {
             &mut self,
             request: impl tonic::IntoRequest<super::InfoRequest>,
         ) -> std::result::Result<tonic::Response<super::InfoResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Info");
             let mut req = request.into_request();
@@ -7383,9 +8040,14 @@ pub mod local_client {
             &mut self,
             request: impl tonic::IntoRequest<super::InitRequest>,
         ) -> std::result::Result<tonic::Response<super::InitResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Init");
             let mut req = request.into_request();
@@ -7396,9 +8058,14 @@ pub mod local_client {
             &mut self,
             request: impl tonic::IntoRequest<super::JoinRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Join");
             let mut req = request.into_request();
@@ -7409,9 +8076,14 @@ pub mod local_client {
             &mut self,
             request: impl tonic::IntoRequest<super::LeaveRequest>,
         ) -> std::result::Result<tonic::Response<super::LeaveResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/Leave");
             let mut req = request.into_request();
@@ -7422,11 +8094,18 @@ pub mod local_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ListImagesRequest>,
         ) -> std::result::Result<tonic::Response<super::ImageList>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/ListImages");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Local/ListImages",
+            );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "ListImages"));
             self.inner.unary(req, path, codec).await
@@ -7438,9 +8117,14 @@ pub mod local_client {
             tonic::Response<tonic::codec::Streaming<super::ImageEvent>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/PullImage");
             let mut req = request.into_request();
@@ -7454,9 +8138,14 @@ pub mod local_client {
             tonic::Response<tonic::codec::Streaming<super::ImageEvent>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/LoadImage");
             let mut req = request.into_streaming_request();
@@ -7466,15 +8155,25 @@ pub mod local_client {
         pub async fn remove_image(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveImageRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveImageResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveImageResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/RemoveImage");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Local/RemoveImage",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "RemoveImage"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Local", "RemoveImage"));
             self.inner.unary(req, path, codec).await
         }
         /// This node's local networks, and the cluster networks that it takes part in.
@@ -7482,39 +8181,70 @@ pub mod local_client {
         pub async fn create_network(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateNetworkResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateNetworkResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/CreateNetwork");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Local/CreateNetwork",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "CreateNetwork"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Local", "CreateNetwork"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn list_networks(
             &mut self,
             request: impl tonic::IntoRequest<super::ListNetworksRequest>,
-        ) -> std::result::Result<tonic::Response<super::NodeNetworkList>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::NodeNetworkList>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/ListNetworks");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Local/ListNetworks",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "ListNetworks"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Local", "ListNetworks"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn get_network(
             &mut self,
             request: impl tonic::IntoRequest<super::GetNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::NodeNetworkView>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::NodeNetworkView>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/GetNetwork");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Local/GetNetwork",
+            );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "GetNetwork"));
             self.inner.unary(req, path, codec).await
@@ -7523,27 +8253,45 @@ pub mod local_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ObjectRef>,
         ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/RemoveNetwork");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Local/RemoveNetwork",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "RemoveNetwork"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Local", "RemoveNetwork"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn prune_networks(
             &mut self,
             request: impl tonic::IntoRequest<super::PruneNetworksRequest>,
-        ) -> std::result::Result<tonic::Response<super::PruneNetworksResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::PruneNetworksResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/PruneNetworks");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Local/PruneNetworks",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "PruneNetworks"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Local", "PruneNetworks"));
             self.inner.unary(req, path, codec).await
         }
         /// Applies to running containers on this node.
@@ -7551,26 +8299,42 @@ pub mod local_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ConnectNetworkRequest>,
         ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/ConnectNetwork");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Local/ConnectNetwork",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "ConnectNetwork"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Local", "ConnectNetwork"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn disconnect_network(
             &mut self,
             request: impl tonic::IntoRequest<super::DisconnectNetworkRequest>,
         ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Local/DisconnectNetwork");
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Local/DisconnectNetwork",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Local", "DisconnectNetwork"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Local", "DisconnectNetwork"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -7582,7 +8346,7 @@ pub mod local_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with LocalServer.
@@ -7615,7 +8379,8 @@ pub mod local_server {
         /// Server streaming response type for the PullImage method.
         type PullImageStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ImageEvent, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         async fn pull_image(
             &self,
@@ -7624,7 +8389,8 @@ pub mod local_server {
         /// Server streaming response type for the LoadImage method.
         type LoadImageStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ImageEvent, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         async fn load_image(
             &self,
@@ -7633,13 +8399,19 @@ pub mod local_server {
         async fn remove_image(
             &self,
             request: tonic::Request<super::RemoveImageRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveImageResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveImageResponse>,
+            tonic::Status,
+        >;
         /// This node's local networks, and the cluster networks that it takes part in.
         /// Only local networks can be created and removed here.
         async fn create_network(
             &self,
             request: tonic::Request<super::CreateNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateNetworkResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateNetworkResponse>,
+            tonic::Status,
+        >;
         async fn list_networks(
             &self,
             request: tonic::Request<super::ListNetworksRequest>,
@@ -7655,7 +8427,10 @@ pub mod local_server {
         async fn prune_networks(
             &self,
             request: tonic::Request<super::PruneNetworksRequest>,
-        ) -> std::result::Result<tonic::Response<super::PruneNetworksResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PruneNetworksResponse>,
+            tonic::Status,
+        >;
         /// Applies to running containers on this node.
         async fn connect_network(
             &self,
@@ -7687,7 +8462,10 @@ pub mod local_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -7742,15 +8520,21 @@ pub mod local_server {
                 "/shoal.v1.Local/Version" => {
                     #[allow(non_camel_case_types)]
                     struct VersionSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::UnaryService<super::VersionRequest> for VersionSvc<T> {
+                    impl<T: Local> tonic::server::UnaryService<super::VersionRequest>
+                    for VersionSvc<T> {
                         type Response = super::VersionResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::VersionRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Local>::version(&inner, request).await };
+                            let fut = async move {
+                                <T as Local>::version(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -7779,15 +8563,21 @@ pub mod local_server {
                 "/shoal.v1.Local/Info" => {
                     #[allow(non_camel_case_types)]
                     struct InfoSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::UnaryService<super::InfoRequest> for InfoSvc<T> {
+                    impl<T: Local> tonic::server::UnaryService<super::InfoRequest>
+                    for InfoSvc<T> {
                         type Response = super::InfoResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::InfoRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Local>::info(&inner, request).await };
+                            let fut = async move {
+                                <T as Local>::info(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -7816,15 +8606,21 @@ pub mod local_server {
                 "/shoal.v1.Local/Init" => {
                     #[allow(non_camel_case_types)]
                     struct InitSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::UnaryService<super::InitRequest> for InitSvc<T> {
+                    impl<T: Local> tonic::server::UnaryService<super::InitRequest>
+                    for InitSvc<T> {
                         type Response = super::InitResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::InitRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Local>::init(&inner, request).await };
+                            let fut = async move {
+                                <T as Local>::init(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -7853,15 +8649,21 @@ pub mod local_server {
                 "/shoal.v1.Local/Join" => {
                     #[allow(non_camel_case_types)]
                     struct JoinSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::UnaryService<super::JoinRequest> for JoinSvc<T> {
+                    impl<T: Local> tonic::server::UnaryService<super::JoinRequest>
+                    for JoinSvc<T> {
                         type Response = super::JoinResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::JoinRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Local>::join(&inner, request).await };
+                            let fut = async move {
+                                <T as Local>::join(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -7890,15 +8692,21 @@ pub mod local_server {
                 "/shoal.v1.Local/Leave" => {
                     #[allow(non_camel_case_types)]
                     struct LeaveSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::UnaryService<super::LeaveRequest> for LeaveSvc<T> {
+                    impl<T: Local> tonic::server::UnaryService<super::LeaveRequest>
+                    for LeaveSvc<T> {
                         type Response = super::LeaveResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::LeaveRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Local>::leave(&inner, request).await };
+                            let fut = async move {
+                                <T as Local>::leave(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -7927,16 +8735,21 @@ pub mod local_server {
                 "/shoal.v1.Local/ListImages" => {
                     #[allow(non_camel_case_types)]
                     struct ListImagesSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::UnaryService<super::ListImagesRequest> for ListImagesSvc<T> {
+                    impl<T: Local> tonic::server::UnaryService<super::ListImagesRequest>
+                    for ListImagesSvc<T> {
                         type Response = super::ImageList;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListImagesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Local>::list_images(&inner, request).await };
+                            let fut = async move {
+                                <T as Local>::list_images(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -7965,18 +8778,24 @@ pub mod local_server {
                 "/shoal.v1.Local/PullImage" => {
                     #[allow(non_camel_case_types)]
                     struct PullImageSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::ServerStreamingService<super::PullImageRequest> for PullImageSvc<T> {
+                    impl<
+                        T: Local,
+                    > tonic::server::ServerStreamingService<super::PullImageRequest>
+                    for PullImageSvc<T> {
                         type Response = super::ImageEvent;
                         type ResponseStream = T::PullImageStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::PullImageRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Local>::pull_image(&inner, request).await };
+                            let fut = async move {
+                                <T as Local>::pull_image(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -8005,18 +8824,26 @@ pub mod local_server {
                 "/shoal.v1.Local/LoadImage" => {
                     #[allow(non_camel_case_types)]
                     struct LoadImageSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::StreamingService<super::LoadImageRequest> for LoadImageSvc<T> {
+                    impl<
+                        T: Local,
+                    > tonic::server::StreamingService<super::LoadImageRequest>
+                    for LoadImageSvc<T> {
                         type Response = super::ImageEvent;
                         type ResponseStream = T::LoadImageStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::LoadImageRequest>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::LoadImageRequest>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Local>::load_image(&inner, request).await };
+                            let fut = async move {
+                                <T as Local>::load_image(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -8045,16 +8872,21 @@ pub mod local_server {
                 "/shoal.v1.Local/RemoveImage" => {
                     #[allow(non_camel_case_types)]
                     struct RemoveImageSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::UnaryService<super::RemoveImageRequest> for RemoveImageSvc<T> {
+                    impl<T: Local> tonic::server::UnaryService<super::RemoveImageRequest>
+                    for RemoveImageSvc<T> {
                         type Response = super::RemoveImageResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RemoveImageRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Local>::remove_image(&inner, request).await };
+                            let fut = async move {
+                                <T as Local>::remove_image(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -8083,16 +8915,23 @@ pub mod local_server {
                 "/shoal.v1.Local/CreateNetwork" => {
                     #[allow(non_camel_case_types)]
                     struct CreateNetworkSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::UnaryService<super::CreateNetworkRequest> for CreateNetworkSvc<T> {
+                    impl<
+                        T: Local,
+                    > tonic::server::UnaryService<super::CreateNetworkRequest>
+                    for CreateNetworkSvc<T> {
                         type Response = super::CreateNetworkResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CreateNetworkRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Local>::create_network(&inner, request).await };
+                            let fut = async move {
+                                <T as Local>::create_network(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -8121,16 +8960,23 @@ pub mod local_server {
                 "/shoal.v1.Local/ListNetworks" => {
                     #[allow(non_camel_case_types)]
                     struct ListNetworksSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::UnaryService<super::ListNetworksRequest> for ListNetworksSvc<T> {
+                    impl<
+                        T: Local,
+                    > tonic::server::UnaryService<super::ListNetworksRequest>
+                    for ListNetworksSvc<T> {
                         type Response = super::NodeNetworkList;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListNetworksRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Local>::list_networks(&inner, request).await };
+                            let fut = async move {
+                                <T as Local>::list_networks(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -8159,16 +9005,21 @@ pub mod local_server {
                 "/shoal.v1.Local/GetNetwork" => {
                     #[allow(non_camel_case_types)]
                     struct GetNetworkSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::UnaryService<super::GetNetworkRequest> for GetNetworkSvc<T> {
+                    impl<T: Local> tonic::server::UnaryService<super::GetNetworkRequest>
+                    for GetNetworkSvc<T> {
                         type Response = super::NodeNetworkView;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetNetworkRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Local>::get_network(&inner, request).await };
+                            let fut = async move {
+                                <T as Local>::get_network(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -8197,16 +9048,21 @@ pub mod local_server {
                 "/shoal.v1.Local/RemoveNetwork" => {
                     #[allow(non_camel_case_types)]
                     struct RemoveNetworkSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::UnaryService<super::ObjectRef> for RemoveNetworkSvc<T> {
+                    impl<T: Local> tonic::server::UnaryService<super::ObjectRef>
+                    for RemoveNetworkSvc<T> {
                         type Response = super::Empty;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ObjectRef>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Local>::remove_network(&inner, request).await };
+                            let fut = async move {
+                                <T as Local>::remove_network(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -8235,16 +9091,23 @@ pub mod local_server {
                 "/shoal.v1.Local/PruneNetworks" => {
                     #[allow(non_camel_case_types)]
                     struct PruneNetworksSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::UnaryService<super::PruneNetworksRequest> for PruneNetworksSvc<T> {
+                    impl<
+                        T: Local,
+                    > tonic::server::UnaryService<super::PruneNetworksRequest>
+                    for PruneNetworksSvc<T> {
                         type Response = super::PruneNetworksResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::PruneNetworksRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Local>::prune_networks(&inner, request).await };
+                            let fut = async move {
+                                <T as Local>::prune_networks(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -8273,16 +9136,23 @@ pub mod local_server {
                 "/shoal.v1.Local/ConnectNetwork" => {
                     #[allow(non_camel_case_types)]
                     struct ConnectNetworkSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::UnaryService<super::ConnectNetworkRequest> for ConnectNetworkSvc<T> {
+                    impl<
+                        T: Local,
+                    > tonic::server::UnaryService<super::ConnectNetworkRequest>
+                    for ConnectNetworkSvc<T> {
                         type Response = super::Empty;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ConnectNetworkRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Local>::connect_network(&inner, request).await };
+                            let fut = async move {
+                                <T as Local>::connect_network(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -8311,11 +9181,15 @@ pub mod local_server {
                 "/shoal.v1.Local/DisconnectNetwork" => {
                     #[allow(non_camel_case_types)]
                     struct DisconnectNetworkSvc<T: Local>(pub Arc<T>);
-                    impl<T: Local> tonic::server::UnaryService<super::DisconnectNetworkRequest>
-                        for DisconnectNetworkSvc<T>
-                    {
+                    impl<
+                        T: Local,
+                    > tonic::server::UnaryService<super::DisconnectNetworkRequest>
+                    for DisconnectNetworkSvc<T> {
                         type Response = super::Empty;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DisconnectNetworkRequest>,
@@ -8349,16 +9223,25 @@ pub mod local_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
