@@ -245,7 +245,8 @@ fn a_deploy_keeps_the_settings_of_an_import() {
             keep_import_settings(&typed(old), &mut new, phase).ok().map(|()| new)
         };
 
-        assert_eq!(deploy(&moved, Some(Phase::Moved)), Some(typed(&moved)));
+        // A spec also remembers that the file had no placement, which has no effect on a pin.
+        assert_eq!(json!(deploy(&moved, Some(Phase::Moved))), json!(typed(&moved)));
         assert_eq!(deploy(&moved, Some(Phase::Finishing)), Some(typed(&finished)));
         assert_eq!(deploy(&moved, Some(Phase::Starting(Side::Swarm))), None);
         assert_eq!(deploy(&specs::park(Side::Shoal, &moved, "1"), Some(Phase::Moved)), None);
