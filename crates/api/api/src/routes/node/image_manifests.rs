@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 
 use docker_api::ApiRequest;
-use docker_api::object::familiar_name;
 use interfaces::runtime::ImageRecord;
 use node::Node;
 use runtime::platform;
@@ -23,16 +22,18 @@ pub(super) fn add_fields(node: &Node, request: &ApiRequest, reference: &str, sho
     }
     // An older CLI would take the digest for a registry's, and pin the registry's image.
     if variants[0].digests.is_empty() && !request.is_from_older_cli() {
-        shown["RepoDigests"] = json!(pinned_by_id(&variants[0]));
+        shown["RepoDigests"] = json!(pinned_by_id(&shown["RepoTags"], &variants[0].id));
     }
     if request.query.flag("manifests") {
         shown["Manifests"] = variants.iter().map(|image| manifest_summary(node, image)).collect();
     }
 }
 
-fn pinned_by_id(image: &ImageRecord) -> BTreeSet<String> {
-    let tags = image.references.iter().filter_map(|name| familiar_name(name).rsplit_once(':'));
-    tags.map(|(repository, _)| format!("{repository}@{}", image.id)).collect()
+/// Takes the tags that are shown, because a filter may have hidden the image's other names.
+fn pinned_by_id(tags: &Value, id: &str) -> BTreeSet<String> {
+    let tags = tags.as_array().into_iter().flatten();
+    let names = tags.filter_map(|name| name.as_str()?.rsplit_once(':'));
+    names.map(|(repository, _)| format!("{repository}@{id}")).collect()
 }
 
 fn registry_descriptor(node: &Node, image: &ImageRecord) -> Option<Value> {
