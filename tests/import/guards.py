@@ -1,6 +1,7 @@
 """Scenarios in which a user changes something during an import. Each has its own small stack."""
 
 import json
+import re
 
 from hosts import IMAGE, Hosts, wait_until
 
@@ -140,7 +141,14 @@ def a_replaced_volume_stops_the_import(hosts: Hosts) -> None:
         directory = f"/var/lib/{program}/volumes/lost/_data"
         stack.shell.check(f"mv {directory} {directory}.disk && mkdir {directory}")
         stack.fails(f"{IMPORT} --{action} lost", "volume lost")
-        stack.shell.check(f"mv -T {directory}.disk {directory}")
+        stack.shell.check(f"touch {directory}/created-without-the-disk")
+        stack.fails(f"{IMPORT} --{action} lost", "volume lost")
+
+        stack.shell.check(f"rm -r {directory} && cp -a {directory}.disk {directory}")
+        _, lines = stack.shell.run(f"{IMPORT} --{action} lost")
+        approval = re.search("`(touch .*?)`", "\n".join(lines))
+        assert approval, lines
+        stack.shell.check(approval[1])
         stack.move(action)
     stack.shell.check("shoal stack rm lost")
 

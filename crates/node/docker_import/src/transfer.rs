@@ -32,10 +32,11 @@ pub(crate) enum TransferError {
     )]
     Empty,
     #[error(
-        "its directory has been replaced by an empty one: check the node's disks, or restore its \
-         files"
+        "its directory has been replaced: check the node's disks, or run `touch {}` on the node if \
+         the new directory has the right files",
+        .0.display()
     )]
-    Replaced,
+    Replaced(PathBuf),
     #[error(transparent)]
     Directory(#[from] VolumeDirError),
     #[error(transparent)]
@@ -65,7 +66,7 @@ struct TransferState {
     completed: Option<(Side, u64)>,
     /// The scratch directory that was used last.
     scratch: Option<PathBuf>,
-    /// The directories that had files when they were last copied from or to.
+    /// The directories that were last copied from or to.
     in_docker: Option<DirectoryIdentity>,
     in_shoal: Option<DirectoryIdentity>,
 }
@@ -146,6 +147,10 @@ impl Transfer {
         }
 
         let fingerprint = copy.finish(&scratch.join(CONTENT_DIR)).inspect_err(free_space)?;
+
+        // After a crash, the import's own new directory must not look like a replaced one.
+        *self.identity(request.to) = None;
+        self.save()?;
         let kept = match request.to {
             Side::Shoal => self.install_in_shoal(&scratch, own, labels)?,
             Side::Swarm => Some(install_in_docker(&scratch, &docker)?),
@@ -162,7 +167,8 @@ impl Transfer {
         self.check_not_replaced(Side::Shoal, &self.runtime.volumes().path(&self.name))
     }
 
-    /// Accepts a directory that its service has emptied, and one that a user has restored.
+    /// Only a user can vouch for a different directory. Its files prove nothing, because a database
+    /// that starts without its disk creates new ones.
     pub(crate) fn check_not_replaced(
         &self,
         side: Side,
@@ -173,19 +179,25 @@ impl Transfer {
             Side::Shoal => self.state.in_shoal,
         };
         let found = identify(directory)?;
-        if known.is_some_and(|known| known != found) && is_empty(directory)? {
-            return Err(TransferError::Replaced);
+        let (inode, created) = found;
+        let created = created.unwrap_or_default().as_nanos();
+        let approval = self.directory.join(format!("accept-{inode}-{created}"));
+        if known.is_some_and(|known| known != found) && !approval.exists() {
+            return Err(TransferError::Replaced(approval));
         }
         Ok(())
     }
 
     fn remember(&mut self, side: Side, directory: &Path) -> io::Result<()> {
-        let identity = if is_empty(directory)? { None } else { Some(identify(directory)?) };
-        match side {
-            Side::Swarm => self.state.in_docker = identity,
-            Side::Shoal => self.state.in_shoal = identity,
-        }
+        *self.identity(side) = Some(identify(directory)?);
         Ok(())
+    }
+
+    fn identity(&mut self, side: Side) -> &mut Option<DirectoryIdentity> {
+        match side {
+            Side::Swarm => &mut self.state.in_docker,
+            Side::Shoal => &mut self.state.in_shoal,
+        }
     }
 
     pub(crate) fn retire(self) -> Result<Option<String>, TransferError> {
@@ -275,7 +287,7 @@ fn identify(directory: &Path) -> io::Result<DirectoryIdentity> {
 }
 
 fn is_empty(directory: &Path) -> io::Result<bool> {
-    Ok(fs::read_dir(directory)?.next().is_none())
+    Ok(fs::read_dir(directory)?.all(|entry| entry.is_ok_and(|it| it.file_name() == "lost+found")))
 }
 
 /// Returns the new path of Docker's previous directory.
