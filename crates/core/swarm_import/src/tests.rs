@@ -229,6 +229,17 @@ fn with_cache(volume: &str, hosts: &[&str]) -> ImportRecord {
     plan(&input).record
 }
 
+#[test]
+fn the_plan_names_the_volumes_of_removed_replicas() {
+    let mut input = shop();
+    let mounts = json!({ "Mounts": [{ "Type": "volume", "Source": "d-{{.Task.Slot}}" }] });
+    add_service(&mut input, "cache", &mounts, &["b"]);
+
+    let notes = plan(&input).notes;
+    assert!(notes.iter().any(|note| note.starts_with("volume d-2 on b stays")), "{notes:?}");
+    assert!(!notes.iter().any(|note| note.contains("d-1")), "{notes:?}");
+}
+
 fn typed(spec: &Json) -> ServiceSpec {
     serde_json::from_str(&spec.to_string()).unwrap()
 }

@@ -75,6 +75,23 @@ impl<'a> Planner<'a> {
                 ));
             }
             service.is_placed_by_slot = nodes > 1;
+            self.note_unused_slots(&name, source, places.len() as u64);
+        }
+    }
+
+    /// A service that was scaled down still has the volumes of its former replicas.
+    fn note_unused_slots(&mut self, service: &str, source: &str, replicas: u64) {
+        let hosts = self.hosts;
+        let volumes: usize = hosts.iter().map(|host| host.inventory.volumes.len()).sum();
+        for host in hosts {
+            let slots = (replicas + 1..).take(volumes);
+            let names = slots.filter_map(|slot| expand(source, service, slot, host));
+            for name in names.filter(|name| host.inventory.volumes.contains_key(name)) {
+                self.note(format!(
+                    "volume {name} on {} stays in Docker, unless you scale {service} up first",
+                    host.node.hostname
+                ));
+            }
         }
     }
 
