@@ -9,6 +9,7 @@ import contextlib
 import os
 import select
 import shutil
+import signal
 import subprocess
 import time
 from pathlib import Path
@@ -212,7 +213,26 @@ class Sandbox:
         # On cgroup v1 a frozen process can't be killed, so the PID namespace would never end.
         for group in cgroups(self.directory):
             if (group / "freezer.state").exists():
-                (group / "freezer.state").write_text("THAWED")
+                kill_frozen(group)
+
+
+def kill_frozen(group: Path) -> None:
+    """Thawing isn't enough, because a shim freezes a volume's writer when its lease ends."""
+    deadline = time.monotonic() + COMMAND_SECONDS
+    while time.monotonic() < deadline:
+        try:
+            processes = (group / "cgroup.procs").read_text().split()
+            for process in processes:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(int(process), signal.SIGKILL)
+            (group / "freezer.state").write_text("THAWED")
+        except OSError:
+            # The shim has removed the cgroup.
+            return
+
+        if not processes:
+            return
+        time.sleep(0.01)
 
 
 def ip(arguments: str) -> None:
