@@ -3,6 +3,7 @@
 //!
 //! A check never writes anything, and it names the file and line of each finding.
 
+mod architecture;
 mod codegen;
 mod docs;
 mod mutants;
@@ -128,7 +129,8 @@ fn write_or_check(path: &Path, text: &str, mode: Mode) -> Result<()> {
 
 /// Measures the same static binary that the packages contain.
 fn bench(root: &Path, args: &[String]) -> Result<()> {
-    let programs = static_build::build(root, &["shoal", "whoami", "bench"])?;
+    let host = architecture::Architecture::host()?;
+    let programs = static_build::build(root, host, &["shoal", "whoami", "bench"])?;
     let mut bench = Command::new(programs.join("bench"));
     for (variable, name) in [("SHOAL_BIN", "shoal"), ("WHOAMI_BIN", "whoami")] {
         if std::env::var_os(variable).is_none() {

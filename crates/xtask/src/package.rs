@@ -10,6 +10,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
+use crate::architecture::Architecture;
 use crate::{output_of, static_build};
 
 #[derive(clap::Args)]
@@ -17,6 +18,9 @@ pub(crate) struct PackageOptions {
     /// Package this binary as it is, instead of building one
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
+    /// Architecture to build for [default: this host's]
+    #[arg(long, value_name = "TRIPLE", conflicts_with = "binary")]
+    target: Option<Architecture>,
     /// Version to give the packages
     #[arg(long, value_name = "VERSION", default_value = env!("CARGO_PKG_VERSION"))]
     package_version: String,
@@ -30,6 +34,7 @@ struct Release<'a> {
     /// The repository.
     root: &'a Path,
     binary: &'a Path,
+    architecture: Architecture,
     version: &'a str,
     /// A directory for intermediate files.
     work: &'a Path,
@@ -43,22 +48,50 @@ const TOOLS: [(&str, &str); 4] =
 pub(crate) fn run(root: &Path, options: &PackageOptions) -> Result<()> {
     let version = &options.package_version;
     check_version(version)?;
+    let architecture = match &options.binary {
+        Some(binary) => Architecture::of_program(&fs::read(binary).context("--binary")?),
+        None => options.target,
+    };
+    let architecture = architecture.map_or_else(Architecture::host, Ok)?;
     // The build takes minutes, so look for the tools first.
-    for (tool, package) in TOOLS {
-        output_of(Command::new(tool).arg("--version"))
-            .with_context(|| format!("{tool} is needed: run `apt install {package}`"))?;
-    }
+    check_tools(architecture, options.binary.is_none())?;
+
     let output = options.output.clone().unwrap_or_else(|| crate::target(root).join("package"));
     fs::create_dir_all(&output).with_context(|| format!("cannot create {}", output.display()))?;
     let output = output.canonicalize()?;
     let work = tempfile::tempdir()?;
     let binary = match &options.binary {
         Some(binary) => binary.canonicalize().context("--binary")?,
-        None => build_stripped(root, work.path())?,
+        None => build_stripped(root, architecture, work.path())?,
     };
-    let release = Release { root, binary: &binary, version, work: work.path(), output: &output };
+    let release = Release {
+        root,
+        binary: &binary,
+        architecture,
+        version,
+        work: work.path(),
+        output: &output,
+    };
     for name in write_all(&release)? {
         println!("{}", output.join(name).display());
+    }
+    Ok(())
+}
+
+fn check_tools(architecture: Architecture, will_build: bool) -> Result<()> {
+    let mut tools = Vec::from(TOOLS.map(|(tool, package)| (tool.to_owned(), package.to_owned())));
+    if architecture.is_foreign() {
+        // The binary writes its own shell completions.
+        tools.push((architecture.emulator(), "qemu-user".to_owned()));
+        if will_build {
+            let package = format!("crossbuild-essential-{}", architecture.debian_name());
+            tools.push((architecture.tool("gcc"), package));
+        }
+    }
+
+    for (tool, package) in tools {
+        output_of(Command::new(&tool).arg("--version"))
+            .with_context(|| format!("{tool} is needed: run `apt install {package}`"))?;
     }
     Ok(())
 }
@@ -75,10 +108,10 @@ fn check_version(version: &str) -> Result<()> {
 }
 
 /// The binary in `target/` keeps its symbols, for profiling and debugging.
-fn build_stripped(root: &Path, work: &Path) -> Result<PathBuf> {
-    let built = static_build::build(root, &["shoal"])?.join("shoal");
+fn build_stripped(root: &Path, architecture: Architecture, work: &Path) -> Result<PathBuf> {
+    let built = static_build::build(root, architecture, &["shoal"])?.join("shoal");
     let stripped = work.join("shoal");
-    output_of(Command::new("strip").arg("-o").arg(&stripped).arg(built))?;
+    output_of(Command::new(architecture.tool("strip")).arg("-o").arg(&stripped).arg(built))?;
     Ok(stripped)
 }
 
@@ -88,10 +121,22 @@ fn write_all(release: &Release<'_>) -> Result<Vec<String>> {
         vec![formats::tarball(release)?, formats::deb(release)?, formats::rpm(release)?];
     fs::copy(release.root.join("deploy/install.sh"), release.output.join("install.sh"))?;
     names.push("install.sh".to_owned());
-    let sums = output_of(Command::new("sha256sum").args(&names).current_dir(release.output))?;
-    fs::write(release.output.join("SHA256SUMS"), sums)?;
+    write_checksums(release.output, &names)?;
     names.push("SHA256SUMS".to_owned());
     Ok(names)
+}
+
+/// Keeps the lines of the other packages in the directory, such as another architecture's.
+fn write_checksums(output: &Path, names: &[String]) -> Result<()> {
+    let path = output.join("SHA256SUMS");
+    let mut sums = output_of(Command::new("sha256sum").args(names).current_dir(output))?;
+    for line in fs::read_to_string(&path).unwrap_or_default().lines() {
+        let Some((_, name)) = line.split_once("  ") else { continue };
+        if names.iter().all(|new| new != name) && output.join(name).exists() {
+            sums.extend([line, "\n"]);
+        }
+    }
+    Ok(fs::write(path, sums)?)
 }
 
 #[cfg(test)]

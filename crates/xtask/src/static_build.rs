@@ -5,24 +5,41 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
+use crate::architecture::Architecture;
 use crate::output_of;
 
 /// Older versions need plugins even to read `/etc/passwd` or to query DNS.
 const GLIBC_MIN: (u32, u32) = (2, 34);
 
 /// Builds the named binaries, and returns the directory that holds them.
-pub(crate) fn build(root: &Path, binaries: &[&str]) -> Result<PathBuf> {
+pub(crate) fn build(root: &Path, architecture: Architecture, binaries: &[&str]) -> Result<PathBuf> {
     check_glibc(&output_of(Command::new("getconf").arg("GNU_LIBC_VERSION"))?)?;
     // With an explicit target, the flags don't apply to procedural macros, which can't be static.
-    let triple = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
+    let triple = architecture.triple();
     let mut cargo = crate::cargo();
     cargo.args(["build", "--release", "--locked", "--target", &triple]).current_dir(root);
     cargo.args(binaries.iter().flat_map(|name| ["--bin", name]));
     // This variable takes precedence over `RUSTFLAGS` and Cargo's configuration.
     cargo.env("CARGO_ENCODED_RUSTFLAGS", "-Ctarget-feature=+crt-static");
+    if architecture.is_foreign() {
+        check_standard_library(&triple)?;
+        let variable = format!("CARGO_TARGET_{}_LINKER", triple.to_uppercase().replace('-', "_"));
+        cargo.env(variable, architecture.tool("gcc"));
+    }
+
     let status = cargo.status().context("cannot start cargo")?;
     ensure!(status.success(), "the release build failed: {status}");
     Ok(crate::target(root).join(triple).join("release"))
+}
+
+fn check_standard_library(triple: &str) -> Result<()> {
+    let mut rustc = Command::new("rustc");
+    let directory = output_of(rustc.args(["--print", "target-libdir", "--target", triple]))?;
+    ensure!(
+        Path::new(directory.trim()).exists(),
+        "Rust's standard library for {triple} is missing: run `rustup target add {triple}`"
+    );
+    Ok(())
 }
 
 /// Checks a version as `getconf` prints it, such as `glibc 2.36`.

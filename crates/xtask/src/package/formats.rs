@@ -1,10 +1,9 @@
 //! Writes the tarball, the `.deb` and the `.rpm`. Each function returns the name of its file.
 
-use std::env::consts::ARCH;
 use std::fs;
 use std::process::Command;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 
 use super::Release;
 use super::tree::{Layout, PackageTree};
@@ -18,7 +17,7 @@ pub(super) fn tarball(release: &Release<'_>) -> Result<String> {
         license: "share/doc/shoal/LICENSE",
         zsh_completion: "share/zsh/site-functions/_shoal",
     };
-    let top = format!("shoal-{}-linux-{ARCH}", release.version);
+    let top = format!("shoal-{}-linux-{}", release.version, release.architecture.name());
     let mut tree = PackageTree::new(release.work.join(&top));
     tree.add_common_files(release, &layout, "")?;
     tree.copy(&release.root.join("deploy/install.sh"), "lib/shoal/install.sh", 0o755)?;
@@ -32,11 +31,7 @@ pub(super) fn tarball(release: &Release<'_>) -> Result<String> {
 }
 
 pub(super) fn deb(release: &Release<'_>) -> Result<String> {
-    let architecture = match ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => bail!("packages are only built on x86-64 and arm64, not on {other}"),
-    };
+    let architecture = release.architecture.debian_name();
     let layout = Layout {
         prefix: "/usr",
         license: "share/doc/shoal/copyright",
@@ -69,7 +64,7 @@ pub(super) fn rpm(release: &Release<'_>) -> Result<String> {
     };
     let mut tree = PackageTree::new(release.work.join("rpm"));
     tree.add_common_files(release, &layout, "usr/")?;
-    let name = format!("shoal-{}-1.{ARCH}.rpm", release.version);
+    let name = format!("shoal-{}-1.{}.rpm", release.version, release.architecture.name());
     let mut rpmbuild = Command::new("rpmbuild");
     for definition in [
         format!("shoal_version {}", release.version),
@@ -82,7 +77,7 @@ pub(super) fn rpm(release: &Release<'_>) -> Result<String> {
     ] {
         rpmbuild.arg("--define").arg(definition);
     }
-    rpmbuild.args(["--quiet", "--target", ARCH, "-bb"]);
+    rpmbuild.args(["--quiet", "--target", release.architecture.name(), "-bb"]);
     output_of(rpmbuild.arg(release.root.join("deploy/rpm/shoal.spec")))?;
     Ok(name)
 }

@@ -28,6 +28,7 @@ pub(super) fn fake_release(dir: &Path, version: &str) -> Vec<String> {
     write_all(&Release {
         root: &root,
         binary: &binary,
+        architecture: Architecture::host().unwrap(),
         version,
         work: work.path(),
         output: &output,
@@ -67,4 +68,17 @@ fn versions_that_a_package_manager_rejects_are_rejected_early() {
     for version in ["", "v1", "1-2", "1 2", "1/../2"] {
         assert!(check_version(version).is_err(), "{version}");
     }
+}
+
+#[test]
+fn the_checksums_cover_the_packages_of_earlier_builds() {
+    let dir = tempfile::tempdir().unwrap();
+    for (name, content) in [("amd64.deb", "1"), ("arm64.deb", "2"), ("amd64.deb", "3")] {
+        fs::write(dir.path().join(name), content).unwrap();
+        write_checksums(dir.path(), &[name.to_owned()]).unwrap();
+    }
+
+    let mut check = Command::new("sha256sum");
+    let checked = output_of(check.args(["--check", "SHA256SUMS"]).current_dir(dir.path()));
+    assert_eq!(checked.unwrap().lines().count(), 2);
 }

@@ -3,7 +3,6 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result};
 
@@ -51,7 +50,8 @@ impl PackageTree {
             ("zsh", layout.zsh_completion),
             ("fish", "share/fish/vendor_completions.d/shoal.fish"),
         ] {
-            let script = output_of(Command::new(release.binary).args(["completion", shell]))?;
+            let mut shoal = release.architecture.command(release.binary);
+            let script = output_of(shoal.args(["completion", shell]))?;
             self.write(&format!("{below}{path}"), 0o644, script.as_bytes())?;
         }
         Ok(())
