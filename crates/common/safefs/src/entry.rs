@@ -122,10 +122,16 @@ pub fn set_owner(fd: impl AsFd, uid: u32, gid: u32) -> io::Result<()> {
     use nix::fcntl::AtFlags;
     use nix::unistd::{Gid, Uid};
 
-    let uid = Some(Uid::from_raw(uid));
-    let gid = Some(Gid::from_raw(gid));
+    let user = Some(Uid::from_raw(uid));
+    let group = Some(Gid::from_raw(gid));
     #[expect(clippy::disallowed_methods, reason = "the empty path means the descriptor itself")]
-    Ok(nix::unistd::fchownat(fd, "", uid, gid, AtFlags::AT_EMPTY_PATH)?)
+    let changed = nix::unistd::fchownat(fd, "", user, group, AtFlags::AT_EMPTY_PATH);
+    match changed {
+        Err(Errno::EINVAL) if crate::is_in_user_namespace() => {
+            Err(TreeError::UnmappedOwner { uid, gid }.into())
+        }
+        changed => Ok(changed?),
+    }
 }
 
 /// Changes the permission bits. A symlink has none and is left alone.

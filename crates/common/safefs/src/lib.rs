@@ -16,6 +16,7 @@
 
 mod atomic;
 mod entry;
+mod host;
 #[cfg(target_os = "linux")]
 mod in_root;
 #[cfg(target_os = "linux")]
@@ -41,6 +42,7 @@ pub use crate::entry::{
     attribute, attribute_names, create_dir, create_file, create_node, create_symlink, find, is_dir,
     kind, names, open, open_regular, set_attribute, set_mode, set_times,
 };
+pub use crate::host::{has_selinux, is_in_user_namespace};
 #[cfg(target_os = "linux")]
 pub use crate::in_root::resolve;
 pub use crate::platform::{fd_path, join_device, read_link, split_device};
@@ -61,6 +63,11 @@ pub enum TreeError {
     NotAName { name: String },
     #[error("not a regular file")]
     NotRegular,
+    #[error(
+        "owner {uid}:{gid} is outside this node's user namespace: use lower IDs, or extend the ID \
+         map of the container that Shoal runs in"
+    )]
+    UnmappedOwner { uid: u32, gid: u32 },
 }
 
 impl From<TreeError> for io::Error {
@@ -69,7 +76,9 @@ impl From<TreeError> for io::Error {
             TreeError::PathTooLong { .. } => io::ErrorKind::InvalidFilename,
             TreeError::Replaced { .. } => io::ErrorKind::Other,
             TreeError::MountPoint { .. } => io::ErrorKind::ResourceBusy,
-            TreeError::NotAName { .. } | TreeError::NotRegular => io::ErrorKind::InvalidInput,
+            TreeError::NotAName { .. }
+            | TreeError::NotRegular
+            | TreeError::UnmappedOwner { .. } => io::ErrorKind::InvalidInput,
         };
         Self::new(kind, error)
     }

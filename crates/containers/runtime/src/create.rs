@@ -390,6 +390,11 @@ fn create_quota_image(dir: &Path, size: u64, record: &ContainerRecord) -> Result
         .and_then(|()| fs::create_dir(dir.join(files::QUOTA_MOUNT)));
     created.map_err(io_failed("cannot allocate disk space for the container's layer", &path))?;
     let step = "cannot limit the size of the container's layer";
+    if safefs::is_in_user_namespace() {
+        let problem = "a user namespace can't mount disk images: remove `--storage-opt size`";
+        return Err(refused(step, problem));
+    }
+
     // Only a layer that is used after a crash needs a journal.
     let journal = if record.is_durable() { "has_journal" } else { "^has_journal" };
     let result = Command::new("mkfs.ext4")

@@ -7,7 +7,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::fd::OwnedFd;
 
-use nix::fcntl::AtFlags;
+use nix::fcntl::{AT_FDCWD, AtFlags};
 use nix::sys::stat::FileStat;
 use nix::unistd::linkat;
 
@@ -40,7 +40,10 @@ impl HardLinks {
     ) -> io::Result<bool> {
         let key = (original.st_dev, original.st_ino);
         let Some(pending) = self.0.get_mut(&key) else { return Ok(false) };
-        match linkat(&pending.copy, "", dir, name, AtFlags::AT_EMPTY_PATH) {
+
+        // Before Linux 6.10, `AT_EMPTY_PATH` doesn't work in a user namespace.
+        let copy = safefs::fd_path(&pending.copy);
+        match linkat(AT_FDCWD, &copy, dir, name, AtFlags::AT_SYMLINK_FOLLOW) {
             Ok(()) => pending.names_left -= 1,
             // The volume's file system has no hard links, or allows fewer of them.
             Err(nix::Error::EPERM | nix::Error::EMLINK | nix::Error::EOPNOTSUPP) => {

@@ -30,8 +30,13 @@ pub(crate) fn mount_overlay(launch: &LaunchRecord, own: &Path, dir: &Path) -> io
     let work = own.join("work");
     // The upper directory is later read as a layer, so it must hold whole files under their own
     // names, whatever the kernel's defaults are.
+    let options = match safefs::is_in_user_namespace() {
+        // This implies the other two options, and some kernels reject the combination.
+        true => "userxattr",
+        false => "redirect_dir=off,metacopy=off",
+    };
     let data = format!(
-        "lowerdir={},upperdir={},workdir={},index=off,redirect_dir=off,metacopy=off",
+        "lowerdir={},upperdir={},workdir={},index=off,{options}",
         lower.join(":"),
         upper.display(),
         work.display()

@@ -8,7 +8,7 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
-use nix::unistd::{Gid, Uid, fchown, pipe2};
+use nix::unistd::pipe2;
 use safefs::Root;
 use safefs::passwd::{ResolvedUser, resolve_user};
 
@@ -288,9 +288,7 @@ fn create_workdir(root: &Root, path: &Path, user: &ResolvedUser) -> Result<(), S
 /// Creates the process's stdin, stdout and stderr, and the shim's ends of them. The user owns its
 /// ends, so that it can reopen `/dev/stdout`.
 fn create_pipes(user: &oci::OciUser, open_stdin: bool) -> io::Result<([OwnedFd; 3], StdioFds)> {
-    let own = |fd: &OwnedFd| {
-        fchown(fd.as_fd(), Some(Uid::from_raw(user.uid)), Some(Gid::from_raw(user.gid)))
-    };
+    let own = |fd: &OwnedFd| safefs::set_owner(fd, user.uid, user.gid);
     let make = || -> io::Result<(OwnedFd, OwnedFd)> {
         let (reader, writer) = pipe2(OFlag::O_CLOEXEC)?;
         own(&writer)?;

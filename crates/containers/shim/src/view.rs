@@ -184,8 +184,7 @@ fn mount_binds(dir: &Path, launch: &LaunchRecord, rootfs: &Path) -> io::Result<(
         }
     }
     if config.root.readonly {
-        let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
-        mount(None::<&str>, rootfs, None::<&str>, flags, None::<&str>)?;
+        safefs::mount::remount(&root, MsFlags::MS_RDONLY, MsFlags::empty())?;
     }
     Ok(())
 }

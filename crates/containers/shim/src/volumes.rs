@@ -70,7 +70,8 @@ pub(crate) fn mount_images(layers_dir: &Path, images: &[ImageMount]) -> io::Resu
         let mounted = match lower.as_slice() {
             [item] => mount(Some(*item), &whole, NONE, MsFlags::MS_BIND, NONE),
             _ => {
-                let data = format!("lowerdir={}", lower.join(":"));
+                let options = if safefs::is_in_user_namespace() { ",userxattr" } else { "" };
+                let data = format!("lowerdir={}{options}", lower.join(":"));
                 let flags = MsFlags::MS_RDONLY;
                 mount(Some("overlay"), &whole, Some("overlay"), flags, Some(data.as_str()))
             }

@@ -15,17 +15,18 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
-use nix::sys::stat::{FileStat, Mode, SFlag, makedev, mknodat};
+use nix::sys::stat::{FileStat, SFlag};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, unlinkat};
 use safefs::{Root, resolve};
 
 use crate::merged_layers::MergedLayers;
 use crate::metadata::{
-    FileMetadata, OPAQUE_XATTR, create_implicit_dir, find_at, is_dir, kind, link_target, modified,
-    remove, set_modified,
+    FileMetadata, create_implicit_dir, find_at, is_dir, kind, link_target, modified, remove,
+    set_modified,
 };
 use crate::unpack::{LayerDir, LowerDependencies, invalid_data};
+use crate::whiteout::{create_whiteout, make_opaque};
 
 /// Applies the layer in `dest` on top of `below`, the directories of applied layers, lowest first.
 pub(crate) fn apply_layer(
@@ -342,8 +343,7 @@ impl LayerApplier {
     }
 
     fn hide_below(&self, directory: &Path) -> io::Result<()> {
-        let fd = self.layer.open_dir(directory)?;
-        safefs::set_attribute(&fd, OPAQUE_XATTR, b"y")
+        make_opaque(&self.layer.open_dir(directory)?)
     }
 
     /// Writes a whiteout only if there is something to hide.
@@ -356,7 +356,7 @@ impl LayerApplier {
         self.ensure_dir(directory)?;
         let parent = self.open_to_change(directory)?;
         let name = path.file_name().unwrap_or_default();
-        Ok(mknodat(&parent, name, SFlag::S_IFCHR, Mode::empty(), makedev(0, 0))?)
+        create_whiteout(&parent, name)
     }
 
     /// Returns `true` if the layer has a non-directory in place of `directory` or one of its

@@ -9,8 +9,9 @@ use std::path::Path;
 use safefs::{Mounts, Root, Walk};
 
 use crate::init_layer::LowerLayers;
-use crate::metadata::{OPAQUE_XATTR, attribute, find_at, is_dir, is_whiteout};
+use crate::metadata::{find_at, is_dir};
 use crate::unpack::{PATHS_BYTES_MAX, invalid_data};
+use crate::whiteout::{is_opaque, is_whiteout};
 
 const CHANGED: u8 = 0;
 const ADDED: u8 = 1;
@@ -28,8 +29,7 @@ pub fn changes(layer: &Root, LowerLayers(below): &LowerLayers) -> io::Result<Vec
     loop {
         if is_new_level {
             hiding.truncate(walk.depth());
-            let is_hiding = hiding.last() == Some(&true)
-                || attribute(walk.dir(), OPAQUE_XATTR)?.as_deref() == Some(b"y");
+            let is_hiding = hiding.last() == Some(&true) || is_opaque(walk.dir())?;
             hiding.push(is_hiding);
             if is_hiding {
                 walk.also_visit(below.names(walk.path())?);

@@ -19,7 +19,7 @@ use crate::compression::decompress;
 use crate::disk_space::SpaceBudget;
 use crate::metadata::{FileMetadata, find_at, is_dir, remove, set_modified};
 use crate::tar::{EntryKind, TarEntry, TarReader};
-use crate::unpack::{attributes, clean_path, create, invalid_data, modified};
+use crate::unpack::{attributes, clean_path, create, invalid_data, is_skipped_device, modified};
 
 /// Extracts `archive`, which may be compressed, into the directory `base` of `root`. If `owner` is
 /// given, it owns all entries.
@@ -83,6 +83,9 @@ fn extract_with(
         let Some(path) = entry_path(base, &entry.path)? else { continue };
         let into = FileLocation::open(root, &path)?;
         clear(&into, &mut entry, &path)?;
+        if is_skipped_device(&entry) {
+            continue;
+        }
 
         let mut attributes: FileMetadata = attributes(&entry);
         (attributes.uid, attributes.gid) = owner.unwrap_or((attributes.uid, attributes.gid));

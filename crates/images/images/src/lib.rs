@@ -45,6 +45,7 @@ mod store;
 mod tar;
 mod transfer;
 mod unpack;
+pub mod whiteout;
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;

@@ -14,7 +14,8 @@ use std::rc::Rc;
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::{FileStat, Mode};
 
-use crate::metadata::{OPAQUE_XATTR, attribute, find_at, is_dir, is_whiteout};
+use crate::metadata::{find_at, is_dir};
+use crate::whiteout::{is_opaque, is_whiteout};
 
 /// A read-only view of several layer directories.
 pub(crate) struct MergedLayers {
@@ -78,7 +79,7 @@ fn merged(directories: &[OwnedFd], name: &OsStr) -> io::Result<Vec<OwnedFd>> {
         if !is_dir(&stat) {
             break;
         }
-        let opaque = attribute(&fd, OPAQUE_XATTR)?.is_some_and(|value| value == b"y");
+        let opaque = is_opaque(&fd)?;
         all.push(fd);
         if opaque {
             break;

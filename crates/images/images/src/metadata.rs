@@ -1,5 +1,4 @@
-//! Reads and writes the metadata of a layer's files, including overlayfs whiteouts and opaque
-//! directories.
+//! Reads and writes the metadata of a layer's files.
 //!
 //! Everything works on descriptors and single names, and never follows a symlink.
 
@@ -9,7 +8,7 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
 use nix::fcntl::readlinkat;
-use nix::sys::stat::{FileStat, SFlag, UtimensatFlags, utimensat};
+use nix::sys::stat::{FileStat, UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
 pub(crate) use safefs::{attribute, fd_path, find as find_at, is_dir, kind, remove_at as remove};
 
@@ -84,11 +83,6 @@ pub(crate) fn modified(stat: &FileStat) -> TimeSpec {
     TimeSpec::new(stat.st_mtime, stat.st_mtime_nsec)
 }
 
-/// Returns `true` for a whiteout, which hides the same name in lower layers.
-pub(crate) fn is_whiteout(stat: &FileStat) -> bool {
-    kind(stat) == SFlag::S_IFCHR && stat.st_rdev == 0
-}
-
 /// Returns the target of the symlink `fd`.
 pub(crate) fn link_target(fd: &OwnedFd) -> io::Result<PathBuf> {
     Ok(PathBuf::from(readlinkat(fd, "")?))
@@ -102,6 +96,3 @@ pub(crate) fn create_implicit_dir(parent: &OwnedFd, name: &OsStr) -> io::Result<
     safefs::set_mode(&dir, 0o755)?;
     Ok(dir)
 }
-
-/// Marks a directory that hides the contents of the same directory in lower layers.
-pub(crate) const OPAQUE_XATTR: &[u8] = b"trusted.overlay.opaque";

@@ -17,9 +17,8 @@ use nix::sys::time::TimeSpec;
 use safefs::{Mounts, Root, Walk};
 use tar::{Builder, EntryType, Header};
 
-use crate::metadata::{
-    FileMetadata, OPAQUE_XATTR, attribute, find_at, is_dir, is_whiteout, kind, link_target,
-};
+use crate::metadata::{FileMetadata, find_at, is_dir, kind, link_target};
+use crate::whiteout::{OPAQUE_NAME, is_opaque, is_whiteout};
 
 /// Writes the directory of a layer as its archive. Returns the total size of its files.
 pub(crate) fn write_layer(files: &Path, out: &mut dyn Write) -> io::Result<u64> {
@@ -162,7 +161,10 @@ impl TreeWriter<'_, '_> {
     /// Adds one entry. Returns `true` for a directory whose contents belong in the archive.
     fn add(&mut self, path: &Path, fd: &OwnedFd, stat: &FileStat) -> io::Result<bool> {
         if self.is_layer && is_whiteout(stat) {
-            self.add_whiteout(path.parent(), path.file_name().unwrap_or_default().as_bytes())?;
+            // An opaque directory's whiteout has been written with the directory.
+            if !path.ends_with(OPAQUE_NAME) {
+                self.add_whiteout(path.parent(), path.file_name().unwrap_or_default().as_bytes())?;
+            }
             return Ok(false);
         }
         let attributes = self.read_metadata(fd, stat)?;
@@ -214,8 +216,8 @@ impl TreeWriter<'_, '_> {
             header.set_entry_type(EntryType::Directory);
             self.put(&mut header, &path.join(""), io::empty())?;
         }
-        if self.is_layer && attribute(fd, OPAQUE_XATTR)?.as_deref() == Some(b"y") {
-            self.add_whiteout(Some(path), b".wh..opq")?;
+        if self.is_layer && is_opaque(fd)? {
+            self.add_whiteout(Some(path), OPAQUE_NAME.as_bytes())?;
         }
         Ok(self.is_layer || !is_pseudo_file_system(fd)?)
     }

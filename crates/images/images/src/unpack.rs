@@ -318,6 +318,9 @@ impl Unpacker {
         if !stays {
             remove(parent, name)?;
         }
+        if is_skipped_device(entry) {
+            return Ok(());
+        }
         if entry.kind == EntryKind::HardLink {
             return self.link(entry, path, parent, name);
         }
@@ -392,6 +395,11 @@ pub(crate) fn clean_path(path: &Path) -> io::Result<PathBuf> {
     }
     safefs::check_path(&clean)?;
     Ok(clean)
+}
+
+/// A user namespace can't create devices, so they are left out there, as in Docker.
+pub(crate) fn is_skipped_device(entry: &TarEntry) -> bool {
+    matches!(entry.kind, EntryKind::Char | EntryKind::Block) && safefs::is_in_user_namespace()
 }
 
 /// Creates an entry with its content, and returns its descriptor. The caller creates hard links.

@@ -261,7 +261,8 @@ fn thermal_counters(cpus: &Path) -> Vec<PathBuf> {
 }
 
 /// The entries of `/dev` that are never passed in, because a container has its own.
-const HOST_ONLY_DEVICES: [&str; 5] = ["pts", "shm", "fd", "mqueue", ".udev"];
+const HOST_ONLY_DEVICES: [&str; 8] =
+    ["pts", "shm", "fd", "mqueue", ".udev", ".lxc", ".lxd-mounts", ".incus-mounts"];
 
 pub(crate) const APPARMOR: &str = "/sys/kernel/security/apparmor";
 const SELINUX: &str = "/sys/fs/selinux/enforce";

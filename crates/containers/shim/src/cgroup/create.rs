@@ -15,15 +15,19 @@ impl Cgroups {
     /// Creates the cgroup with its limits. An existing one is reused.
     pub fn create(&self, path: &Path, resources: &Resources) -> io::Result<()> {
         let rules = DevicePolicy::new(&resources.devices)?;
+        // A user namespace can't set device rules. Its containers can't create devices either, so
+        // they reach only the ones that are mounted into them.
+        let has_rules = !safefs::is_in_user_namespace();
+
         if self.unified {
             let dir = self.create_v2(path)?;
             write_v2_limits(&dir, resources)?;
-            return rules.attach(&dir);
+            return if has_rules { rules.attach(&dir) } else { Ok(()) };
         }
         for hierarchy in self.hierarchies()? {
             let dir = create_path(&hierarchy, path, inherit_cpuset)?;
             write_v1_limits(&hierarchy, &dir, resources)?;
-            if hierarchy.ends_with("devices") {
+            if has_rules && hierarchy.ends_with("devices") {
                 rules.write(&dir)?;
             }
         }

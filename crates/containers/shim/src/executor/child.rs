@@ -57,8 +57,16 @@ fn steps(
 ) -> Result<program::Program, SpawnError> {
     let process = &job.config.process;
     setsid().map_err(SpawnError::at("cannot create a session"))?;
+
+    // This reads the host's `/proc`, which is out of reach later.
+    let is_in_user_namespace = safefs::is_in_user_namespace();
     let score = process.oom_score_adj.unwrap_or_default().to_string();
     std::fs::write("/proc/self/oom_score_adj", score)
+        .or_else(|error| match error.kind() {
+            // Only the machine's root can lower the score.
+            io::ErrorKind::PermissionDenied if is_in_user_namespace => Ok(()),
+            _ => Err(error),
+        })
         .map_err(SpawnError::at("cannot set the OOM score"))?;
     privileges::set_label(process).map_err(SpawnError::at("cannot set the security label"))?;
     match &job.join {

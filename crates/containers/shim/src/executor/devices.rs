@@ -2,18 +2,21 @@
 //!
 //! Existing entries are kept, except for `/dev/ptmx`, which must lead to the container's own
 //! terminals. The cgroup's rules decide which devices can be opened.
+//!
+//! A user namespace can't create devices, so there the host's nodes are bind-mounted.
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
-use nix::sys::stat::{SFlag, fstat, makedev};
+use nix::sys::stat::{FileStat, SFlag, fstat, makedev};
 use nix::unistd::{UnlinkatFlags, symlinkat, unlinkat};
-use safefs::Root;
+use safefs::{Mounts, Root, Walk};
 
 use super::{NOT_STARTED, SpawnError};
 use crate::oci::{Device, OciConfig};
+use crate::sys::{self, Submounts};
 
 pub(super) fn create_all(root: &Root, config: &OciConfig) -> Result<(), SpawnError> {
     let standard = STANDARD.iter().map(|(name, major, minor)| Device {
@@ -78,6 +81,16 @@ fn create_node(root: &Root, device: &Device) -> Result<(), SpawnError> {
         };
         let parent = root.open_or_create_dir(parent)?;
         let number = makedev(device.major as u64, device.minor as u64);
+        if kind != SFlag::S_IFIFO && safefs::is_in_user_namespace() {
+            // A symlink couldn't replace a mount on `/dev/ptmx`.
+            if device.path == Path::new("/dev/ptmx") || safefs::find(&parent, name)?.is_some() {
+                return Ok(());
+            }
+            let source = find_on_host(&device.path, kind, number)?;
+            let target = OwnedFd::from(safefs::create_file(&parent, name)?);
+            return sys::attach_mounts(&sys::clone_mounts(&source, Submounts::Exclude)?, &target);
+        }
+
         let node = match safefs::create_node(&parent, name, kind, number) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
             node => node?,
@@ -88,6 +101,28 @@ fn create_node(root: &Root, device: &Device) -> Result<(), SpawnError> {
     };
     created().map_err(SpawnError::at(format_args!("cannot create {}", device.path.display())))?;
     Ok(())
+}
+
+/// Returns the host's node of a device, which the container may know under another `path`.
+fn find_on_host(path: &Path, kind: SFlag, number: u64) -> io::Result<PathBuf> {
+    let is_wanted = |stat: &FileStat| safefs::kind(stat) == kind && stat.st_rdev == number;
+    if nix::sys::stat::stat(path).is_ok_and(|stat| is_wanted(&stat)) {
+        return Ok(path.to_owned());
+    }
+
+    let dev = Path::new("/dev");
+    let mut walk = Walk::new(Root::open(dev)?, Mounts::Enter)?;
+    while let Some(name) = walk.next_name()? {
+        let Ok(Some((_, stat))) = safefs::find(walk.dir(), &name) else { continue };
+        if is_wanted(&stat) {
+            return Ok(dev.join(walk.path()).join(name));
+        }
+        // LXC keeps a whole `/proc` and `/sys` in a hidden directory.
+        if safefs::is_dir(&stat) && !name.as_encoded_bytes().starts_with(b".") {
+            let _ = walk.enter(&name);
+        }
+    }
+    Err(io::Error::other("the device is not in this node's /dev: pass it through to the node"))
 }
 
 const STANDARD: &[(&str, i64, i64)] = &[

@@ -84,6 +84,12 @@ fn mount_filesystem(root: &Root, wanted: &Mount, options: &MountOptions) -> io::
     let flags = if is_dev { options.flags - MsFlags::MS_RDONLY } else { options.flags };
     let source = Some(wanted.source.as_str()).filter(|source| !source.is_empty());
     let data = Some(data.as_str()).filter(|data| !data.is_empty());
-    mount(source, path_of(&target.fd).as_str(), Some(kind), flags, data)?;
+    match mount(source, path_of(&target.fd).as_str(), Some(kind), flags, data) {
+        Err(nix::Error::EPERM | nix::Error::EACCES) if safefs::is_in_user_namespace() => {
+            let message = "permission denied: enable nesting for the container that Shoal runs in";
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
+        }
+        mounted => mounted?,
+    }
     root.open_no_symlinks(&target.path, OFlag::O_PATH)
 }

@@ -146,10 +146,23 @@ fn set_rlimit(limit: &Rlimit) -> Result<(), SpawnError> {
         let message = format!("{} is not a resource limit", limit.kind);
         return Err(SpawnError::new(super::NOT_STARTED, message));
     };
-    let value = libc::rlimit { rlim_cur: limit.soft, rlim_max: limit.hard };
+
+    let ceiling = rlimit_ceiling(*number);
+    let value =
+        libc::rlimit { rlim_cur: limit.soft.min(ceiling), rlim_max: limit.hard.min(ceiling) };
     // SAFETY: the structure is live, and the kernel only reads it.
     check(unsafe { libc::setrlimit(*number, &raw const value) })
         .map_err(SpawnError::at(format_args!("cannot set the limit {}", name.to_lowercase())))
+}
+
+/// Only the machine's root can raise a hard limit.
+fn rlimit_ceiling(resource: libc::__rlimit_resource_t) -> u64 {
+    let mut current = libc::rlimit { rlim_cur: 0, rlim_max: libc::RLIM_INFINITY };
+    if safefs::is_in_user_namespace() {
+        // SAFETY: the structure is live, and the kernel leaves it unchanged on failure.
+        unsafe { libc::getrlimit(resource, &raw mut current) };
+    }
+    current.rlim_max
 }
 
 const RLIMITS: [(&str, libc::__rlimit_resource_t); 16] = [
