@@ -146,6 +146,13 @@ pub(crate) fn build(
         unified: inner.cgroups.is_unified(),
     };
     let mut resolved = build_spec(config, program, &place, mounts)?;
+    if inner.features().drop_unsupported(&mut resolved.config.linux.resources) {
+        tracing::warn!(
+            container.name = %config.name,
+            "ignoring resource limits that this node can't enforce; see `shoal info`"
+        );
+    }
+
     if !config.spec.host.device_requests.is_empty() {
         CdiDevices::read(&inner.options.cdi_dirs)
             .inject(&config.spec.host.device_requests, &mut resolved.config)?;

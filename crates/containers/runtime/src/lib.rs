@@ -25,6 +25,7 @@ mod exec;
 mod filesystem;
 #[doc(hidden)]
 pub mod fuzzing;
+pub mod host;
 mod host_features;
 mod image_labels;
 mod inspect;
@@ -272,6 +273,10 @@ impl Inner {
         }
         let cgroups = Cgroups::detect()
             .map_err(io_failed("cannot find the cgroups", Path::new("/sys/fs/cgroup")))?;
+        for controller in cgroups.missing_controllers(Path::new("/")).unwrap_or_default() {
+            tracing::warn!("{}: {}", controller.warning(), controller.fix());
+        }
+
         let boot_id = shim::process::boot_id().map_err(io_failed(
             "cannot read the boot ID",
             Path::new("/proc/sys/kernel/random/boot_id"),

@@ -61,6 +61,7 @@ impl ContainerRuntime {
                 container.require_running(step)?;
                 let mut resources = limits.resources(inner.features())?;
                 resources.pids.get_or_insert(Pids { limit: -1 });
+                inner.features().drop_unsupported(&mut resources);
                 let updated = inner.cgroups.update(&container.record.cgroup, &resources);
                 updated.map_err(|error| failed(step, &error))
             })

@@ -38,7 +38,7 @@ pub struct ResourceLimits {
 }
 
 impl ResourceLimits {
-    /// Returns the OCI resources, without device rules.
+    /// Returns the OCI resources, without device rules and limits that the host lacks.
     pub(crate) fn resources(&self, host: &HostFeatures) -> Result<Resources, RuntimeError> {
         if self.cpu_shares == 1 {
             // The kernel would round it up to 2.
@@ -75,13 +75,16 @@ impl ResourceLimits {
             read_iops: resolve_devices(&self.read_iops)?,
             write_iops: resolve_devices(&self.write_iops)?,
         };
-        Ok(Resources {
+
+        let mut resources = Resources {
             devices: Vec::new(),
             cpu: (cpu != Cpu::default()).then_some(cpu),
             memory: (memory != Memory::default()).then_some(memory),
             pids: set(self.pids).map(|limit| Pids { limit }),
             block_io: (block_io != BlockIo::default()).then_some(block_io),
-        })
+        };
+        host.drop_unsupported(&mut resources);
+        Ok(resources)
     }
 }
 

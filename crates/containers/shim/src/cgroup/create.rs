@@ -3,11 +3,11 @@
 //! Limits and device rules are written before the first process enters the cgroup.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
-use super::{Cgroups, block_io, parse_unified};
+use super::{Cgroups, block_io, controllers, parse_unified};
 use crate::device::DevicePolicy;
 use crate::oci::{Cpu, Memory, Resources};
 
@@ -88,7 +88,7 @@ impl Cgroups {
     }
 
     /// Returns the v1 hierarchies, plus the v2 hierarchy on a hybrid host.
-    fn hierarchies(&self) -> io::Result<Vec<PathBuf>> {
+    pub(super) fn hierarchies(&self) -> io::Result<Vec<PathBuf>> {
         let entries = fs::read_dir(&self.root)?.flatten();
         let dirs = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
         let mut found: Vec<PathBuf> = dirs
@@ -101,7 +101,7 @@ impl Cgroups {
 
     fn create_v2(&self, path: &Path) -> io::Result<PathBuf> {
         create_path(&self.root, path, |parent, _| {
-            let offered = fs::read_to_string(parent.join("cgroup.controllers"))?;
+            let offered = controllers::offered_by(parent)?;
             let switch = parent.join("cgroup.subtree_control");
             let on = fs::read_to_string(&switch)?;
             let is_off = |name: &&str| !on.split_whitespace().any(|on| on == *name);
@@ -180,7 +180,9 @@ fn write_all(dir: &Path, limits: &[(&str, String)]) -> io::Result<()> {
             )),
             _ => io::Error::other(format!("{}: {text}: {error}", path.display())),
         };
-        fs::write(&path, text).map_err(named)
+        // An attempt to create a missing file would be reported as a lack of permission.
+        let opened = File::options().write(true).open(&path);
+        opened.and_then(|mut opened| opened.write_all(text.as_bytes())).map_err(named)
     })
 }
 

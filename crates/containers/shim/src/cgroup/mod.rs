@@ -3,6 +3,7 @@
 //! Only the given path and the cgroups below it are ever touched.
 
 mod block_io;
+mod controllers;
 mod create;
 mod freezer;
 
@@ -14,6 +15,8 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
 use nix::unistd::{Pid, getsid};
+
+pub use self::controllers::Controller;
 
 /// The cgroup hierarchies of this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,10 +30,11 @@ impl Cgroups {
     pub fn detect() -> io::Result<Self> {
         let root = PathBuf::from(ROOT);
         let unified = statfs(&root)?.filesystem_type() == CGROUP2_SUPER_MAGIC;
-        if !unified && !root.join("memory").is_dir() {
+        let cgroups = Self { root, unified };
+        if !unified && cgroups.hierarchies()?.is_empty() {
             return Err(io::Error::other(format!("{ROOT}: no cgroup hierarchy is mounted")));
         }
-        Ok(Self { root, unified })
+        Ok(cgroups)
     }
 
     /// Returns `true` if the host uses only cgroup v2.

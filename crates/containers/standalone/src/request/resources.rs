@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use docker_api::object::create::{DeviceRate, HostConfig};
+use runtime::host::Controller;
 use runtime::{HostFeatures, ResourceLimits};
 use serde_json::json;
 use types::Fault;
@@ -142,6 +143,8 @@ fn drop_unsupported(host: &mut HostConfig, features: &HostFeatures) -> Vec<Strin
         let cause = "or the cgroup is not mounted";
         warnings.push(format!("Your kernel does not support {feature} {cause}. {result}."));
     };
+
+    drop_without_controller(host, features, &mut lacks);
     if host.memory > 0 && host.memory_swap != -1 && !features.swap_limit {
         lacks("swap limit capabilities", "Memory limited without swap");
         host.memory_swap = -1;
@@ -165,6 +168,53 @@ fn drop_unsupported(host: &mut HostConfig, features: &HostFeatures) -> Vec<Strin
         warnings.push(text.to_owned());
     }
     warnings
+}
+
+/// Calls `lacks` with the feature and the result for each kind of limit that it drops.
+fn drop_without_controller(
+    host: &mut HostConfig,
+    features: &HostFeatures,
+    lacks: &mut impl FnMut(&str, &str),
+) {
+    if !features.has(Controller::Memory) {
+        if clear([&mut host.memory]) {
+            lacks("memory limit capabilities", "Limitation discarded");
+            host.memory_swap = -1;
+        }
+        if clear([&mut host.memory_reservation]) {
+            lacks("memory soft limit capabilities", "Limitation discarded");
+        }
+    }
+    if !features.has(Controller::Pids) && host.pids_limit.take().is_some_and(|limit| limit > 0) {
+        lacks("PIDs limit capabilities", "PIDs limit discarded");
+    }
+
+    if !features.has(Controller::Cpu) && clear([&mut host.cpu_shares]) {
+        lacks("CPU shares", "Shares discarded");
+    }
+    let quota = [&mut host.nano_cpus, &mut host.cpu_period, &mut host.cpu_quota];
+    if features.lacks_cpu_quota && clear(quota) {
+        lacks("CPU CFS scheduler", "CPU period/quota discarded");
+    }
+    if !features.has(Controller::Cpuset) && clear([&mut host.cpuset_cpus, &mut host.cpuset_mems]) {
+        lacks("cpuset", "Cpuset discarded");
+    }
+
+    let rates = [
+        &mut host.blkio_device_read_bps,
+        &mut host.blkio_device_write_bps,
+        &mut host.blkio_device_read_iops,
+        &mut host.blkio_device_write_iops,
+    ];
+    if !features.has(Controller::Io) && rates.iter().any(|devices| !devices.is_empty()) {
+        rates.into_iter().for_each(|devices| devices.clear());
+        lacks("Block I/O limits", "Block I/O limits discarded");
+    }
+}
+
+/// Resets the fields, and returns whether any of them was set.
+fn clear<T: Default + PartialEq, const N: usize>(fields: [&mut T; N]) -> bool {
+    fields.map(std::mem::take).iter().any(|value| *value != T::default())
 }
 
 /// Applies the fields that an update sets. Zero leaves a field unchanged.

@@ -19,6 +19,31 @@ fn fields_without_effect_on_linux_are_dropped_with_a_warning() {
 }
 
 #[test]
+fn limits_without_a_controller_are_dropped_with_a_warning() {
+    let features = HostFeatures {
+        cpus: "0-1".into(),
+        missing_controllers: runtime::host::Controller::ALL.to_vec(),
+        lacks_cpu_quota: true,
+        ..HostFeatures::default()
+    };
+    for host in [
+        json!({ "Memory": 1 << 26 }),
+        json!({ "MemoryReservation": 1 << 26 }),
+        json!({ "PidsLimit": 5 }),
+        json!({ "CpuShares": 512 }),
+        json!({ "NanoCpus": 500_000_000 }),
+        json!({ "CpusetCpus": "0" }),
+        json!({ "BlkioDeviceReadBps": [{ "Path": "/dev/sda", "Rate": 1 }] }),
+    ] {
+        let mut config = docker_api::decode_value::<HostConfig>(host.clone()).unwrap();
+        assert_eq!(resources::check(&mut config, &features).unwrap().len(), 1, "{host}");
+
+        config.memory_swap = 0;
+        assert_eq!(resources::limits(&config), runtime::ResourceLimits::default(), "{host}");
+    }
+}
+
+#[test]
 fn invalid_fields_are_rejected_with_their_name() {
     for (host, words) in [
         (json!({ "CpuRealtimePeriod": 1 }), "CpuRealtimePeriod"),

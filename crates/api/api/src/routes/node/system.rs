@@ -11,6 +11,7 @@ use interfaces::membership::MembershipView as _;
 use interfaces::runtime::{ContainerState, RegistryAuth};
 use membership::MembershipStatus;
 use node::Node;
+use runtime::host::Controller;
 use serde_json::json;
 use types::{ErrorCode, Fault, LogDriver, NetworkDriver, PluginKind};
 
@@ -113,6 +114,7 @@ pub(crate) async fn info(node: Arc<Node>, _: ApiRequest) -> ApiResult {
     let machine = &node.machine;
     let (swarm, mut warnings) = swarm(&node).await;
     warnings.extend(node.plugins.warnings());
+    let supported = host_support(&node, &mut warnings);
     let security_options = security_options(&mut warnings).await;
     let labels = node.options.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
     let cdi_dirs = node.runtime.options().cdi_dirs.iter();
@@ -124,13 +126,7 @@ pub(crate) async fn info(node: Arc<Node>, _: ApiRequest) -> ApiResult {
         containers_paused: paused,
         containers_stopped: containers.len() as u64 - running,
         images: images::count(&node).await,
-        driver: "overlay2".into(),
-        driver_status: vec![["Backing Filesystem".into(), "overlayfs".into()]],
         plugins: drivers(&node),
-        memory_limit: true,
-        cpu_cfs_period: true,
-        cpu_cfs_quota: true,
-        pids_limit: true,
         ipv4_forwarding: true,
         logging_driver: node
             .runtime
@@ -164,8 +160,32 @@ pub(crate) async fn info(node: Arc<Node>, _: ApiRequest) -> ApiResult {
         warnings,
         shoal_version: VERSION.into(),
         metrics_address: node.options.metrics_addr.map(|at| at.to_string()).unwrap_or_default(),
-        ..Info::default()
+        ..supported
     }))
+}
+
+/// Returns the fields for storage and resource limits, and warns about what the host lacks.
+fn host_support(node: &Node, warnings: &mut Vec<String>) -> Info {
+    let features = node.runtime.host_features();
+    for controller in &features.missing_controllers {
+        warnings.push(format!("WARNING: {}: {}", controller.warning(), controller.fix()));
+    }
+    if features.lacks_cpu_quota && features.has(Controller::Cpu) {
+        warnings.push("WARNING: CPU limits are ignored: use a kernel with CFS_BANDWIDTH".into());
+    }
+
+    Info {
+        driver: "overlay2".into(),
+        driver_status: vec![["Backing Filesystem".into(), "overlayfs".into()]],
+        memory_limit: features.has(Controller::Memory),
+        swap_limit: features.swap_limit,
+        cpu_cfs_period: !features.lacks_cpu_quota,
+        cpu_cfs_quota: !features.lacks_cpu_quota,
+        cpu_shares: features.has(Controller::Cpu),
+        cpu_set: features.has(Controller::Cpuset),
+        pids_limit: features.has(Controller::Pids),
+        ..Info::default()
+    }
 }
 
 /// Lists what confines containers, and adds a warning if AppArmor should but doesn't.
