@@ -39,6 +39,7 @@ mod processes;
 mod record;
 mod recovery;
 pub mod seccomp;
+mod selinux;
 mod shim_binary;
 mod spec;
 mod standalone;

@@ -83,8 +83,8 @@ pub(crate) fn copy_xattrs(from: &OwnedFd, into: &OwnedFd) -> io::Result<()> {
     let mut value = vec![0u8; ATTRIBUTE_BYTES_MAX];
     for name in names[..length].split_inclusive(|byte| *byte == 0) {
         let Ok(name) = std::ffi::CStr::from_bytes_with_nul(name) else { continue };
-        // Skip overlayfs's internal attributes.
-        if name.to_bytes().starts_with(b"trusted.overlay.") {
+        // Skip overlayfs's internal attributes. The volume keeps its own SELinux label.
+        if name.to_bytes().starts_with(b"trusted.overlay.") || name == c"security.selinux" {
             continue;
         }
         // SAFETY: the name is NUL-terminated, and the kernel writes at most the buffer's length.

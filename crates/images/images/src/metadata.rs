@@ -71,8 +71,10 @@ impl FileMetadata {
 }
 
 /// Rejects the private attributes of overlayfs, with which an image could redirect lookups.
+/// Under SELinux, labels belong to the host's policy, and neither enter nor leave an image.
 pub(crate) fn is_allowed_xattr(attribute: &[u8]) -> bool {
-    !attribute.starts_with(b"trusted.") && !attribute.starts_with(b"user.overlay.")
+    let is_label = attribute == b"security.selinux" && safefs::has_selinux();
+    !(is_label || attribute.starts_with(b"trusted.") || attribute.starts_with(b"user.overlay."))
 }
 
 pub(crate) fn set_modified(parent: &OwnedFd, name: &OsStr, time: TimeSpec) -> io::Result<()> {

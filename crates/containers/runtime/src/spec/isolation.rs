@@ -37,18 +37,7 @@ impl Isolation {
                 format!("profile {}: AppArmor is not enabled on this node", own.apparmor_profile);
             return Err(refused("cannot confine the container", problem));
         }
-        let label = &own.selinux;
-        let parts = [&label.user, &label.role, &label.kind, &label.level];
-        let selinux = match parts.iter().all(|part| part.is_empty()) || label.disable {
-            true => String::new(),
-            false if !Path::new(SELINUX).exists() => {
-                return Err(refused(
-                    "cannot confine the container",
-                    "SELinux is not enabled on this node",
-                ));
-            }
-            false => parts.map(String::as_str).join(":"),
-        };
+
         Ok(Self {
             privileged,
             no_new_privileges: own.no_new_privileges,
@@ -65,7 +54,7 @@ impl Isolation {
                 }
                 _ => None,
             },
-            selinux,
+            selinux: crate::selinux::process_label(&own.selinux)?,
         })
     }
 
@@ -265,7 +254,6 @@ const HOST_ONLY_DEVICES: [&str; 8] =
     ["pts", "shm", "fd", "mqueue", ".udev", ".lxc", ".lxd-mounts", ".incus-mounts"];
 
 pub(crate) const APPARMOR: &str = "/sys/kernel/security/apparmor";
-const SELINUX: &str = "/sys/fs/selinux/enforce";
 
 /// The paths that are hidden from a container by default.
 pub const MASKED_PATHS: &[&str] = &[
