@@ -20,6 +20,7 @@ use shim::view::FilesystemView;
 pub use self::step::{BuildStepConfig, BuildStepOutcome, BuildStepSource};
 use crate::ContainerRuntime;
 use crate::create::create_writable_layer;
+use crate::layer_copies::fill_upper;
 
 /// A layer stack that is mounted for this process only, with an empty writable layer on top.
 #[derive(Debug)]
@@ -27,6 +28,7 @@ pub struct Workspace {
     view: FilesystemView,
     dir: ScratchDir,
     lower: LayerStack,
+    launch: LaunchRecord,
 }
 
 impl Workspace {
@@ -46,6 +48,7 @@ impl ContainerRuntime {
         Box::pin(async move {
             let dir = self.inner.images.scratch()?;
             let images = self.inner.images.clone();
+            let storage_mode = self.inner.storage_mode;
             blocking(STEP, move || {
                 let step = io_failed(STEP, dir.path());
                 let empty = dir.path().join("empty");
@@ -61,10 +64,13 @@ impl ContainerRuntime {
                     more: LaunchExtras { volatile: true, ..LaunchExtras::default() },
                     ..LaunchRecord::default()
                 };
+
+                storage_mode.copy_layers(&launch, dir.path(), dir.path())?;
                 Ok(Workspace {
                     view: FilesystemView::of_layers(dir.path(), &launch).map_err(step)?,
                     dir,
                     lower,
+                    launch,
                 })
             })
             .await
@@ -83,8 +89,9 @@ impl ContainerRuntime {
             let images = self.inner.images.clone();
             blocking(STEP, move || {
                 let _kept = kept;
-                let Workspace { view, dir, lower } = workspace;
+                let Workspace { view, dir, lower, launch } = workspace;
                 drop(view);
+                fill_upper(dir.path(), &launch).map_err(io_failed(STEP, dir.path()))?;
                 Ok(images.stack_upper(dir.path(), &lower, &base)?)
             })
             .await

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use images::copies::FileContent;
 use images::{ImageDraft, NewImage};
 use interfaces::runtime::{ImageRecord, RuntimeError};
 use interfaces::runtime_errors::blocking;
-use shim::view::ViewScope;
 
 use crate::ContainerRuntime;
 
@@ -21,7 +21,7 @@ impl ContainerRuntime {
             let draft = ImageDraft::new(new)?;
             let (container, layer_lock) = self.inner.lock_layer(id).await?;
             let kept = self.inner.images.pause_gc().await;
-            let view = self.open_view(&container, ViewScope::Layer).await?;
+            let view = self.open_layer(&container, FileContent::Data).await?;
             let inner = Arc::clone(&self.inner);
             let image = blocking("cannot create the image", move || {
                 // Locals are dropped in reverse order, so the view is gone before a start can mount

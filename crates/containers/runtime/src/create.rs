@@ -356,7 +356,8 @@ fn write_directories(
         .map_err(io::Error::from)
         .and_then(|spec| fs::write(staging.join(files::SPEC), spec))
         .and_then(|()| write_files(&staging, config, record, launch))
-        .map_err(io_failed("cannot write the container's files", &staging));
+        .map_err(io_failed("cannot write the container's files", &staging))
+        .and_then(|()| inner.storage_mode.copy_layers(launch, &staging, &dir));
     let renamed = written.and_then(|()| match fs::rename(&staging, &dir) {
         // Another thread created it meanwhile.
         Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {

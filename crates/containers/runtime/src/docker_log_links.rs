@@ -41,11 +41,12 @@ impl DockerLogLinks {
         }
         ids.iter().for_each(|id| self.add(id));
 
-        // cAdvisor reads `image/overlay2/layerdb/mounts/ID/mount-id` below the data directory.
+        // cAdvisor reads `image/DRIVER/layerdb/mounts/ID/mount-id` below the data directory.
         let layers = self.dir.with_file_name("image").join("overlay2/layerdb");
         fs::create_dir_all(&layers)?;
         for (target, link) in [
             (PathBuf::from("../../../containers"), layers.join("mounts")),
+            (PathBuf::from("overlay2"), self.dir.with_file_name("image").join("vfs")),
             (Path::new(LOG_LINKS_DIR).join("image"), self.dir.join("../../image")),
         ] {
             if link.symlink_metadata().is_err() {

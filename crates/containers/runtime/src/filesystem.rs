@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use images::chunks::stream_from_writer;
+use images::copies::FileContent;
 use images::diff;
 use images::init_layer::LowerLayers;
 use images::pack::{Subtree, write_subtree};
@@ -21,6 +22,7 @@ use shim::view::{Access, FilesystemView, ViewScope};
 
 use crate::container::{Container, Phase};
 use crate::copy::check_archivable;
+use crate::layer_copies::{has_copy, read_launch, write_changes};
 use crate::lifecycle::SHIM_EXIT_TIMEOUT;
 use crate::record::ContainerRecord;
 use crate::standalone::INIT_LAYER;
@@ -36,8 +38,10 @@ impl ContainerRuntime {
         Box::pin(async move {
             let container = self.container(id)?;
             let inner = Arc::clone(&self.inner);
-            let view = self.open_view(&container, ViewScope::Layer).await?;
+            let view = self.open_layer(&container, FileContent::Hole).await?;
             blocking(STEP, move || {
+                // The closure must own the whole view, which keeps a computed layer alive.
+                let view = view;
                 let layers = inner.image_layers(&container.record)?;
                 let mut changes =
                     LowerLayers::open(&inner.images, &layers, &container.dir.join(INIT_LAYER))
@@ -73,11 +77,35 @@ impl ContainerRuntime {
     pub fn layer_size<'a>(&'a self, id: &'a str) -> BoxFuture<'a, u64> {
         Box::pin(async move {
             let Ok(container) = self.container(id) else { return 0 };
-            let Ok(view) = self.open_view(&container, ViewScope::Layer).await else { return 0 };
-            let measured =
-                tokio::task::spawn_blocking(move || safefs::size(&safefs::fd_path(&view.root)));
+            let Ok(view) = self.open_layer(&container, FileContent::Hole).await else { return 0 };
+            let measured = tokio::task::spawn_blocking(move || {
+                let view = view;
+                safefs::size(&safefs::fd_path(&view.root))
+            });
             measured.await.unwrap_or_default()
         })
+    }
+
+    /// Opens the container's writable layer, or computes it from its plain copy.
+    pub(crate) async fn open_layer(
+        &self,
+        container: &Arc<Container>,
+        content: FileContent,
+    ) -> Result<FilesystemView, RuntimeError> {
+        if !has_copy(&container.dir) {
+            return self.open_view(container, ViewScope::Layer).await;
+        }
+
+        let upper = self.inner.images.scratch()?;
+        let dir = container.dir.clone();
+        blocking(STEP, move || {
+            let view = read_launch(&dir)
+                .and_then(|launch| write_changes(&dir, &launch, upper.path(), content))
+                .and_then(|()| FilesystemView::of_directory(upper.path()))
+                .map_err(io_failed(STEP, &dir))?;
+            Ok(view.holding(Box::new(upper)))
+        })
+        .await
     }
 
     /// To write, the caller must hold the container's layer lock.

@@ -8,8 +8,22 @@ use shim::cgroup::Cgroups;
 pub use shim::cgroup::Controller;
 
 pub use crate::selinux::{SelinuxState, selinux_state};
+pub use crate::storage_mode::{StorageMode, storage_mode};
 
 /// Returns the controllers whose limits this host ignores. Fails if no cgroups are mounted.
 pub fn missing_controllers() -> io::Result<Vec<Controller>> {
     Cgroups::detect()?.missing_controllers(Path::new("/"))
+}
+
+/// Logs what containers have to do without on this host.
+pub(crate) fn log_warnings(storage: StorageMode) {
+    if let Some(warning) = crate::AppArmorStatus::refresh().warning() {
+        tracing::warn!("{warning}");
+    }
+    if let Some(warning) = storage.warning() {
+        tracing::warn!("{warning}");
+    }
+    for controller in missing_controllers().unwrap_or_default() {
+        tracing::warn!("{}: {}", controller.warning(), controller.fix());
+    }
 }

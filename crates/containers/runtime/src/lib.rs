@@ -31,6 +31,7 @@ mod image_labels;
 mod inspect;
 mod interface;
 mod kernel;
+mod layer_copies;
 mod lifecycle;
 mod listening_ports;
 mod log_driver;
@@ -43,6 +44,7 @@ mod selinux;
 mod shim_binary;
 mod spec;
 mod standalone;
+mod storage_mode;
 mod update;
 mod usage;
 mod volume;
@@ -92,6 +94,7 @@ use crate::shim_binary::ShimBinary;
 pub use crate::spec::parse_signal as signal_number;
 pub use crate::spec::{MASKED_PATHS, READONLY_PATHS, ResourceLimits};
 pub use crate::standalone::StandaloneConfig;
+use crate::storage_mode::StorageMode;
 pub use crate::usage::{BlockIoUsage, ContainerUsage, InterfaceUsage};
 pub use crate::volume::{VolumeWriters, requested_volume};
 
@@ -142,6 +145,7 @@ struct Inner {
     cgroups: Cgroups,
     boot_id: String,
     images: ImageStore,
+    storage_mode: StorageMode,
     volumes: Arc<VolumeStore>,
     plugin_volumes: PluginVolumes,
     execs: ExecTable,
@@ -269,15 +273,12 @@ impl Inner {
         }
         let step = io_failed("cannot prepare the shim's binary", &options.binary);
         let binary = ShimBinary::create(&options.binary, &options.run_dir).map_err(step)?;
-        if let Some(warning) = AppArmorStatus::refresh().warning() {
-            tracing::warn!("{warning}");
-        }
+        let storage_mode = StorageMode::open(&options.data_dir)
+            .map_err(io_failed("cannot read the storage driver's name", &options.data_dir))?;
+        host::log_warnings(storage_mode);
+
         let cgroups = Cgroups::detect()
             .map_err(io_failed("cannot find the cgroups", Path::new("/sys/fs/cgroup")))?;
-        for controller in cgroups.missing_controllers(Path::new("/")).unwrap_or_default() {
-            tracing::warn!("{}: {}", controller.warning(), controller.fix());
-        }
-
         let boot_id = shim::process::boot_id().map_err(io_failed(
             "cannot read the boot ID",
             Path::new("/proc/sys/kernel/random/boot_id"),
@@ -315,6 +316,7 @@ impl Inner {
             cgroups,
             boot_id,
             images,
+            storage_mode,
             docker_log_links,
             containers,
             seccomp_filters: Mutex::default(),

@@ -24,6 +24,8 @@ pub const SHM: &str = "shm";
 pub const SHIM_LOG: &str = "shim.log";
 /// Mount point of the root filesystem, in the shim's mount namespace only.
 pub const ROOTFS: &str = "rootfs";
+/// A plain copy of the container's layers. If it exists, it is mounted instead of an overlay.
+pub const COPY: &str = "copy";
 /// The file system image of a writable layer that has a size limit.
 pub const QUOTA_IMAGE: &str = "space.img";
 /// The mount point of that image.
@@ -40,6 +42,12 @@ pub const SOCKET: &str = "shim.sock";
 
 /// The version of the records below. Readers accept this one and all older ones.
 pub const FORMAT: u32 = 1;
+
+/// Returns the name of the plain copy for the container's image mount at `index`.
+#[must_use]
+pub fn image_copy(index: usize) -> String {
+    format!("{COPY}.{index}")
+}
 
 /// A running container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! Mounts a container's overlay root file system in a private mount namespace.
+//! Mounts a container's root file system in a private mount namespace.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,12 +17,28 @@ pub(crate) fn leave_mount_namespace() -> io::Result<()> {
     Ok(())
 }
 
+/// Mounts the container's files on `dir/rootfs`: its plain copy if it has one, or else an overlay.
+pub(crate) fn mount_root(launch: &LaunchRecord, own: &Path, dir: &Path) -> io::Result<PathBuf> {
+    let copy = dir.join(crate::files::COPY);
+    if !copy.try_exists()? {
+        return mount_overlay(launch, own, dir);
+    }
+
+    let rootfs = dir.join(crate::files::ROOTFS);
+    mount(Some(&copy), &rootfs, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
+
+    // An overlay doesn't inherit these from the data directory either.
+    let cleared = MsFlags::MS_NOEXEC | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    safefs::mount::remount(&safefs::open(&rootfs)?, MsFlags::empty(), cleared)?;
+    Ok(rootfs)
+}
+
 /// Mounts the layers of `launch` on `dir/rootfs`, with the upper directory below `own`.
 ///
 /// `volatile` avoids a sync of the whole file system at unmount. Use it only for a layer that is
 /// removed with its container: after any write error on the disk, every sync in such a mount fails
 /// and new mounts are refused (`Documentation/filesystems/overlayfs.rst`, "Volatile mount").
-pub(crate) fn mount_overlay(launch: &LaunchRecord, own: &Path, dir: &Path) -> io::Result<PathBuf> {
+fn mount_overlay(launch: &LaunchRecord, own: &Path, dir: &Path) -> io::Result<PathBuf> {
     std::env::set_current_dir(&launch.layers_dir)?;
     let rootfs = dir.join(crate::files::ROOTFS);
     let lower: Vec<&str> = launch.layers.iter().rev().map(String::as_str).collect();

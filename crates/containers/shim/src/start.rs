@@ -21,7 +21,7 @@ use crate::open_files;
 use crate::process::ProcessIdentity;
 use crate::proto::FailureKind;
 use crate::quota::{self, Access};
-use crate::rootfs::mount_overlay;
+use crate::rootfs::mount_root;
 use crate::sys::{self, check};
 use crate::volumes;
 
@@ -99,9 +99,9 @@ pub(crate) fn start(
         return execute(launch, config, Some(process), cgroups).map_err(StartFailure::for_exec);
     }
     let rootfs = quota::open(dir, Access::Write)
-        .and_then(|own| mount_overlay(launch, &own, dir))
+        .and_then(|own| mount_root(launch, &own, dir))
         .map_err(step("cannot mount the root filesystem"))?;
-    volumes::mount_images(&launch.layers_dir, &launch.more.images)
+    volumes::mount_images(dir, &launch.layers_dir, &launch.more.images)
         .map_err(step("cannot mount an image"))?;
     let config = complete_config(dir, launch, &rootfs)?;
     cgroups

@@ -2,7 +2,8 @@
 //!
 //! For a stopped container, the layers, volumes and bind mounts are mounted in a private namespace
 //! that disappears with the [`FilesystemView`]. Only a writable view changes the container's layer,
-//! and the caller must keep the container from starting meanwhile.
+//! and the caller must keep the container from starting meanwhile. In a plain copy of the layers,
+//! any view may create the mount points that a start would create.
 
 use std::fmt::Debug;
 use std::fs::{self, File};
@@ -17,7 +18,7 @@ use safefs::Root;
 use crate::launch::{LaunchRecord, VolumeSetup};
 use crate::oci::OciConfig;
 pub use crate::quota::Access;
-use crate::rootfs::{leave_mount_namespace, mount_overlay};
+use crate::rootfs::{leave_mount_namespace, mount_root};
 use crate::{executor, files, quota, volumes};
 
 /// Which of a container's files a view shows.
@@ -44,13 +45,14 @@ impl FilesystemView {
     /// Mounts the files of the container in `dir`. Blocks.
     pub fn of_stopped(dir: &Path, scope: ViewScope) -> io::Result<Self> {
         if scope == ViewScope::Layer && !dir.join(files::QUOTA_IMAGE).exists() {
-            return Ok(Self {
-                root: Root::open(&dir.join("upper"))?,
-                _namespace: None,
-                _held: None,
-            });
+            return Self::of_directory(&dir.join("upper"));
         }
         Self::mounted(|| mount_scope(dir, scope))
+    }
+
+    /// Shows a directory that needs no mounts.
+    pub fn of_directory(dir: &Path) -> io::Result<Self> {
+        Ok(Self { root: Root::open(dir)?, _namespace: None, _held: None })
     }
 
     /// Keeps `value` alive for as long as the view's mounts exist.
@@ -64,8 +66,7 @@ impl FilesystemView {
     pub fn of_layers(dir: &Path, launch: &LaunchRecord) -> io::Result<Self> {
         // Only the root keeps this mount alive. Holding the namespace would pin all host mounts
         // too.
-        Self::mounted(|| mount_overlay(launch, dir, dir))
-            .map(|view| Self { _namespace: None, ..view })
+        Self::mounted(|| mount_root(launch, dir, dir)).map(|view| Self { _namespace: None, ..view })
     }
 
     fn mounted(mount: impl FnOnce() -> io::Result<PathBuf> + Send) -> io::Result<Self> {
@@ -109,7 +110,7 @@ impl FilesystemView {
 /// Fills the empty volumes of `launch` with the files that its layers have at their targets.
 pub fn fill_volumes(dir: &Path, launch: &LaunchRecord) -> io::Result<()> {
     in_private_mount_namespace(|| {
-        let root = Root::open(&mount_overlay(launch, &scratch(dir)?, dir)?)?;
+        let root = Root::open(&mount_root(launch, &scratch(dir)?, dir)?)?;
         // A subpath is mounted only for a run.
         let unmounted = |volume: &VolumeSetup| VolumeSetup { at: PathBuf::new(), ..volume.clone() };
         volumes::prepare(&root, &launch.more.volumes.iter().map(unmounted).collect::<Vec<_>>())
@@ -147,7 +148,7 @@ fn mount_scope(dir: &Path, scope: ViewScope) -> io::Result<PathBuf> {
         own = scratch(dir)?;
         safefs::set_mode(safefs::open(&own.join("upper"))?, fs::metadata(upper)?.mode())?;
     }
-    let rootfs = mount_overlay(&launch, &own, dir)?;
+    let rootfs = mount_root(&launch, &own, dir)?;
     if scope != ViewScope::Rootfs {
         mount_binds(dir, &launch, &rootfs)?;
     }
@@ -166,7 +167,7 @@ fn mount_binds(dir: &Path, launch: &LaunchRecord, rootfs: &Path) -> io::Result<(
     let config: OciConfig =
         safefs::read_record(&dir.join(files::SPEC))?.ok_or(io::ErrorKind::NotFound)?;
     let root = Root::open(rootfs)?;
-    volumes::mount_images(&launch.layers_dir, &launch.more.images)?;
+    volumes::mount_images(dir, &launch.layers_dir, &launch.more.images)?;
     let unfilled = |volume: &VolumeSetup| VolumeSetup { fill: false, ..volume.clone() };
     volumes::prepare(&root, &launch.more.volumes.iter().map(unfilled).collect::<Vec<_>>())?;
     // Files can be copied there before the first start, which reports any problem with it.

@@ -61,13 +61,15 @@ pub(crate) fn prepare(root: &Root, volumes: &[VolumeSetup]) -> io::Result<()> {
 }
 
 /// Mounts an image's layers read-only in the shim's mount namespace.
-pub(crate) fn mount_images(layers_dir: &Path, images: &[ImageMount]) -> io::Result<()> {
-    for image in images {
+pub(crate) fn mount_images(dir: &Path, layers_dir: &Path, images: &[ImageMount]) -> io::Result<()> {
+    for (index, image) in images.iter().enumerate() {
+        let copy = dir.join(crate::files::image_copy(index));
         let whole = image.at.with_extension("image");
         fs::create_dir_all(&whole)?;
         let lower: Vec<&str> = image.layers.iter().rev().map(String::as_str).collect();
         std::env::set_current_dir(layers_dir)?;
         let mounted = match lower.as_slice() {
+            _ if copy.exists() => mount(Some(&copy), &whole, NONE, MsFlags::MS_BIND, NONE),
             [item] => mount(Some(*item), &whole, NONE, MsFlags::MS_BIND, NONE),
             _ => {
                 let options = if safefs::is_in_user_namespace() { ",userxattr" } else { "" };

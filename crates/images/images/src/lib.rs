@@ -13,6 +13,7 @@ mod archive;
 pub mod chunks;
 mod commit;
 mod compression;
+pub mod copies;
 pub mod diff;
 mod digest;
 mod disk_space;

@@ -13,7 +13,7 @@ use nix::sys::time::TimeSpec;
 pub(crate) use safefs::{attribute, fd_path, find as find_at, is_dir, kind, remove_at as remove};
 
 /// Everything that an entry has besides its content.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FileMetadata {
     pub(crate) uid: u32,
     pub(crate) gid: u32,

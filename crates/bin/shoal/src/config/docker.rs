@@ -172,7 +172,7 @@ fn reason(key: &str) -> &'static str {
         "builder" => "limit the build cache with build_cache_size",
         "proxies" => "set HTTPS_PROXY in the daemon's environment",
         "runtimes" | "default-runtime" => "Shoal has its own runtime, and finds GPUs through CDI",
-        "storage-driver" | "storage-opts" => "Shoal always uses overlayfs",
+        "storage-driver" | "storage-opts" => "Shoal chooses its storage driver automatically",
         "iptables" | "ip6tables" | "ip-masq" | "firewall-backend" => {
             "Shoal always manages its own nftables rules"
         }

@@ -223,7 +223,7 @@ fn info_json(info: &Info) -> Json {
         "KernelVersion": info.kernel_version, "OSType": info.operating_system,
         "Architecture": info.architecture, "CgroupVersion": info.cgroup_version,
         "ContainersRunning": info.containers_running, "Images": info.images,
-        "MetricsAddress": info.metrics_address, "Plugins": info.plugins,
+        "MetricsAddress": info.metrics_address, "Plugins": info.plugins, "Driver": info.driver,
         "Swarm": {
             "NodeID": swarm.node_id, "NodeAddr": swarm.node_addr,
             "LocalNodeState": swarm.local_node_state, "ControlAvailable": swarm.control_available,
@@ -243,6 +243,7 @@ fn info_text(info: &Info, build: BuildInfo) -> String {
         format!(" Containers Running: {}", info.containers_running),
         format!(" Images: {}", info.images),
         format!(" Server Version: {}", info.shoal_version),
+        format!(" Storage Driver: {}", info.driver),
         format!(" Cgroup Version: {}", info.cgroup_version),
         " Plugins:".to_owned(),
         format!("  Volume: {}", info.plugins.volume.join(" ")),

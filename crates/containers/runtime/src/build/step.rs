@@ -22,6 +22,7 @@ use types::VolumeOptions;
 use super::{LayerStack, ScratchDir};
 use crate::container::{Container, Phase};
 use crate::create::{build, create_writable_layer, with_hostname};
+use crate::layer_copies::{fill_upper, read_launch};
 use crate::record::ContainerRecord;
 use crate::spec::{MountPlan, MountSources, clean_path, resolve_process};
 use crate::standalone::INIT_LAYER;
@@ -87,7 +88,9 @@ impl ContainerRuntime {
                     container.kill_cgroup()?;
                     match followed.map(|()| container.phase())? {
                         Phase::Exited(exit) if exit.code == 0 => {
-                            keep_system_directories(&container.dir)
+                            read_launch(&container.dir)
+                                .and_then(|launch| fill_upper(&container.dir, &launch))
+                                .and_then(|()| keep_system_directories(&container.dir))
                                 .map_err(io_failed(STEP, &container.dir))?;
                             let stack = &config.base;
                             let images = &inner.images;
@@ -182,6 +185,8 @@ fn prepare(inner: &Arc<Inner>, step: &BuildStepConfig) -> Result<Container, Runt
     spec.linux.resources = Resources { devices, ..step.limits.resources(inner.features())? };
     LowerLayers::create_mount_points(&inner.images, &names, &init, &mount_points(step, &spec))
         .map_err(&failed)?;
+    inner.storage_mode.copy_layers(&launch, &dir, &dir)?;
+
     for (name, bytes) in
         [(files::SPEC, serde_json::to_vec(&spec)), (files::LAUNCH, serde_json::to_vec(&launch))]
     {

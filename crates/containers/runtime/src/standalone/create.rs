@@ -137,6 +137,10 @@ impl Draft {
             let problem = format!("Cannot mkdir: {} is not a directory", workdir.display());
             return Err(invalid("workdir", problem));
         }
+
+        let dir = inner.container_dir(&self.record.id);
+        inner.storage_mode.copy_layers(&self.launch, staging, &dir)?;
+
         let mut volumes = Vec::new();
         for volume in self.launch.more.volumes.iter().filter(|volume| volume.fill) {
             let name = inner.volumes.name_of(&volume.path);
@@ -168,6 +172,7 @@ impl Draft {
         ];
         documents.iter().try_for_each(|(name, bytes)| fs::write(dir.join(name), bytes))?;
         if self.record.is_durable() {
+            crate::layer_copies::sync(dir)?;
             let mut names = documents.iter().map(|(name, _)| *name).chain(["."]);
             names.try_for_each(|name| File::open(dir.join(name))?.sync_all())?;
         }

@@ -14,6 +14,7 @@ use nix::sched::{CloneFlags, unshare};
 use registry::digest_of;
 
 use crate::apply::apply_layer;
+use crate::copies::{FileContent, extract_changes, flatten};
 use crate::pack::write_layer;
 use crate::unpack::unpack_layer;
 use case::{EntryView, Line, Listing, archive, list};
@@ -137,6 +138,36 @@ fn check(seed: u64, dir: &Path) {
     let below = saved.and_then(|saved| apply_all(&saved, &again)).unwrap_or_else(failed);
     let wrong = differences(&seen, &mounted(&below, &again));
     assert!(wrong.is_empty(), "saved, seed {seed}\n{}{}", text(&layers), wrong.join("\n"));
+}
+
+#[test]
+fn plain_copies_of_generated_images_match_the_model() {
+    let dir = tempfile::tempdir().unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let none = None::<&str>;
+            unshare(CloneFlags::CLONE_NEWNS).unwrap();
+            mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
+
+            // Overlayfs itself is a file system that can't store its usual whiteouts.
+            mounted(&apply_all(&[vec![0; 1024]], &dir.path().join("empty")).unwrap(), dir.path());
+            (0..40).for_each(|seed| check_copies(seed, &dir.path().join(format!("root/{seed}"))));
+        });
+    });
+}
+
+fn check_copies(seed: u64, dir: &Path) {
+    let layers = image(&mut Rng::new(seed), WhiteoutOrder::Anywhere);
+    let below = apply_all(&archives(&layers), dir).unwrap();
+    let [tree, upper, again] = ["tree", "upper", "again"].map(|name| dir.join(name));
+    flatten(&below, &tree).unwrap();
+    assert_eq!(differences(&modelled(&layers), &list(&tree)), [""; 0], "seed {seed}");
+
+    // The changes since the first layer can replace all later ones.
+    std::fs::create_dir(&upper).unwrap();
+    extract_changes(&tree, &below[..1], &upper, FileContent::Data).unwrap();
+    flatten(&[below[0].clone(), upper], &again).unwrap();
+    assert_eq!(differences(&list(&tree), &list(&again)), [""; 0], "changes, seed {seed}");
 }
 
 /// To record the results again, install `umoci` and set `SHOAL_RECORD_UMOCI=FILE`.

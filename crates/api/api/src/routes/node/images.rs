@@ -215,7 +215,7 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         architecture: record.architecture.clone(),
         os: record.os.clone(),
         size: record.size_bytes,
-        graph_driver: json!({ "Name": "overlay2", "Data": null }),
+        graph_driver: json!({ "Name": node.runtime.storage_mode().driver(), "Data": null }),
         root_fs: RootFs { r#type: "layers".into(), layers: layers.unwrap_or_default() },
         metadata: json!({ "LastTagTime": "0001-01-01T00:00:00Z" }),
         ..Image::default()

@@ -11,7 +11,7 @@ use interfaces::membership::MembershipView as _;
 use interfaces::runtime::{ContainerState, RegistryAuth};
 use membership::MembershipStatus;
 use node::Node;
-use runtime::host::Controller;
+use runtime::host::{Controller, StorageMode};
 use serde_json::json;
 use types::{ErrorCode, Fault, LogDriver, NetworkDriver, PluginKind};
 
@@ -174,9 +174,15 @@ fn host_support(node: &Node, warnings: &mut Vec<String>) -> Info {
         warnings.push("WARNING: CPU limits are ignored: use a kernel with CFS_BANDWIDTH".into());
     }
 
+    let storage = node.runtime.storage_mode();
+    warnings.extend(storage.warning().map(|text| format!("WARNING: {text}")));
+
     Info {
-        driver: "overlay2".into(),
-        driver_status: vec![["Backing Filesystem".into(), "overlayfs".into()]],
+        driver: storage.driver().into(),
+        driver_status: match storage {
+            StorageMode::Overlay => vec![["Backing Filesystem".into(), "overlayfs".into()]],
+            StorageMode::Copies => Vec::new(),
+        },
         memory_limit: features.has(Controller::Memory),
         swap_limit: features.swap_limit,
         cpu_cfs_period: !features.lacks_cpu_quota,
