@@ -1,6 +1,6 @@
 //! The state machine for all of a node's peers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use base::Millis;
@@ -142,11 +142,14 @@ impl Paths {
         self.settings.is_relay || self.relays().any(|(_, peer)| peer.udp(now).next().is_some())
     }
 
+    fn seen_addresses(&self, now: Millis) -> impl Iterator<Item = SocketAddr> {
+        self.relays().flat_map(move |(_, peer)| peer.udp(now)).filter_map(|path| path.seen)
+    }
+
     /// The addresses that relays see, and then this host's own.
     fn own_addresses(&self, now: Millis) -> Vec<SocketAddr> {
-        let seen = self.relays().flat_map(|(_, peer)| peer.udp(now)).filter_map(|path| path.seen);
         let mut all = Vec::new();
-        for address in seen.chain(self.settings.local.iter().copied()) {
+        for address in self.seen_addresses(now).chain(self.settings.local.iter().copied()) {
             if all.len() < OFFERED_MAX && !all.contains(&address) {
                 all.push(address);
             }
@@ -280,7 +283,8 @@ impl Paths {
         now: Millis,
     ) {
         let addresses = self.own_addresses(now);
-        let candidates = punch::candidates(offered, &addresses, &self.settings);
+        let seen: BTreeSet<_> = self.seen_addresses(now).collect();
+        let candidates = punch::candidates(offered, &addresses, &seen, &self.settings);
         let has_udp = self.has_udp(now);
         let Some(peer) = self.peers.get_mut(&number) else { return };
         peer.punch.has_other_family = punch::has_other_family(offered, &addresses);

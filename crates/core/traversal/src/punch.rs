@@ -4,6 +4,7 @@
 //! side has done so too. A probe that reached a router too early could leave an entry there, which
 //! makes that router give its own host a different port.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use base::Millis;
@@ -75,16 +76,25 @@ impl Punch {
 }
 
 /// Returns the offered addresses that are worth a probe. Equal private subnets prove nothing, so a
-/// private address needs a route, or a public address that both nodes share.
+/// private address needs a route, or an outer address that both nodes share.
+///
+/// `seen` are this node's addresses as the relays see them. If one of them is private, that relay
+/// is inside a company's or a carrier's network, where private outer addresses can be reached.
 pub(crate) fn candidates(
     offered: &[SocketAddr],
     own: &[SocketAddr],
+    seen: &BTreeSet<SocketAddr>,
     settings: &Settings,
 ) -> Vec<SocketAddr> {
-    let mut public = offered.iter().filter(|it| !is_private(it.ip()));
-    let shares_router = public.any(|theirs| own.iter().any(|ours| ours.ip() == theirs.ip()));
+    // An offer begins with the addresses that the relays see.
+    let is_inside = seen.iter().any(|it| is_private(it.ip()));
+    let observed = &offered[..seen.len().min(offered.len())];
+    let is_outer = |it: &SocketAddr| !is_private(it.ip()) || is_inside && observed.contains(it);
+
+    let mut outer = offered.iter().filter(|it| is_outer(it));
+    let shares_router = outer.any(|theirs| own.iter().any(|ours| ours.ip() == theirs.ip()));
     let has_route = |it: &SocketAddr| settings.routes.iter().any(|net| net.contains(&it.ip()));
-    let is_plausible = |it: &&SocketAddr| !is_private(it.ip()) || shares_router || has_route(it);
+    let is_plausible = |it: &&SocketAddr| is_outer(it) || shares_router || has_route(it);
     offered.iter().filter(|it| !own.contains(it)).filter(is_plausible).copied().collect()
 }
 

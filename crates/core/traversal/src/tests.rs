@@ -50,7 +50,11 @@ struct World {
 
 impl World {
     fn new(first: Nat, second: Nat) -> Self {
-        let public = |number: usize| IpAddr::from([203, 0, 113, number as u8 + 1]);
+        Self::on_network([203, 0, 113], first, second)
+    }
+
+    fn on_network([a, b, c]: [u8; 3], first: Nat, second: Nat) -> Self {
+        let public = |number: usize| IpAddr::from([a, b, c, number as u8 + 1]);
         let site = |(number, nat)| {
             let mut settings = Settings { is_relay: number == RELAY, ..Settings::default() };
             settings.relays.extend((number != RELAY).then(|| (0, vec![(public(0), PORT).into()])));
@@ -160,6 +164,27 @@ fn pairs_go_direct_where_their_routers_allow_it() {
         assert_eq!(world.are_direct(), is_direct, "{first:?} {second:?}");
         let status = &world.sites[1].paths.statuses(Millis(world.now))[1];
         assert_eq!(status.obstacle, (!is_direct).then_some(Obstacle::Nat));
+    }
+}
+
+#[test]
+fn routers_with_private_outer_addresses_get_a_direct_path() {
+    for network in [[10, 20, 0], [100, 64, 0]] {
+        let mut world = World::on_network(network, Nat::Home, Nat::Home);
+        world.run(5_000);
+        assert!(world.are_direct(), "{network:?}");
+    }
+}
+
+#[test]
+fn an_inner_address_is_only_probed_from_behind_the_same_router() {
+    let at = |text: &str| text.parse::<SocketAddr>().unwrap();
+    let offered = [at("10.20.0.2:2377"), at("192.168.1.2:2377")];
+    for (seen, count) in [("203.0.113.9:2377", 0), ("10.20.0.3:2377", 1), ("10.20.0.2:9000", 2)] {
+        let own = [at(seen), at("192.168.2.2:2377")];
+        let seen = BTreeSet::from([own[0]]);
+        let found = punch::candidates(&offered, &own, &seen, &Settings::default());
+        assert_eq!(found, &offered[..count]);
     }
 }
 

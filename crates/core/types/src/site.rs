@@ -141,6 +141,8 @@ pub struct FarPeer {
     pub key: Option<NetworkKey>,
     /// Where it may be reached without a relay. For a manager, this is its TCP address too.
     pub endpoint: Option<SocketAddr>,
+    /// Its own data path address. Older managers leave it out.
+    pub address: Option<IpAddr>,
     /// If it isn't far, the pair is only connected because one of them is a relay.
     pub is_far: bool,
     pub is_relay: bool,

@@ -1,7 +1,7 @@
 //! Configures netd's tunnel to other sites, and describes its paths.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use base::Millis;
@@ -75,13 +75,28 @@ fn find(status: &netd::TunnelStatus, number: u32) -> Option<&PathStatus> {
     status.paths.get(at.ok()?)
 }
 
-fn describe(map: &FarMap, status: &netd::TunnelStatus, peer: &FarPeer) -> PeerPath {
+/// A private address alone proves nothing. It may be that of the peer's router, or lie beyond this
+/// node's router.
+fn is_same_lan(to: IpAddr, peer_address: Option<IpAddr>, routes: &[IpNet]) -> bool {
+    let to = to.to_canonical();
+    let is_translated = peer_address.is_some_and(|own| own != to && own.is_ipv4() == to.is_ipv4());
+    is_private(to) && !is_translated && routes.iter().any(|net| net.contains(&to))
+}
+
+fn describe(
+    map: &FarMap,
+    status: &netd::TunnelStatus,
+    peer: &FarPeer,
+    routes: &[IpNet],
+) -> PeerPath {
     let found = find(status, peer.number);
     let is_tcp = |route| matches!(route, Some(Route::Direct(to)) if to.ip().is_loopback());
     let path = match found.and_then(|it| it.route) {
         None => NO_PATH.to_owned(),
         route if is_tcp(route) => "direct (TCP)".to_owned(),
-        Some(Route::Direct(to)) if is_private(to.ip()) => "direct, same LAN".to_owned(),
+        Some(Route::Direct(to)) if is_same_lan(to.ip(), peer.address, routes) => {
+            "direct, same LAN".to_owned()
+        }
         Some(Route::Direct(_)) => "direct".to_owned(),
         Some(Route::Relay(number)) => {
             let relay = map.peers.iter().find(|it| it.number == number);
@@ -130,8 +145,13 @@ const NO_PATH: &str = "none";
 const IDLE: &str = "idle pairs don't keep a direct path";
 const SEARCHING: &str = "looking for a direct path";
 
-fn tunnel_check(map: &FarMap, status: &netd::TunnelStatus, peer: &FarPeer) -> TunnelCheck {
-    let PeerPath { path, reason, .. } = describe(map, status, peer);
+fn tunnel_check(
+    map: &FarMap,
+    status: &netd::TunnelStatus,
+    peer: &FarPeer,
+    routes: &[IpNet],
+) -> TunnelCheck {
+    let PeerPath { path, reason, .. } = describe(map, status, peer, routes);
     let session = status.peers.iter().find(|it| Some(it.key) == peer.key);
     TunnelCheck {
         backend: EncryptionBackend::UserSpace,
@@ -206,10 +226,11 @@ impl NodeNetwork {
     /// Returns the current paths to the nodes in other sites.
     pub async fn far_paths(&self) -> Vec<PeerPath> {
         let Some((map, status)) = self.far_status().await else { return Vec::new() };
+        let routes = self.site_hints.borrow().routes.clone();
         map.peers
             .iter()
             .filter(|peer| peer.is_far)
-            .map(|peer| describe(&map, &status, peer))
+            .map(|peer| describe(&map, &status, peer, &routes))
             .collect()
     }
 
@@ -227,13 +248,14 @@ impl NodeNetwork {
         loop {
             let mut check = self.path.diagnose(network).await?;
             let Some((map, status)) = self.far_status().await else { return Ok(check) };
+            let routes = self.site_hints.borrow().routes.clone();
             let mut may_improve = false;
             for path in &mut check.paths {
                 let Some(peer) = map.peers.iter().find(|it| it.is_far && it.node == path.node)
                 else {
                     continue;
                 };
-                let tunnel = path.tunnel.insert(tunnel_check(&map, &status, peer));
+                let tunnel = path.tunnel.insert(tunnel_check(&map, &status, peer, &routes));
                 may_improve |= path.answered > 0 && [IDLE, SEARCHING].contains(&&*tunnel.reason);
             }
             if !may_improve || Instant::now() >= deadline {
@@ -278,5 +300,28 @@ impl SiteTunnel for NodeNetwork {
             let socket = self.path.tunnel_socket().await.ok()?;
             Some(TunnelSocket { socket, own, peer })
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_through_nat_is_not_on_the_same_lan() {
+        // The path's destination, the peer's own address, and this host's subnet.
+        for (to, peer, subnet, expected) in [
+            ("192.168.1.3", "192.168.1.3", "192.168.1.0/24", true),
+            ("fd00::3", "192.168.1.3", "fd00::/64", true),
+            ("10.20.0.1", "10.20.0.1", "192.168.1.0/24", false),
+            ("10.20.0.2", "192.168.1.3", "10.20.0.0/24", false),
+        ] {
+            let routes: [IpNet; 1] = [subnet.parse().unwrap()];
+            assert_eq!(
+                is_same_lan(to.parse().unwrap(), peer.parse().ok(), &routes),
+                expected,
+                "{to}"
+            );
+        }
     }
 }

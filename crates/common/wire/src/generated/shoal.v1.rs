@@ -4765,6 +4765,9 @@ pub struct FarPeer {
     pub is_relay: bool,
     #[prost(bool, tag = "8")]
     pub is_manager: bool,
+    /// its own data path address; empty from older managers
+    #[prost(string, tag = "9")]
+    pub address: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OwnPart {

@@ -28,6 +28,7 @@ fn update() -> NetworkMapUpdate {
             port: 2377,
             is_relay: true,
             peers: vec![types::site::FarPeer {
+                address: Some([192, 168, 1, 2].into()),
                 node: testkit::node_id("a"),
                 name: "a".into(),
                 number: 2,

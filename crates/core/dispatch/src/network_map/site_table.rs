@@ -22,7 +22,6 @@ struct Member {
     peer: FarPeer,
     group: Group,
     port: u16,
-    address: Option<IpAddr>,
     /// Set if it may be a relay. The lowest is chosen first.
     relay_rank: Option<(bool, bool, bool)>,
 }
@@ -71,13 +70,13 @@ impl Member {
                 number: node.number,
                 key: keys.and_then(|keys| keys.values().next_back().copied()),
                 endpoint,
+                address: path.address,
                 is_far: false,
                 is_relay: false,
                 is_manager: advertised.is_some(),
             },
             group: node.site().map(|site| (site.to_owned(), own.is_ipv6())),
             port: path.far_port,
-            address: path.address,
             relay_rank: may_relay.then_some((!is_named_relay, is_hidden, node.is_lost())),
         })
     }
@@ -94,7 +93,7 @@ impl SiteTable {
 
     /// The address that the node's map is valid for.
     pub(super) fn placed_address(&self, node: NodeId) -> Option<IpAddr> {
-        self.members.get(&node)?.address
+        self.members.get(&node)?.peer.address
     }
 
     pub(super) fn refresh_node(&mut self, view: &Snapshot, id: NodeId) {

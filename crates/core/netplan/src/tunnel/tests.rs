@@ -75,6 +75,7 @@ fn own(number: u32) -> LocalNodePart {
 
 fn far_map(numbers: &BTreeSet<u32>) -> types::site::FarMap {
     let peer = |number: &u32| types::site::FarPeer {
+        address: None,
         node: id(100 + u128::from(*number)),
         name: format!("n{number}"),
         number: *number,
