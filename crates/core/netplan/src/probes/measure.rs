@@ -24,9 +24,19 @@ struct PathResult {
     passes: u32,
     /// A packet that is this much larger than `passes` does not pass.
     step: u32,
+    is_far: bool,
+    /// The probes that have had no reply yet.
+    in_flight: u32,
+    probed_at: Millis,
 }
 
 impl PathResult {
+    /// The path to another site has short queues in several processes, which all nodes' probes
+    /// share. If one of those processes stalls, a burst would cause the loss that it then reports.
+    fn must_wait(&self, now: Millis) -> bool {
+        self.is_far && self.in_flight >= FAR_WINDOW && now.0 < self.probed_at.0 + FAR_PAUSE.0
+    }
+
     /// Returns `true` while the largest size is still being searched for.
     fn is_open(&self) -> bool {
         self.answered > 0 && self.passes < self.wanted && self.step > 1
@@ -64,6 +74,9 @@ impl PathMeasurement {
             wanted: peer.mtu,
             passes: 0,
             step: peer.mtu.saturating_sub(SMALL_BYTES),
+            is_far: peer.is_far,
+            in_flight: 0,
+            probed_at: Millis::ZERO,
         };
         let paths: BTreeMap<u32, PathResult> =
             peers.peers.iter().map(|(number, peer)| (*number, path(peer))).collect();
@@ -84,8 +97,7 @@ impl PathMeasurement {
                 return None;
             }
         }
-        let count = self.queue.len().min(PER_TICK);
-        let requested: Vec<(u32, u32)> = self.queue.drain(..count).collect();
+        let requested = self.take_due(now);
         for (number, size) in &requested {
             let counts = *size == SMALL_BYTES && self.stage > 0;
             if let Some(path) = self.paths.get_mut(number).filter(|_| counts) {
@@ -102,6 +114,26 @@ impl PathMeasurement {
             self.until = Some(Millis(now.0 + period.0));
         }
         Some(requested)
+    }
+
+    fn take_due(&mut self, now: Millis) -> Vec<(u32, u32)> {
+        let counts_loss = self.stage == 1;
+        let mut due = Vec::new();
+        self.queue.retain(|&(number, size)| {
+            if due.len() == PER_TICK {
+                return true;
+            }
+            let Some(path) = self.paths.get_mut(&number) else { return false };
+            if counts_loss && path.must_wait(now) {
+                return true;
+            }
+
+            path.in_flight += 1;
+            path.probed_at = now;
+            due.push((number, size));
+            false
+        });
+        due
     }
 
     /// The first stage counts loss. Later ones narrow down the largest size on paths that drop
@@ -147,6 +179,7 @@ impl PathMeasurement {
     pub fn record_reply(&mut self, number: u32, size: u32, round_us: u64) {
         let Some(path) = self.paths.get_mut(&number) else { return };
         self.outstanding = self.outstanding.saturating_sub(1);
+        path.in_flight = path.in_flight.saturating_sub(1);
         if size == SMALL_BYTES && path.answered < path.sent {
             path.answered += 1;
             path.round_us = path.round_us.saturating_add(round_us);
@@ -173,6 +206,9 @@ impl PathMeasurement {
 /// How often the next batch of probes is sent.
 pub const MEASURE_TICK: Millis = Millis(20);
 const PER_TICK: usize = 40;
+/// With this many unanswered probes, a peer in another site only gets one after each pause.
+const FAR_WINDOW: u32 = 8;
+const FAR_PAUSE: Millis = Millis(60);
 
 /// The small probes of one measurement, which all peers share.
 const PROBES_MAX: usize = 8_000;

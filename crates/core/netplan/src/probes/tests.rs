@@ -339,3 +339,25 @@ fn slow_replies_from_another_site_are_not_counted_as_lost() {
     let found = &measure.results()[0];
     assert_eq!((found.loss_percent(), found.measured_mtu), (0, 1_450));
 }
+
+#[test]
+fn a_measurement_does_not_overflow_the_queue_of_a_busy_relay() {
+    let mut far = Arc::unwrap_or_clone(peers([1, 2]));
+    far.peers.values_mut().for_each(|peer| peer.is_far = true);
+    let mut measure = PathMeasurement::new(&far);
+
+    // The relay holds 64 packets, and only gets the CPU twice a second.
+    let mut queue = Vec::new();
+    let mut now = 0_u64;
+    while let Some(requested) = measure.next(Millis(now)) {
+        queue.extend(requested);
+        queue.truncate(64);
+        now += 20;
+        if now.is_multiple_of(500) {
+            queue.drain(..).for_each(|(number, size)| measure.record_reply(number, size, 200));
+        }
+    }
+
+    let counts: Vec<_> = measure.results().iter().map(|it| (it.sent, it.answered)).collect();
+    assert_eq!(counts, [(50, 50); 2]);
+}

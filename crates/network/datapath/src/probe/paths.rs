@@ -190,10 +190,11 @@ impl DataPath {
                     None => std::future::pending().await,
                 }
             };
+            // On a busy node the next tick is always due, and unread replies would count as lost.
             let answers = tokio::select! {
                 biased;
-                _ = ticks.tick() => None,
                 answers = answers => Some(answers),
+                _ = ticks.tick() => None,
             };
             match answers {
                 Some(Ok(answers)) => {
