@@ -188,6 +188,8 @@ pub(crate) struct LocalEndpoint {
 /// The desired state of one network in its namespace.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NetworkPlan {
+    /// Each peer has a routing table for replies, whose number is the mark of its connections.
+    pub(crate) has_peer_tables: bool,
     pub(crate) desired: DesiredState,
     pub(crate) balancers: Balancers,
     /// The network has, or has had, a load balancer.
@@ -307,6 +309,14 @@ impl NetworkPlan {
     ) {
         let mac = if is_far { far_mac(number) } else { node_mac(number) };
         let hop = IpAddr::V6(link_v6(number));
+        if self.has_peer_tables {
+            let table = u32::from_be_bytes([mac[2], mac[3], mac[4], mac[5]]);
+            let to = at.map(|_| RouteTarget::via(vxlan_for(mac), hop));
+            for net in [IpNet::V4(<_>::default()), IpNet::V6(<_>::default())] {
+                self.desired.set_route(RouteKey { table, net }, to, changes);
+            }
+        }
+
         self.desired.set_forwarding(mac, at, changes);
         self.desired.set_neighbour(vxlan_for(mac), hop, at.map(|_| mac), changes);
         if is_far {

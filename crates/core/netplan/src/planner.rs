@@ -222,6 +222,12 @@ impl NetworkPlanner {
         }
     }
 
+    /// Gives each peer a routing table for the mesh's replies, on a node that can't rewrite their
+    /// MAC addresses. Call it before the first update.
+    pub fn use_peer_tables(&mut self) {
+        self.mesh.fabric.has_peer_tables = true;
+    }
+
     /// Returns the addresses that updates removed from load balancers, with their namespaces.
     /// Connectionless flows to them must be removed from conntrack.
     pub fn take_removed_backends(&mut self) -> Vec<(NamespaceId, IpAddr)> {

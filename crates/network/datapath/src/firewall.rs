@@ -8,3 +8,4 @@ pub(crate) mod forwarding;
 pub(crate) mod host_firewall;
 pub(crate) mod iptables_legacy;
 pub(crate) mod tables;
+pub(crate) mod user_namespace;

@@ -71,7 +71,7 @@ const WHOLE: [Feature<Trial>; 5] = [
         RouteSocket::open()?.request(add_device("c", Device::Bridge([2, 0, 0, 0, 0, 4])))
     }),
     ("routing replies back to other nodes", "cls_bpf, sch_ingress", || {
-        if egress::has_hook() {
+        if linux_net::netns::is_in_user_namespace() || egress::has_hook() {
             return Ok(());
         }
         let mut space = NamespaceHandle::open(Ownership::Own)?;

@@ -125,7 +125,11 @@ impl DataPathState {
             enter(&namespace, || Forwarding::open(run_dir, unrelated_traffic, &chains, has_vpn))?;
 
         let links = find_mesh_subnets(&mut host, &names, subnet)?;
-        let planner = NetworkPlanner::new(links, &names.gateway);
+        let mut planner = NetworkPlanner::new(links, &names.gateway);
+        if linux_net::netns::is_in_user_namespace() {
+            planner.use_peer_tables();
+        }
+
         let mut node = Self {
             names,
             namespace,

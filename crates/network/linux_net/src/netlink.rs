@@ -153,8 +153,11 @@ impl NetlinkSocket {
         }
         // A whole load is one message. Without permission to force the size, the host's limit
         // applies.
-        for name in [libc::SO_SNDBUFFORCE, libc::SO_RCVBUFFORCE] {
-            let _ = set_option(&fd, libc::SOL_SOCKET, name, &BUFFER_BYTES);
+        let resize = |name| set_option(&fd, libc::SOL_SOCKET, name, &BUFFER_BYTES);
+        for (forced, limited) in
+            [(libc::SO_SNDBUFFORCE, libc::SO_SNDBUF), (libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)]
+        {
+            let _ = resize(forced).or_else(|_| resize(limited));
         }
         Ok(Self { fd, sequence: 0, buffer: vec![0; RECEIVE_BYTES] })
     }

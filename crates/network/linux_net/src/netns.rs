@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::statfs::statfs;
+pub use safefs::is_in_user_namespace;
 
 /// The namespaces that are mounted in one directory.
 #[derive(Clone, Debug)]

@@ -156,10 +156,15 @@ impl RouteSocket {
 
     /// Sends all messages, and returns the first error that is not in `benign`.
     pub fn batch(&mut self, messages: Vec<Message>, benign: &[i32]) -> io::Result<()> {
+        let per_packet = match safefs::is_in_user_namespace() {
+            true => MESSAGES_PER_SMALL_PACKET,
+            false => MESSAGES_PER_PACKET,
+        };
+
         let mut messages = messages;
         let mut result = Ok(());
         while !messages.is_empty() {
-            let rest = messages.split_off(messages.len().min(MESSAGES_PER_PACKET));
+            let rest = messages.split_off(messages.len().min(per_packet));
             for (_, error) in self.0.batch_each(messages)? {
                 let code = error.raw_os_error().unwrap_or_default();
                 if !benign.contains(&code) && result.is_ok() {
@@ -560,6 +565,8 @@ pub const PRESENT: &[i32] = &[libc::EEXIST];
 
 /// Keeps a packet far below the size of the send buffer.
 const MESSAGES_PER_PACKET: usize = 10_000;
+/// A user namespace can't enlarge the receive buffer, which must hold an error for each message.
+const MESSAGES_PER_SMALL_PACKET: usize = 200;
 
 const SCOPE_ANY: u8 = libc::RT_SCOPE_NOWHERE;
 const WITHOUT_COUNTS: u32 = 1 << 3;
@@ -584,7 +591,7 @@ const RTA_VIA: u16 = 18;
 const RTAX_MTU: u16 = 2;
 pub const FR_ACT_TO_TABLE: u8 = 1;
 pub const FRA_PRIORITY: u16 = 6;
-const FRA_FWMARK: u16 = 10;
+pub const FRA_FWMARK: u16 = 10;
 pub const FRA_TABLE: u16 = 15;
 const FRA_FWMASK: u16 = 16;
 

@@ -28,7 +28,10 @@ pub fn tunnel() {
 /// Applies Docker's defaults to a new namespace, so that low ports and ping need no capability.
 pub fn container() {
     write("net/ipv4/ip_unprivileged_port_start", "0");
-    write("net/ipv4/ping_group_range", "0 2147483647");
+
+    // The kernel rejects a group that the user namespace doesn't have.
+    let groups = if safefs::is_in_user_namespace() { "0 65535" } else { "0 2147483647" };
+    write("net/ipv4/ping_group_range", groups);
 }
 
 /// Sets the sysctls that a user gave for one of a container's interfaces.

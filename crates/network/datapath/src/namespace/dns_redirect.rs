@@ -14,7 +14,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use linux_net::netlink::{CREATE, Message, REPLACE};
-use linux_net::netns::enter;
+use linux_net::netns::{enter, is_in_user_namespace};
 use linux_net::nft::expression::{Family, PayloadBase, Rule};
 use linux_net::nft::table::{Chain, NftSocket, Table, TableState};
 use linux_net::nft::{V4_ONLY, hook, priority};
@@ -70,7 +70,8 @@ impl DataPathState {
 
 /// Installs the redirect in the calling thread's namespace, and returns whether that was necessary.
 pub(crate) fn redirect(port: u16) -> io::Result<bool> {
-    let is_new = ensure_table(&table(port))?;
+    let wanted = if is_in_user_namespace() { nat_table(port) } else { table(port) };
+    let is_new = ensure_table(&wanted)?;
     if is_new {
         RouteSocket::open()?.request(nested_resolver_route())?;
     }
@@ -136,6 +137,34 @@ fn table(port: u16) -> Table {
     let chains = vec![
         Chain::base("out", "filter", hook::OUTPUT, priority::RAW, output),
         Chain::base("pre", "filter", hook::PREROUTING, priority::RAW, input),
+    ];
+    Table::new(V4_ONLY, "shoal-dns", Vec::new(), Vec::new(), chains)
+}
+
+/// Does the same with connection tracking, because recent kernels don't let a user namespace write
+/// to packet headers.
+fn nat_table(port: u16) -> Table {
+    let translate = |address: [u8; 4]| {
+        PROTOCOLS.map(|(protocol, _)| {
+            Rule::new()
+                .protocol(protocol)
+                .load(PayloadBase::Transport, DESTINATION, 2, 0)
+                .equals(0, &DNS)
+                .destination(Family::V4, 0)
+                .equals(0, &address)
+                .value(1, &port.to_be_bytes())
+                .dnat(Family::V4, 0, Some(1))
+        })
+    };
+
+    let nested = NESTED_RESOLVER.octets();
+    let guard = Vec::from(OUTER_LINKS.map(|name| for_nested_resolver().in_links(name).drop()));
+    let input = Vec::from(translate(nested));
+    let output = [RESOLVER, nested].into_iter().flat_map(translate).collect();
+    let chains = vec![
+        Chain::base("guard", "filter", hook::PREROUTING, priority::RAW, guard),
+        Chain::base("out", "nat", hook::OUTPUT, priority::DESTINATION, output),
+        Chain::base("pre", "nat", hook::PREROUTING, priority::DESTINATION, input),
     ];
     Table::new(V4_ONLY, "shoal-dns", Vec::new(), Vec::new(), chains)
 }

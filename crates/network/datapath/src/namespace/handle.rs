@@ -17,6 +17,8 @@ use netplan::{
     SurplusPolicy, link, vxlan_for,
 };
 
+use crate::firewall::user_namespace;
+
 /// The sockets of one namespace. They stay in it, whichever thread uses them.
 #[derive(Debug)]
 pub(crate) struct NamespaceHandle {
@@ -366,6 +368,7 @@ impl NamespaceHandle {
             };
             let hop = index.zip(to.via).and_then(|(index, via)| hops.get(index, via));
             let to = RouteTo { link: index, via: to.via, hop, source: to.source, mtu: to.mtu };
+            all.extend(user_namespace::add_peer_rule(key));
             all.push(route::add_route(key.table, key.net, to));
         }
         Ok(())
@@ -374,6 +377,7 @@ impl NamespaceHandle {
     fn removals(&mut self, changes: &StateChanges) -> io::Result<Vec<Message>> {
         let mut all = Vec::new();
         for key in &changes.routes_gone {
+            all.extend(user_namespace::delete_peer_rule(key));
             all.push(route::delete_route(key.table, key.net));
         }
         for (name, address) in &changes.neighbours_gone {

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use linux_net::netlink::Message;
-use linux_net::netns::enter;
+use linux_net::netns::{enter, is_in_user_namespace};
 use linux_net::route::{self, TargetDevice, V4, V6, Vxlan};
 use linux_net::sysctl;
 use netplan::{
@@ -19,9 +19,9 @@ use netplan::{
 use types::site::FAR_MTU;
 use types::{NetworkId, NetworkPart};
 
-use crate::firewall::egress;
 use crate::firewall::tables::host::HostTable;
 use crate::firewall::tables::{self, OWN_TABLE, guard};
+use crate::firewall::{egress, user_namespace};
 use crate::namespace::handle::{NamespaceHandle, Ownership};
 use crate::namespace::veth::{VethEnd, add_pair};
 use crate::state::{DataPathState, MESH, TUNNEL};
@@ -107,7 +107,7 @@ impl DataPathState {
         returns.extend(has_far.then_some((link::FAR_VXLAN, FAR_MARK, FAR_RETURN_TABLE)));
         // A hook belongs to its device, and is removed with it.
         let mut devices = Vec::new();
-        for (name, mark, _) in &returns {
+        for (name, mark, _) in returns.iter().filter(|_| !is_in_user_namespace()) {
             devices.extend(handle.index(name)?.map(|index| (*name, *mark, index)));
         }
         let hooked = if has_hook { &devices[..] } else { &[] };
@@ -116,6 +116,7 @@ impl DataPathState {
                 vec![tables::mesh::table(&gateways, port, has_far), guard::mesh_table(self.links)];
             let hooks = hooked.iter().map(|(name, mark, _)| (*name, *mark));
             all.extend((!hooked.is_empty()).then(|| tables::mesh::return_table(hooks)));
+            all.extend(is_in_user_namespace().then(user_namespace::unmark_table));
             all
         });
         // Everything else works without it, and its absence was logged at startup.

@@ -166,8 +166,15 @@ impl NftSocket {
             // One transaction, so that a packet sees either the old table or the new one.
             let mut messages = vec![table.table(DELETE_TABLE, 0)];
             messages.extend(table.creation());
-            messages.extend(table.edits(elements));
-            self.commit(messages)?;
+            let whole = messages.iter().cloned().chain(table.edits(elements)).collect();
+            match self.commit(whole) {
+                // A user namespace can't enlarge the send buffer, so the elements have to follow.
+                Err(error) if error.raw_os_error() == Some(libc::EMSGSIZE) => {
+                    self.commit(messages)?;
+                    self.edit(table, elements, UNKNOWN)?;
+                }
+                result => result?,
+            }
         } else {
             // Avoid a deletion, because closing the socket would wait for it to finish.
             self.commit(table.creation())?;
@@ -190,8 +197,13 @@ impl NftSocket {
         edits: &[ElementEdit],
         generation: u32,
     ) -> io::Result<u32> {
+        let per_transaction = match safefs::is_in_user_namespace() {
+            true => EDITS_PER_SMALL_TRANSACTION,
+            false => EDITS_PER_TRANSACTION,
+        };
+
         let mut known = generation;
-        for part in edits.chunks(EDITS_PER_TRANSACTION) {
+        for part in edits.chunks(per_transaction) {
             // The kernel rejects the transaction if another writer has changed the generation.
             match self.transact(table.edits(part), known) {
                 Err(error) if known != UNKNOWN && error.raw_os_error() == Some(libc::ERESTART) => {
@@ -446,6 +458,8 @@ pub const UNKNOWN: u32 = 0;
 
 /// A transaction's duration grows faster than its length.
 const EDITS_PER_TRANSACTION: usize = 2_000;
+/// Fits into the largest send buffer that a user namespace gets by default, 416 KiB.
+const EDITS_PER_SMALL_TRANSACTION: usize = 1_000;
 
 /// The size of a typical element.
 const ELEMENT_BYTES: usize = 40;

@@ -22,6 +22,7 @@ use super::{
     LINK_PART, NUMBER_PART, OWN_TABLE, PORT_PART, PROTOCOL_PART, UDP, address_part, bytes,
     class_chains, classes, for_family, members,
 };
+use crate::firewall::user_namespace::can_clamp_segments;
 
 /// A VXLAN device, and the upper byte of the marks of the connections that come in on it.
 type Device = (&'static str, u32);
@@ -45,7 +46,7 @@ pub(crate) fn table(gateways: &[IpAddr], vxlan_port: Option<u16>, has_far: bool)
     ));
     chains.push(Chain::base("pre", "nat", pre, priority::DESTINATION, prerouting_rules(devices)));
     // Clients on the internet often lose the ICMP errors that would tell them the smaller MTU.
-    let clamp = has_far.then(|| Rule::new().clamp_segment_size());
+    let clamp = (has_far && can_clamp_segments()).then(|| Rule::new().clamp_segment_size());
     let forward = clamp.into_iter().chain(forward_rules(vxlan_port, devices)).collect();
     chains.push(Chain::base("forward", "filter", hook::FORWARD, priority::FILTER, forward));
     let mut after: Vec<Rule> =
