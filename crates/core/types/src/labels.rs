@@ -50,6 +50,15 @@ pub const STACK_RULES_COMPOSE: &str = "compose";
 pub const IMPORT: &str = "shoal.import";
 /// On an import's config: how far the import has come.
 pub const IMPORT_PHASE: &str = "shoal.import-phase";
+/// The name of the config that records a rolling upgrade or reboot.
+pub const MAINTENANCE_CONFIG: &str = "shoal-maintenance";
+/// On that config: `upgrade` or `reboot`.
+pub const MAINTENANCE: &str = "shoal.maintenance";
+pub const MAINTENANCE_UPGRADE: &str = "upgrade";
+/// On that config: when its lock expires, in milliseconds since 1970. It is zero after a failure.
+pub const MAINTENANCE_EXPIRES: &str = "shoal.maintenance-expires";
+/// On a node that `node reboot` has drained: the availability to restore.
+pub const REBOOTING: &str = "shoal.rebooting";
 /// Docker's labels for a service's stack, and for the image as the Compose file names it.
 pub const STACK: &str = "com.docker.stack.namespace";
 pub const STACK_IMAGE: &str = "com.docker.stack.image";

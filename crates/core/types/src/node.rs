@@ -416,6 +416,12 @@ impl Node {
             && self.description.format_level >= crate::limits::PEERS_LEVEL
     }
 
+    /// `true` if it is drained only for a reboot, which is no reason to copy its volumes.
+    #[must_use]
+    pub fn is_rebooting(&self) -> bool {
+        self.is_drained() && self.spec.labels.contains_key(crate::labels::REBOOTING)
+    }
+
     /// `true` if its tasks must move elsewhere.
     #[must_use]
     pub fn is_drained(&self) -> bool {

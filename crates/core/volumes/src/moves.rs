@@ -241,7 +241,7 @@ pub(crate) fn must_leave(input: VolumeInput<'_>, group: &VolumeGroup, primary: N
                     && all.any(is_late)
                     && group.check_fit(input.view, node).is_err()
             };
-            node.is_drained()
+            node.is_drained() && !node.is_rebooting()
                 || !group.allows(input.view, node)
                 || is_paused && waits()
                 || is_stuck()
@@ -249,7 +249,10 @@ pub(crate) fn must_leave(input: VolumeInput<'_>, group: &VolumeGroup, primary: N
 }
 
 fn is_shutting_down(input: VolumeInput<'_>, node: NodeId) -> bool {
-    input.view.node(node).is_some_and(|node| node.status.has(ConditionCode::ShuttingDown))
+    input
+        .view
+        .node(node)
+        .is_some_and(|node| node.status.has(ConditionCode::ShuttingDown) || node.is_rebooting())
 }
 
 pub(crate) fn is_disk_full(input: VolumeInput<'_>, volume: &Volume) -> bool {

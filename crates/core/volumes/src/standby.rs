@@ -74,7 +74,7 @@ fn wanted_standby(
     let is_unfit = has_failed
         || is_gone
         || is_apart
-        || standby.is_drained()
+        || standby.is_drained() && !standby.is_rebooting()
         || !group.allows(input.view, standby)
         || has_better_alternative(input, memory, group, volume, standby);
     // A copy in a bad place is better than none.
@@ -126,7 +126,9 @@ fn is_former_primary_rebooting(input: VolumeInput<'_>, volume: &Volume) -> bool 
             && input.now.since(handover.at) < volume.policy().max_loss
     });
     recent.and_then(|handover| input.view.node(handover.from)).is_some_and(|node| {
-        !node.is_drained() && (node.is_lost() || node.status.has(ConditionCode::ShuttingDown))
+        node.is_rebooting()
+            || !node.is_drained()
+                && (node.is_lost() || node.status.has(ConditionCode::ShuttingDown))
     })
 }
 
@@ -147,6 +149,7 @@ fn has_better_alternative(
     // A standby that reboots is back sooner than a new one could be filled.
     drawbacks != (false, false)
         && !standby.status.has(ConditionCode::ShuttingDown)
+        && !standby.is_rebooting()
         && input.is_responsive(standby.id)
         && has_better()
         && memory.timers.elapsed(input, volume.id, Wait::BetterStandby) >= BETTER_STANDBY_DELAY

@@ -16,6 +16,15 @@ impl Scene {
         name
     }
 
+    fn drain_for_reboot(&mut self, node: &str) {
+        let id = node_id(node);
+        let types::Node { mut spec, meta, .. } = types::Node::clone(self.view.node(id).unwrap());
+        spec.availability = types::Availability::Drain;
+        spec.labels.insert(types::labels::REBOOTING.into(), "active".into());
+        let change = Change::UpdateNode { id, expect: meta.spec_version, spec };
+        apply(&mut self.view, ChangeAuthor::Api, change);
+    }
+
     fn shut_down(&mut self, node: &str) {
         let id = node_id(node);
         let mut status = self.view.node(id).unwrap().status.clone();
@@ -85,6 +94,23 @@ fn a_shutdown_moves_the_volume_unless_the_standby_shuts_down_too() {
     scene.shut_down("a");
     assert_eq!(scene.settle().target, Some(node_id("c")));
     scene.shut_down("c");
+    assert_eq!(scene.settle().target, None);
+}
+
+#[test]
+fn a_reboot_moves_a_volume_to_its_standby_but_makes_no_new_copy() {
+    let mut scene = Scene::copied();
+    scene.drain_for_reboot("a");
+    assert_eq!(scene.settle().target, Some(node_id("c")));
+
+    let mut scene = Scene::copied();
+    scene.drain_for_reboot("c");
+    assert_eq!(scene.settle().standby, Some(node_id("c")));
+
+    let mut scene = Scene::new("service db replicas=1", "");
+    scene.settle();
+    scene.has("a", ReplicaState::Open);
+    scene.drain_for_reboot("a");
     assert_eq!(scene.settle().target, None);
 }
 
