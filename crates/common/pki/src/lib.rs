@@ -21,6 +21,7 @@ pub mod key;
 pub mod limits;
 mod listen;
 pub mod pin;
+mod remote_unlock;
 pub mod renewal;
 mod rotation;
 mod shares;
@@ -46,6 +47,7 @@ pub use identity::{CertificateRole, IdentityError, NodeIdentity, issuer_of, wall
 pub use key::{KeyError, NodeKey};
 pub use listen::listen;
 pub use pin::{PinError, PinnedConnector};
+pub use remote_unlock::{UnlockReceiver, send_unlock_key};
 pub use renewal::{renew_at, retry_after};
 pub use rotation::trust_digest;
 pub use shares::{Share, Shares};

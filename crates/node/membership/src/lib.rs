@@ -21,6 +21,7 @@ mod join;
 mod leader_calls;
 mod leave;
 mod readdress;
+mod remote_unlock;
 mod renewal;
 mod requests;
 mod restore;
