@@ -162,6 +162,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The import of {{ $labels.object }} from Swarm is not finished"
+      - alert: ShoalMaintenanceUnfinished
+        expr: max by (job, object) (shoal_problem{kind="maintenance-unfinished"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "A rolling upgrade or reboot has stopped before it was complete"
       - alert: ShoalAlertUndelivered
         expr: max by (job, object) (shoal_problem{kind="alert-undelivered"}) > 0
         for: 30s

@@ -178,6 +178,11 @@ pub fn decide_format_level(
     members: &[RaftMember],
     levels: &BTreeMap<NodeId, u32>,
 ) -> Option<MembershipStep> {
+    // Until an upgrade has succeeded, the old release must be able to read everything.
+    if view.has_unfinished_upgrade() {
+        return None;
+    }
+
     let of_member = |member: &RaftMember| {
         let is_own = |node: &&std::sync::Arc<Node>| {
             node.manager.as_ref().is_some_and(|manager| manager.raft_id == member.raft_id)
@@ -349,6 +354,25 @@ mod tests {
         assert_eq!(raised(&[("a", newest), ("b", 1)]), None, "b is older");
         let step = Some(write(Change::RaiseFormatLevel(newest)));
         assert_eq!(raised(&[("a", newest), ("b", newest + 1)]), step);
+
+        let label = (types::labels::MAINTENANCE.to_owned(), "upgrade".to_owned());
+        let spec = std::sync::Arc::new(types::SecretOrConfigSpec {
+            name: types::labels::MAINTENANCE_CONFIG.into(),
+            labels: [label].into(),
+            content: types::SensitiveBytes(b"{}".to_vec()),
+            template: String::new(),
+        });
+        let id = types::SecretOrConfigId(node_id("run").0);
+        let kind = types::SecretOrConfigKind::Config;
+        let levels = BTreeMap::from([(node_id("a"), newest), (node_id("b"), newest)]);
+        let mut view = view.clone();
+        testkit::apply(&mut view, ChangeAuthor::Cluster, Change::RaiseFormatLevel(newest - 1));
+        testkit::apply(
+            &mut view,
+            ChangeAuthor::Api,
+            Change::CreateSecretOrConfig { id, kind, spec },
+        );
+        assert_eq!(decide_format_level(&view, &members, &levels), None, "an upgrade is unfinished");
     }
 
     #[test]

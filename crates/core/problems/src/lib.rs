@@ -5,6 +5,7 @@
 
 mod certificates;
 mod imports;
+mod maintenance;
 mod nodes;
 mod notify;
 mod requests;
@@ -57,11 +58,12 @@ pub enum ProblemKind {
     TagCheckFailed,
     TokenExpiring,
     ImportUnfinished,
+    MaintenanceUnfinished,
     AlertUndelivered,
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 28] = [
         Self::NoLeader,
         Self::Rehearsal,
         Self::NodeDown,
@@ -88,6 +90,7 @@ impl ProblemKind {
         Self::TagCheckFailed,
         Self::TokenExpiring,
         Self::ImportUnfinished,
+        Self::MaintenanceUnfinished,
         Self::AlertUndelivered,
     ];
 
@@ -121,6 +124,7 @@ impl ProblemKind {
             Self::TagCheckFailed => "tag-check-failed",
             Self::TokenExpiring => "token-expiring",
             Self::ImportUnfinished => "import-unfinished",
+            Self::MaintenanceUnfinished => "maintenance-unfinished",
             Self::AlertUndelivered => "alert-undelivered",
         }
     }
@@ -216,6 +220,7 @@ pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<
         found.extend(view.tokens().filter_map(|token| tokens::expiry(token, now)))
     });
     add("import-problems", &|found| imports::add(view, found));
+    add("maintenance-problems", &|found| found.extend(maintenance::find(view, now)));
     add("alert-problems", &|found| add_alerts(view, now, found));
 
     // This comes last, to include the steps above.

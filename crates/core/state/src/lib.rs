@@ -17,6 +17,7 @@ mod images;
 mod index;
 mod isolation;
 mod low_disk;
+mod maintenance;
 mod member;
 mod network_index;
 mod networks;

@@ -166,6 +166,7 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
             Scene { view: scene.view.with_guard(Some(Arc::new(WebIsSetAside))), ..scene }
         }
         ProblemKind::ImportUnfinished => unfinished_import(),
+        ProblemKind::MaintenanceUnfinished => failed_upgrade(),
         ProblemKind::AlertUndelivered => undelivered(now),
         ProblemKind::CertificateFailed => {
             let failed = types::WebCertificate {
@@ -234,8 +235,17 @@ fn with_record(label: &str, record: types::Record) -> Scene {
 
 fn unfinished_import() -> Scene {
     let labels = [(types::labels::IMPORT, "shop"), (types::labels::IMPORT_PHASE, "moved")];
+    with_config("swarm-import", labels)
+}
+
+fn failed_upgrade() -> Scene {
+    use types::labels::{MAINTENANCE, MAINTENANCE_CONFIG, MAINTENANCE_EXPIRES};
+    with_config(MAINTENANCE_CONFIG, [(MAINTENANCE, "upgrade"), (MAINTENANCE_EXPIRES, "0")])
+}
+
+fn with_config(name: &str, labels: [(&str, &str); 2]) -> Scene {
     let spec = Arc::new(types::SecretOrConfigSpec {
-        name: "swarm-import".into(),
+        name: name.into(),
         labels: labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
         content: types::SensitiveBytes(b"{}".to_vec()),
         template: String::new(),
