@@ -19,7 +19,7 @@ mod token_rejections;
 mod websocket;
 
 pub use connections::TlsPort;
-pub use server::ApiServer;
+pub use server::{ApiServer, RemoteAccess};
 pub use socket::{
     InheritedSocket, bind, bind_for_proxy, feed_systemd_watchdog, report_ready_to_systemd,
     store_with_systemd,

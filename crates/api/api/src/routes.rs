@@ -183,6 +183,12 @@ fn operations_routes(table: RouteTable) -> RouteTable {
         .on(POST, "/shoal/node/prune", Node, Admin, node_disks::prune_locally)
         .on(POST, "/shoal/nodes/{}/import", Leader, Admin, cluster::imports::forward)
         .on(POST, "/shoal/node/import", Node, Admin, cluster::imports::handle)
+        .on(POST, "/shoal/maintenance", Write, Admin, cluster::maintenance::handle)
+        .on(POST, "/shoal/maintenance/unlock", Here, Admin, node::host_maintenance::unlock)
+        .on(PUT, "/shoal/nodes/{}/package", Leader, Admin, cluster::maintenance::upload)
+        .on(GET, "/shoal/node/maintenance", Node, Admin, node::host_maintenance::inspect)
+        .on(PUT, "/shoal/node/maintenance", Node, Admin, node::host_maintenance::receive)
+        .on(POST, "/shoal/node/maintenance", Node, Admin, node::host_maintenance::handle)
         .on(POST, "/shoal/swarm/address", Here, Admin, membership::set_address)
         .on(POST, "/shoal/node/stop", Here, Admin, membership::stop_everything)
 }

@@ -12,6 +12,7 @@ use docker_api::{
     ApiRequest, ApiResult, Body, ErrorOrigin, downgrade_for_managers, error_response,
     parse_error_response, strip_version,
 };
+use host_maintenance::{HostMaintenance, HostOptions};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use manager::ClusterApi;
 use membership::MembershipStatus;
@@ -36,10 +37,20 @@ struct Shared {
     node: Arc<Node>,
     builds: Builds,
     volume_importer: docker_import::VolumeImporter,
+    host_maintenance: HostMaintenance,
     table: RouteTable,
     /// Managers may enter containers of this node.
     remote_exec: bool,
     numbers: Mutex<IdGenerator>,
+}
+
+/// What the managers may do on this node.
+#[derive(Clone, Copy, Debug)]
+pub struct RemoteAccess {
+    /// Enter its containers.
+    pub exec: bool,
+    /// Upgrade Shoal, and reboot the host.
+    pub maintenance: bool,
 }
 
 /// Where a request came from.
@@ -55,14 +66,23 @@ enum RequestSource {
 
 impl ApiServer {
     #[must_use]
-    pub fn new(node: Arc<Node>, builder: builder::Builder, remote_exec: bool) -> Self {
+    pub fn new(node: Arc<Node>, builder: builder::Builder, remote: RemoteAccess) -> Self {
+        let host_maintenance = HostMaintenance::new(HostOptions {
+            dir: node.options.data_dir.join("maintenance"),
+            is_enabled: remote.maintenance,
+            build: format!("{}-{}", env!("CARGO_PKG_VERSION"), node.options.commit),
+            boot_id: node.runtime.boot_id().to_owned(),
+            daemon_id: node.ids.generate().to_string(),
+        });
+
         let numbers = Mutex::new(node.ids.fork());
         Self(Arc::new(Shared {
             volume_importer: docker_import::VolumeImporter::new(node.runtime.clone()),
             node,
             builds: Builds::new(builder),
             table: table(),
-            remote_exec,
+            host_maintenance,
+            remote_exec: remote.exec,
             numbers,
         }))
     }
@@ -77,6 +97,10 @@ impl ApiServer {
 
     pub(crate) fn volume_importer(&self) -> &docker_import::VolumeImporter {
         &self.0.volume_importer
+    }
+
+    pub(crate) fn host_maintenance(&self) -> &HostMaintenance {
+        &self.0.host_maintenance
     }
 
     pub(crate) fn downgrade(&self) -> WeakServer {
@@ -256,7 +280,8 @@ impl ApiServer {
             .filter(|found| matches!(found.route.scope, RouteScope::Container | RouteScope::Node));
         let found = found.ok_or_else(not_found)?;
         let reads = request.method() == Method::GET && found.route.permission <= Permission::View;
-        if !reads && !self.0.remote_exec {
+        let is_maintenance = found.route.pattern == crate::routes::cluster::maintenance::NODE_PATH;
+        if !reads && !is_maintenance && !self.0.remote_exec {
             let name = &self.node().options.hostname;
             let message = format!("node {name} does not allow remote access to its containers");
             return Err(Fault::new(ErrorCode::PermissionDenied, message)

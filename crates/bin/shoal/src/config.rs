@@ -48,6 +48,8 @@ struct ConfigFile {
     plugin_dirs: Option<Vec<PathBuf>>,
     /// `true` if managers may enter containers of this node, which is the default.
     remote_exec: Option<bool>,
+    /// `true` if managers may upgrade and reboot this node. The default is `remote_exec`.
+    remote_maintenance: Option<bool>,
     /// Most that the build cache keeps, such as `20GB`.
     build_cache_size: Option<String>,
     /// `true` if builds may be allowed `RUN --security=insecure`.
@@ -122,6 +124,7 @@ pub(crate) struct DaemonConfig {
     /// `None` selects the defaults.
     plugin_dirs: Option<Vec<PathBuf>>,
     pub remote_exec: bool,
+    pub remote_maintenance: bool,
     pub builds: builder::BuilderConfig,
     pub disk: node::DiskThresholds,
     pub cgroup_parent: PathBuf,
@@ -210,6 +213,7 @@ impl DaemonConfig {
                 .unwrap_or_else(|| CDI_DIRS_DEFAULT.map(PathBuf::from).to_vec()),
             plugin_dirs: file.plugin_dirs,
             remote_exec: file.remote_exec.unwrap_or(true),
+            remote_maintenance: file.remote_maintenance.or(file.remote_exec).unwrap_or(true),
             builds: builder_config(file.build_cache_size.as_deref(), file.build_insecure)?,
             disk: disk_thresholds(file.image_gc_threshold, file.disk_warning_threshold)?,
             cgroup_parent: file.cgroup_parent.unwrap_or_else(|| "/shoal".into()),

@@ -95,13 +95,14 @@ async fn run(mut config: DaemonConfig, kept: api::InheritedSocket) -> Result<()>
     let proxied = api::bind_for_proxy(&config.run_dir)?;
     let is_kept = api::store_with_systemd(&listener);
     let link = config.docker_socket.then(|| DockerSocketLink::create(&socket_path)).flatten();
-    let remote_exec = config.remote_exec;
+    let remote =
+        api::RemoteAccess { exec: config.remote_exec, maintenance: config.remote_maintenance };
     let builds = config.builds;
     let ids = SharedIds::new(id_source()?);
     let (node, tasks) =
         Node::start(node_options(config, &instance), ids, containers, network).await?;
     let builder = builder::Builder::new(node.build_host(), Arc::clone(&cache), builds);
-    let server = api::ApiServer::new(Arc::clone(&node), builder, remote_exec);
+    let server = api::ApiServer::new(Arc::clone(&node), builder, remote);
     server.serve_managers();
 
     let mut measuring = TaskGroup::default();
@@ -110,14 +111,12 @@ async fn run(mut config: DaemonConfig, kept: api::InheritedSocket) -> Result<()>
     }
     serving.spawn("api-socket", server.clone().serve(listener));
     serving.spawn("api-tokens", server.clone().serve_tokens(proxied));
+    serving.spawn("rebooted-nodes", server.clone().restore_rebooted_nodes());
     if let Some(port) = port {
         serving.spawn("api-port", server.serve_port(port));
     }
     // The socket answers while the membership starts: it may have to wait for other managers.
-    let resuming = tokio::spawn({
-        let node = Arc::clone(&node);
-        supervision::essential("resume", async move { node.membership.resume().await })
-    });
+    let resuming = tokio::spawn(supervision::essential("resume", resume(Arc::clone(&node))));
     report_ready_and_wait_for_stop().await?;
 
     tracing::info!("daemon stopping; containers keep running");
@@ -133,6 +132,11 @@ async fn run(mut config: DaemonConfig, kept: api::InheritedSocket) -> Result<()>
     }
     drop(instance);
     Ok(())
+}
+
+async fn resume(node: Arc<Node>) {
+    node.membership.resume().await;
+    node.membership.wait_for_remote_unlock().await;
 }
 
 fn runtime_options(config: &DaemonConfig, instance: &Instance) -> Result<runtime::RuntimeOptions> {

@@ -9,6 +9,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("shoal swarm init", &["shoal swarm init --advertise-addr 192.0.2.10"]),
     ("shoal swarm join", &["shoal swarm join --token TOKEN 192.0.2.10:2377"]),
     ("shoal swarm join-token", &["shoal swarm join-token worker"]),
+    ("shoal swarm upgrade", &["shoal swarm upgrade shoal_0.3.0_amd64.deb shoal_0.3.0_arm64.deb"]),
     ("shoal swarm update", &["shoal swarm update --autolock"]),
     (
         "shoal swarm backup",
@@ -20,6 +21,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("shoal swarm restore", &["shoal swarm restore --key-file swarm.key swarm.backup"]),
     ("shoal swarm import", &["shoal swarm import", "shoal swarm import --apply shop"]),
     ("shoal node drain", &["shoal node drain node2"]),
+    ("shoal node reboot", &["shoal node reboot node2", "shoal node reboot --all --if-required"]),
     (
         "shoal node update",
         &[

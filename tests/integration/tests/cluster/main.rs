@@ -42,6 +42,7 @@ mod logs;
 mod lost_connections;
 mod lost_majority;
 mod lost_tasks;
+mod maintenance;
 mod membership;
 mod metrics;
 mod mounted_socket;

@@ -10,6 +10,7 @@ pub(crate) mod explain;
 pub(crate) mod history;
 pub(crate) mod imports;
 pub(crate) mod logs;
+pub(crate) mod maintenance;
 pub(crate) mod network_check;
 pub(crate) mod networks;
 pub(crate) mod node_disks;

@@ -7,6 +7,7 @@ pub(crate) mod containers;
 pub(crate) mod disk_usage;
 pub(crate) mod events;
 pub(crate) mod exec;
+pub(crate) mod host_maintenance;
 mod image_manifests;
 pub(crate) mod image_sharing;
 pub(crate) mod image_transfer;

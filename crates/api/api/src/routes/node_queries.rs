@@ -140,7 +140,7 @@ pub(crate) fn ask_nodes_within<T: DeserializeOwned>(
     Ok(answers.buffer_unordered(NODES_AT_ONCE))
 }
 
-async fn ask<T: DeserializeOwned>(
+pub(crate) async fn ask<T: DeserializeOwned>(
     api: &ClusterApi,
     node: NodeId,
     path: &str,
@@ -164,7 +164,7 @@ fn parse_response<T: DeserializeOwned>(status: StatusCode, body: &[u8]) -> Resul
     }
 }
 
-const NODES_AT_ONCE: usize = 32;
+pub(crate) const NODES_AT_ONCE: usize = 32;
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The most that a manager reads of one node's answer. It holds 30,000 volumes.

@@ -19,6 +19,7 @@ pub(crate) mod image;
 pub(crate) mod inspect;
 mod legacy_output;
 pub(crate) mod login;
+mod maintenance;
 pub(crate) mod network;
 mod network_check;
 pub(crate) mod node;

@@ -32,6 +32,10 @@ pub(crate) enum Command {
     Update(Update),
     /// Move a node's tasks, volumes and images elsewhere, and wait until it can be switched off
     Drain(super::node_drain::Drain),
+    /// Drain and reboot nodes one after another
+    ///
+    /// If it is interrupted, run it again.
+    Reboot(super::maintenance::Reboot),
     /// Promote workers to managers
     Promote(Names),
     /// Demote managers to workers
@@ -119,6 +123,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Ps(args) => ps(daemon, args).await,
         Command::Update(args) => update(daemon, &args).await,
         Command::Drain(args) => super::node_drain::run(daemon, &args).await,
+        Command::Reboot(args) => Box::pin(super::maintenance::reboot(daemon, &args)).await,
         Command::Promote(args) => change_roles(daemon, &args, NodeRole::Manager).await,
         Command::Demote(args) => change_roles(daemon, &args, NodeRole::Worker).await,
         Command::Rm(args) => rm(daemon, &args).await,

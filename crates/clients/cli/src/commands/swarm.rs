@@ -31,6 +31,10 @@ pub(crate) enum Command {
     Leave(Leave),
     /// Update the swarm's settings
     Update(Update),
+    /// Install a release of Shoal on all nodes, one after another
+    ///
+    /// Containers keep running. If it is interrupted, run it again.
+    Upgrade(super::maintenance::Upgrade),
     /// Show or rotate a join token
     JoinToken(JoinToken),
     /// Rotate every node's key for encrypted networks, without dropping packets
@@ -315,6 +319,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Join(args) => join(daemon, args).await,
         Command::Leave(args) => leave(daemon, args.force).await,
         Command::Update(args) => update(daemon, &args).await,
+        Command::Upgrade(args) => Box::pin(super::maintenance::upgrade(daemon, &args)).await,
         Command::JoinToken(args) => join_token(daemon, &args).await,
         Command::RotateNetworkKey(args) => network_key::rotate(daemon, &args).await,
         Command::UnlockKey(args) => unlock_key(daemon, &args).await,

@@ -15,6 +15,7 @@ mod history;
 mod leading;
 mod log_lines;
 mod logs;
+mod maintenance;
 mod network_check;
 mod networks;
 mod node_calls;

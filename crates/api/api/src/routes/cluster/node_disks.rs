@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use docker_api::{ApiRequest, ApiResult, Body, HttpConnection};
 use http::{Request, StatusCode};
-use manager::ClusterRequest;
 use manager::api::find;
+use manager::{ClusterApi, ClusterRequest};
 use serde_json::{Value as Json, json};
-use types::{ErrorCode, Fault};
+use types::{ErrorCode, Fault, NodeId};
 
 use crate::routes::node::{builds, containers, disk_usage, images, networks, volumes};
 use crate::routes::node_queries::ANSWER_BYTES_MAX;
@@ -50,9 +50,18 @@ pub(super) async fn send_to_node(
     timeout: Duration,
 ) -> Result<Json, Fault> {
     let node = find::node(&cluster.view, &request.parameter)?;
+    send_to_node_id(&cluster.api, node.id, request, timeout).await
+}
+
+pub(super) async fn send_to_node_id(
+    api: &ClusterApi,
+    node: NodeId,
+    request: ApiRequest,
+    timeout: Duration,
+) -> Result<Json, Fault> {
     let failed = |reason: String| Fault::new(ErrorCode::Unavailable, reason);
     let asked = async {
-        let stream = cluster.api.call_node(node.id).await.map_err(|it| failed(it.to_string()))?;
+        let stream = api.call_node(node).await.map_err(|it| failed(it.to_string()))?;
         let mut line = HttpConnection::open(stream).await.map_err(|it| failed(it.to_string()))?;
         let response = line.send(request.into_request()).await;
         let (head, body) = response.map_err(|it| failed(it.error.to_string()))?.into_parts();
@@ -64,7 +73,7 @@ pub(super) async fn send_to_node(
         }
     };
     let lost = async {
-        while cluster.api.snapshot().node(node.id).is_some_and(|node| !node.is_lost()) {
+        while api.snapshot().node(node).is_some_and(|node| !node.is_lost()) {
             tokio::time::sleep(LIVENESS_POLL).await;
         }
     };

@@ -1,0 +1,57 @@
+//! Gives rolling upgrades and reboots the leader's facts, and stores their progress.
+
+use interfaces::store::Store;
+use maintenance::{ClusterFacts, Run};
+use problems::ProblemKind;
+use state::{ChangeAuthor, Snapshot};
+use types::Fault;
+
+use super::ClusterApi;
+use crate::leader::not_leader;
+
+impl ClusterApi {
+    /// Fails unless a quorum confirms that this manager leads.
+    pub async fn maintenance_facts(&self) -> Result<ClusterFacts, Fault> {
+        if !self.is_leader() || self.store.read_barrier().await.is_err() {
+            return Err(not_leader(None));
+        }
+
+        let view = self.snapshot();
+        let problems = self
+            .problems(&view, false)
+            .into_iter()
+            .filter(|it| it.kind != ProblemKind::MaintenanceUnfinished)
+            .map(|it| (format!("{}/{}", it.kind.name(), it.subject.id), it.message))
+            .collect();
+        let copy_ages = self.with_volumes(|input| {
+            input.view.volumes().filter_map(|it| Some((it.id, input.copy_age(it)?))).collect()
+        });
+        Ok(ClusterFacts {
+            view,
+            now: self.now(),
+            members: self.store.members(),
+            leader: self.store.raft_id(),
+            connected: self.dispatcher.greetings().keys().copied().collect(),
+            copy_ages,
+            problems,
+        })
+    }
+
+    /// Stores the run or removes it. An update fails if the run has changed since `view`.
+    pub async fn store_maintenance(&self, view: &Snapshot, run: Option<&Run>) -> Result<(), Fault> {
+        let changes = maintenance::decide_changes(view, run, self.new_id());
+        if changes.is_empty() {
+            return Ok(());
+        }
+        self.store_changes(ChangeAuthor::Api, "", changes).await.map(drop)
+    }
+
+    /// Tries to make another manager the leader. The next step sees whether that has worked.
+    pub async fn hand_over_for_maintenance(&self, facts: &ClusterFacts) {
+        if let Some(next) = cluster::next_leader(&facts.view, &facts.members, facts.leader)
+            && let Err(error) = self.store.transfer_leadership(next).await
+        {
+            tracing::warn!(%error, "cannot hand over the leadership before a restart");
+        }
+    }
+}

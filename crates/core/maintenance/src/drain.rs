@@ -1,0 +1,81 @@
+//! Decides what leaves a node before its reboot, and what is unavailable until it is back.
+//!
+//! Unlike `node drain`, a reboot doesn't wait for copies of images or of volumes without a standby,
+//! because making them can take longer than the reboot.
+
+use std::collections::BTreeSet;
+
+use state::Snapshot;
+use types::{Node, ServiceId, Task, Volume, VolumePhase};
+
+/// Returns what has yet to leave the node.
+pub(crate) fn obstacle(view: &Snapshot, node: &Node) -> Option<String> {
+    for volume in view.volumes() {
+        let name = &volume.name;
+        let is_primary = volume.primary == Some(node.id);
+        let was_primary = volume.handover.is_some_and(|handover| handover.from == node.id);
+        if is_primary && volume.job.is_some() {
+            return Some(format!("volume {name} has a backup or restore in progress"));
+        }
+        if is_primary && (volume.target.is_some() || can_move(view, volume))
+            || was_primary && volume.phase == VolumePhase::Opening
+            || volume.target == Some(node.id)
+        {
+            return Some(format!("volume {name} has yet to move"));
+        }
+    }
+
+    let left = view.tasks_on_node(node.id).filter(|it| it.holds_resources() && !stays(view, it));
+    let count = left.count();
+    (count > 0).then(|| format!("draining, tasks left: {count}"))
+}
+
+pub(crate) fn outages(view: &Snapshot, node: &Node) -> Vec<String> {
+    let name = node.hostname();
+    let volumes = view
+        .volumes()
+        .filter(|it| it.primary == Some(node.id) && !it.services.is_empty() && !can_move(view, it))
+        .map(|it| format!("volume {} and its tasks are unavailable while {name} reboots", it.name));
+    let services = stranded(view, &[node])
+        .into_iter()
+        .filter_map(|id| view.service(id))
+        .map(|it| format!("service {} is unavailable while {name} reboots", it.spec.name));
+    volumes.chain(services).collect()
+}
+
+/// Returns the services on these nodes that no other node can run.
+pub(crate) fn stranded(view: &Snapshot, off: &[&Node]) -> BTreeSet<ServiceId> {
+    let tasks = off.iter().flat_map(|node| view.tasks_on_node(node.id));
+    let mut services: BTreeSet<ServiceId> =
+        tasks.filter(|task| task.is_active()).map(|task| task.service).collect();
+    services.retain(|service| {
+        let mut others = view.nodes().filter(|node| off.iter().all(|it| it.id != node.id));
+        !others.any(|node| accepts(view, node, *service))
+    });
+    services
+}
+
+/// `true` if the task keeps running until its host shuts down.
+fn stays(view: &Snapshot, task: &Task) -> bool {
+    let fits_nowhere = view.service(task.service).is_some_and(|service| {
+        service.reasons.iter().any(|reason| reason.code == "no-suitable-node")
+    });
+    task.is_active() && (fits_nowhere || view.volumes_of(task).any(|it| it.primary == task.node))
+}
+
+/// A task's volumes only move together, so each of them needs a standby.
+fn can_move(view: &Snapshot, volume: &Volume) -> bool {
+    let Some(standby) = volume.standby.and_then(|id| view.node(id)) else { return false };
+    let mut group = view.volumes().filter(|other| {
+        other.primary == volume.primary
+            && other.services.iter().any(|service| volume.services.contains(service))
+    });
+    !volume.services.is_empty()
+        && volume.services.iter().all(|service| accepts(view, standby, *service))
+        && group.all(|other| other.is_leased())
+}
+
+fn accepts(view: &Snapshot, node: &Node, service: ServiceId) -> bool {
+    let revision = view.service(service).and_then(|it| view.revision(it.id, it.revision));
+    node.is_schedulable() && revision.is_some_and(|revision| revision.allows(node))
+}

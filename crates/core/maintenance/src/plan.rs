@@ -1,0 +1,167 @@
+//! Plans a new run, or the rest of an interrupted one.
+
+use std::collections::BTreeMap;
+
+use state::Snapshot;
+use types::{ErrorCode, Fault, Node, NodeId};
+
+use crate::{ClusterFacts, HostState, Job, LOCK_TIME, Phase, Plan, Run, SkipReason, Upload, drain};
+
+/// The responses of the nodes that were reachable.
+pub type Inventory = BTreeMap<NodeId, HostState>;
+
+#[must_use]
+pub fn select_nodes<'a>(view: &'a Snapshot, job: &Job) -> Vec<&'a Node> {
+    let mut selected: Vec<&Node> = view.nodes().map(|node| &**node).collect();
+    if let Job::Reboot { nodes, .. } = job {
+        selected.retain(|node| nodes.is_empty() || nodes.contains(&node.id.to_string()));
+    }
+    selected
+}
+
+/// Returns the run as `holder` would store it, and its description for the user.
+pub fn decide_plan(
+    facts: &ClusterFacts,
+    hosts: &Inventory,
+    job: Job,
+    last: String,
+    holder: String,
+) -> Result<(Run, Plan), Fault> {
+    let resumed = find_resumed(facts, &job, &holder)?;
+
+    let mut nodes = BTreeMap::new();
+    for node in select_nodes(&facts.view, &job) {
+        let id = node.id.to_string();
+        let phase = match resumed.as_ref().and_then(|run| run.nodes.get(&id)) {
+            Some(phase @ (Phase::Restarting(_) | Phase::Done)) => phase.clone(),
+            Some(Phase::Preparing) if !node.is_lost() => Phase::Preparing,
+            _ => first_phase(&job, node, hosts.get(&node.id))?,
+        };
+        nodes.insert(id, phase);
+    }
+
+    // The problems of an interrupted run may be its own doing, so they must not become accepted.
+    let known_problems = match resumed {
+        Some(run) => run.known_problems,
+        None => facts.all_problems().into_keys().collect(),
+    };
+    let expires = facts.now + LOCK_TIME;
+    let run =
+        Run { job, holder, expires, completed_unattended: false, last, known_problems, nodes };
+    let plan = describe(facts, hosts, &run);
+    Ok((run, plan))
+}
+
+/// Returns the stored run if the job continues it, and fails if the job can't replace it.
+fn find_resumed(facts: &ClusterFacts, job: &Job, holder: &str) -> Result<Option<Run>, Fault> {
+    let Some(old) = Run::load(&facts.view)? else { return Ok(None) };
+    old.check_lock(holder, facts.now)?;
+    if old.job == *job {
+        return Ok(Some(old));
+    }
+
+    // Other packages are the way to repair or undo a failed upgrade.
+    let has_drained_node = old.job.is_reboot() && old.nodes.values().any(Phase::is_under_way);
+    if old.completed_unattended || old.job.kind() == job.kind() && !has_drained_node {
+        return Ok(None);
+    }
+    let message = format!("an earlier {} is unfinished", old.job.kind());
+    let hint = format!("repeat that command, or run `{} --abort`", old.job.command());
+    Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint))
+}
+
+fn first_phase(job: &Job, node: &Node, host: Option<&HostState>) -> Result<Phase, Fault> {
+    let name = node.hostname();
+    let Some(host) = host else {
+        if node.is_lost() {
+            return Ok(Phase::Skipped(SkipReason::Down));
+        }
+        // It will soon either reconnect or count as down.
+        return Err(Fault::new(ErrorCode::Unavailable, format!("node {name} is not responding")));
+    };
+
+    let is_needed = match (job, host.refusal, host.format) {
+        (Job::Reboot { .. }, Some(reason), _) => return Ok(Phase::Skipped(reason)),
+        (Job::Reboot { if_required, .. }, None, _) => host.needs_reboot || !*if_required,
+        (Job::Upgrade(_), None, Some(format)) => {
+            let Some(package) = job.package_for(host) else {
+                let wanted = format!("{} file for {}", format.extension(), host.architecture);
+                return Err(Fault::invalid("FILE", format!("node {name} needs the {wanted}")));
+            };
+            host.installed.as_ref() != Some(&package.sha256)
+        }
+        // A node that has to be upgraded by hand no longer holds up the run once it has been.
+        (Job::Upgrade(packages), refusal, _) => {
+            if !packages.iter().all(|it| it.has_version(&node.description.engine_version)) {
+                return Ok(Phase::Skipped(refusal.unwrap_or(SkipReason::NotPackaged)));
+            }
+            false
+        }
+    };
+    Ok(if is_needed { Phase::Waiting } else { Phase::NotNeeded })
+}
+
+fn describe(facts: &ClusterFacts, hosts: &Inventory, run: &Run) -> Plan {
+    let view = &facts.view;
+    let has_autolock = view.cluster().is_some_and(|cluster| cluster.spec.autolock);
+    let mut plan = Plan {
+        remaining: run.remaining(view),
+        skipped: run.skipped(view),
+        has_unfinished_run: view.maintenance().is_some(),
+        ..Plan::default()
+    };
+
+    for (node, phase) in facts.in_order(run) {
+        let name = node.hostname();
+        let host = hosts.get(&node.id);
+        let package = host.and_then(|host| run.job.package_for(host));
+        let action = match (&phase, package) {
+            (Phase::NotNeeded, _) if run.job.is_reboot() => "no reboot required".to_owned(),
+            (Phase::NotNeeded, _) => "up to date".to_owned(),
+            (Phase::Skipped(reason), _) => format!("skipped, because {reason}"),
+            (Phase::Done, _) => "done".to_owned(),
+            (Phase::Preparing | Phase::Restarting(_), _) => "in progress".to_owned(),
+            (Phase::Waiting, None) => "reboot".to_owned(),
+            (Phase::Waiting, Some(package)) => {
+                format!("upgrade from {} with {}", node.description.engine_version, package.name)
+            }
+        };
+        plan.lines.push(format!("{name}: {action}"));
+
+        if let Some((host, package)) = host.zip(package)
+            && matches!(phase, Phase::Waiting | Phase::Preparing)
+            && host.staged.as_ref() != Some(&package.sha256)
+        {
+            let sha256 = package.sha256.clone();
+            let node_id = node.id.to_string();
+            plan.uploads.push(Upload { node_id, node_name: name.to_owned(), sha256 });
+        }
+        if phase.is_remaining() {
+            plan.needs_unlock_key |= has_autolock && node.manager.is_some();
+            plan.warnings.extend(warnings(facts, run, node));
+        }
+    }
+    plan
+}
+
+fn warnings(facts: &ClusterFacts, run: &Run, node: &Node) -> Vec<String> {
+    let name = node.hostname();
+    let mut found = Vec::from_iter(facts.quorum_obstacle(node));
+    if node.manager.is_some() && facts.voters() < 3 {
+        found.push(format!(
+            "the API is unavailable while {name} restarts, with fewer than three managers"
+        ));
+    }
+    if run.job.is_reboot() {
+        found.extend(drain::outages(&facts.view, node));
+    }
+
+    if node.id.to_string() == run.last {
+        let then = match facts.view.cluster().is_some_and(|cluster| cluster.spec.autolock) {
+            true => "once you have run `shoal swarm unlock` on it",
+            false => "automatically",
+        };
+        found.push(format!("this command ends when {name} reboots; it returns to service {then}"));
+    }
+    found
+}

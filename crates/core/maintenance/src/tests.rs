@@ -1,0 +1,211 @@
+//! Tests plans and steps on small clusters.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base::Millis;
+use state::{Change, ChangeAuthor, RaftMember};
+use testkit::{apply, fixture, node_id};
+use types::{Availability, ErrorCode, Fault, ManagerStatus, Node};
+
+use super::*;
+
+/// The nodes `a` to `d`. The first `managers` of them vote, and `a` leads.
+fn cluster(managers: u64, lines: &str) -> ClusterFacts {
+    let scene =
+        fixture(&format!("node a ready\nnode b ready\nnode c ready\nnode d ready\n{lines}"));
+    let mut view = scene.view;
+    let mut members = Vec::new();
+    for (raft_id, name) in (1..=managers).zip(["a", "b", "c"]) {
+        let manager = Some(ManagerStatus { raft_id, address: format!("{name}:2377") });
+        let change = Change::SetNodeManager { id: node_id(name), manager };
+        apply(&mut view, ChangeAuthor::Cluster, change);
+        members.push(RaftMember { raft_id, voter: true, caught_up: true, reachable: true });
+    }
+
+    let connected = view.nodes().filter(|it| !it.is_lost()).map(|it| it.id).collect();
+    ClusterFacts {
+        view,
+        now: scene.now,
+        members,
+        leader: 1,
+        connected,
+        copy_ages: BTreeMap::new(),
+        problems: BTreeMap::new(),
+    }
+}
+
+fn node<'a>(facts: &'a ClusterFacts, name: &str) -> &'a Node {
+    facts.view.node(node_id(name)).unwrap()
+}
+
+fn host(id: &str, attempt: AttemptState) -> HostState {
+    HostState {
+        format: Some(PackageFormat::Deb),
+        architecture: "x86_64".into(),
+        boot_id: id.into(),
+        daemon_id: id.into(),
+        attempt,
+        ..HostState::default()
+    }
+}
+
+fn reboot() -> Job {
+    Job::Reboot { nodes: BTreeSet::new(), if_required: false }
+}
+
+fn upgrade(file: &str) -> Job {
+    Job::Upgrade([Package::named(file, "ab".into()).unwrap()].into())
+}
+
+fn plan_as(facts: &ClusterFacts, job: Job, holder: &str) -> Result<(Run, Plan), Fault> {
+    let hosts = facts.connected.iter().map(|id| (*id, host("old", AttemptState::NotStarted)));
+    decide_plan(facts, &hosts.collect(), job, String::new(), holder.into())
+}
+
+fn store(facts: &mut ClusterFacts, run: Option<&Run>) {
+    for change in decide_changes(&facts.view, run, node_id("run").0) {
+        apply(&mut facts.view, ChangeAuthor::Api, change);
+    }
+}
+
+fn batches(facts: &ClusterFacts, mut run: Run) -> Vec<String> {
+    let mut batches = Vec::new();
+    while let NextNodes::Start(ids) = decide_next_nodes(facts, &run, 9) {
+        batches.push(ids.iter().map(|id| facts.view.node_name(*id)).collect());
+        run.nodes.extend(ids.iter().map(|id| (id.to_string(), Phase::Done)));
+    }
+    batches
+}
+
+#[test]
+fn followers_go_first_and_only_workers_go_together() {
+    let facts = cluster(2, "");
+    let (run, _) = plan_as(&facts, reboot(), "one").unwrap();
+    assert_eq!(batches(&facts, run.clone()), ["b", "a", "cd"]);
+    assert_eq!(batches(&facts, Run { last: node_id("b").to_string(), ..run }), ["a", "cd", "b"]);
+}
+
+#[test]
+fn a_batch_leaves_a_node_for_each_service() {
+    let facts = cluster(1, "service web constraint=node.hostname!=a\ntask web.1 @b running");
+    assert_eq!(batches(&facts, plan_as(&facts, reboot(), "one").unwrap().0), ["a", "bc", "d"]);
+}
+
+#[test]
+fn a_standby_must_be_current_and_never_restarts_with_its_primary() {
+    let mut facts =
+        cluster(1, "service db mount=data\nvolume data @b for=db standby=c shoal.copies=1");
+    let (run, _) = plan_as(&facts, reboot(), "one").unwrap();
+    assert!(batches(&facts, run.clone()).is_empty());
+
+    facts.copy_ages = facts.view.volumes().map(|it| (it.id, Millis(1))).collect();
+    assert_eq!(batches(&facts, run), ["a", "bd", "c"]);
+}
+
+#[test]
+fn a_new_problem_or_a_weak_quorum_holds_up_the_next_node() {
+    let mut facts = cluster(3, "");
+    facts.problems.insert("old".into(), "known".into());
+    let (run, _) = plan_as(&facts, reboot(), "one").unwrap();
+    assert_eq!(decide_next_nodes(&facts, &run, 1), NextNodes::Start(vec![node_id("b")]));
+
+    facts.members[2].caught_up = false;
+    assert!(matches!(decide_next_nodes(&facts, &run, 1), NextNodes::Wait(_)));
+
+    store(&mut facts, Some(&run));
+    facts.problems.insert("new".into(), "broken".into());
+    let (resumed, _) = plan_as(&facts, reboot(), "one").unwrap();
+    assert_eq!(decide_next_nodes(&facts, &resumed, 1), NextNodes::Wait("broken".into()));
+}
+
+#[test]
+fn the_lock_expires_and_only_the_same_job_takes_over_a_drained_node() {
+    let mut facts = cluster(1, "");
+    let (mut run, _) = plan_as(&facts, reboot(), "one").unwrap();
+    run.nodes.insert(node_id("a").to_string(), Phase::Done);
+    run.nodes.insert(node_id("b").to_string(), Phase::Preparing);
+    store(&mut facts, Some(&run));
+    assert_eq!(plan_as(&facts, reboot(), "two").unwrap_err().code, ErrorCode::Conflict);
+
+    facts.now = facts.now + LOCK_TIME;
+    let other = Job::Reboot { nodes: BTreeSet::new(), if_required: true };
+    assert_eq!(plan_as(&facts, other, "two").unwrap_err().code, ErrorCode::FailedPrecondition);
+
+    let (resumed, plan) = plan_as(&facts, reboot(), "two").unwrap();
+    assert_eq!(plan.lines, ["a: done", "b: in progress", "c: reboot", "d: reboot"]);
+    store(&mut facts, Some(&resumed));
+    assert!(Run::held_by(&facts.view, "one").is_err());
+}
+
+#[test]
+fn a_node_gets_its_earlier_availability_back() {
+    for availability in [Availability::Active, Availability::Pause, Availability::Drain] {
+        let mut facts = cluster(1, "");
+        let spec = types::NodeSpec { availability, ..node(&facts, "b").spec.clone() };
+        let expect = node(&facts, "b").meta.spec_version;
+        let change = Change::UpdateNode { id: node_id("b"), expect, spec: spec.clone() };
+        apply(&mut facts.view, ChangeAuthor::Api, change);
+
+        let (mut run, _) = plan_as(&facts, reboot(), "one").unwrap();
+        run.nodes.insert(node_id("b").to_string(), Phase::Preparing);
+        store(&mut facts, Some(&run));
+        assert!(node(&facts, "b").is_drained());
+        assert!(decide_changes(&facts.view, Some(&run), node_id("run").0).is_empty());
+
+        store(&mut facts, None);
+        assert_eq!(node(&facts, "b").spec, spec);
+    }
+}
+
+#[test]
+fn the_plan_names_down_nodes_missing_files_and_outages() {
+    let facts = cluster(1, "node e down\nservice db mount=data\nvolume data @b for=db");
+    let (_, plan) = plan_as(&facts, reboot(), "one").unwrap();
+    assert_eq!(plan.skipped, ["e was skipped, because it is down"]);
+    assert!(plan.warnings[0].contains("API") && plan.warnings[1].contains("volume data"));
+
+    assert_eq!(plan_as(&facts, upgrade("shoal_1_amd64.deb"), "one").unwrap().1.uploads.len(), 4);
+    for file in ["shoal_1_arm64.deb", "shoal-1-1.x86_64.rpm", "shoal-1-linux-x86_64.tar.gz"] {
+        let fault = plan_as(&facts, upgrade(file), "one").unwrap_err();
+        assert!(fault.message.ends_with("needs the .deb file for x86_64"), "{fault}");
+    }
+}
+
+#[test]
+fn a_reboot_waits_only_for_what_can_leave() {
+    for (lines, waits) in [
+        ("service web\ntask web.1 @b running", true),
+        ("volume data @b for=db\ntask db.1 @b running", false),
+        ("volume data @b for=db standby=c shoal.copies=1", true),
+        ("volume data @c for=db standby=b shoal.copies=1", false),
+    ] {
+        let facts = cluster(1, &format!("service db mount=data\n{lines}"));
+        assert_eq!(drain::obstacle(&facts.view, node(&facts, "b")).is_some(), waits, "{lines}");
+    }
+}
+
+#[test]
+fn a_restart_is_requested_once_and_counts_only_after_it_has_happened() {
+    use AttemptState::{NotStarted, Running};
+
+    let facts = cluster(3, "node e ready drain");
+    let restart = Restart { attempt: "one".into(), from: "old".into(), unlock_certificate: None };
+    let phase = Phase::Restarting(restart);
+    let step = |job: &Job, name: &str, id: &str, attempt| {
+        decide_node_step(&facts, job, node(&facts, name), &phase, Some(&host(id, attempt)))
+    };
+    let exited = |status| AttemptState::Exited { status, output: String::new() };
+
+    let job = upgrade("shoal_1_amd64.deb");
+    assert_eq!(step(&job, "a", "old", NotStarted), NodeStep::HandOverLeadership);
+    assert!(matches!(step(&job, "b", "old", NotStarted), NodeStep::Send(_)));
+    assert!(matches!(step(&job, "b", "new", Running), NodeStep::Wait(_)));
+    assert!(matches!(step(&job, "b", "new", exited(1)), NodeStep::Fail(_)));
+    assert!(matches!(step(&job, "b", "old", exited(0)), NodeStep::Fail(_)));
+    assert!(matches!(step(&job, "b", "new", exited(0)), NodeStep::Finish { .. }));
+
+    assert!(matches!(step(&reboot(), "d", "old", NotStarted), NodeStep::Fail(_)));
+    assert!(matches!(step(&reboot(), "e", "old", NotStarted), NodeStep::Send(_)));
+    assert!(matches!(step(&reboot(), "e", "old", Running), NodeStep::Wait(_)));
+    assert_eq!(step(&reboot(), "e", "new", NotStarted), NodeStep::Finish { installed: None });
+}
