@@ -3,17 +3,13 @@
 //! A host that loses power loses its processes, its run directory, its boot ID and the state of its
 //! network stack. Its unsynced pages survive; `tests/guest/power` tests the loss of those.
 
-use std::fs;
 use std::path::PathBuf;
 
 use anyhow::Result;
-use integration::Host;
+use integration::{FakeSystemd, Host};
 
 use crate::world::{World, shell};
 
-/// Gives the daemon the boot ID in `$0`. Its other mounts still propagate, so they outlive it.
-const WITH_BOOT_ID: &str = "mount --make-rprivate /proc && \
-    mount --bind \"$0\" /proc/sys/kernel/random/boot_id && exec \"$@\"";
 const LOG_LEVEL: &str = "info,openraft=warn";
 
 #[derive(Clone, Copy)]
@@ -69,9 +65,7 @@ impl<'a> Machine<'a> {
             mount -o loop,noinit_itable --make-shared $1 $2 && mkdir $2/run && ln -s $3 $2/log";
         shell(script, &[&self.file("disk"), &self.host().folder(), &self.file("log")])?;
 
-        let boot_id = self.file("boot").display().to_string();
-        let wrapper = ["unshare", "-m", "--propagation=unchanged", "sh", "-c", WITH_BOOT_ID];
-        self.host().set_wrapper_command(&[&wrapper[..], &[&boot_id]].concat());
+        FakeSystemd::of(self.host()).install()?;
         let level = std::env::var("SHOAL_LOG_LEVEL").unwrap_or_else(|_| LOG_LEVEL.to_owned());
         self.host().set_daemon_options(&["--log-level", &level]);
         Ok(())
@@ -84,9 +78,15 @@ impl<'a> Machine<'a> {
     }
 
     pub(crate) fn power_on(self) -> Result<()> {
+        self.boot()?;
+        self.unlock()
+    }
+
+    /// Like [`Self::power_on`], but leaves a manager locked.
+    pub(crate) fn boot(self) -> Result<()> {
         self.world.note(&format!("{self} boots"));
         let host = self.host();
-        fs::write(self.file("boot"), fs::read("/proc/sys/kernel/random/uuid")?)?;
+        FakeSystemd::of(host).change_boot_id()?;
         shell("mount -t tmpfs -o mode=755 run $1", &[&host.run_dir()])?;
 
         // The interface waits in the switch's namespace while the host's own is replaced.
@@ -99,7 +99,9 @@ impl<'a> Machine<'a> {
         shell(script, &[&host.namespace(), &switch, &host.name(), &self.address()])?;
 
         host.reconnect()?;
-        self.start_daemon()
+        host.start()?;
+        self.world.note(&format!("{self} has started its daemon"));
+        Ok(())
     }
 
     pub(crate) fn power_off(self) -> Result<()> {

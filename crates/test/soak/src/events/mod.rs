@@ -8,6 +8,7 @@ mod disasters;
 mod failures;
 mod maintenance;
 mod network;
+mod rolling;
 mod routine;
 mod stacks;
 
@@ -61,6 +62,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Event> {
     [
         routine::EVENTS,
         maintenance::EVENTS,
+        rolling::EVENTS,
         failures::EVENTS,
         network::EVENTS,
         bugs::EVENTS,
