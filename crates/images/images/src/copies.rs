@@ -18,7 +18,7 @@ use safefs::{Cursor, Mounts, Root, Step, TreeError, Walk};
 
 use crate::disk_space::SpaceBudget;
 use crate::merged_layers::MergedLayers;
-use crate::metadata::{FileMetadata, find_at, is_dir, kind, link_target};
+use crate::metadata::{FileMetadata, find_at, is_dir, is_host_label, kind, link_target};
 use crate::unpack::{LayerDir, PATHS_BYTES_MAX};
 use crate::whiteout::create_whiteout;
 
@@ -234,6 +234,7 @@ fn next_data(file: &File, offset: i64) -> io::Result<Option<i64>> {
 
 fn metadata((fd, stat): &Entry) -> io::Result<FileMetadata> {
     let mut metadata = FileMetadata::read(fd, stat)?;
+    metadata.xattrs.retain(|(name, _)| !is_host_label(name));
     metadata.xattrs.sort();
     Ok(metadata)
 }

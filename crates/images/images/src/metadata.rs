@@ -57,7 +57,7 @@ impl FileMetadata {
     /// last.
     pub(crate) fn write(&self, fd: &OwnedFd) -> io::Result<()> {
         safefs::set_owner(fd, self.uid, self.gid)?;
-        for (attribute, value) in &self.xattrs {
+        for (attribute, value) in self.xattrs.iter().filter(|(name, _)| !is_host_label(name)) {
             match safefs::set_attribute(fd, attribute, value) {
                 // The file system doesn't support these attributes. Docker ignores that too.
                 Err(error)
@@ -71,10 +71,13 @@ impl FileMetadata {
 }
 
 /// Rejects the private attributes of overlayfs, with which an image could redirect lookups.
-/// Under SELinux, labels belong to the host's policy, and neither enter nor leave an image.
 pub(crate) fn is_allowed_xattr(attribute: &[u8]) -> bool {
-    let is_label = attribute == b"security.selinux" && safefs::has_selinux();
-    !(is_label || attribute.starts_with(b"trusted.") || attribute.starts_with(b"user.overlay."))
+    !attribute.starts_with(b"trusted.") && !attribute.starts_with(b"user.overlay.")
+}
+
+/// Under SELinux, the host's policy labels files, and it rejects the labels of other policies.
+pub(crate) fn is_host_label(attribute: &[u8]) -> bool {
+    attribute == b"security.selinux" && safefs::has_selinux()
 }
 
 pub(crate) fn set_modified(parent: &OwnedFd, name: &OsStr, time: TimeSpec) -> io::Result<()> {

@@ -17,7 +17,7 @@ use nix::sys::time::TimeSpec;
 use safefs::{Mounts, Root, Walk};
 use tar::{Builder, EntryType, Header};
 
-use crate::metadata::{FileMetadata, find_at, is_dir, kind, link_target};
+use crate::metadata::{FileMetadata, find_at, is_dir, is_host_label, kind, link_target};
 use crate::whiteout::{OPAQUE_NAME, is_opaque, is_whiteout};
 
 /// Writes the directory of a layer as its archive. Returns the total size of its files.
@@ -127,6 +127,7 @@ fn write(
     let mut tree = TreeWriter {
         subtree,
         is_layer,
+        keeps_labels: source == TreeKind::ImageLayer,
         seconds_max,
         archive: Builder::new(out),
         hard_links: BTreeMap::new(),
@@ -142,6 +143,8 @@ struct TreeWriter<'a, 'b> {
     subtree: &'a Subtree,
     /// Whiteouts and opaque directories are written to the archive instead of being ignored.
     is_layer: bool,
+    /// The digest of a layer that was built here covers its SELinux labels.
+    keeps_labels: bool,
     archive: Builder<&'b mut dyn Write>,
     /// The first name of each file that has several.
     hard_links: BTreeMap<(u64, u64), PathBuf>,
@@ -152,6 +155,7 @@ struct TreeWriter<'a, 'b> {
 impl TreeWriter<'_, '_> {
     fn read_metadata(&self, fd: &OwnedFd, stat: &FileStat) -> io::Result<FileMetadata> {
         let mut metadata = FileMetadata::read(fd, stat)?;
+        metadata.xattrs.retain(|(name, _)| self.keeps_labels || !is_host_label(name));
         if let Some(seconds) = self.seconds_max {
             metadata.modified = metadata.modified.min(TimeSpec::new(seconds, 0));
         }
