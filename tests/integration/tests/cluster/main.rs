@@ -62,6 +62,7 @@ mod registry;
 mod request_log;
 mod restore;
 mod restore_from_backups;
+mod restricted_hosts;
 mod rolling;
 mod run_command;
 mod scale;
