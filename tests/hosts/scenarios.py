@@ -1,0 +1,79 @@
+"""Runs one scenario inside the namespaces that `run` has created."""
+
+import sys
+from functools import partial
+from pathlib import Path
+
+import arm64
+import environments
+import maintenance
+import services
+from environments import ENVIRONMENTS, Environment
+from machines import Host, Lab, wait_until
+from sandbox import SWITCH
+
+# The last layer replaces a directory, which hides the files of the layer below.
+DOCKERFILE = """
+FROM busybox
+RUN mkdir /app && touch /app/old /gone
+RUN rm -r /app /gone && mkdir /app && touch /app/new
+"""
+
+
+def check_containers(host: Host, network: str) -> None:
+    """Checks outbound access from a new bridge, and names on the overlay."""
+    host.run(f"""
+        shoal network create {network}
+        shoal run --rm --network {network} busybox wget -qO- http://{SWITCH}:5000/v2/
+        shoal run --rm --network back busybox wget -qO- http://web
+    """)
+
+
+def check_layers(host: Host) -> None:
+    host.run(f"""
+        mkdir /tmp/app
+        echo '{DOCKERFILE}' >/tmp/app/Dockerfile
+        shoal build --tag app /tmp/app
+    """)
+    assert host.run("shoal run --rm app sh -c 'test ! -e /gone && ls /app'") == "new"
+
+
+def check_environment(environment: Environment, lab: Lab) -> None:
+    services.start_manager(lab)
+    host = environments.start(lab, environment)
+    lab.shoal(f"node add root@{host.address}")
+
+    services.deploy(lab, "busybox")
+    services.check_reachable(lab, host)
+    check_containers(host, "first")
+    check_layers(host)
+
+    host.run(environment.disturbance)
+    services.check_reachable(lab, host)
+    check_containers(host, "second")
+
+    host.run(environment.proof)
+    wait_until("the doctor finds no error", lambda: host.run("shoal doctor"))
+
+
+SCENARIOS = {
+    **{name: partial(check_environment, it) for name, it in ENVIRONMENTS.items()},
+    "maintenance": maintenance.check,
+    "arm64": arm64.check,
+}
+
+
+def main() -> None:
+    lab = Lab(Path(sys.argv[1]))
+    try:
+        SCENARIOS[sys.argv[2]](lab)
+    except BaseException:
+        for host in lab.hosts:
+            host.save_journal()
+        raise
+    finally:
+        lab.sandbox.stop()
+
+
+if __name__ == "__main__":
+    main()
