@@ -72,6 +72,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Service {{ $labels.object }} cannot be reached through every node"
+      - alert: ShoalFloatingIpDown
+        expr: max by (job, object) (shoal_problem{kind="floating-ip-down"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "No node holds the floating IP {{ $labels.object }}"
       - alert: ShoalRequestsFailing
         expr: max by (job, object) (shoal_problem{kind="requests-failing"}) > 0
         for: 30s

@@ -81,6 +81,8 @@ struct ConfigFile {
     trusted_proxies: Option<Vec<ipnet::IpNet>>,
     /// The program that publishes DNS challenges for certificates.
     acme_dns_hook: Option<PathBuf>,
+    /// The program that routes a floating IP to a node in a cloud.
+    floating_ip_hook: Option<PathBuf>,
     // The remaining settings mean the same as in Docker's `daemon.json`.
     bridge: Option<String>,
     bip: Option<Ipv4Net>,
@@ -138,6 +140,7 @@ pub(crate) struct DaemonConfig {
     pub docker_socket: bool,
     pub web: node_network::WebOptions,
     pub acme_dns_hook: Option<PathBuf>,
+    pub floating_ip_hook: Option<PathBuf>,
     pub networks: NetworkDefaults,
     pub containers: ContainerDefaults,
 }
@@ -194,6 +197,7 @@ impl DaemonConfig {
                 trusted_proxies: file.trusted_proxies.unwrap_or_default(),
             },
             acme_dns_hook: file.acme_dns_hook,
+            floating_ip_hook: file.floating_ip_hook,
             networks,
             containers,
             data_dir: absolute(data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into()))?,

@@ -184,6 +184,7 @@ fn node_options(config: DaemonConfig, instance: &Instance) -> node::NodeOptions 
         disk: config.disk,
         metrics_addr: config.metrics_addr,
         acme_dns_hook: config.acme_dns_hook,
+        floating_ip_hook: config.floating_ip_hook,
         commit: BUILD.commit,
     }
 }

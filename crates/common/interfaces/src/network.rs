@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use base::Millis;
 use tokio::sync::watch;
 pub use types::HostPort;
+use types::floating_ip::{FloatingOrder, FloatingReport};
 use types::{Attachment, BadPath, DnsConfig, NetworkCheck, NetworkId, NetworkMapUpdate};
 
 use crate::runtime::RuntimeError;
@@ -73,6 +74,22 @@ pub struct PathLinks {
     pub failed_requests: watch::Receiver<Vec<types::web::FailedRequests>>,
     /// `true` while a manager is reachable.
     pub contact: watch::Sender<bool>,
+    pub floating: FloatingLinks,
+}
+
+/// Carries the managers' orders for floating IPs to the network, and its reports back.
+#[derive(Clone, Debug)]
+pub struct FloatingLinks {
+    /// `None` until a manager has been reached. The node keeps what it holds until then.
+    pub orders: watch::Sender<Option<Vec<FloatingOrder>>>,
+    pub reports: watch::Receiver<Vec<FloatingReport>>,
+}
+
+impl Default for FloatingLinks {
+    /// Returns channels that lead nowhere.
+    fn default() -> Self {
+        Self { orders: watch::Sender::new(None), reports: watch::channel(Vec::new()).1 }
+    }
 }
 
 /// Container networking on one node. Calls may run concurrently, even for the same container, and

@@ -30,8 +30,8 @@ pub mod fuzzing;
 mod log;
 
 pub use convert::{
-    ERROR_KEY, bad_paths, failed_requests, fault_to_status, id, ids, names_from_wire,
-    names_to_wire, optional_id, status_to_fault,
+    ERROR_KEY, bad_paths, failed_requests, fault_to_status, floating_orders, floating_reports, id,
+    ids, names_from_wire, names_to_wire, optional_id, status_to_fault,
 };
 pub use generated::agent::v1 as agent_v1;
 pub use generated::raft::v1 as raft_v1;

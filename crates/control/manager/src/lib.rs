@@ -10,6 +10,7 @@ mod ca;
 mod callbacks;
 pub mod certificates;
 pub mod dispatcher;
+pub mod hook;
 mod images;
 pub mod leader;
 pub mod may_lead;

@@ -49,6 +49,7 @@ impl<'a> DrainProgress<'a> {
             progress.check_image(view, node, image);
         }
         progress.check_services(view, node);
+        progress.check_floating_ips(view, node);
         progress.check_quorum(view, node, members);
 
         let mut staying = sole_volumes(view, node);
@@ -122,6 +123,21 @@ impl<'a> DrainProgress<'a> {
                 self.blocked.push(format!("no other node has become the standby of volume {name}"));
             } else {
                 self.waiting.push(format!("volume {name} is being copied to a new standby"));
+            }
+        }
+    }
+
+    fn check_floating_ips(&mut self, view: &Snapshot, node: &Node) {
+        let Some(cluster) = view.cluster().filter(|_| !view.is_rehearsal()) else { return };
+        for ip in cluster.floating_ips.iter().filter(|ip| ip.is_owned_by(node.id)) {
+            let address = ip.address;
+            if let Some(successor) = ip.successor {
+                let name = view.node_name(successor.node);
+                self.waiting.push(format!("floating IP {address} is moving to {name}"));
+            } else if crate::floating_ip::has_spare(view, ip) {
+                self.blocked.push(format!("no other node has taken floating IP {address}"));
+            } else {
+                self.warnings.push(format!("no other node can take floating IP {address}"));
             }
         }
     }

@@ -5,6 +5,7 @@
 
 mod down_nodes;
 mod drain;
+pub mod floating_ip;
 
 use std::collections::{BTreeMap, BTreeSet};
 

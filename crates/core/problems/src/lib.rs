@@ -4,6 +4,7 @@
 //! metrics and the alerts all use it. Only `shoal status` also uses [`find_disconnected`].
 
 mod certificates;
+mod floating_ips;
 mod imports;
 mod maintenance;
 mod nodes;
@@ -18,9 +19,11 @@ mod volume_health;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use base::{Millis, Timestamp};
 use state::{Snapshot, StoredObject};
+use types::floating_ip::FloatingOutage;
 use types::{NodeId, ServiceId, ServiceReason, VolumeCondition, VolumeId};
 
 pub use nodes::find_disconnected;
@@ -37,6 +40,7 @@ pub enum ProblemKind {
     NodeDown,
     QuorumAtRisk,
     SetAside,
+    FloatingIpDown,
     VolumeUnavailable,
     WritesLost,
     UpdatePaused,
@@ -63,12 +67,13 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 29] = [
         Self::NoLeader,
         Self::Rehearsal,
         Self::NodeDown,
         Self::QuorumAtRisk,
         Self::SetAside,
+        Self::FloatingIpDown,
         Self::VolumeUnavailable,
         Self::WritesLost,
         Self::UpdatePaused,
@@ -103,6 +108,7 @@ impl ProblemKind {
             Self::NodeDown => "node-down",
             Self::QuorumAtRisk => "quorum-at-risk",
             Self::SetAside => "set-aside",
+            Self::FloatingIpDown => "floating-ip-down",
             Self::VolumeUnavailable => "volume-unavailable",
             Self::WritesLost => "writes-lost",
             Self::UpdatePaused => "update-paused",
@@ -199,6 +205,7 @@ pub struct LiveFacts {
     /// Port conflicts, broken paths between nodes and failing HTTP requests.
     pub unreachable_services: BTreeMap<ServiceId, Vec<ServiceReason>>,
     pub ca_expires: Option<Timestamp>,
+    pub floating_outages: BTreeMap<IpAddr, FloatingOutage>,
 }
 
 /// Returns everything that is wrong at `now`, the most important first.
@@ -215,6 +222,7 @@ pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<
         found.extend(volumes::find(view, facts, now));
         volume_health::add(view, facts, now, found);
     });
+    add("floating-ip-problems", &|found| found.extend(floating_ips::find(facts)));
     add("certificate-problems", &|found| found.extend(certificates::find(view)));
     add("token-problems", &|found| {
         found.extend(view.tokens().filter_map(|token| tokens::expiry(token, now)))

@@ -201,6 +201,8 @@ pub enum Change {
     },
     /// Has no effect once there is one.
     SetBackupKey(types::RedactedString),
+    /// Replaces the owners of all floating IPs. From level 5 on.
+    SetFloatingIps(Vec<types::floating_ip::FloatingIp>),
     /// Replaces the scheduled cluster backup. With `expect`, it has no effect unless the present
     /// one was configured at that time. From level 4 on.
     SetClusterBackup {
@@ -335,6 +337,7 @@ impl ChangeAuthor {
             | Change::ReportTasks(_) => self == Self::Dispatch,
             Change::RaiseFormatLevel(_)
             | Change::FinishCaRotation { .. }
+            | Change::SetFloatingIps(_)
             | Change::SetNodeRole { .. }
             | Change::SetNodeManager { .. }
             | Change::SetNodeCertificate { .. } => self == Self::Cluster,

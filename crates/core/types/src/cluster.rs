@@ -107,6 +107,8 @@ pub struct Cluster {
     pub backup: Option<Box<crate::ClusterBackup>>,
     /// The plugins that nodes install, sorted by name.
     pub plugins: Vec<crate::ClusterPlugin>,
+    /// The owners of the floating IPs, sorted by address.
+    pub floating_ips: Vec<crate::floating_ip::FloatingIp>,
 }
 
 /// A restore from a backup file. Afterwards, nodes may know more than the managers.

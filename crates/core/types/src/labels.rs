@@ -38,6 +38,10 @@ pub const DRAIN_DEADLINE: &str = "shoal.drain-deadline";
 pub const BUILDER: &str = "shoal.builder";
 /// On a node: `false` keeps the proxy's routes and private keys from it.
 pub const WEB: &str = "shoal.web";
+/// On the cluster: its floating IPs, separated by commas.
+pub const FLOATING_IPS: &str = "shoal.floating-ips";
+/// On a node: `false` keeps the floating IPs from it.
+pub const FLOATING_IP: &str = "shoal.floating-ip";
 /// On the cluster, `off`: images that are built or loaded on a worker stay there.
 pub const WORKER_IMAGES: &str = "shoal.worker-images";
 /// On the cluster: how long a worker may be down before it is removed.
@@ -268,7 +272,7 @@ impl NodeSpec {
     }
 
     pub(crate) fn validate_shoal_labels(&self) -> Result<(), Fault> {
-        for label in [BUILDER, WEB] {
+        for label in [BUILDER, FLOATING_IP, WEB] {
             if let Some(value) =
                 self.labels.get(label).filter(|value| value.parse::<bool>().is_err())
             {

@@ -20,6 +20,7 @@ mod duration;
 mod encryption;
 mod external_endpoint;
 mod fault;
+pub mod floating_ip;
 pub mod foreign_text;
 mod generic_resources;
 mod history;

@@ -224,6 +224,7 @@ pub fn validate_cluster_spec(spec: &ClusterSpec, level: u32) -> Result<(), Fault
     }
     validate_labels("labels", &spec.labels)?;
     spec.validate_web_settings(level)?;
+    spec.validate_floating_ips(level)?;
     log_driver::validate_default(spec.log_driver.as_ref(), level)?;
     match spec.labels.get(crate::labels::WORKER_IMAGES).map(String::as_str) {
         Some("off") if level < crate::limits::IMAGE_TRUST_LEVEL => {

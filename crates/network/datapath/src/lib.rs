@@ -70,6 +70,7 @@ pub use crate::tunnel::encryption::{
     RotationProgress, TunnelCheckResult, TunnelKey, TunnelObservation, TunnelPeer, TunnelStatus,
     UserSpaceTunnel,
 };
+pub use linux_net::floating::floating_addresses;
 pub use local_networks::PluginEndpoint;
 pub use netplan::probes::PeerTransport;
 pub use netplan::tunnel_v4 as tunnel_address;

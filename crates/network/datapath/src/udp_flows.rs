@@ -30,8 +30,9 @@ impl DataPathState {
         let closed = before.keys().filter(|key| !now.contains_key(*key));
         let closed: BTreeSet<u16> = closed.map(|key| key.port).collect();
 
-        let host: BTreeSet<IpAddr> =
+        let mut host: BTreeSet<IpAddr> =
             self.host.route.addresses()?.into_iter().map(|(_, net)| net.addr()).collect();
+        host.extend(self.host.route.floating_addresses()?.into_iter().map(|(_, address)| address));
         let mesh = self.mesh_addresses();
         // Whichever program takes a closed port needs its clients too.
         self.delete_flows(NamespaceId::Host, &mesh, &closed)?;

@@ -7,6 +7,8 @@
 
 pub mod conntrack;
 pub mod devices;
+pub mod floating;
+pub mod neighbor_frames;
 pub mod netlink;
 pub mod netns;
 pub mod nexthops;

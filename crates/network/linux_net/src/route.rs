@@ -87,10 +87,11 @@ impl RouteSocket {
         }
     }
 
-    /// Addresses with their prefixes, by link.
+    /// Addresses with their prefixes, by link. Floating IPs don't count as the host's own.
     pub fn addresses(&mut self) -> io::Result<Vec<(u32, IpNet)>> {
         let answers = self.0.dump(Message::new(libc::RTM_GETADDR, 0, &[0; 8]))?;
-        Ok(answers.iter().filter_map(|response| parse_address(response)).collect())
+        let own = answers.iter().filter(|response| !crate::floating::is_floating(response));
+        Ok(own.filter_map(|response| parse_address(response)).collect())
     }
 
     /// Lists the routes of all tables for one family, including local ones.
@@ -430,7 +431,7 @@ pub fn rule_header(family: u8, action: u8) -> [u8; 12] {
     header
 }
 
-fn parse_link(response: &[u8]) -> Option<Link> {
+pub(crate) fn parse_link(response: &[u8]) -> Option<Link> {
     let index = number(response.get(4..8))?;
     let flags = number(response.get(8..12))?;
     let rest = response.get(16..)?;
@@ -467,7 +468,7 @@ fn parse_link(response: &[u8]) -> Option<Link> {
     })
 }
 
-fn parse_address(response: &[u8]) -> Option<(u32, IpNet)> {
+pub(crate) fn parse_address(response: &[u8]) -> Option<(u32, IpNet)> {
     let rest = response.get(8..)?;
     let address =
         attribute(rest, libc::IFA_LOCAL).or_else(|| attribute(rest, libc::IFA_ADDRESS))?;
@@ -584,7 +585,7 @@ const INET6_ADDR_GEN_MODE: u16 = 8;
 const GENERATE_NONE: u8 = 1;
 const INET_CONF: u16 = 1;
 const CONF_RP_FILTER: u16 = 8;
-const IFA_F_NOPREFIXROUTE: u32 = 0x200;
+pub(crate) const IFA_F_NOPREFIXROUTE: u32 = 0x200;
 const RTA_NH_ID: u16 = 30;
 pub const RTNH_F_ONLINK: u32 = 4;
 const RTA_VIA: u16 = 18;

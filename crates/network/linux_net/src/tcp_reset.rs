@@ -124,7 +124,7 @@ fn open_capture(batch: &[Tuple]) -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
-fn open_socket(family: i32, kind: i32, protocol: i32) -> io::Result<OwnedFd> {
+pub(crate) fn open_socket(family: i32, kind: i32, protocol: i32) -> io::Result<OwnedFd> {
     // SAFETY: socket takes no pointers.
     let fd = unsafe { libc::socket(family, kind | libc::SOCK_CLOEXEC, protocol) };
     if fd < 0 {
@@ -171,7 +171,7 @@ fn segment((from, to): Tuple, sequence: u32, flags: u8) -> Vec<u8> {
     [header, &addresses, &tcp].concat()
 }
 
-fn checksum(bytes: &[u8]) -> u16 {
+pub(crate) fn checksum(bytes: &[u8]) -> u16 {
     let words = bytes.as_chunks().0.iter().map(|word| u32::from(u16::from_be_bytes(*word)));
     let fold = |sum: u32| (sum & 0xffff) + (sum >> 16);
     !(fold(fold(words.sum())) as u16)

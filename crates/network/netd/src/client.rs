@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
+use types::floating_ip::{FloatingOrder, FloatingReport};
 use types::{NetworkMapUpdate, PortBinding, PortProtocol};
 
 use crate::counters::Counters;
@@ -158,6 +159,18 @@ impl NetdClient {
     pub async fn tunnels(&self) -> Result<Vec<TunnelStatus>, NetdError> {
         match self.call(Call::TunnelsSeen).await? {
             CallResult::Tunnels(tunnels) => Ok(tunnels),
+            _ => Err(NetdError::TimedOut),
+        }
+    }
+
+    /// Holds exactly these floating IPs, or with `None` keeps the present ones, and returns their
+    /// state. Repeat the call, because a netd that restarts only remembers those that it held.
+    pub async fn floating_ips(
+        &self,
+        orders: Option<Vec<FloatingOrder>>,
+    ) -> Result<Vec<FloatingReport>, NetdError> {
+        match self.call(Call::FloatingIps(orders)).await? {
+            CallResult::FloatingIps(reports) => Ok(reports),
             _ => Err(NetdError::TimedOut),
         }
     }

@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hickory_proto::op::Message;
+use linux_net::neighbor_frames::{NeighborFrame, NeighborFrameKind};
 use tokio::time::Instant;
+use types::floating_ip::{FloatingOrder, FloatingState};
 use types::{NetworkId, NetworkKey, NetworkMapUpdate};
 
 use crate::cache::{self, DnsCache};
@@ -170,6 +172,7 @@ pub fn seeds(update: &NetworkMapUpdate) -> Vec<Vec<u8>> {
         Request::Loopback6(vec![(types::PortProtocol::Tcp, 80)]),
         Request::Tunnels { more: false, tunnels: vec![tunnel()] },
         Request::TunnelStatus,
+        Request::FloatingIps(Some(vec![floating_order()])),
         Request::Status,
         Request::Yield,
         Request::Stop { forget: true },
@@ -177,6 +180,7 @@ pub fn seeds(update: &NetworkMapUpdate) -> Vec<Vec<u8>> {
     let replies = [
         Reply::Hello { build: "one".into(), pid: 7 },
         Reply::Done,
+        Reply::FloatingIps(vec![floating_order().report(FloatingState::Failed, "no".into())]),
         Reply::Served { port: 7, error: String::new() },
         Reply::Reserved { more: false, missing: Vec::new() },
         Reply::Tunnels { more: false, tunnels: vec![tunnel_status()] },
@@ -241,4 +245,27 @@ fn tunnel_status() -> TunnelStatus {
         }],
         ..TunnelStatus::default()
     }
+}
+
+fn floating_order() -> FloatingOrder {
+    let address = [10, 0, 0, 50].into();
+    FloatingOrder { address, generation: 7, cluster_tag: 9, displaces: true, is_routed: false }
+}
+
+/// Parses an ARP or neighbor discovery frame, which must then survive a round trip.
+pub fn neighbor_frame(bytes: &[u8]) {
+    if let Some(frame) = NeighborFrame::parse(bytes) {
+        assert_eq!(NeighborFrame::parse(&frame.encode()), Some(frame));
+    }
+}
+
+#[must_use]
+pub fn neighbor_frame_seeds() -> Vec<Vec<u8>> {
+    let mut seeds = Vec::new();
+    for address in [floating_order().address, [0xfd_u8; 16].into()] {
+        for kind in [NeighborFrameKind::Probe, NeighborFrameKind::Claim] {
+            seeds.push(NeighborFrame { kind, sender: [2; 6], address, tag: [6; 6] }.encode());
+        }
+    }
+    seeds
 }

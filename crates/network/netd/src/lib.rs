@@ -1,9 +1,9 @@
 //! netd, the process that keeps a node's networking working while the daemon restarts.
 //!
-//! It runs the containers' DNS resolvers, reserves published ports, forwards ::1 to 127.0.0.1, and
-//! runs the WireGuard tunnels. It makes no decisions of its own: it serves whatever the daemon last
-//! told it, even while no daemon is running. The crate also has the daemon's client, and generates
-//! a container's `resolv.conf`.
+//! It runs the containers' DNS resolvers, reserves published ports, forwards ::1 to 127.0.0.1,
+//! holds floating IPs, and runs the WireGuard tunnels. It serves whatever the daemon last told it,
+//! even while no daemon is running. The crate also has the daemon's client, and generates a
+//! container's `resolv.conf`.
 //!
 //! The daemon starts it as `shoal netd DIRECTORY BUILD`. It listens on `netd.sock` in that
 //! directory, and saves its state in `netd.state` so that a successor can take over.
@@ -19,6 +19,7 @@ mod connection;
 mod counters;
 mod datagrams;
 mod edns;
+mod floating;
 mod forward;
 mod index;
 mod journal;

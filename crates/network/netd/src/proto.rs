@@ -12,9 +12,11 @@ use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
 
+use types::floating_ip::{FloatingOrder, FloatingReport};
 use types::{NetworkId, PortBinding, PortProtocol};
 
 use crate::codec::{CodecError, Reader, Writer};
+use crate::floating::codec as floating;
 use crate::part::network_id;
 use crate::tunnels::{far, put_statuses, put_tunnels, read_statuses, read_tunnels};
 use crate::{
@@ -58,6 +60,8 @@ pub(crate) enum Request {
     },
     /// Asks for the state of the tunnels.
     TunnelStatus,
+    /// Replaces the floating IPs if a list is given, and asks for their state.
+    FloatingIps(Option<Vec<FloatingOrder>>),
     Status,
     /// Release all ports and tunnels for a successor, but remember them.
     Yield,
@@ -98,6 +102,7 @@ pub(crate) enum Reply {
         more: bool,
         tunnels: Vec<TunnelStatus>,
     },
+    FloatingIps(Vec<FloatingReport>),
 }
 
 /// The bytes are not a valid frame.
@@ -198,6 +203,10 @@ impl Request {
                 TUNNELS
             }
             Self::TunnelStatus => TUNNEL_STATUS,
+            Self::FloatingIps(orders) => {
+                floating::put_orders(&mut w, orders.as_deref());
+                FLOATING_IPS
+            }
             Self::Status => STATUS,
             Self::Yield => YIELD,
             Self::Stop { forget } => {
@@ -242,6 +251,7 @@ impl Request {
                 tunnels: read_tunnels(r).and_then(|all| far::read_settings(r, all))?,
             },
             TUNNEL_STATUS => Self::TunnelStatus,
+            FLOATING_IPS => Self::FloatingIps(floating::read_orders(r)?),
             STATUS => Self::Status,
             YIELD => Self::Yield,
             STOP => Self::Stop { forget: r.flag()? },
@@ -260,6 +270,10 @@ impl Reply {
                 HELLO
             }
             Self::Done => DONE,
+            Self::FloatingIps(reports) => {
+                floating::put_reports(&mut w, reports);
+                FLOATING_IPS_REPLY
+            }
             Self::Served { port, error } => {
                 w.u16(*port);
                 w.text(error);
@@ -301,6 +315,7 @@ impl Reply {
         Ok(Some(match kind {
             HELLO => Self::Hello { build: r.text()?, pid: r.u32()? },
             DONE => Self::Done,
+            FLOATING_IPS_REPLY => Self::FloatingIps(floating::read_reports(r)?),
             SERVED => Self::Served { port: r.u16()?, error: r.text()? },
             RESERVED => Self::Reserved { more: r.flag()?, missing: read_bindings(r)? },
             STATUS_REPLY => Self::Status {
@@ -413,6 +428,7 @@ const STOP: u8 = 7;
 const YIELD: u8 = 8;
 const TUNNELS: u8 = 9;
 const TUNNEL_STATUS: u8 = 10;
+const FLOATING_IPS: u8 = 11;
 
 const HELLO: u8 = 128;
 const DONE: u8 = 129;
@@ -420,6 +436,7 @@ const SERVED: u8 = 130;
 const RESERVED: u8 = 131;
 const STATUS_REPLY: u8 = 132;
 const TUNNELS_REPLY: u8 = 133;
+const FLOATING_IPS_REPLY: u8 = 134;
 
 /// The address that is forwarded.
 pub(crate) const LOOPBACK6_ADDRESS: Ipv6Addr = Ipv6Addr::LOCALHOST;

@@ -18,7 +18,9 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Mutex, Notify};
 use tokio::task::{JoinSet, LocalSet};
 use types::PortBinding;
+use types::floating_ip::FloatingOrder;
 
+use crate::floating::FloatingSet;
 use crate::journal::Journal;
 use crate::launch::{READY, SOCKET};
 use crate::netns::{NamespaceId, NamespaceRunner, namespace_id};
@@ -147,6 +149,7 @@ struct State {
     reserved: Reservations,
     missing: Vec<PortBinding>,
     tunnels: TunnelSet,
+    floating: FloatingSet,
     index: [u64; 2],
     journal: Journal,
 }
@@ -248,6 +251,7 @@ impl State {
             reserved: Reservations::default(),
             missing: Vec::new(),
             tunnels: TunnelSet::default(),
+            floating: FloatingSet::default(),
             index: [0; 2],
             journal: Journal::new(dir),
         }
@@ -309,16 +313,16 @@ impl State {
                 self.set_tunnels(shared, std::mem::take(&mut staged.tunnels), persist).await;
                 Reply::Done
             }
+            Request::FloatingIps(orders) => self.set_floating_ips(shared, orders, persist),
             Request::TunnelStatus => return Some(tunnel_replies(self.tunnels.statuses())),
             Request::Yield => {
                 self.yield_to_successor().await;
                 Reply::Done
             }
             Request::Status => return Some(self.status(shared)),
-            Request::Stop { forget } => {
-                if forget {
-                    self.forget().await;
-                }
+            Request::Stop { forget: false } => Reply::Done,
+            Request::Stop { forget: true } => {
+                self.forget().await;
                 Reply::Done
             }
         };
@@ -379,6 +383,7 @@ impl State {
 
     /// Removes all state.
     async fn forget(&mut self) {
+        self.floating.set(Vec::new());
         self.tunnels.remove().await;
         self.journal.remove();
         let _ = std::fs::remove_file(self.dir.join(SOCKET));
@@ -412,11 +417,31 @@ impl State {
         }
     }
 
+    fn set_floating_ips(
+        &mut self,
+        shared: &Shared,
+        orders: Option<Vec<FloatingOrder>>,
+        persist: bool,
+    ) -> Reply {
+        match orders {
+            Some(orders) if !persist => self.floating.restore(orders),
+            Some(orders) if orders != self.floating.orders() => {
+                self.floating.set(orders);
+                // A replay of outdated orders would remove the addresses that came after them.
+                self.rewrite_journal(shared);
+            }
+            _ => {}
+        }
+        Reply::FloatingIps(self.floating.reports())
+    }
+
     /// Retries the ports that another process held, and takes back whatever a successor failed to
     /// take over.
     async fn retry(&mut self, shared: &Rc<Shared>, is_reachable: bool) {
         if is_reachable {
             self.tunnels.resume(shared).await;
+        } else if self.dir.join(SOCKET).exists() {
+            self.floating.leave_to_successor();
         }
         if !self.missing.is_empty() {
             let wanted = self.reserved.wanted().copied().collect();
@@ -464,7 +489,8 @@ impl State {
         let ports = reserve_requests(&bindings)
             .chain([Request::Loopback6(self.reserved.wanted_loopback())]);
         let tunnels = tunnel_requests(self.tunnels.desired());
-        let requests = tunnels.chain(network_maps).chain(served).chain(ports);
+        let requests =
+            tunnels.chain(self.floating.saved()).chain(network_maps).chain(served).chain(ports);
         let requests = requests.map(|request| request.encode(0));
         if let Err(error) = self.journal.rewrite(requests) {
             eprintln!("shoal netd: cannot save the state: {error}");

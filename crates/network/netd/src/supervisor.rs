@@ -12,6 +12,7 @@ use supervision::Backoff;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
+use types::floating_ip::{FloatingOrder, FloatingReport};
 use types::{PortBinding, PortProtocol};
 
 use crate::client::{NetdError, NetdOptions, NetdStatus, ResolverPorts};
@@ -41,6 +42,7 @@ pub(crate) enum Call {
     Loopback6(BTreeSet<(PortProtocol, u16)>),
     Tunnels(Vec<TunnelConfig>),
     TunnelsSeen,
+    FloatingIps(Option<Vec<FloatingOrder>>),
     Settled(u64),
     Status,
     Stop,
@@ -51,6 +53,7 @@ pub(crate) enum CallResult {
     Done,
     Port(u16),
     Missing(Vec<PortBinding>),
+    FloatingIps(Vec<FloatingReport>),
     Tunnels(Vec<TunnelStatus>),
     Status(Box<NetdStatus>),
 }
@@ -83,6 +86,7 @@ enum RequestKind {
     /// Any response completes it.
     Plain,
     Serve(String),
+    FloatingIps(Option<Vec<FloatingOrder>>),
     Reserve(Vec<PortBinding>),
     Tunnels(Vec<TunnelStatus>),
     Status(Box<NetdStatus>),
@@ -274,6 +278,7 @@ impl NetdSupervisor {
             Call::TunnelsSeen => {
                 self.send(&Request::TunnelStatus, RequestKind::Tunnels(Vec::new()), done, false);
             }
+            Call::FloatingIps(orders) => self.send_floating_ips(orders, done),
             Call::Settled(epoch) => {
                 if let Some((_, until)) = self.old.as_mut().filter(|_| epoch == self.epoch) {
                     *until = Instant::now();
@@ -330,6 +335,11 @@ impl NetdSupervisor {
         self.wait(tag, RequestKind::Plain, done, is_resync);
     }
 
+    fn send_floating_ips(&mut self, orders: Option<Vec<FloatingOrder>>, done: Option<ReplySender>) {
+        let request = Request::FloatingIps(orders.clone());
+        self.send(&request, RequestKind::FloatingIps(orders), done, false);
+    }
+
     /// Returns `true` if netd has been stopped.
     fn handle_reply(&mut self, tag: u32, reply: Reply) -> bool {
         let Some(mut waiting) = self.waiting.remove(&tag) else { return false };
@@ -377,6 +387,7 @@ impl NetdSupervisor {
                 }
                 Ok(CallResult::Status(std::mem::take(all)))
             }
+            (_, Reply::FloatingIps(reports)) => Ok(CallResult::FloatingIps(reports)),
             (RequestKind::Stop, _) => {
                 respond(waiting.done, Ok(CallResult::Done));
                 return true;
@@ -444,6 +455,7 @@ impl NetdSupervisor {
                 }
                 None => respond(done, Ok(CallResult::Port(0))),
             },
+            RequestKind::FloatingIps(orders) => self.send_floating_ips(orders, done),
             RequestKind::Reserve(_) => self.send_bindings(done, false),
             RequestKind::Status(_) => {
                 self.send(&Request::Status, RequestKind::Status(Box::default()), done, false);

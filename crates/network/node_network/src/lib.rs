@@ -13,6 +13,7 @@ mod dns;
 mod encryption;
 mod endpoint;
 mod external_endpoints;
+mod floating_ips;
 mod hosts;
 mod inspect;
 mod inventory;
@@ -123,6 +124,7 @@ pub struct NodeNetwork {
     attach_results: connect::AttachResults,
     /// `true` while the node is in contact with a manager.
     contact: watch::Sender<bool>,
+    floating: floating_ips::FloatingChannels,
     /// The index of the last update.
     index: Arc<AtomicU64>,
     /// This node's external endpoints, as the managers report them.
@@ -182,6 +184,7 @@ impl NodeNetwork {
             local_dns: Arc::default(),
             attach_results: connect::AttachResults::default(),
             contact: watch::Sender::new(true),
+            floating: floating_ips::FloatingChannels::default(),
             index: Arc::default(),
             external_endpoints: watch::Sender::default(),
             reserving: Arc::default(),
@@ -201,7 +204,12 @@ impl NodeNetwork {
     /// whether it is in contact with the managers.
     pub fn path_links(&self) -> PathLinks {
         let failed_requests = self.web.failed_requests();
-        PathLinks { bad: self.path.bad_paths(), failed_requests, contact: self.contact.clone() }
+        PathLinks {
+            bad: self.path.bad_paths(),
+            failed_requests,
+            contact: self.contact.clone(),
+            floating: self.floating.links(),
+        }
     }
 
     pub fn path(&self) -> &DataPath {

@@ -268,6 +268,7 @@ where
                 Ok(()) = self.description.changed() => Wakeup::Described,
                 Ok(()) = self.conditions.changed() => Wakeup::Conditions,
                 Ok(()) = self.contact.links.bad.changed() => Wakeup::Conditions,
+                Ok(()) = self.contact.links.floating.reports.changed() => Wakeup::Conditions,
                 Ok(()) = self.halt.changed() => Wakeup::Halt,
                 () = self.volumes.changed(&clock) => Wakeup::Volumes,
                 Some(_) = self.upload_tasks.join_next() => Wakeup::Uploaded,

@@ -21,15 +21,21 @@ pub(crate) struct Interface {
     pub address: IpAddr,
 }
 
-/// Returns the addresses of this host, including loopback.
+/// Returns the addresses of this host, including loopback. Floating IPs are left out, so that none
+/// ever becomes the node's own address.
 pub(crate) fn interfaces() -> Vec<Interface> {
+    // A floating IP may arrive or leave between two of these calls.
+    let mut floating = datapath::floating_addresses().unwrap_or_default();
     let Ok(all) = getifaddrs() else { return Vec::new() };
+    floating.extend(datapath::floating_addresses().unwrap_or_default());
+
     all.filter_map(|entry| {
         let storage = entry.address?;
         let v4 = storage.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
         let address = v4.or_else(|| storage.as_sockaddr_in6().map(|a| IpAddr::V6(a.ip())))?;
         Some(Interface { name: entry.interface_name, address })
     })
+    .filter(|interface| !floating.contains(&interface.address))
     .collect()
 }
 

@@ -69,6 +69,7 @@ impl InitPlan {
             ca_rotation: None,
             restored: None,
             plugins: Vec::new(),
+            floating_ips: Vec::new(),
             backup_key: types::RedactedString(manager::new_unlock_key()?),
             backup: None,
             format_level: types::limits::FORMAT_LEVEL,

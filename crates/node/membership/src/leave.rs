@@ -104,6 +104,8 @@ impl Membership {
 
     /// Removes the cluster's networks. Local networks are kept.
     pub(super) async fn forget_networks(&self) {
+        self.network().release_floating_ips().await;
+
         let nothing = NetworkMapUpdate { full: true, ..NetworkMapUpdate::default() };
         if let Err(error) = self.network().update(nothing).await {
             tracing::warn!(%error, "networks could not be removed");
@@ -128,10 +130,12 @@ impl Membership {
     }
 
     /// At shutdown, releases the resources that only containers need, if there are no containers.
+    /// The owner of a floating IP keeps forwarding to the other nodes' tasks.
     pub async fn release_all(&self) {
         self.release().await;
         let idle = self.parts.runtime.observe().await.is_ok_and(|all| all.is_empty())
             && self.parts.networks.standalone_attachments().is_empty()
+            && !self.network().holds_floating_ip()
             && self.network().list_attached().await.is_ok_and(|all| all.is_empty());
         if idle && let Err(error) = self.network().remove_all().await {
             tracing::warn!(%error, "cannot remove the firewall rules");

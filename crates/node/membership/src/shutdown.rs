@@ -15,6 +15,8 @@ const WITHDRAWAL_TIME: Duration = Duration::from_secs(1);
 const ORDERED_STOP_MAX: Duration = Duration::from_secs(240);
 /// The part of that time for moving volumes. A volume that takes longer fails over instead.
 const HANDOVER_MAX: Duration = Duration::from_secs(120);
+/// Enough for a typical `floating_ip_hook`. There may be no node to take an address over.
+const FLOATING_HANDOVER_MAX: Duration = Duration::from_secs(5);
 /// Long enough for an election. Nothing moves without a leader, as when all hosts shut down.
 const RECONNECT_MAX: Duration = Duration::from_secs(5);
 
@@ -30,6 +32,8 @@ impl Membership {
             let mut orders = member.orders.clone();
             if orders.borrow().connected {
                 sleep(WITHDRAWAL_TIME).await;
+                let _ = timeout(FLOATING_HANDOVER_MAX, self.network().wait_for_floating_handover())
+                    .await;
             }
 
             // Tasks keep serving until their volume's move stops them.

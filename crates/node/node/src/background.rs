@@ -38,6 +38,8 @@ impl NodeTasks {
         let (own, stop) = handles();
         tasks.spawn("network-suspicion", async move { own.run_suspicion(stop).await });
         let (own, stop) = handles();
+        tasks.spawn("network-floating-ips", async move { own.run_floating_ips(stop).await });
+        let (own, stop) = handles();
         tasks.spawn("network-encryption", async move { own.run_encryption(stop).await });
         let (own, stop) = handles();
         tasks.spawn("network-repair", async move { own.path().run(stop).await });
@@ -85,13 +87,14 @@ impl NodeTasks {
     }
 }
 
-/// Orders certificates and follows image tags whenever this node is the leader.
+/// Orders certificates, assigns floating IPs and follows tags whenever this node is the leader.
 async fn run_leader_work(node: Arc<Node>) {
     let mut cluster = node.status.next_manager().await;
     loop {
         let work = async {
             tokio::join!(
                 web_certificates::run(cluster.clone(), node.options.acme_dns_hook.clone()),
+                cluster.assign_floating_ips(node.options.floating_ip_hook.as_deref()),
                 cluster.follow_tags(node.runtime.images().registry()),
             );
         };

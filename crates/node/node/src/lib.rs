@@ -46,6 +46,8 @@ pub struct NodeOptions {
     pub metrics_addr: Option<SocketAddr>,
     /// The program that publishes DNS challenges for certificates.
     pub acme_dns_hook: Option<PathBuf>,
+    /// The program that routes a floating IP to a node in a cloud.
+    pub floating_ip_hook: Option<PathBuf>,
     /// The commit that this binary was built from.
     pub commit: &'static str,
 }

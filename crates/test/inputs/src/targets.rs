@@ -41,6 +41,7 @@ pub const TARGETS: [Target; 39] = [
     Target { name: "netd_journal", run: netd::fuzzing::journal },
     Target { name: "netd_question", run: netd_question },
     Target { name: "netd_server_answer", run: netd_server_answer },
+    Target { name: "neighbor_frame", run: netd::fuzzing::neighbor_frame },
     Target { name: "layer", run: layer },
     Target { name: "copied_in", run: copied_in },
     Target { name: "seccomp_profile", run: runtime::fuzzing::seccomp_profile },

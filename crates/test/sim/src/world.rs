@@ -270,6 +270,7 @@ impl World {
                 bad: watch::channel(Vec::new()).1,
                 failed_requests: watch::channel(Vec::new()).1,
                 contact: watch::Sender::new(true),
+                floating: Default::default(),
             },
             calls: tokio::sync::mpsc::channel(1).0,
             images: None,

@@ -324,6 +324,7 @@ fn cluster(spec: ClusterSpec) -> Cluster {
         ca_rotation: None,
         restored: None,
         plugins: Vec::new(),
+        floating_ips: Vec::new(),
         backup_key: types::RedactedString::default(),
         backup: None,
         format_level: types::limits::FORMAT_LEVEL,

@@ -153,6 +153,7 @@ const NODES: ListLayout = ListLayout {
         ("Path", "PATH"),
         ("RoundTrip", "ROUND TRIP"),
         ("Reason", "WHY NOT DIRECT"),
+        ("FloatingIPs", "FLOATING IP"),
     ],
     id: "ID",
 };
@@ -177,6 +178,7 @@ fn row(node: &Node, own: &str, paths: &[PeerPath]) -> Row {
         "ManagerStatus": manager, "EngineVersion": node.description.engine.engine_version,
         "TLSStatus": node.tls_status, "Tasks": node.tasks, "Conditions": conditions,
         "Site": site, "Path": path.path, "Reason": path.reason,
+        "FloatingIPs": node.floating_ips.join(", "),
         "RoundTrip": path.round_trip_ms.map(|time| format!("{time}ms")).unwrap_or_default(),
     }))
 }
@@ -217,7 +219,12 @@ async fn ls(daemon: &mut Daemon, args: &Ls) -> Result<(), CliError> {
         false => Vec::new(),
     };
     let rows: Vec<Row> = nodes.iter().map(|node| row(node, &own, &paths)).collect();
-    let table = if paths.is_empty() { NODES.table } else { TABLE_WITH_SITES };
+
+    let mut table = if paths.is_empty() { NODES.table } else { TABLE_WITH_SITES };
+    if nodes.iter().any(|node| !node.floating_ips.is_empty()) {
+        // Layouts are static, and the command prints only one.
+        table = [table, "{{.FloatingIPs}}"].join("\t").leak();
+    }
     ListLayout { table, ..NODES }.print(&args.format, &rows)
 }
 

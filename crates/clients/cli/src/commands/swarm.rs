@@ -4,6 +4,7 @@ mod address;
 pub(super) mod backup;
 pub(super) mod backup_schedule;
 mod ca;
+mod floating_ip;
 mod import;
 mod network_key;
 
@@ -236,6 +237,8 @@ pub(crate) struct Update {
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     pub(crate) default_addr_pool: Vec<String>,
     #[command(flatten)]
+    floating_ips: floating_ip::FloatingIpFlags,
+    #[command(flatten)]
     pub(crate) settings: Settings,
 }
 
@@ -463,12 +466,23 @@ async fn leave(daemon: &mut Daemon, force: bool) -> Result<(), CliError> {
 }
 
 async fn update(daemon: &mut Daemon, args: &Update) -> Result<(), CliError> {
-    if args.settings.is_empty() && args.default_addr_pool.is_empty() {
+    if args.settings.is_empty() && args.default_addr_pool.is_empty() && args.floating_ips.is_empty()
+    {
         return Err(CliError::usage("swarm update", "specify a setting to change"));
     }
-    change(daemon, &args.default_addr_pool, "", |spec| apply(spec, &args.settings)).await?;
+
+    args.floating_ips.check(daemon).await?;
+    let edit = |spec: &mut ClusterSpec| {
+        apply(spec, &args.settings);
+        args.floating_ips.apply(spec);
+    };
+    change(daemon, &args.default_addr_pool, "", edit).await?;
+
     print_line("Swarm updated.")?;
-    if args.settings.autolock == Some(true) { print_unlock_key(daemon).await } else { Ok(()) }
+    if args.settings.autolock == Some(true) {
+        print_unlock_key(daemon).await?;
+    }
+    args.floating_ips.wait(daemon).await
 }
 
 /// Changes the cluster's spec, retrying on a concurrent update. `more` is appended to the query.

@@ -51,7 +51,8 @@ pub use service::{
     Endpoint, JobStatus, Reason, Service, ServiceStatus, UpdateStatus, VirtualIp, with_defaults,
 };
 pub use swarm::{
-    InitRequest, JoinRequest, JoinTokens, KeyLag, KeyRotationStatus, Swarm, SwarmSpec, UnlockKey,
+    FloatingIpInfo, FloatingIpState, InitRequest, JoinRequest, JoinTokens, KeyLag,
+    KeyRotationStatus, Swarm, SwarmSpec, UnlockKey,
 };
 pub use task::{AttachedNetwork, Attachment, ContainerStatus, PortStatus, Task, TaskStatus};
 pub use types::{container_id, container_id_for_name, task_of_container};

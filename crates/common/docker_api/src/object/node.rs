@@ -31,6 +31,8 @@ pub struct Node {
     /// Empty for the default site.
     #[serde(skip_serializing_if = "is_default")]
     pub site: String,
+    #[serde(rename = "FloatingIPs", skip_serializing_if = "is_default")]
+    pub floating_ips: Vec<String>,
     #[serde(rename = "TLSStatus", skip_serializing_if = "is_default")]
     pub tls_status: String,
     #[serde(with = "time", skip_serializing_if = "is_default")]

@@ -34,6 +34,33 @@ pub struct Swarm {
     /// A manager's address, for the join command that is shown with a token.
     #[serde(skip_serializing_if = "is_default")]
     pub join_address: String,
+    #[serde(rename = "FloatingIPs", skip_serializing_if = "is_default")]
+    pub floating_ips: Vec<FloatingIpInfo>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct FloatingIpInfo {
+    pub address: String,
+    pub state: FloatingIpState,
+    /// The owner's name, if it has one.
+    pub node: String,
+    /// Another node could take it over.
+    pub can_move: bool,
+    pub reason: String,
+    pub hint: String,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum FloatingIpState {
+    Active,
+    Failed,
+    /// It has been removed, but the node still holds it.
+    Releasing,
+    #[default]
+    #[serde(other)]
+    Pending,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -80,6 +80,7 @@ impl From<&Cluster> for v1::Cluster {
             backup_key: cluster.backup_key.0.clone(),
             backup: cluster.backup.as_deref().map(Into::into),
             plugins: cluster.plugins.iter().map(Into::into).collect(),
+            floating_ips: cluster.floating_ips.iter().map(Into::into).collect(),
         }
     }
 }
@@ -102,6 +103,7 @@ impl TryFrom<v1::Cluster> for Cluster {
             backup_key: types::RedactedString(cluster.backup_key),
             backup: cluster.backup.map(|backup| Box::new(backup.into())),
             plugins: cluster.plugins.into_iter().map(Into::into).collect(),
+            floating_ips: super::all(cluster.floating_ips)?,
             ca_rotation: cluster.succession.map(|succession| Box::new(succession.into())),
             format_level: cluster.format_level,
             epoch: cluster.epoch,

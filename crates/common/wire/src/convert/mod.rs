@@ -24,6 +24,7 @@ mod container;
 mod encryption;
 mod failed_requests;
 mod fault;
+mod floating_ip;
 mod image;
 mod local_network;
 mod network;
@@ -46,6 +47,7 @@ pub(crate) use task::state;
 
 pub use failed_requests::failed_requests;
 pub use fault::{ERROR_KEY, fault_to_status, status_to_fault};
+pub use floating_ip::{floating_orders, floating_reports};
 pub use network_check::bad_paths;
 
 use std::collections::BTreeMap;

@@ -29,7 +29,7 @@ pub struct ChangeSet {
 pub struct Change {
     #[prost(
         oneof = "change::Change",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64"
     )]
     pub change: ::core::option::Option<change::Change>,
 }
@@ -163,6 +163,9 @@ pub mod change {
         SetRecord(super::NamedRecord),
         #[prost(message, tag = "63")]
         RemoveRecord(super::RemoveRecord),
+        /// needs format level 5
+        #[prost(message, tag = "64")]
+        SetFloatingIps(super::SetFloatingIps),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -173,6 +176,11 @@ pub struct SetClusterPlugin {
     pub expect: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "3")]
     pub plugin: ::core::option::Option<super::super::v1::ClusterPlugin>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetFloatingIps {
+    #[prost(message, repeated, tag = "1")]
+    pub all: ::prost::alloc::vec::Vec<super::super::v1::FloatingIp>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetClusterBackup {

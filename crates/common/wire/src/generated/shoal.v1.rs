@@ -1348,6 +1348,31 @@ pub struct Cluster {
     /// level 4
     #[prost(message, repeated, tag = "25")]
     pub plugins: ::prost::alloc::vec::Vec<ClusterPlugin>,
+    /// level 5
+    #[prost(message, repeated, tag = "26")]
+    pub floating_ips: ::prost::alloc::vec::Vec<FloatingIp>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FloatingIp {
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub owner: ::core::option::Option<FloatingClaim>,
+    #[prost(message, optional, tag = "3")]
+    pub successor: ::core::option::Option<FloatingClaim>,
+    #[prost(bool, tag = "4")]
+    pub must_move: bool,
+    #[prost(bool, tag = "5")]
+    pub is_routed: bool,
+    #[prost(string, tag = "6")]
+    pub site: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FloatingClaim {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub generation: u32,
 }
 /// The last restore from a file.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5067,6 +5092,21 @@ pub struct Heartbeat {
     /// The services whose requests fail in this node's HTTP proxy. Always the complete list.
     #[prost(message, repeated, tag = "6")]
     pub failed_requests: ::prost::alloc::vec::Vec<FailedRequests>,
+    /// The node's progress with its floating IPs. Always the complete list.
+    #[prost(message, repeated, tag = "7")]
+    pub floating_ips: ::prost::alloc::vec::Vec<FloatingReport>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FloatingReport {
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub generation: u32,
+    /// 1 probing, 2 held, 3 waiting, 4 conflict, 5 yielded, 6 failed
+    #[prost(uint32, tag = "3")]
+    pub state: u32,
+    #[prost(string, tag = "4")]
+    pub detail: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FailedRequests {
@@ -5327,6 +5367,22 @@ pub struct Directive {
     /// unset from older managers
     #[prost(message, optional, tag = "8")]
     pub plugins: ::core::option::Option<NodePlugins>,
+    /// the node releases all others
+    #[prost(message, repeated, tag = "9")]
+    pub floating_ips: ::prost::alloc::vec::Vec<FloatingOrder>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FloatingOrder {
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub generation: u32,
+    #[prost(uint32, tag = "3")]
+    pub cluster_tag: u32,
+    #[prost(bool, tag = "4")]
+    pub displaces: bool,
+    #[prost(bool, tag = "5")]
+    pub is_routed: bool,
 }
 /// The cluster plugins that a node should have.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -25,6 +25,9 @@ pub(super) fn change_to_wire(change: &Change) -> Form {
             Form::RemoveVolume(form::RemoveVolume { name: name.clone(), version: *version })
         }
         Change::SetBackupKey(key) => Form::SetBackupKey(key.0.clone()),
+        Change::SetFloatingIps(all) => {
+            Form::SetFloatingIps(form::SetFloatingIps { all: all.iter().map(Into::into).collect() })
+        }
         Change::SetClusterBackup { expect, backup } => {
             Form::SetClusterBackup(form::SetClusterBackup {
                 expect: expect.map(|time| time.0),
@@ -68,6 +71,9 @@ pub(super) fn change_from_wire(form: Form) -> Result<Change, Fault> {
         Form::SetVolume(volume) => Change::SetVolume(Box::new(volume.try_into()?)),
         Form::RemoveVolume(f) => Change::RemoveVolume { name: f.name, version: f.version },
         Form::SetBackupKey(key) => Change::SetBackupKey(types::RedactedString(key)),
+        Form::SetFloatingIps(f) => Change::SetFloatingIps(
+            f.all.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
+        ),
         Form::SetClusterBackup(f) => Change::SetClusterBackup {
             expect: f.expect.map(base::Timestamp),
             backup: f.backup.map(|backup| Box::new(backup.into())),

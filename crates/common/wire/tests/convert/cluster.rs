@@ -29,6 +29,7 @@ fn a_cluster_round_trips() {
             is_rehearsal: true,
         }),
         plugins: Vec::new(),
+        floating_ips: Vec::new(),
         backup_key: types::RedactedString("b".into()),
         backup: Some(Box::new(super::log::cluster_backup())),
         ca_rotation: Some(Box::new(CaRotation {

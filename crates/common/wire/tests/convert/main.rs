@@ -10,6 +10,7 @@ mod cluster;
 mod encryption;
 mod failing_loop;
 mod fault;
+mod floating_ip;
 mod local_network;
 mod log;
 mod messages;

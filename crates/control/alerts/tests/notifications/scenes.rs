@@ -127,6 +127,7 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
             healthy().knowing(|facts| facts.unreachable_managers.extend([node_id("b")]))
         }
         ProblemKind::VolumeUnavailable => healthy().with_unavailable_volume(),
+        ProblemKind::FloatingIpDown => floating_ip_down(),
         ProblemKind::WritesLost => with_losses(1),
         ProblemKind::UpdatePaused => nodes_and(&format!("{WEB}update web paused since=11:59:00")),
         ProblemKind::CrashLoop => nodes_and(
@@ -277,6 +278,14 @@ fn with_reason(code: &str, message: &str) -> Scene {
     };
     healthy()
         .knowing(|facts| facts.unreachable_services.extend([(service_id("web"), vec![reason])]))
+}
+
+fn floating_ip_down() -> Scene {
+    let outage = types::floating_ip::FloatingOutage {
+        reason: "no node on its subnet is available".into(),
+        hint: "run `shoal swarm update --floating-ip-rm 10.0.0.50`".into(),
+    };
+    healthy().knowing(|facts| drop(facts.floating_outages.insert([10, 0, 0, 50].into(), outage)))
 }
 
 fn not_listening() -> Scene {

@@ -9,6 +9,7 @@ mod drain;
 mod events;
 mod explain;
 pub mod find;
+mod floating_ips;
 mod follow_logs;
 mod follow_tags;
 mod history;
@@ -77,6 +78,7 @@ pub struct ClusterApi {
     conditions: watch::Receiver<Vec<NodeCondition>>,
     events: ClusterEventLog,
     deliveries: ::alerts::DeliveryLog,
+    floating: watch::Sender<floating_ips::FloatingStatuses>,
 }
 
 /// One API request, with its caller and the snapshot it is answered from.
@@ -131,7 +133,18 @@ impl ClusterApi {
         let ids = Arc::new(Mutex::new(ids));
         let events = ClusterEventLog::default();
         let deliveries = ::alerts::DeliveryLog::default();
-        Ok(Self { store, clock, ids, leader, dispatcher, broker, conditions, events, deliveries })
+        Ok(Self {
+            store,
+            clock,
+            ids,
+            leader,
+            dispatcher,
+            broker,
+            conditions,
+            events,
+            floating: watch::Sender::default(),
+            deliveries,
+        })
     }
 
     /// Returns `true` if both are clones of the same manager's API.

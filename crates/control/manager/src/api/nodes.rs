@@ -95,6 +95,7 @@ impl ClusterApi {
             conditions: self.conditions_of(node),
             tls_status: tls_status(view, node, self.clock.now()),
             tasks: u64::from(view.usage(node.id).tasks),
+            floating_ips: super::floating_ips::owned_by(view, node.id),
         }
     }
 }
@@ -108,6 +109,7 @@ pub struct NodeFacts {
     pub conditions: Vec<NodeCondition>,
     pub tls_status: &'static str,
     pub tasks: u64,
+    pub floating_ips: Vec<String>,
 }
 
 impl NodeFacts {

@@ -58,6 +58,7 @@ impl ClusterApi {
                 node.manager.as_ref().is_some_and(|manager| is_silent(manager.raft_id))
             });
             facts.unreachable_managers = silent.map(|node| node.id).collect();
+            facts.floating_outages = self.floating_outages();
             self.with_volumes(|input| {
                 for volume in input.view.volumes() {
                     let id = volume.id;

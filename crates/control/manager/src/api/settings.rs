@@ -49,6 +49,7 @@ impl ClusterRequest {
         spec.log_driver = log_driver.filter(|driver| *driver != types::LogDriver::default());
 
         types::validate_cluster_spec(&spec, view.format_level())?;
+        super::floating_ips::check_new_addresses(&view, &known.spec, &spec)?;
         if spec.log_driver != known.spec.log_driver {
             check_log_plugin(&view, &spec)?;
         }

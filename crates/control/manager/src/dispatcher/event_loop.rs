@@ -188,6 +188,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.silence = SuspicionTracker::default();
         self.pending_checks.clear();
         self.published.clear();
+        self.handle.floating.send_replace(Default::default());
         self.reset_volumes(term.is_some());
         self.handle.unknown_tasks.send_modify(BTreeMap::clear);
         self.reported_unknown_tasks.clear();
@@ -222,6 +223,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.sessions.remove(&node);
         self.cancel_checks(node);
         self.published.forget(node);
+        self.handle.remove_floating_node(node);
         self.mark_volume_report_stale(node);
         self.clocks.forget(node);
     }
@@ -331,6 +333,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             self.published.set_session(node, session.number, hello.format_level);
             session.answers_calls = hello.answers_calls;
             session.sent_network_map.declines_web = hello.declines_web;
+            self.handle.add_floating_node(node, hello.declines_web);
         }
         self.dirty.insert(node);
         self.flush_soon();

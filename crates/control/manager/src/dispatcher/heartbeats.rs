@@ -27,6 +27,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         if let Some(session) = self.sessions.get_mut(&node) {
             session.conditions = Some(reported(beat.conditions));
             session.bad_paths = wire::bad_paths(beat.paths);
+            self.handle.set_floating_reports(node, &beat.floating_ips);
             self.published.set_failed_requests(node, wire::failed_requests(beat.failed_requests));
         }
         self.set_status(node, NodeState::Ready, "");

@@ -6,6 +6,7 @@
 mod changes;
 mod duplicates;
 mod event_loop;
+mod floating_ips;
 mod flush;
 mod heartbeats;
 mod messages;
@@ -106,6 +107,7 @@ pub struct DispatcherHandle {
     failed_requests: watch::Receiver<ProxyReports>,
     greetings: watch::Receiver<Sessions>,
     pub(crate) volumes: watch::Sender<::volumes::VolumeReports>,
+    pub(crate) floating: watch::Sender<cluster::floating_ip::FloatingFacts>,
     /// Tasks that a restore has left unknown, as their nodes last reported them.
     pub(crate) unknown_tasks: watch::Sender<BTreeMap<NodeId, Vec<dispatch::UnknownTask>>>,
     calls: PendingCalls,
@@ -146,6 +148,7 @@ impl DispatcherHandle {
                 failed_requests: ends.published.failed_requests.subscribe(),
                 greetings,
                 volumes: watch::Sender::default(),
+                floating: watch::Sender::default(),
                 unknown_tasks: watch::Sender::default(),
                 calls: PendingCalls::default(),
             },

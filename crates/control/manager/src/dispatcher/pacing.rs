@@ -49,7 +49,9 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             || !is_large && self.view.usage(node).tasks > 0;
         let orders = self.sessions.get(&node).and_then(|session| session.sent_volumes.as_ref());
         let has_volumes = orders.is_some_and(|sent| !sent.orders.is_empty());
-        if self.managers.contains(&node) || has_volumes || is_in_use && !is_large {
+        let has_address =
+            self.view.cluster().is_some_and(|it| !it.floating_orders(node).is_empty());
+        if self.managers.contains(&node) || has_volumes || has_address || is_in_use && !is_large {
             BEAT_PERIOD_MAX
         } else if is_in_use {
             LARGE_CLUSTER_PERIOD

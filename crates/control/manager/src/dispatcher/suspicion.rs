@@ -57,6 +57,10 @@ impl SuspicionTracker {
         if is_leaving { self.leaving.insert(node) } else { self.leaving.remove(&node) }
     }
 
+    pub(super) fn silent(&self) -> &BTreeSet<NodeId> {
+        &self.silent
+    }
+
     pub(super) fn is_silent(&self, node: NodeId) -> bool {
         self.silent.contains(&node)
     }

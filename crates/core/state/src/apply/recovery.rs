@@ -36,6 +36,9 @@ impl Snapshot {
                     cluster.backup_key.clone_from(key);
                 }
             }),
+            Change::SetFloatingIps(all) => {
+                self.with_cluster(stamp, events, |cluster| cluster.floating_ips.clone_from(all))
+            }
             Change::SetClusterBackup { expect, backup } => {
                 self.with_cluster(stamp, events, |cluster| {
                     let present = cluster.backup.as_ref().map(|present| present.configured);

@@ -59,7 +59,12 @@ mod tests {
         let (_bad, bad) = watch::channel(Vec::new());
         let contact = watch::Sender::new(false);
         let reported = contact.subscribe();
-        let links = PathLinks { bad, failed_requests: watch::channel(Vec::new()).1, contact };
+        let links = PathLinks {
+            bad,
+            failed_requests: watch::channel(Vec::new()).1,
+            contact,
+            floating: Default::default(),
+        };
         let mut known = ManagerContact::new(links, Millis(1_000));
         assert!(*reported.borrow());
         known.expire(Millis(3_999));

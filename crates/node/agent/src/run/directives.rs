@@ -57,6 +57,9 @@ where
 
     pub(super) fn apply_directive(&mut self, directive: v1::Directive) -> Result<(), DbError> {
         self.set_heartbeat(directive.heartbeat_ms);
+        let floating_ips = wire::floating_orders(&directive.floating_ips);
+        self.contact.links.floating.orders.send_replace(Some(floating_ips));
+
         let learned = self.managers.learn(directive.managers.clone());
         if learned || self.stored.name != directive.node_name {
             self.stored.managers = self.managers.managers().to_vec();

@@ -37,12 +37,15 @@ where
         let conditions = self.conditions.borrow_and_update().iter().map(Into::into).collect();
         let failed_requests =
             self.contact.links.failed_requests.borrow().iter().map(Into::into).collect();
+        let reports = &mut self.contact.links.floating.reports;
+        let floating_ips = reports.borrow_and_update().iter().map(Into::into).collect();
         let beat = v1::Heartbeat {
             asked_ms: now.0,
             clock_ahead_ms: session.clock_offset.map(|(ahead, _)| ahead),
             clock_error_ms: session.clock_offset.map_or(0, |(_, error)| error),
             conditions,
             failed_requests,
+            floating_ips,
             paths: self.contact.links.bad.borrow_and_update().iter().map(Into::into).collect(),
         };
         self.send(Out::Heartbeat(beat));

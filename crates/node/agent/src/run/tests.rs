@@ -60,6 +60,7 @@ impl Manager {
                 bad: watch::channel(Vec::new()).1,
                 failed_requests: watch::channel(Vec::new()).1,
                 contact: watch::Sender::new(true),
+                floating: Default::default(),
             },
             calls: mpsc::channel(1).0,
             images: None,

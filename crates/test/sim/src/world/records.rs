@@ -91,6 +91,7 @@ pub(super) fn cluster() -> Cluster {
         ca_rotation: None,
         restored: None,
         plugins: Vec::new(),
+        floating_ips: Vec::new(),
         backup_key: types::RedactedString("not drawn".into()),
         backup: None,
         format_level: types::limits::FORMAT_LEVEL,

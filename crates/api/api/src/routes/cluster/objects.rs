@@ -258,6 +258,7 @@ pub(super) fn node(node: &Node, facts: NodeFacts, root: &CertificateInfo) -> obj
         },
         manager_status: manager,
         conditions: facts.status_conditions(),
+        floating_ips: facts.floating_ips,
         site: match node.site() {
             Some(types::site::DEFAULT_SITE) => String::new(),
             site => site.unwrap_or(types::site::NO_SITE).to_owned(),

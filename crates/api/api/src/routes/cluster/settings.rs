@@ -18,6 +18,7 @@ pub(crate) async fn get(cluster_request: ClusterRequest, _: ApiRequest) -> ApiRe
     Ok(docker_api::json(&Swarm {
         join_tokens: Some(JoinTokens { worker: tokens.worker, manager: tokens.manager }),
         join_address: tokens.address,
+        floating_ips: cluster_request.api.floating_ips(&cluster_request.view),
         spec: (&cluster.spec).into(),
         ..to_api(cluster)
     }))
