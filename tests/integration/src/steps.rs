@@ -8,6 +8,7 @@ pub mod busybox;
 pub mod cli;
 pub mod compose;
 pub mod faults;
+pub mod floating_ip;
 pub mod images;
 pub mod login;
 pub mod metrics;

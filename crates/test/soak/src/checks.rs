@@ -40,6 +40,8 @@ pub(crate) enum Violation {
     NoRecovery,
     #[error("`status` on {0} says \"No problems\", but the client has failed for 30 s")]
     SilentOutage(String),
+    #[error("the floating IP does not have exactly one owner that serves it")]
+    NoSoleOwner,
     #[error("a problem stays after the recovery")]
     ProblemStays,
     #[error("a command reported success, but {0}")]
@@ -251,7 +253,7 @@ pub(crate) fn check_application(world: &World) -> Result<()> {
 }
 
 /// Names the promise that a failed wait has broken, unless another violation ended the wait.
-fn blame<T>(result: Result<T>, violation: Violation) -> Result<T> {
+pub(crate) fn blame<T>(result: Result<T>, violation: Violation) -> Result<T> {
     result.map_err(|error| if error.is::<Violation>() { error } else { error.context(violation) })
 }
 

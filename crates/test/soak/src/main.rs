@@ -141,6 +141,7 @@ fn run_step(world: &World, step: Step) -> Result<()> {
     let lost = checks::check_writes(world, step.event.cost, &before)?;
     checks::settle(world)?;
     checks::check_application(world)?;
+    events::floating_ip::check_owner(world)?;
 
     let traffic = world.client.traffic_since(before.time);
     let failed = format!("{} of {}", traffic.failed, traffic.sent);

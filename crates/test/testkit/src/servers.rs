@@ -11,6 +11,7 @@ macro_rules! in_checkout {
 pub const ROOT: &str = in_checkout!("target/tools/servers");
 pub const NGINX: &str = in_checkout!("target/tools/servers/usr/sbin/nginx");
 pub const REGISTRY: &str = in_checkout!("target/tools/servers/usr/bin/docker-registry");
+pub const KEEPALIVED: &str = in_checkout!("target/tools/keepalived/run");
 pub const SSHD: &str = in_checkout!("tests/tools/sshd");
 
 /// The reason to give if they aren't there.

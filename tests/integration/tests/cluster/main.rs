@@ -27,6 +27,7 @@ mod docker_habits;
 mod drain;
 mod encryption;
 mod engine_details;
+mod floating_ip;
 mod follow_tag;
 mod harness;
 mod host_changes;

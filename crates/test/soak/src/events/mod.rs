@@ -6,6 +6,7 @@
 mod bugs;
 mod disasters;
 mod failures;
+pub(crate) mod floating_ip;
 mod maintenance;
 mod network;
 mod rolling;
@@ -65,6 +66,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Event> {
         rolling::EVENTS,
         failures::EVENTS,
         network::EVENTS,
+        floating_ip::EVENTS,
         bugs::EVENTS,
         stacks::EVENTS,
         disasters::EVENTS,
