@@ -168,13 +168,7 @@ impl DaemonConfig {
         };
         let raft_timing = parse_raft_timing(file.raft_timing.as_deref())?;
         let encryption = parse_encryption(args.encryption, file.encryption.as_deref())?;
-        let hostname = match args.hostname.clone().or(file.hostname) {
-            Some(hostname) => hostname,
-            None => host_name()?,
-        };
-        if hostname.is_empty() || hostname.len() > 255 {
-            bail!("--hostname: must be 1 to 255 bytes");
-        }
+        let hostname = choose_hostname(args.hostname.clone().or(file.hostname))?;
         let addr = parse_address(
             ["--api-addr", "api_addr"],
             args.api_addr.as_deref(),
@@ -228,6 +222,17 @@ impl DaemonConfig {
             api,
         })
     }
+}
+
+fn choose_hostname(given: Option<String>) -> Result<String> {
+    let hostname = match given {
+        Some(hostname) => hostname,
+        None => host_name()?,
+    };
+    if hostname.is_empty() || hostname.len() > 255 {
+        bail!("--hostname: must be 1 to 255 bytes");
+    }
+    Ok(hostname)
 }
 
 fn parse_raft_timing(text: Option<&str>) -> Result<store::RaftTiming> {
