@@ -104,7 +104,8 @@ pub enum RunRequest {
     Step { holder: String, parallel: usize },
     /// Releases the lock after a failure, and keeps the progress.
     Stop { holder: String },
-    /// Removes the run, which is either complete or being aborted.
+    /// Removes the run, which is either complete or being aborted. Returns the names of the nodes
+    /// that may still have its temporary files.
     End { holder: String, kind: String },
 }
 
@@ -216,6 +217,8 @@ pub enum HostRequest {
     Finish {
         installed: Option<String>,
     },
+    /// Removes the package and the unlock certificate, because the run has ended.
+    CleanUp,
 }
 
 /// Checks an ID or a digest before it is stored, or used in a file name or a URL.

@@ -91,9 +91,7 @@ impl HostMaintenance {
     ) -> Result<(), Fault> {
         let package = self.package_path(&self.unit().await?, sha256)?;
         let _changing = self.changing.lock().await;
-        if systemd::is_installing().await.map_err(fault)? {
-            return Err(Fault::new(ErrorCode::Unavailable, "an installer is still running"));
-        }
+        check_no_installer().await?;
 
         self.clear("package").await.map_err(fault)?;
         let partial = self.path("package/partial");
@@ -145,6 +143,21 @@ impl HostMaintenance {
         self.clear("package").await.map_err(fault)?;
         let record = format!("{sha256} {}", self.options.build);
         fs::write(self.path("installed"), record).await.map_err(fault)
+    }
+
+    /// Removes a complete or partial package. Fails if an upload or an installer is using it.
+    pub async fn remove_package(&self) -> Result<(), Fault> {
+        let Ok(_changing) = self.changing.try_lock() else {
+            return Err(Fault::new(ErrorCode::Unavailable, "the package is in use"));
+        };
+        if !fs::try_exists(self.path("package")).await.map_err(fault)? {
+            return Ok(());
+        }
+
+        if self.staged_digest().await.is_some() {
+            check_no_installer().await?;
+        }
+        self.clear("package").await.map_err(fault)
     }
 
     pub fn check_enabled(&self) -> Result<(), Fault> {
@@ -205,6 +218,13 @@ impl HostMaintenance {
         }
         Ok(())
     }
+}
+
+async fn check_no_installer() -> Result<(), Fault> {
+    if systemd::is_installing().await.map_err(fault)? {
+        return Err(Fault::new(ErrorCode::Unavailable, "an installer is still running"));
+    }
+    Ok(())
 }
 
 /// Writes the content to disk, and returns its digest.

@@ -94,6 +94,33 @@ fn a_broken_package_stops_at_the_first_node_and_a_good_one_reaches_all() {
 }
 
 #[test]
+fn an_abort_removes_the_temporary_files_that_no_installer_needs() {
+    let lab = cluster(1, 1);
+    let manager = lab.host(1);
+    let packages = |number| {
+        fs::read_dir(lab.host(number).data_dir().join("maintenance/package")).unwrap().count()
+    };
+    assert_eq!(run(&lab, &upgrade(&lab, "broken"), "").0.code, 1);
+    manager.wait_for_nodes(2, LONG).unwrap();
+    assert_eq!([1, 2].map(packages), [1, 1]);
+
+    let certificate = manager.data_dir().join("swarm/certificates/remote-unlock.pem");
+    let installer = lab.folder().join("systemd-h2/unit");
+    fs::write(&certificate, "").unwrap();
+    fs::create_dir(&installer).unwrap();
+    let output = manager.attempt("swarm upgrade --abort").unwrap();
+    assert!(output.code == 0 && output.err.contains("may remain on h2:"), "{output:?}");
+    assert_eq!([1, 2].map(packages), [0, 1]);
+    assert!(!certificate.exists() && !is_unfinished(manager));
+
+    // The worker may still be reconnecting after the manager's restart.
+    fs::remove_dir(installer).unwrap();
+    let is_clean = || Ok(manager.attempt("swarm upgrade --abort")?.err.is_empty());
+    wait_until("an abort without a warning", LONG, is_clean).unwrap();
+    assert_eq!(packages(2), 0);
+}
+
+#[test]
 fn only_hosts_that_need_and_allow_a_reboot_get_one() {
     let lab = cluster(1, 1);
     let [manager, worker] = [1, 2].map(|number| lab.host(number));

@@ -96,7 +96,10 @@ async fn run(
     };
     let mut session = Session::new(daemon, options, job);
     if options.abort {
-        session.end().await?;
+        let left = printable(&session.end().await?.join(", "));
+        if !left.is_empty() {
+            eprintln!("WARNING: temporary files may remain on {left}: repeat this command later.");
+        }
         return print_line(format!("No {kind} is in progress any more."));
     }
 

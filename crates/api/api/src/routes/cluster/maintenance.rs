@@ -6,13 +6,15 @@
 mod steps;
 mod unattended;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use docker_api::{ApiRequest, ApiResult, Body};
 use futures::StreamExt as _;
+use http::HeaderMap;
 use maintenance::{
-    ClusterFacts, HostState, Inventory, Job, Run, RunRequest, SkipReason, check_identifier,
-    decide_plan, select_nodes,
+    ClusterFacts, HostRequest, HostState, Inventory, Job, Run, RunRequest, SkipReason,
+    check_identifier, decide_plan, select_nodes,
 };
 use manager::{ClusterApi, ClusterRequest};
 use serde_json::{Value as Json, json};
@@ -67,6 +69,8 @@ pub(crate) async fn handle(cluster: ClusterRequest, mut request: ApiRequest) -> 
         RunRequest::End { holder, kind } => {
             check_end(&facts, &holder, &kind)?;
             api.store_maintenance(&facts.view, None).await?;
+            let left = clean_up(api, &facts, &headers).await;
+            response = json!(left);
         }
     }
     Ok(docker_api::json(&response))
@@ -92,6 +96,34 @@ fn check_end(facts: &ClusterFacts, holder: &str, kind: &str) -> Result<(), Fault
         return Err(Fault::new(ErrorCode::FailedPrecondition, message));
     }
     run.check_lock(holder, facts.now)
+}
+
+/// Has the nodes remove their temporary files, and returns the names of those that haven't.
+///
+/// It asks all nodes, because they receive their packages before a run is stored.
+async fn clean_up(api: &ClusterApi, facts: &ClusterFacts, headers: &HeaderMap) -> Vec<String> {
+    let mut left = BTreeSet::new();
+    let mut requests = Vec::new();
+    for node in facts.view.nodes() {
+        left.insert(node.id);
+        if facts.connected.contains(&node.id) {
+            let api = api.clone();
+            let headers = headers.clone();
+            let node = std::sync::Arc::clone(node);
+            requests.push(async move {
+                (node.id, steps::send(&api, &headers, &node, HostRequest::CleanUp).await)
+            });
+        }
+    }
+
+    let deadline = tokio::time::Instant::now() + NODE_TIMEOUT;
+    let mut responses = futures::stream::iter(requests).buffer_unordered(NODES_AT_ONCE);
+    while let Ok(Some((node, result))) = tokio::time::timeout_at(deadline, responses.next()).await {
+        if result.is_ok() {
+            left.remove(&node);
+        }
+    }
+    left.into_iter().map(|node| facts.view.node_name(node)).collect()
 }
 
 async fn inventory(api: &ClusterApi, job: &Job) -> Inventory {

@@ -60,6 +60,10 @@ async fn perform(server: ApiServer, wanted: HostRequest) -> Result<Json, Fault> 
         }
         HostRequest::Install { attempt, sha256 } => host.install(&attempt, &sha256).await?,
         HostRequest::Reboot { attempt, boot_id } => host.reboot(&attempt, &boot_id).await?,
+        HostRequest::CleanUp => {
+            membership.cancel_remote_unlock().map_err(failed)?;
+            host.remove_package().await?;
+        }
         HostRequest::Finish { installed } => {
             membership.cancel_remote_unlock().map_err(failed)?;
             if let Some(sha256) = installed {

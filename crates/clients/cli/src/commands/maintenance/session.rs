@@ -91,10 +91,11 @@ impl<'a> Session<'a> {
                 "fix the cause and repeat the command to resume, or run `{command} --abort`"
             )));
         }
-        self.end().await
+        self.end().await.map(drop)
     }
 
-    pub(super) async fn end(&mut self) -> Result<(), CliError> {
+    /// Returns the names of the nodes that may still have temporary files.
+    pub(super) async fn end(&mut self) -> Result<Vec<String>, CliError> {
         let end = RunRequest::End { holder: self.holder.clone(), kind: self.job.kind().to_owned() };
         self.request(&end).await
     }

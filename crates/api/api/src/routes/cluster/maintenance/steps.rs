@@ -142,7 +142,7 @@ pub(super) async fn perform(
     Ok(Some(activity))
 }
 
-async fn send(
+pub(super) async fn send(
     api: &ClusterApi,
     headers: &HeaderMap,
     node: &Node,
