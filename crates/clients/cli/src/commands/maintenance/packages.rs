@@ -50,17 +50,63 @@ fn listed_digest(sums: &Path, name: &str) -> io::Result<Option<String>> {
     if !sums.exists() {
         return Ok(None);
     }
-    let text = base::decode_text(&read_regular(sums)?);
-    let text = text.map_err(|reason| io::Error::other(format!("it {reason}")))?;
+    find_digest(&read_regular(sums)?, name)
+}
 
-    let mut entries = text.lines().filter_map(|line| line.trim().split_once(' '));
-    let entry = entries.find(|(_, file)| file.trim_start_matches([' ', '*', '.', '/']) == name);
+fn find_digest(sums: &[u8], name: &str) -> io::Result<Option<String>> {
+    let text =
+        base::decode_text(sums).map_err(|reason| io::Error::other(format!("it {reason}")))?;
+    let mut entries = text.lines().filter_map(parse_entry);
+    let entry = entries.find(|(_, file)| file.trim_start_matches("./") == name);
     Ok(entry.map(|(digest, _)| digest.to_owned()))
+}
+
+/// Returns the digest and the file name from a line of `sha256sum`, with or without `--tag`.
+fn parse_entry(line: &str) -> Option<(&str, &str)> {
+    let line = line.trim();
+    if let Some(tagged) = line.strip_prefix("SHA256 (") {
+        return tagged.rsplit_once(") = ").map(|(file, digest)| (digest, file));
+    }
+
+    let (digest, file) = line.split_once([' ', '\t'])?;
+    Some((digest, file.trim_start_matches([' ', '*'])))
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
     use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: RngSeed::Fixed(1),
+            ..ProptestConfig::default()
+        })]
+
+        #[test]
+        fn a_file_gets_its_own_digest_in_every_format_and_encoding(
+            name in "[a-z][a-zä0-9 ()._-]{0,20}\\.deb",
+            digest in "[0-9a-f]{64}",
+            separator in "(  | \\*|\t)(\\./)?",
+            noise in "[A-Z0-9 ()=*ä\n]{0,80}",
+            end in "\r?\n",
+        ) {
+            let others = format!("{noise}{end}00  ../{name}{end}00  {name}.sig{end}");
+            prop_assert_eq!(find_digest(others.as_bytes(), &name).unwrap(), None);
+
+            let plain = format!("{digest}{separator}{name}");
+            for line in [plain, format!("SHA256 ({name}) = {digest}")] {
+                let text = format!("{others}{line}{end}");
+                let marked = format!("\u{feff}{line}{end}{others}");
+                let wide: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+                for sums in [text.into_bytes(), marked.into_bytes(), wide] {
+                    prop_assert_eq!(find_digest(&sums, &name).unwrap(), Some(digest.clone()));
+                }
+            }
+        }
+    }
 
     #[test]
     fn misnamed_ambiguous_and_damaged_packages_are_rejected() {
