@@ -278,7 +278,8 @@ pub fn has_spare(view: &Snapshot, ip: &FloatingIp) -> bool {
 }
 
 /// A route may lead through a gateway, so the node itself has the last say about the subnet.
-fn is_candidate(node: &Node, ip: &FloatingIp) -> bool {
+#[must_use]
+pub fn is_candidate(node: &Node, ip: &FloatingIp) -> bool {
     node.status.state == NodeState::Ready
         && may_hold(node, ip)
         && (ip.is_routed || longest_route(node, ip).is_some())

@@ -5,7 +5,9 @@
 
 use std::collections::BTreeSet;
 
+use cluster::floating_ip::{has_spare, is_candidate};
 use state::Snapshot;
+use types::floating_ip::FloatingIp;
 use types::{Node, ServiceId, Task, Volume, VolumePhase};
 
 /// Returns what has yet to leave the node.
@@ -25,6 +27,10 @@ pub(crate) fn obstacle(view: &Snapshot, node: &Node) -> Option<String> {
         }
     }
 
+    if let Some(ip) = floating_ips(view, node).into_iter().find(|ip| has_spare(view, ip)) {
+        return Some(format!("floating IP {} has yet to move", ip.address));
+    }
+
     let left = view.tasks_on_node(node.id).filter(|it| it.holds_resources() && !stays(view, it));
     let count = left.count();
     (count > 0).then(|| format!("draining, tasks left: {count}"))
@@ -40,7 +46,24 @@ pub(crate) fn outages(view: &Snapshot, node: &Node) -> Vec<String> {
         .into_iter()
         .filter_map(|id| view.service(id))
         .map(|it| format!("service {} is unavailable while {name} reboots", it.spec.name));
-    volumes.chain(services).collect()
+    let addresses = floating_ips(view, node)
+        .into_iter()
+        .filter(|ip| !has_spare(view, ip))
+        .map(|ip| format!("floating IP {} is unavailable while {name} reboots", ip.address));
+    volumes.chain(services).chain(addresses).collect()
+}
+
+fn floating_ips<'a>(view: &'a Snapshot, node: &Node) -> Vec<&'a FloatingIp> {
+    let Some(cluster) = view.cluster().filter(|_| !view.is_rehearsal()) else { return Vec::new() };
+    cluster.floating_ips.iter().filter(|ip| ip.is_owned_by(node.id)).collect()
+}
+
+/// `true` if a floating IP on one of these nodes could only move to another one of them.
+pub(crate) fn strands_floating_ip(view: &Snapshot, off: &[&Node]) -> bool {
+    off.iter().flat_map(|node| floating_ips(view, node)).any(|ip| {
+        let mut others = view.nodes().filter(|node| off.iter().all(|it| it.id != node.id));
+        has_spare(view, ip) && !others.any(|node| is_candidate(node, ip))
+    })
 }
 
 /// Returns the services on these nodes that no other node can run.

@@ -63,7 +63,9 @@ fn can_join(view: &Snapshot, job: &Job, batch: &[&Node], node: &Node) -> bool {
     }
 
     let in_turn = || &drain::stranded(view, batch) | &drain::stranded(view, &[node]);
-    !job.is_reboot() || drain::stranded(view, &together) == in_turn()
+    !job.is_reboot()
+        || drain::stranded(view, &together) == in_turn()
+            && !drain::strands_floating_ip(view, &together)
 }
 
 /// `host` is `None` if the node doesn't respond.

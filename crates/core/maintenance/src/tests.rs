@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use base::Millis;
 use state::{Change, ChangeAuthor, RaftMember};
 use testkit::{apply, fixture, node_id};
+use types::floating_ip::{FloatingClaim, FloatingIp};
 use types::{Availability, ErrorCode, Fault, ManagerStatus, Node};
 
 use super::*;
@@ -208,4 +209,28 @@ fn a_restart_is_requested_once_and_counts_only_after_it_has_happened() {
     assert!(matches!(step(&reboot(), "e", "old", NotStarted), NodeStep::Send(_)));
     assert!(matches!(step(&reboot(), "e", "old", Running), NodeStep::Wait(_)));
     assert_eq!(step(&reboot(), "e", "new", NotStarted), NodeStep::Finish { installed: None });
+}
+
+/// Gives `e` an address that stays in the site `home`.
+fn with_floating_ip(lines: &str) -> ClusterFacts {
+    let mut facts = cluster(1, &format!("node e ready label.shoal.site=home\n{lines}"));
+    let ip = FloatingIp {
+        owner: Some(FloatingClaim { node: node_id("e"), generation: 1 }),
+        is_routed: true,
+        site: "home".into(),
+        ..FloatingIp::new([10, 0, 0, 50].into())
+    };
+    apply(&mut facts.view, ChangeAuthor::Cluster, Change::SetFloatingIps(vec![ip]));
+    facts
+}
+
+#[test]
+fn a_floating_ip_moves_before_a_reboot_or_is_named_as_an_outage() {
+    let facts = with_floating_ip("node f ready label.shoal.site=home");
+    assert!(drain::obstacle(&facts.view, node(&facts, "e")).unwrap().contains("10.0.0.50"));
+    assert_eq!(batches(&facts, plan_as(&facts, reboot(), "one").unwrap().0), ["a", "bcde", "f"]);
+
+    let facts = with_floating_ip("");
+    assert_eq!(drain::obstacle(&facts.view, node(&facts, "e")), None);
+    assert!(drain::outages(&facts.view, node(&facts, "e"))[0].contains("10.0.0.50"));
 }
