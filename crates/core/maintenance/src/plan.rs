@@ -33,6 +33,7 @@ pub fn decide_plan(
     for node in select_nodes(&facts.view, &job) {
         let id = node.id.to_string();
         let phase = match resumed.as_ref().and_then(|run| run.nodes.get(&id)) {
+            Some(Phase::Done) if lacks_release(&job, hosts.get(&node.id)) => Phase::Waiting,
             Some(phase @ (Phase::Restarting(_) | Phase::Done)) => phase.clone(),
             Some(Phase::Preparing) if !node.is_lost() => Phase::Preparing,
             _ => first_phase(&job, node, hosts.get(&node.id))?,
@@ -68,6 +69,12 @@ fn find_resumed(facts: &ClusterFacts, job: &Job, holder: &str) -> Result<Option<
     let message = format!("an earlier {} is unfinished", old.job.kind());
     let hint = format!("repeat that command, or run `{} --abort`", old.job.command());
     Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint))
+}
+
+/// Someone may have reinstalled the old release by hand since the run stopped.
+fn lacks_release(job: &Job, host: Option<&HostState>) -> bool {
+    let Some(host) = host else { return false };
+    job.package_for(host).is_some_and(|it| host.installed.as_ref() != Some(&it.sha256))
 }
 
 fn first_phase(job: &Job, node: &Node, host: Option<&HostState>) -> Result<Phase, Fault> {

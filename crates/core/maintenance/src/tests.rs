@@ -234,3 +234,17 @@ fn a_floating_ip_moves_before_a_reboot_or_is_named_as_an_outage() {
     assert_eq!(drain::obstacle(&facts.view, node(&facts, "e")), None);
     assert!(drain::outages(&facts.view, node(&facts, "e"))[0].contains("10.0.0.50"));
 }
+
+#[test]
+fn a_resumed_upgrade_repeats_a_node_that_was_downgraded_by_hand() {
+    let mut facts = cluster(1, "");
+    let (mut run, _) = plan_as(&facts, upgrade("shoal_1_amd64.deb"), "one").unwrap();
+    run.nodes.values_mut().for_each(|phase| *phase = Phase::Done);
+    store(&mut facts, Some(&run));
+
+    let old = host("old", AttemptState::NotStarted);
+    let new = HostState { installed: Some("ab".into()), ..old.clone() };
+    let hosts = Inventory::from([(node_id("a"), new), (node_id("b"), old)]);
+    let (resumed, _) = decide_plan(&facts, &hosts, run.job, String::new(), run.holder).unwrap();
+    assert_eq!(batches(&facts, resumed), ["b"]);
+}
