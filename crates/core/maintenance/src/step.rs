@@ -42,11 +42,16 @@ pub fn decide_next_nodes(facts: &ClusterFacts, run: &Run, parallel: usize) -> Ne
     }
 
     // A package is tried on one node alone, so that a broken one stops there.
-    let is_proven = run.job.is_reboot() || run.nodes.values().any(|phase| *phase == Phase::Done);
-    let size = if first.manager.is_none() && is_proven { parallel } else { 1 };
+    let phases = run.phases(&facts.view);
+    let done = phases.iter().filter(|(_, phase)| *phase == Phase::Done);
+    let proven: Vec<_> = done.map(|(node, _)| &node.description.platform).collect();
+    let is_proven =
+        |node: &Node| run.job.is_reboot() || proven.contains(&&node.description.platform);
+
+    let size = if first.manager.is_none() && is_proven(first) { parallel } else { 1 };
     let mut batch = vec![first];
     for (node, _) in waiting.filter(|(node, _)| node.manager.is_none()) {
-        if batch.len() < size && can_join(&facts.view, &run.job, &batch, node) {
+        if batch.len() < size && is_proven(node) && can_join(&facts.view, &run.job, &batch, node) {
             batch.push(node);
         }
     }

@@ -248,3 +248,17 @@ fn a_resumed_upgrade_repeats_a_node_that_was_downgraded_by_hand() {
     let (resumed, _) = decide_plan(&facts, &hosts, run.job, String::new(), run.holder).unwrap();
     assert_eq!(batches(&facts, resumed), ["b"]);
 }
+
+#[test]
+fn the_package_of_each_architecture_is_tried_on_one_node_first() {
+    let mut facts = cluster(1, "node e ready");
+    for name in ["c", "d", "e"] {
+        let mut description = Box::new(node(&facts, name).description.clone());
+        description.platform.architecture = "aarch64".into();
+        let change = Change::DescribeNode { id: node_id(name), description };
+        apply(&mut facts.view, ChangeAuthor::Dispatch, change);
+    }
+
+    let (run, _) = plan_as(&facts, upgrade("shoal_1_amd64.deb"), "one").unwrap();
+    assert_eq!(batches(&facts, run), ["a", "b", "c", "de"]);
+}
