@@ -10,6 +10,7 @@
 
 mod balance;
 mod element_keys;
+mod ipv4_only;
 pub mod key_rotation;
 mod local_networks;
 mod lost_endpoints;
@@ -28,6 +29,7 @@ mod update;
 
 pub use balance::{CLASSES, SlotChange, class_of, rearrange};
 pub use element_keys::ElementBytes;
+pub use ipv4_only::ipv4_route;
 pub use local_networks::{BridgePolicy, UsedSubnets, choose_subnets};
 pub use mesh::{FAR_RETURN_TABLE, MeshSubnets, RETURN_TABLE};
 pub use node_addresses::{

@@ -6,5 +6,6 @@
 pub(crate) mod conditions;
 pub(crate) mod echo;
 pub(crate) mod paths;
+pub(crate) mod responder;
 pub(crate) mod survey;
 pub(crate) mod unknown_senders;

@@ -17,3 +17,4 @@ mod node;
 mod overlay;
 mod paths;
 mod standalone;
+mod without_ipv6;

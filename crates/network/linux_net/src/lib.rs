@@ -7,6 +7,7 @@
 
 pub mod conntrack;
 pub mod devices;
+pub mod echo_packets;
 pub mod floating;
 pub mod neighbor_frames;
 pub mod netlink;

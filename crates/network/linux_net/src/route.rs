@@ -3,6 +3,8 @@
 //!
 //! Creating something that exists, or removing something that does not, is not an error.
 
+mod families;
+
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -10,6 +12,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use ipnet::IpNet;
 use netplan::MacAddress;
 
+pub use self::families::harden_link;
 use crate::netlink::{CREATE, EXCLUSIVE, Message, NetlinkSocket, REPLACE, Response, attribute};
 
 /// A link as the kernel lists it.
@@ -97,7 +100,7 @@ impl RouteSocket {
     /// Lists the routes of all tables for one family, including local ones.
     pub fn routes(&mut self, family: u8) -> io::Result<Vec<Route>> {
         let header = route_header(family, 0, 0, 0, 0);
-        let answers = self.0.dump(Message::new(libc::RTM_GETROUTE, 0, &header))?;
+        let answers = self.dump_family(family, Message::new(libc::RTM_GETROUTE, 0, &header))?;
         Ok(answers.iter().filter_map(|response| parse_route(response)).collect())
     }
 
@@ -116,7 +119,7 @@ impl RouteSocket {
     /// Permanent neighbours of one family.
     pub fn neighbours(&mut self, family: u8) -> io::Result<Vec<Neighbour>> {
         let header = neighbour_header(family, 0, 0, 0);
-        let answers = self.0.dump(Message::new(libc::RTM_GETNEIGH, 0, &header))?;
+        let answers = self.dump_family(family, Message::new(libc::RTM_GETNEIGH, 0, &header))?;
         Ok(answers.iter().filter_map(|response| parse_neighbour(response)).collect())
     }
 
@@ -135,7 +138,7 @@ impl RouteSocket {
     /// Lists the routing rules that match on marks, as (mark, mask, table).
     pub fn rules(&mut self, family: u8) -> io::Result<Vec<(u32, u32, u32)>> {
         let header = rule_header(family, 0);
-        let answers = self.0.dump(Message::new(libc::RTM_GETRULE, 0, &header))?;
+        let answers = self.dump_family(family, Message::new(libc::RTM_GETRULE, 0, &header))?;
         Ok(answers.iter().filter_map(|response| parse_rule(response)).collect())
     }
 
@@ -258,18 +261,6 @@ pub fn set_down(link: u32) -> Message {
     let mut header = link_header(link, 0);
     header[12..].copy_from_slice(&(libc::IFF_UP as u32).to_ne_bytes());
     Message::new(libc::RTM_NEWLINK, 0, &header)
-}
-
-/// Turns off automatic IPv6 addresses, and sets reverse path filtering.
-pub fn harden_link(link: u32, strict_source: bool) -> Message {
-    let message = Message::new(libc::RTM_NEWLINK, 0, &link_header(link, 0));
-    message.nested(libc::IFLA_AF_SPEC, |families| {
-        families
-            .nested(libc::AF_INET6 as u16, |v6| v6.bytes(INET6_ADDR_GEN_MODE, &[GENERATE_NONE]))
-            .nested(libc::AF_INET as u16, |v4| {
-                v4.nested(INET_CONF, |conf| conf.number(CONF_RP_FILTER, strict_source.into()))
-            })
-    })
 }
 
 pub fn delete_link(link: u32) -> Message {
@@ -581,10 +572,6 @@ const VXLAN_UDP_CSUM: u16 = 18;
 const IFLA_LINK_NETNSID: u16 = 37;
 const NETNSA_NSID: u16 = 1;
 const NETNSA_FD: u16 = 3;
-const INET6_ADDR_GEN_MODE: u16 = 8;
-const GENERATE_NONE: u8 = 1;
-const INET_CONF: u16 = 1;
-const CONF_RP_FILTER: u16 = 8;
 pub(crate) const IFA_F_NOPREFIXROUTE: u32 = 0x200;
 const RTA_NH_ID: u16 = 30;
 pub const RTNH_F_ONLINK: u32 = 4;

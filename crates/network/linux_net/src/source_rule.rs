@@ -32,7 +32,7 @@ impl RouteSocket {
     /// Lists Shoal's source rules for one family.
     pub fn source_rules(&mut self, family: u8) -> io::Result<Vec<SourceRule>> {
         let header = rule_header(family, 0);
-        let answers = self.dump(Message::new(libc::RTM_GETRULE, 0, &header))?;
+        let answers = self.dump_family(family, Message::new(libc::RTM_GETRULE, 0, &header))?;
         Ok(answers.iter().filter_map(|response| parse_source_rule(response)).collect())
     }
 }

@@ -6,6 +6,7 @@ use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use super::nft::expression::Family;
 
@@ -102,6 +103,21 @@ pub fn ignore_routers(link: &str) {
     set(&format!("net/ipv6/conf/{link}/accept_ra"), "0");
     set(&format!("net/ipv6/conf/{link}/accept_redirects"), "0");
     set(&format!("net/ipv4/conf/{link}/accept_redirects"), "0");
+}
+
+/// Returns `false` if the kernel was built without IPv6, or booted with `ipv6.disable=1`.
+pub fn kernel_has_ipv6() -> bool {
+    static HAS_IPV6: LazyLock<bool> = LazyLock::new(|| path("net/ipv6/conf").exists());
+    *HAS_IPV6
+}
+
+/// Returns `true` if the link can have IPv6 addresses.
+pub fn has_ipv6(link: &str) -> bool {
+    read(&path(&format!("net/ipv6/conf/{link}/disable_ipv6"))).is_ok_and(|value| value == "0")
+}
+
+pub fn new_links_have_ipv6() -> bool {
+    has_ipv6("default")
 }
 
 pub fn disable_ipv6(link: &str) {

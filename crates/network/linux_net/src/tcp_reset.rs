@@ -74,19 +74,21 @@ fn reset_batch(
 /// Raw sockets, for which `UdpSocket` has all the calls that are needed.
 struct SegmentSender {
     v4: UdpSocket,
-    v6: UdpSocket,
+    v6: Option<UdpSocket>,
 }
 
 impl SegmentSender {
     fn open() -> io::Result<Self> {
         let kind = libc::SOCK_RAW | libc::SOCK_NONBLOCK;
         let open = |family| open_socket(family, kind, libc::IPPROTO_RAW).map(UdpSocket::from);
-        Ok(Self { v4: open(libc::AF_INET)?, v6: open(libc::AF_INET6)? })
+        let v6 = crate::sysctl::kernel_has_ipv6().then(|| open(libc::AF_INET6)).transpose()?;
+        Ok(Self { v4: open(libc::AF_INET)?, v6 })
     }
 
     fn send(&self, tuple: Tuple, sequence: u32, flags: u8) {
         let to = tuple.1.ip();
-        let socket = if to.is_ipv4() { &self.v4 } else { &self.v6 };
+        let socket = if to.is_ipv4() { Some(&self.v4) } else { self.v6.as_ref() };
+        let Some(socket) = socket else { return };
         if let Err(error) = socket.send_to(&segment(tuple, sequence, flags), (to, 0)) {
             tracing::debug!(%to, %error, "cannot reach the surviving end of a connection");
         }

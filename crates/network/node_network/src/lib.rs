@@ -51,7 +51,7 @@ use types::{
 
 pub use attach::{NetworkAttacher, NetworkManagers};
 pub use connect::ConnectSettings;
-pub use datapath::{NamespaceReset, PortRequest, TunnelCheckResult};
+pub use datapath::{NamespaceReset, PortRequest, TunnelCheckResult, host};
 pub use endpoint::{EndpointConfig, TargetNetwork};
 pub use inspect::{ContainerNetworkInfo, EndpointInfo};
 pub use inventory::{KnownNetwork, NetworkContainer, NetworkFilter, NetworkView};

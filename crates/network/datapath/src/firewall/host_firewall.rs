@@ -398,4 +398,4 @@ pub(super) fn is_shoal_table(table: &str) -> bool {
 const USER_CHAIN: &str = "shoal_user";
 
 /// Also the name of its table.
-const FIREWALLD: &str = "firewalld";
+pub(crate) const FIREWALLD: &str = "firewalld";

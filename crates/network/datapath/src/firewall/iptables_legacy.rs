@@ -47,6 +47,7 @@ impl LegacyTable {
     pub(crate) fn read(family: Family) -> io::Result<Option<Self>> {
         let file = match family {
             Family::V4 => "/proc/thread-self/net/ip_tables_names",
+            Family::V6 if !linux_net::sysctl::kernel_has_ipv6() => return Ok(None),
             Family::V6 => "/proc/thread-self/net/ip6_tables_names",
         };
         // The file doesn't exist if the kernel lacks legacy iptables.

@@ -33,6 +33,10 @@ impl DataPathState {
             return Ok(Ok(()));
         }
 
+        if let Err(fault) = self.check_ipv6_network(network)? {
+            return Ok(Err(fault));
+        }
+
         let mut devices = self.local_devices();
         let host = devices.host_links()?;
         if let Err(fault) = devices.check_local(network, &host.links) {

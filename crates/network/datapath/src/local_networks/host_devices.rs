@@ -178,6 +178,12 @@ impl LocalDevices<'_> {
         let routed = network.subnets.iter().filter(|it| network.is_host_the_gateway(it.family()));
         let mut wanted: Vec<IpNet> =
             routed.flat_map(|subnet| IpNet::new(subnet.gateway, subnet.net.prefix_len())).collect();
+        if wanted.iter().any(|net| net.addr().is_ipv6())
+            && !enter(self.namespace, || Ok(sysctl::has_ipv6(&name)))?
+        {
+            wanted.retain(|net| net.addr().is_ipv4());
+        }
+
         // Without a link-local address, the kernel sends no neighbor solicitation for a packet that
         // it forwards.
         if ours && wanted.iter().any(|net| net.addr().is_ipv6()) {

@@ -184,6 +184,8 @@ impl DataPathState {
         if let Some(network) = &network {
             self.local.assign_addresses(&self.planner, id, network, &mut end, known)?;
         }
+        self.check_ipv6(&end).map_err(io::Error::other)?;
+
         let same = |a: &LocalLink, b: &LocalLink| (a.v4, a.v6) == (b.v4, b.v6);
         match known.filter(|known| same(known, &end) && known.asked_by == asked_by) {
             Some(known) => {
@@ -225,6 +227,7 @@ impl DataPathState {
                 (Some(v4), Some(self.links.paired_v6(v4)))
             }
         };
+        let v6 = v6.filter(|_| self.containers_have_ipv6());
         let (link, hardware) = match before {
             _ if let Some(created) = prepared => (created.planned.near.clone(), created.mac),
             Some(before) if (before.v4, before.v6) == (v4, v6) => {

@@ -334,7 +334,7 @@ impl ConnectResult {
     /// Waits briefly until the IPv6 addresses are usable. The kernel activates one some time after
     /// it was added, once its lock on links is free, and drops packets for it until then.
     pub(crate) fn wait_for_addresses(self, container: &LocalContainer) -> io::Result<()> {
-        let Some(mut inside) = self.inside else { return Ok(()) };
+        let Some(mut inside) = self.inside.filter(|it| it.has_ipv6) else { return Ok(()) };
         let mut looks = 0..ADDRESS_POLLS;
         for address in container.links.iter().filter_map(|end| end.v6) {
             // Let the kernel's worker thread run on this CPU.

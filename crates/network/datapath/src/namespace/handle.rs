@@ -4,6 +4,9 @@
 //! Whatever has happened to the namespace, a repair either restores the desired state or returns an
 //! error.
 
+mod observe;
+
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io;
 
@@ -11,18 +14,23 @@ use linux_net::netlink::{Message, NetlinkSocket};
 use linux_net::nexthops::NextHops;
 use linux_net::nft::INET;
 use linux_net::nft::table::{NftSocket, Table, TableState, UNKNOWN};
-use linux_net::route::{self, ABSENT, PROTOCOL, RouteSocket, RouteTo, V4, V6};
+use linux_net::route::{self, ABSENT, PROTOCOL, RouteSocket, RouteTo};
+use linux_net::sysctl;
 use netplan::{
-    DesiredState, ElementEdit, ElementValue, Elements, LinkName, RouteKey, StateChanges,
-    SurplusPolicy, link, vxlan_for,
+    DesiredState, ElementEdit, ElementValue, Elements, RouteKey, StateChanges, SurplusPolicy, link,
+    vxlan_for,
 };
 
 use crate::firewall::user_namespace;
+use crate::probe::responder::ProbeResponder;
 
 /// The sockets of one namespace. They stay in it, whichever thread uses them.
 #[derive(Debug)]
 pub(crate) struct NamespaceHandle {
     pub(crate) route: RouteSocket,
+    /// If it is `false`, only the IPv4 part of a plan is applied.
+    pub(crate) has_ipv6: bool,
+    pub(crate) responder: Option<ProbeResponder>,
     kind: Ownership,
     links: BTreeMap<String, u32>,
     /// A link that the changes refer to is missing, even after listing the links again.
@@ -150,7 +158,16 @@ impl NamespaceHandle {
             }),
         };
         let route = RouteSocket::open()?;
-        Ok(Self { route, kind, links: BTreeMap::new(), missed: false, filter, needs_repair: true })
+        Ok(Self {
+            route,
+            has_ipv6: sysctl::new_links_have_ipv6(),
+            responder: None,
+            kind,
+            links: BTreeMap::new(),
+            missed: false,
+            filter,
+            needs_repair: true,
+        })
     }
 
     /// Sets the tables that the namespace should have, of which the first holds all elements.
@@ -255,7 +272,10 @@ impl NamespaceHandle {
         first: Vec<Message>,
         changes: &StateChanges,
     ) -> io::Result<()> {
-        let result = self.try_apply(first, changes);
+        let result = match self.has_ipv6 {
+            true => self.try_apply(first, changes),
+            false => self.try_apply(first, &changes.clone().into_ipv4_only()),
+        };
         if result.is_err() {
             self.invalidate();
         }
@@ -298,10 +318,14 @@ impl NamespaceHandle {
     /// and `all` is the approximate total.
     pub(crate) fn install_routes(
         &mut self,
-        routes: Vec<(RouteKey, netplan::RouteTarget)>,
+        mut routes: Vec<(RouteKey, netplan::RouteTarget)>,
         hops: &mut NextHops,
         all: usize,
     ) -> io::Result<()> {
+        if !self.has_ipv6 {
+            routes = routes.into_iter().filter_map(netplan::ipv4_route).collect();
+        }
+
         self.missed = false;
         let least = NextHops::ROUTES_MIN * routes.len() / all.max(routes.len()).max(1);
         self.prepare_nexthops(hops, &routes, least)?;
@@ -401,12 +425,20 @@ impl NamespaceHandle {
         desired: &DesiredState,
         surplus: SurplusPolicy,
     ) -> io::Result<usize> {
-        let result = self.try_repair(desired, surplus);
+        let desired = self.supported_part(desired);
+        let result = self.try_repair(&desired, surplus);
         self.needs_repair = result.is_err();
         if result.is_err() {
             self.mark_unverified();
         }
         result
+    }
+
+    fn supported_part<'a>(&self, desired: &'a DesiredState) -> Cow<'a, DesiredState> {
+        match self.has_ipv6 {
+            true => Cow::Borrowed(desired),
+            false => Cow::Owned(desired.clone().into_ipv4_only()),
+        }
     }
 
     fn try_repair(&mut self, desired: &DesiredState, surplus: SurplusPolicy) -> io::Result<usize> {
@@ -491,7 +523,7 @@ impl NamespaceHandle {
     pub(crate) fn differences(&mut self, desired: &DesiredState) -> io::Result<StateChanges> {
         let mut observed = self.observe()?;
         observed.elements = self.observe_elements()?;
-        Ok(desired.changes_from(&observed, SurplusPolicy::Remove))
+        Ok(self.supported_part(desired).changes_from(&observed, SurplusPolicy::Remove))
     }
 
     /// Reads one set of the first table. A missing table or set is empty.
@@ -510,69 +542,6 @@ impl NamespaceHandle {
         let Some(first) = filter.tables.first() else { return Ok(BTreeMap::new()) };
         filter.socket.counts(&first.table)
     }
-
-    /// Reads everything in the kernel that could be ours: addresses, neighbours, routes and
-    /// forwarding entries.
-    fn observe(&mut self) -> io::Result<DesiredState> {
-        let names: BTreeMap<u32, String> =
-            self.refresh_links()?.into_iter().map(|link| (link.index, link.name)).collect();
-        let ours = |index: u32| {
-            let name = names.get(&index)?;
-            match &self.kind {
-                Ownership::Host { link } if link != name => None,
-                _ => Some(name.clone()),
-            }
-        };
-        let mut seen = DesiredState::default();
-        for (index, net) in self.route.addresses()? {
-            if let Some(name) = ours(index).filter(|_| !net.addr().is_loopback()) {
-                seen.addresses.insert((name, net));
-            }
-        }
-        for family in [V4, V6] {
-            for neighbour in self.route.neighbours(family)? {
-                if let Some(name) = ours(neighbour.link).filter(|name| name != link::LOOPBACK) {
-                    seen.neighbours.insert((name, neighbour.address), neighbour.mac);
-                }
-            }
-            if matches!(self.kind, Ownership::Host { .. }) {
-                continue;
-            }
-            for route in self.route.routes(family)? {
-                if self.kind.is_ours(route.protocol) {
-                    let to = netplan::RouteTarget {
-                        link: names
-                            .get(&route.link)
-                            .filter(|_| is_led(&route))
-                            .map(|name| LinkName::new(name)),
-                        via: route.via,
-                        source: route.source,
-                        mtu: route.mtu,
-                    };
-                    seen.routes.insert(RouteKey { table: route.table, net: route.net }, to);
-                }
-            }
-        }
-        let devices = [link::VXLAN, link::FAR_VXLAN].map(|name| self.links.get(name).copied());
-        for index in devices.into_iter().flatten().filter(|_| self.kind == Ownership::Own) {
-            seen.forwarding.extend(self.route.forwarding(index)?);
-        }
-        Ok(seen)
-    }
-
-    fn observe_elements(&mut self) -> io::Result<BTreeMap<&'static str, Elements>> {
-        let Some(filter) = &mut self.filter else { return Ok(BTreeMap::new()) };
-        let Some(first) = filter.tables.first() else { return Ok(BTreeMap::new()) };
-        match filter.socket.elements(&first.table) {
-            // A table of an earlier build may lack a set.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeMap::new()),
-            elements => elements,
-        }
-    }
-}
-
-fn is_led(route: &route::Route) -> bool {
-    route.kind == libc::RTN_UNICAST
 }
 
 /// Returns all elements as additions, with the slots before whatever refers to them.

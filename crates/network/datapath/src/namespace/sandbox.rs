@@ -38,7 +38,8 @@ impl DataPathState {
                 let known = self.handles.contains_key(&scope);
                 self.ensure_handle(scope)?;
                 self.set_overlay_table(id, &part, known)?;
-                self.ensure_devices(scope, &part)
+                self.ensure_devices(scope, &part)?;
+                self.ensure_responder(scope)
             }
         }
     }
@@ -85,10 +86,12 @@ impl DataPathState {
         });
 
         let gateway = self.names.gateway.clone();
-        enter(&self.namespace, move || {
+        // The administrator can turn IPv6 off and on at any time.
+        self.host.has_ipv6 = enter(&self.namespace, move || {
             sysctl::gateway(&gateway);
-            Ok(())
-        })
+            Ok(sysctl::has_ipv6(&gateway))
+        })?;
+        Ok(())
     }
 
     fn ensure_mesh(&mut self) -> io::Result<()> {
@@ -99,6 +102,7 @@ impl DataPathState {
         let port = self.vxlan_port();
         if let Some(part) = &ingress {
             self.ensure_devices(NamespaceId::Mesh, part)?;
+            self.ensure_responder(NamespaceId::Mesh)?;
         }
         let has_hook = self.kernel.egress_hook;
         let has_far = self.planner.has_far_peers();
@@ -125,7 +129,7 @@ impl DataPathState {
                 tracing::debug!(%error, "cannot set up the return path to clients on other nodes");
             }
         }
-        for family in [V4, V6] {
+        for family in std::iter::once(V4).chain(handle.has_ipv6.then_some(V6)) {
             let rules = handle.route.rules(family)?;
             for (_, mark, table) in &returns {
                 if !rules.contains(&(*mark, MARK_MASK, *table)) {

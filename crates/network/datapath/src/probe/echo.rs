@@ -8,9 +8,10 @@ use std::net::Ipv6Addr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Instant;
 
+use linux_net::echo_packets::{self, ECHO_REPLY, ECHO_REQUEST, EchoPacket};
 use linux_net::netlink::set_option;
 use netplan::probes::SMALL_BYTES;
-use netplan::{link_v6, number_of};
+use netplan::{far_mac, link_v6, node_mac, number_of};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -24,6 +25,8 @@ pub(crate) struct ProbeSocket {
     far_link: Option<u32>,
     token: u64,
     opened_at: Instant,
+    /// This node's address, if the namespace has no IPv6 and this is a packet socket.
+    packet_source: Option<Ipv6Addr>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +58,19 @@ impl ProbeSocket {
         let bit = u32::from(ECHO_REPLY) % 32;
         filter[byte..byte + 4].copy_from_slice(&(!(1u32 << bit)).to_ne_bytes());
         set_option(&fd, libc::IPPROTO_ICMPV6, ICMP6_FILTER, &filter)?;
-        Ok(Self { fd, link, far_link, token, opened_at: Instant::now() })
+        Ok(Self { fd, link, far_link, token, opened_at: Instant::now(), packet_source: None })
+    }
+
+    /// Like [`Self::open`], for a namespace without IPv6. `own` is this node's number.
+    pub(crate) fn open_without_ipv6(
+        link: u32,
+        far_link: Option<u32>,
+        token: u64,
+        own: u32,
+    ) -> io::Result<Self> {
+        let fd = echo_packets::open(ECHO_REPLY, [link, far_link.unwrap_or(link)])?;
+        let packet_source = Some(link_v6(own));
+        Ok(Self { fd, link, far_link, token, opened_at: Instant::now(), packet_source })
     }
 
     /// Probes the node with this number, using a packet of `size` bytes, at least [`SMALL_BYTES`].
@@ -66,6 +81,13 @@ impl ProbeSocket {
         packet[4..6].copy_from_slice(&self.token.to_be_bytes()[..2]);
         packet[8..16].copy_from_slice(&self.token.to_be_bytes());
         packet[16..24].copy_from_slice(&self.now_us().to_be_bytes());
+
+        if let Some(source) = self.packet_source {
+            let mac = if is_far { far_mac(number) } else { node_mac(number) };
+            let request = EchoPacket { source, destination: link_v6(number), message: packet };
+            return request.send(&self.fd, link, mac);
+        }
+
         let to = libc::sockaddr_in6 { sin6_scope_id: link, ..self.address(link_v6(number)) };
         // SAFETY: packet and address are valid for their lengths during the call.
         let sent = unsafe {
@@ -93,6 +115,10 @@ impl ProbeSocket {
 
     /// Returns the next reply to this socket's probes, or `None` if there is none yet.
     pub(crate) fn receive(&self) -> io::Result<Option<EchoReply>> {
+        if self.packet_source.is_some() {
+            return self.receive_packet();
+        }
+
         let mut buffer = [0; 24];
         loop {
             let mut from = self.address(Ipv6Addr::UNSPECIFIED);
@@ -121,6 +147,25 @@ impl ProbeSocket {
                 .filter(|_| [Some(self.link), self.far_link].contains(&Some(from.sin6_scope_id)));
             if let (Some(number), Some(sent)) = (number, self.parse(&buffer, count as usize)) {
                 let size = count as u32 + IP_HEADER_BYTES;
+                let round_us = self.now_us().saturating_sub(sent);
+                return Ok(Some(EchoReply { number, size, round_us }));
+            }
+        }
+    }
+
+    fn receive_packet(&self) -> io::Result<Option<EchoReply>> {
+        loop {
+            let received = match EchoPacket::receive(&self.fd) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
+                received => received?,
+            };
+
+            if let Some((packet, _)) = received
+                && let Some(number) = number_of(packet.source)
+                && let Some(start) = packet.message.first_chunk::<24>()
+                && let Some(sent) = self.parse(start, packet.message.len())
+            {
+                let size = packet.message.len() as u32 + IP_HEADER_BYTES;
                 let round_us = self.now_us().saturating_sub(sent);
                 return Ok(Some(EchoReply { number, size, round_us }));
             }
@@ -187,8 +232,6 @@ impl AsyncProbeSocket {
     }
 }
 
-const ECHO_REQUEST: u8 = 128;
-const ECHO_REPLY: u8 = 129;
 const ICMP6_FILTER: libc::c_int = 1;
 const PMTUDISC_PROBE: libc::c_int = 3;
 const IP_HEADER_BYTES: u32 = 40;

@@ -56,9 +56,16 @@ impl DataPathState {
         let Some(space) = self.handles.get_mut(&scope) else { return Ok(None) };
         let Some(device) = space.index_of(link::VXLAN)? else { return Ok(None) };
         let far = space.index_of(link::FAR_VXLAN)?;
+        let has_ipv6 = space.has_ipv6;
+        let own = self.planner.own().map(|own| own.number);
         let token = self.next_token();
         let name = Self::sandbox_name(scope);
-        self.sandboxes.enter(&name, move || ProbeSocket::open(device, far, token)).map(Some)
+
+        let open = move || match own {
+            Some(own) if !has_ipv6 => ProbeSocket::open_without_ipv6(device, far, token, own),
+            _ => ProbeSocket::open(device, far, token),
+        };
+        self.sandboxes.enter(&name, open).map(Some)
     }
 }
 

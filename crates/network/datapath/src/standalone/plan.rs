@@ -147,6 +147,8 @@ impl DataPathState {
                 return Err(Fault::new(ErrorCode::NotFound, message));
             }
         }
+        self.check_ipv6(end).map_err(|text| Fault::new(ErrorCode::FailedPrecondition, text))?;
+
         if requested != [0; 6] {
             end.hardware = requested;
         }

@@ -40,6 +40,10 @@ impl DataPathState {
         let mut all: Vec<HostPortPlan> = Vec::new();
         for request in requests {
             let PortRequest { protocol, target, first, last, .. } = *request;
+            if let Some(IpAddr::V6(host)) = request.host {
+                self.check_ipv6_binding(host)?;
+            }
+
             // IPv6 can't leave loopback, so netd forwards ::1 to the same port on 127.0.0.1.
             let is_carried = request.host == Some(Ipv6Addr::LOCALHOST.into());
             let address = match is_carried {

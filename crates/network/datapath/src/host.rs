@@ -1,0 +1,87 @@
+//! Inspects the host's IPv6 support and firewalls without a daemon.
+//!
+//! Each call blocks, changes nothing, and looks at the calling thread's network namespace.
+
+use std::io;
+
+use linux_net::nft::V4_ONLY;
+use linux_net::nft::expression::Family;
+use linux_net::nft::foreign::ChainName;
+use linux_net::nft::table::NftSocket;
+use linux_net::sysctl;
+
+use crate::firewall::host_firewall::FIREWALLD;
+use crate::firewall::iptables_legacy::{Chain, LegacyTable};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ipv6Support {
+    Enabled,
+    /// The `disable_ipv6` sysctls are set.
+    Disabled,
+    /// The kernel was built without IPv6, or booted with `ipv6.disable=1`.
+    Absent,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FirewallKind {
+    Firewalld,
+    Ufw,
+    /// Legacy chains that drop by default. Shoal never changes them.
+    IptablesLegacy,
+}
+
+impl FirewallKind {
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Firewalld => "firewalld",
+            Self::Ufw => "ufw",
+            Self::IptablesLegacy => "iptables-legacy",
+        }
+    }
+
+    /// Returns the shell command that opens a TCP port.
+    #[must_use]
+    pub fn allow_tcp_command(self, port: u16) -> String {
+        match self {
+            Self::Firewalld => {
+                format!("firewall-cmd --permanent --add-port={port}/tcp && firewall-cmd --reload")
+            }
+            Self::Ufw => format!("ufw allow {port}/tcp"),
+            Self::IptablesLegacy => {
+                format!("iptables-legacy -I INPUT -p tcp --dport {port} -j ACCEPT")
+            }
+        }
+    }
+}
+
+#[must_use]
+pub fn ipv6_support() -> Ipv6Support {
+    match (sysctl::kernel_has_ipv6(), sysctl::new_links_have_ipv6()) {
+        (false, _) => Ipv6Support::Absent,
+        (true, false) => Ipv6Support::Disabled,
+        (true, true) => Ipv6Support::Enabled,
+    }
+}
+
+/// Lists the active firewalls. It needs root.
+pub fn firewalls() -> io::Result<Vec<FirewallKind>> {
+    let mut found = Vec::new();
+    let mut socket = NftSocket::open()?;
+    if socket.base_chains()?.iter().any(|chain| chain.table == FIREWALLD) {
+        found.push(FirewallKind::Firewalld);
+    }
+
+    // `ufw disable` leaves this chain behind, but empties it.
+    let ufw =
+        ChainName { family: V4_ONLY, table: "filter".into(), name: "ufw-before-input".into() };
+    if socket.foreign_rules(&ufw).is_ok_and(|rules| !rules.is_empty()) {
+        found.push(FirewallKind::Ufw);
+    }
+
+    let legacy = LegacyTable::read(Family::V4)?;
+    if legacy.is_some_and(|table| table.drops(Chain::Input) || table.drops(Chain::Forward)) {
+        found.push(FirewallKind::IptablesLegacy);
+    }
+    Ok(found)
+}
