@@ -4,8 +4,26 @@
 
 mod bypass;
 pub(crate) mod egress;
+pub(crate) mod firewalld;
+mod firewalld_bus;
 pub(crate) mod forwarding;
 pub(crate) mod host_firewall;
 pub(crate) mod iptables_legacy;
+pub(crate) mod proxy_ports;
 pub(crate) mod tables;
 pub(crate) mod user_namespace;
+
+use std::path::Path;
+use std::{fs, io};
+
+/// Replaces a file in the run directory in one step, or removes it if there are no lines.
+fn write_record(file: &Path, lines: impl Iterator<Item = String>) -> io::Result<()> {
+    let text: String = lines.map(|line| line + "\n").collect();
+    if text.is_empty() {
+        return if file.exists() { fs::remove_file(file) } else { Ok(()) };
+    }
+
+    let staging = file.with_extension("new");
+    fs::write(&staging, text)?;
+    fs::rename(staging, file)
+}

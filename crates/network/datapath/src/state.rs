@@ -21,7 +21,9 @@ use types::{NetworkId, NetworkMapUpdate, PortBinding};
 use crate::DataPathOptions;
 use crate::drain::TrackedAddresses;
 use crate::firewall::egress;
+use crate::firewall::firewalld::Firewalld;
 use crate::firewall::forwarding::Forwarding;
+use crate::firewall::proxy_ports::ProxyPorts;
 use crate::instance_names::{InstanceNames, LinkNames, choose_mesh_subnets};
 use crate::local_networks::LocalNetworks;
 use crate::namespace::dns_redirect::ResolverPorts;
@@ -59,6 +61,8 @@ pub(crate) struct DataPathState {
     pub(crate) link_names: LinkNames,
     pub(crate) local: LocalNetworks,
     pub(crate) forwarding: Forwarding,
+    pub(crate) firewalld: Firewalld,
+    pub(crate) proxy_ports: ProxyPorts,
     peers: Peers,
     pub(crate) encryption: EncryptionState,
     pub(crate) pool: NamespacePool,
@@ -149,6 +153,8 @@ impl DataPathState {
             link_names: LinkNames::default(),
             local: LocalNetworks::default(),
             forwarding,
+            firewalld: Firewalld::open(run_dir),
+            proxy_ports: ProxyPorts::open(run_dir),
             peers: Peers { all: AllPeers::new(), changed: false, token: first_token() },
             encryption: EncryptionState::default(),
             pool,
@@ -244,7 +250,7 @@ impl DataPathState {
             self.remove_stale_sandboxes()?;
         }
         self.update_tunnel_nodes(update)?;
-        if update.own.is_some() || open_ports != self.open_ports() {
+        if update.full || update.own.is_some() || open_ports != self.open_ports() {
             self.open_firewalls()?;
         }
         Ok(self.take_removed_backends())

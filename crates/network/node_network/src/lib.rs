@@ -6,6 +6,7 @@
 //! before its task is removed. A container starts only after its resolver is running.
 
 mod attach;
+mod conditions;
 mod connect;
 mod db;
 mod defaults;
@@ -45,11 +46,11 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{oneshot, watch};
 use types::daemon::NetworkDefaults;
 use types::{
-    ConditionCode, DnsConfig, Fault, NetworkCheck, NetworkId, NetworkMapUpdate, NetworkPart,
-    NodeCondition,
+    DnsConfig, Fault, NetworkCheck, NetworkId, NetworkMapUpdate, NetworkPart, NodeCondition,
 };
 
 pub use attach::{NetworkAttacher, NetworkManagers};
+pub use conditions::set_conditions;
 pub use connect::ConnectSettings;
 pub use datapath::{NamespaceReset, PortRequest, TunnelCheckResult, host};
 pub use endpoint::{EndpointConfig, TargetNetwork};
@@ -62,6 +63,7 @@ pub use webd::{
     LATENCY_BOUNDS_MS, NameStats, WebOptions, WebSupervisor, api_socket as web_api_socket,
 };
 
+use conditions::DATA_PATH_CONDITIONS;
 use encryption::EncryptionKeys;
 use keys::NetworkKeys;
 use local_networks::LocalNetworks;
@@ -95,6 +97,7 @@ enum Wakeup {
     Shutdown,
     Resolvers,
     Reservations,
+    ProxyPorts,
     Conditions,
 }
 
@@ -260,6 +263,7 @@ impl NodeNetwork {
         let mut wanted = self.path.reservations();
         let mut problem = self.path.conditions();
         let mut web_ports = self.web.taken_ports();
+        let mut proxy_ports = self.web.listening_ports();
         // It is not yet known whether an earlier daemon's containers point at this netd.
         let mut missing = false;
         let mut epoch = None;
@@ -272,6 +276,7 @@ impl NodeNetwork {
                 _ = shutdown.wait_for(|stop| *stop) => Wakeup::Shutdown,
                 Ok(()) = ports.changed() => Wakeup::Resolvers,
                 Ok(()) = wanted.changed() => Wakeup::Reservations,
+                Ok(()) = proxy_ports.changed() => Wakeup::ProxyPorts,
                 Ok(()) = problem.changed() => Wakeup::Conditions,
                 Ok(()) = web_ports.changed() => Wakeup::Conditions,
                 () = tokio::time::sleep(RESERVE_PERIOD), if missing => Wakeup::Reservations,
@@ -291,6 +296,7 @@ impl NodeNetwork {
                     wanted.mark_unchanged();
                     missing = self.reserve().await.is_none_or(|missing| !missing.is_empty());
                 }
+                Wakeup::ProxyPorts => self.open_proxy_ports().await,
                 Wakeup::Conditions => {
                     let mut found = problem.borrow_and_update().clone();
                     ports::add_proxy_ports(&mut found, &web_ports.borrow_and_update());
@@ -509,7 +515,7 @@ impl NodeNetworking for NodeNetwork {
         self.path.update(update.clone()).await?;
         self.path.apply_suspicions(&mut update).await?;
         self.encryption.mark_applied();
-        self.web.update(&update).await;
+        self.update_proxy(&update).await;
         let reported = match reported {
             Ok(()) => self.netd.update(&dns::of_overlays(&update)).await,
             failed => failed,
@@ -566,51 +572,10 @@ impl NodeNetworking for NodeNetwork {
     }
 }
 
-/// The conditions that the data path reports.
-const DATA_PATH_CONDITIONS: &[ConditionCode] = &[
-    ConditionCode::PortTaken,
-    ConditionCode::FirewallDrops,
-    ConditionCode::ConntrackFull,
-    ConditionCode::ClearText,
-];
-
-/// Replaces the conditions that have these codes with `found`, and returns whether anything
-/// changed.
-pub fn set_conditions(
-    known: &mut Vec<NodeCondition>,
-    codes: &[ConditionCode],
-    found: Vec<NodeCondition>,
-) -> bool {
-    let mut new: Vec<NodeCondition> =
-        known.iter().filter(|item| !codes.contains(&item.code)).cloned().collect();
-    new.extend(found);
-    new.sort();
-    let changed = *known != new;
-    *known = new;
-    changed
-}
-
 /// A different binary is a different build, even if it has the same version.
 fn build(version: &str) -> Result<String> {
     let meta = std::fs::metadata("/proc/self/exe").context("cannot find the shoal executable")?;
     let changed = meta.modified().context("cannot find the shoal executable")?;
     let changed = changed.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     Ok(format!("{version}-{}", changed.as_millis()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn other_conditions_are_kept() {
-        let of = |code, message: &str| NodeCondition::new(code, message);
-        let mut known = vec![of(ConditionCode::DiskFull, "full")];
-        let taken = vec![of(ConditionCode::PortTaken, "tcp 80")];
-        assert!(set_conditions(&mut known, DATA_PATH_CONDITIONS, taken.clone()));
-        assert!(!set_conditions(&mut known, DATA_PATH_CONDITIONS, taken));
-        assert_eq!(known.len(), 2);
-        assert!(set_conditions(&mut known, &[ConditionCode::DiskFull], Vec::new()));
-        assert_eq!(known[0].code, ConditionCode::PortTaken);
-    }
 }

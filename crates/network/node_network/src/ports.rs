@@ -1,9 +1,10 @@
-//! Has netd reserve the published ports, so that no process of the host can take them.
+//! Has netd reserve the published ports, so that no process of the host can take them, and opens
+//! the host's firewall for the proxy's ports.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use base::chain;
-use types::{ConditionCode, NodeCondition, PortBinding, PortProtocol};
+use types::{ConditionCode, NetworkMapUpdate, NodeCondition, PortBinding, PortProtocol};
 
 use crate::{NodeNetwork, RETRY_PERIOD};
 
@@ -49,6 +50,28 @@ impl NodeNetwork {
             return None;
         }
         Some(missing)
+    }
+
+    /// Returns once the proxy has the update, and the host's firewall lets its clients in.
+    pub(crate) async fn update_proxy(&self, update: &NetworkMapUpdate) {
+        let mut ports = self.web.listening_ports();
+        ports.mark_unchanged();
+
+        self.web.update(update).await;
+        if ports.has_changed().unwrap_or_default() {
+            self.open_proxy_ports().await;
+        }
+    }
+
+    pub(crate) async fn open_proxy_ports(&self) {
+        let _reserving = self.reserving.lock().await;
+        let ports = self.web.listening_ports().borrow().clone();
+        let Some(ports) = ports else { return };
+
+        // The data path's own loop tries again.
+        if let Err(error) = self.path.set_proxy_ports(ports).await {
+            tracing::warn!(error = %chain(&error), "cannot update the host's firewall");
+        }
     }
 }
 

@@ -58,6 +58,7 @@ pub struct WebSupervisor {
     state: Arc<Mutex<State>>,
     wake: Arc<Notify>,
     taken: watch::Receiver<BTreeSet<u16>>,
+    listening: watch::Receiver<Option<BTreeSet<u16>>>,
     failed: watch::Sender<Vec<FailedRequests>>,
     is_disabled: bool,
 }
@@ -77,6 +78,7 @@ struct State {
     may_find_one: bool,
     wake: Arc<Notify>,
     taken: watch::Sender<BTreeSet<u16>>,
+    listening: watch::Sender<Option<BTreeSet<u16>>>,
 }
 
 /// A connection to a webd.
@@ -114,9 +116,11 @@ impl WebSupervisor {
             may_find_one: true,
             wake: Arc::clone(&wake),
             taken: sender,
+            listening: watch::Sender::new(None),
         };
+        let listening = state.listening.subscribe();
         let failed = watch::Sender::default();
-        Self { state: Arc::new(Mutex::new(state)), wake, taken, failed, is_disabled }
+        Self { state: Arc::new(Mutex::new(state)), wake, taken, listening, failed, is_disabled }
     }
 
     /// Returns `true` if this node's settings turn the proxy off.
@@ -136,6 +140,13 @@ impl WebSupervisor {
     #[must_use]
     pub fn taken_ports(&self) -> watch::Receiver<BTreeSet<u16>> {
         self.taken.clone()
+    }
+
+    /// Watches the ports that the proxy listens on. They are `None` until the routes are known,
+    /// because an earlier daemon's webd may still be serving.
+    #[must_use]
+    pub fn listening_ports(&self) -> watch::Receiver<Option<BTreeSet<u16>>> {
+        self.listening.clone()
     }
 
     /// Applies an update of the network map, and returns once webd has too. A webd that can't be
@@ -208,6 +219,11 @@ impl State {
             tracing::error!(%error, output = log.trim(), "cannot run the HTTP proxy; retrying");
             self.running = None;
             self.may_find_one = true;
+        }
+
+        if self.desired.is_known || self.options.is_disabled {
+            let ports = Some(self.listeners.keys().copied().collect::<BTreeSet<u16>>());
+            self.listening.send_if_modified(|known| std::mem::replace(known, ports) != *known);
         }
         is_wanted
     }

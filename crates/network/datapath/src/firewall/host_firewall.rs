@@ -3,8 +3,8 @@
 //!
 //! If a chain drops packets by default, Shoal adds its rules just before the final drop, so an
 //! administrator's explicit rules still win. It also creates an empty chain in which the
-//! administrator can block anything first. A table that cannot be changed is reported as a node
-//! condition, and does not stop anything.
+//! administrator can block anything first. If firewalld has locked its table, Shoal asks firewalld
+//! instead. Traffic that stays blocked is reported as a node condition, and does not stop anything.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -18,25 +18,28 @@ use linux_net::nft::trace::{RulePosition, TraceResult, Tracer};
 use linux_net::nft::{INET, V4_ONLY, V6_ONLY, hook};
 
 use crate::firewall::iptables_legacy::{Chain, LegacyTable};
-use crate::firewall::tables::{UDP, forwarding};
+use crate::firewall::tables::{TCP, UDP, forwarding};
 use crate::state::DataPathState;
 
 /// A packet that has to pass, and the rule that allows it.
 #[derive(Clone, Debug)]
-struct RequiredTraffic {
+pub(super) struct RequiredTraffic {
     hook: u32,
-    packet: Packet,
-    allowance: Allowance,
+    pub(super) packet: Packet,
+    pub(super) allowance: Allowance,
 }
 
 /// The traffic that one of Shoal's rules allows.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Allowance {
+pub(super) enum Allowance {
     From(String),
     To(String),
     /// Bridged frames that the kernel passes through the forward chains (`br_netfilter`).
     Within(String),
+    /// A UDP port of the data path.
     Port(u16),
+    /// A TCP port of the HTTP proxy.
+    Proxy(u16),
 }
 
 /// The rules that Shoal wants at each position before another firewall's final drop.
@@ -48,8 +51,11 @@ impl DataPathState {
     pub(crate) fn open_firewalls(&mut self) -> io::Result<usize> {
         let comment = self.names.table.clone();
         let required = self.required_traffic();
+        let knows_ports = self.knows_ports();
         let Some(socket) = self.host.filter() else { return Ok(0) };
-        let chains = socket.base_chains()?;
+        let mut chains = socket.base_chains()?;
+        chains.retain(|chain| knows_ports || chain.hook != hook::INPUT);
+
         let mut count = 0;
         let mut refusals = BTreeMap::new();
         if !chains.iter().any(|chain| chain.name == USER_CHAIN) {
@@ -67,7 +73,7 @@ impl DataPathState {
             }
         }
         for (table, error) in &refusals {
-            if !self.host_info.closed_tables.contains(table) {
+            if !table.starts_with(FIREWALLD) && !self.host_info.closed_tables.contains(table) {
                 tracing::warn!(
                     table,
                     %error,
@@ -76,10 +82,17 @@ impl DataPathState {
             }
         }
         self.host_info.closed_tables = refusals.into_keys().collect();
+
+        count += self.open_firewalld(&chains, &required)?;
         if count > 0 {
             self.host.invalidate();
         }
         Ok(count)
+    }
+
+    /// Until the managers have been reached, an earlier daemon's ports must stay open.
+    pub(super) fn knows_ports(&self) -> bool {
+        self.has_network_map() || self.planner.own().is_some()
     }
 
     /// Returns a sample packet for each kind of traffic that other firewalls must not drop.
@@ -124,6 +137,34 @@ impl DataPathState {
             let packet = Packet { family, input, output: None, service, state, translated: false };
             RequiredTraffic { hook: hook::INPUT, packet, allowance: Allowance::Port(port) }
         }));
+        all.extend(self.proxy_traffic());
+        all
+    }
+
+    /// Clients reach the proxy through the uplink, and other nodes at the data path address.
+    fn proxy_traffic(&self) -> Vec<RequiredTraffic> {
+        let uplink = self.host_info.uplink.clone().map(|uplink| uplink.link);
+        let own = self.host_info.address_link.clone();
+        let mut inputs = vec![uplink.clone().or(own.clone()), own.or(uplink)];
+        inputs.dedup();
+
+        let mut all = Vec::new();
+        for port in self.proxy_ports.iter() {
+            for input in &inputs {
+                all.extend(Family::ALL.map(|family| RequiredTraffic {
+                    hook: hook::INPUT,
+                    packet: Packet {
+                        family,
+                        input: input.clone(),
+                        output: None,
+                        service: Some((TCP, port)),
+                        state: NEW,
+                        translated: false,
+                    },
+                    allowance: Allowance::Proxy(port),
+                }));
+            }
+        }
         all
     }
 
@@ -144,6 +185,9 @@ impl DataPathState {
     /// Removes Shoal's rules from other firewalls. A rule that cannot be removed is harmless,
     /// because the traffic that it allows no longer exists.
     pub(crate) fn remove_firewall_rules(&mut self) -> io::Result<()> {
+        self.proxy_ports.set(BTreeSet::new())?;
+        self.close_firewalld();
+
         let comment = self.names.table.clone();
         let Some(socket) = self.host.filter() else { return Ok(()) };
         for (chain, handle) in socket.commented_rules(&comment)? {
@@ -201,7 +245,13 @@ impl DataPathState {
                 }
             }
             let table = &table[0].table;
-            all.extend(dropped.iter().map(|(chain, what)| dropped_message(table, chain, what)));
+            for (chain, what) in dropped {
+                let what = what.into_iter().map(|it| match table.as_str() {
+                    FIREWALLD => it.widened(&self.names.link_prefix),
+                    _ => it,
+                });
+                all.push(dropped_message(table, &chain, &what.collect()));
+            }
         }
         Ok(all)
     }
@@ -232,7 +282,19 @@ impl DataPathState {
                     head(Chain::Forward)
                 ));
             }
-            if over_v6 != (family == Family::V6) || !table.drops(Chain::Input) {
+            if !table.drops(Chain::Input) {
+                continue;
+            }
+
+            for port in self.proxy_ports.iter().filter(|port| !table.allows_port(TCP, *port)) {
+                all.push(format!(
+                    "{}: the HTTP proxy is blocked; to allow it, run `{tool} -I INPUT -p tcp \
+                     --dport {port} -j ACCEPT`",
+                    head(Chain::Input)
+                ));
+            }
+
+            if over_v6 != (family == Family::V6) {
                 continue;
             }
             let closed = ports.iter().filter(|port| !table.allows_udp_port(**port));
@@ -249,17 +311,24 @@ impl DataPathState {
 }
 
 impl Allowance {
+    /// Replaces the name of a link that Shoal has named with firewalld's pattern for all of them.
+    pub(super) fn widened(mut self, prefix: &str) -> Self {
+        if let Self::From(link) | Self::To(link) | Self::Within(link) = &mut self
+            && link.starts_with(prefix)
+        {
+            *link = format!("{prefix}+");
+        }
+        self
+    }
+
     /// In a table that iptables manages, the rule has the form that iptables would write.
     fn rule(&self, family: u8) -> Rule {
         match self {
             Self::From(link) => Rule::new().in_link(link),
             Self::To(link) => Rule::new().out_link(link),
             Self::Within(link) => Rule::new().in_link(link).out_link(link),
-            Self::Port(port) if family != INET => Rule::new().legacy_udp_port(*port),
-            Self::Port(port) => Rule::new()
-                .protocol(UDP)
-                .load(PayloadBase::Transport, 2, 2, 0)
-                .equals(0, &port.to_be_bytes()),
+            Self::Port(port) => port_rule(family, UDP, *port),
+            Self::Proxy(port) => port_rule(family, TCP, *port),
         }
         .accept()
     }
@@ -276,14 +345,32 @@ impl Allowance {
                 format!("other nodes' packets to UDP port {port}"),
                 format!("--add-port={port}/udp"),
             ),
+            Self::Proxy(port) => (
+                format!("requests to the HTTP proxy on TCP port {port}"),
+                format!("--add-port={port}/tcp"),
+            ),
         }
     }
+}
+
+fn port_rule(family: u8, protocol: u8, port: u16) -> Rule {
+    if family != INET {
+        return Rule::new().legacy_port(protocol, port);
+    }
+    Rule::new()
+        .protocol(protocol)
+        .load(PayloadBase::Transport, 2, 2, 0)
+        .equals(0, &port.to_be_bytes())
 }
 
 fn dropped_message(table: &str, chain: &str, what: &BTreeSet<Allowance>) -> String {
     let (dropped, reported): (Vec<String>, BTreeSet<String>) =
         what.iter().map(Allowance::describe).unzip();
     let remedy = match table {
+        // Rich rules in these chains come before the zone's open ports.
+        FIREWALLD if chain.ends_with("_pre") || chain.ends_with("_deny") => {
+            "remove the rich rule that blocks it".to_owned()
+        }
         FIREWALLD => {
             let reported: Vec<String> = reported
                 .iter()
@@ -312,7 +399,7 @@ pub(super) fn tables_of(chains: &[BaseChain]) -> Vec<Vec<BaseChain>> {
 }
 
 /// Returns the traffic that a table's chains see.
-fn traffic_for<'a>(
+pub(super) fn traffic_for<'a>(
     table: &'a [BaseChain],
     required: &'a [RequiredTraffic],
 ) -> impl Iterator<Item = (&'a BaseChain, &'a RequiredTraffic)> {
@@ -381,11 +468,13 @@ fn insert_rules(
     {
         return Ok(0);
     }
-    remove(socket)?;
+
+    // The old rules go last, so that no packet is dropped in between.
     let foreign = RulePlacement { chain, comment, before: *before };
     for passes in wanted.keys() {
         socket.add_foreign(&foreign, &passes.rule(chain.family))?;
     }
+    remove(socket)?;
     Ok(wanted.len())
 }
 

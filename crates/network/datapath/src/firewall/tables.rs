@@ -91,6 +91,6 @@ fn for_family(family: Family, v4: &'static str, v6: &'static str) -> &'static st
     }
 }
 
-const TCP: u8 = libc::IPPROTO_TCP as u8;
+pub(crate) const TCP: u8 = libc::IPPROTO_TCP as u8;
 pub(crate) const UDP: u8 = libc::IPPROTO_UDP as u8;
 const SCTP: u8 = libc::IPPROTO_SCTP as u8;

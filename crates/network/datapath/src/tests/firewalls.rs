@@ -6,10 +6,14 @@ use std::os::fd::OwnedFd;
 use interfaces::network::{ContainerNetwork, NodeNetworking};
 use linux_net::netlink::{APPEND, CREATE, Message, attribute, attributes};
 use linux_net::netns::enter;
+use linux_net::nft::V4_ONLY;
+use linux_net::nft::expression::Rule;
+use linux_net::nft::foreign::{ChainName, RulePlacement};
 use linux_net::nft::table::NftSocket;
 use types::ConditionCode;
 
 use super::lab::*;
+use crate::host::{FirewallKind, firewalls};
 use crate::state::DataPathState;
 
 /// firewalld 1.3.3, of Debian 12, with its default zone.
@@ -190,9 +194,9 @@ fn an_owned_table_stops_nothing_and_is_reported_with_the_fix() {
         for words in ["table firewalld", "`firewall-cmd --permanent --add-port=4789/udp`"] {
             assert!(output.contains(words), "{output}");
         }
-        let gateway =
-            host.path.with_node("look", |node| Ok(node.names.gateway.clone())).await.unwrap();
-        assert!(output.contains(&format!("--zone=trusted --add-interface={gateway}`")), "{output}");
+        let prefix =
+            host.path.with_node("look", |node| Ok(node.names.link_prefix.clone())).await.unwrap();
+        assert!(output.contains(&format!("--zone=trusted --add-interface={prefix}+`")), "{output}");
 
         // A daemon also starts alongside it.
         let dir = tempfile::tempdir().unwrap();
@@ -219,8 +223,98 @@ fn iptables_reads_back_the_port_that_is_let_in() {
         let all = attributes(list).into_iter().map(|(_, expression)| item(expression));
         all.filter(|(name, _)| name == b"match\0").collect()
     };
-    let ours = linux_net::nft::expression::Rule::new().legacy_udp_port(4789);
+    let ours = Rule::new().legacy_port(17, 4789);
     let theirs = kinds(&expressions);
     let ours = kinds(ours.as_bytes());
     assert_eq!(ours, theirs);
+}
+
+#[test]
+fn the_proxys_ports_are_open_only_while_it_listens_and_across_a_restart() {
+    in_lab(1, async |lab| {
+        lab.update_all().await;
+        let host = &lab.hosts[0];
+        let _proxy = Server::start_in(&host.namespace, "proxy", 443);
+        let _wall = load(&host.namespace, FIREWALLD);
+        let is_open = || request(&lab.client, (host.address, 443)).is_ok();
+        assert!(!is_open());
+
+        host.path.set_proxy_ports([80, 443].into()).await.unwrap();
+        assert!(is_open());
+
+        let options = host_options(host.dir.path(), "h1", Some(host.address));
+        let restarted = open_in(&host.namespace, options).await;
+        assert!(is_open());
+        restarted.update(lab.update_for(0)).await.unwrap();
+        assert!(is_open());
+
+        restarted.set_proxy_ports([].into()).await.unwrap();
+        assert!(!is_open());
+    });
+}
+
+#[test]
+fn the_proxy_passes_ufw_and_a_rule_that_blocks_it_is_reported() {
+    in_lab(1, async |lab| {
+        lab.update_all().await;
+        let host = &lab.hosts[0];
+        let _proxy = Server::start_in(&host.namespace, "proxy", 443);
+        let mut wall = load(&host.namespace, UFW);
+        assert_eq!(enter(&host.namespace, firewalls).unwrap(), [FirewallKind::Ufw]);
+
+        host.path.set_proxy_ports([443].into()).await.unwrap();
+        request(&lab.client, (host.address, 443)).unwrap();
+        assert_eq!(conditions(host).await, "");
+
+        let chain =
+            ChainName { family: V4_ONLY, table: "filter".into(), name: "ufw-user-input".into() };
+        let place = RulePlacement { chain: &chain, comment: "deny", before: None };
+        wall.add_foreign(&place, &Rule::new().legacy_port(6, 443).drop()).unwrap();
+        let output = conditions(host).await;
+        assert!(output.contains("ufw-user-input") && output.contains("TCP port 443"), "{output}");
+    });
+}
+
+#[test]
+fn only_the_firewalld_of_this_namespace_is_configured_and_it_is_cleaned_up() {
+    in_lab(1, async |lab| {
+        lab.update_all().await;
+        let host = &lab.hosts[0];
+        let _wall = load(&host.namespace, FIREWALLD_OWNED);
+        let dir = tempfile::tempdir().unwrap();
+        let calls = || std::fs::read_to_string(dir.path().join("calls")).unwrap_or_default();
+        let set_pid = |pid: u32| std::fs::write(dir.path().join("pid"), pid.to_string()).unwrap();
+
+        let busctl = dir.path().join("busctl");
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/src/tests/firewalls/busctl");
+        std::os::unix::fs::symlink(script, &busctl).unwrap();
+        let prefix = host.path.with_node("prepare", move |node| {
+            node.firewalld.busctl = busctl;
+            Ok(node.names.link_prefix.clone())
+        });
+        let prefix = prefix.await.unwrap();
+
+        set_pid(std::process::id());
+        host.path.repair().await.unwrap();
+        assert_eq!(calls(), "");
+
+        let mut command = tokio::process::Command::new("sleep");
+        command.arg("600").kill_on_drop(true);
+        let firewalld = enter(&host.namespace, || command.spawn()).unwrap();
+        set_pid(firewalld.id().unwrap());
+        host.path.set_proxy_ports([443].into()).await.unwrap();
+        host.path.with_node("leave", DataPathState::remove_firewall_rules).await.unwrap();
+
+        let https = "public rule priority=32767 port port=443 protocol=tcp accept";
+        let vxlan = "public rule priority=32767 port port=4789 protocol=udp accept";
+        let expected = [
+            format!("addRichRule ssi {https} 0"),
+            format!("addRichRule ssi {vxlan} 0"),
+            format!("addInterface ss trusted {prefix}+"),
+            format!("removeRichRule ss {https}"),
+            format!("removeRichRule ss {vxlan}"),
+            format!("removeInterface ss trusted {prefix}+"),
+        ];
+        assert_eq!(calls().trim(), expected.join("\n"));
+    });
 }

@@ -251,15 +251,16 @@ impl Rule {
         self.meta(Meta::Protocol, 0).equals(0, &[number])
     }
 
-    /// Matches a UDP port as iptables does. iptables would read any other form back without the
-    /// port, and then save it that way.
-    pub fn legacy_udp_port(self, port: u16) -> Self {
-        let mut info = [0; LEGACY_UDP_BYTES];
+    /// Matches a TCP or UDP port as iptables does. iptables would read any other form back without
+    /// the port, and then save it that way.
+    pub fn legacy_port(self, protocol: u8, port: u16) -> Self {
+        let module = if protocol == libc::IPPROTO_TCP as u8 { "tcp" } else { "udp" };
+        let mut info = [0; LEGACY_PORTS_BYTES];
         for (at, end) in [0, u16::MAX, port, port].into_iter().enumerate() {
             info[at * 2..at * 2 + 2].copy_from_slice(&end.to_ne_bytes());
         }
-        self.protocol(libc::IPPROTO_UDP as u8)
-            .expression("match", |data| data.text(1, "udp").number_be(2, 0).bytes(3, &info))
+        self.protocol(protocol)
+            .expression("match", |data| data.text(1, module).number_be(2, 0).bytes(3, &info))
     }
 
     /// Matches a TCP connection request (RFC 9293, section 3.5).
@@ -544,8 +545,8 @@ pub const JUMP: i32 = -3;
 pub const GOTO: i32 = -4;
 pub const RETURN: i32 = -5;
 
-/// `struct xt_udp`, aligned: source ports, destination ports and inversion flags.
-const LEGACY_UDP_BYTES: usize = 16;
+/// `struct xt_udp` or `xt_tcp`, aligned: source ports, destination ports and inversion flags.
+const LEGACY_PORTS_BYTES: usize = 16;
 const TCP_FLAGS_OFFSET: u32 = 13;
 const TCP_FIN: u8 = 1 << 0;
 const TCP_SYN: u8 = 1 << 1;

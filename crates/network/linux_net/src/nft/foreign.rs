@@ -95,7 +95,7 @@ impl NftSocket {
         let message = message.nested(RULE_EXPRESSIONS, |list| list.raw(rule.as_bytes()));
         // iptables modules need to know the rule's protocol. Nothing else reads it.
         let message = message.nested(RULE_COMPATIBILITY, |data| {
-            data.number_be(1, libc::IPPROTO_UDP as u32).number_be(2, 0)
+            data.number_be(1, module_protocol(rule)).number_be(2, 0)
         });
         self.commit(vec![message.bytes(RULE_USER_DATA, &comment(place.comment))])
     }
@@ -119,6 +119,14 @@ impl NftSocket {
             .nested(4, |data| data.number_be(1, hook::FORWARD).number_be(2, USER_PRIORITY as u32));
         self.commit(vec![message(NEW_TABLE).text(1, name), chain.text(7, "filter")])
     }
+}
+
+/// Returns the protocol that the rule's iptables match requires, if it has one.
+fn module_protocol(rule: &Rule) -> u32 {
+    let expressions = attributes(rule.as_bytes()).into_iter();
+    let mut modules = expressions.filter_map(|(_, item)| attribute(attribute(item, 2)?, 1));
+    let is_tcp = modules.any(|name| name == b"tcp\0");
+    if is_tcp { libc::IPPROTO_TCP as u32 } else { libc::IPPROTO_UDP as u32 }
 }
 
 fn chain_message(chain: &ChainName, kind: u16, flags: u16) -> Message {
