@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hickory_proto::op::Message;
+use linux_net::echo_packets::{ECHO_REQUEST, EchoPacket};
 use linux_net::neighbor_frames::{NeighborFrame, NeighborFrameKind};
 use tokio::time::Instant;
 use types::floating_ip::{FloatingOrder, FloatingState};
@@ -250,6 +251,23 @@ fn tunnel_status() -> TunnelStatus {
 fn floating_order() -> FloatingOrder {
     let address = [10, 0, 0, 50].into();
     FloatingOrder { address, generation: 7, cluster_tag: 9, displaces: true, is_routed: false }
+}
+
+/// Parses another node's probe, which must then survive a round trip.
+pub fn echo_packet(bytes: &[u8]) {
+    if let Some(encoded) = EchoPacket::parse(bytes).map(|packet| packet.encode()) {
+        assert_eq!(EchoPacket::parse(&encoded).map(|packet| packet.encode()), Some(encoded));
+    }
+}
+
+#[must_use]
+pub fn echo_packet_seeds() -> Vec<Vec<u8>> {
+    let address = std::net::Ipv6Addr::LOCALHOST;
+    let seed = |length: usize| {
+        let message = vec![ECHO_REQUEST; length];
+        EchoPacket { source: address, destination: address, message }.encode()
+    };
+    Vec::from([8, 32, 33].map(seed))
 }
 
 /// Parses an ARP or neighbor discovery frame, which must then survive a round trip.

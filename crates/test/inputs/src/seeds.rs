@@ -76,6 +76,7 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
         "backup_documents" => texts(&BACKUP_DOCUMENTS),
         "netd_frames" | "netd_journal" => netd::fuzzing::seeds(&network_map()),
         "netd_question" => DNS_QUERIES.iter().map(|(name, kind)| dns_query(name, *kind)).collect(),
+        "echo_packet" => netd::fuzzing::echo_packet_seeds(),
         "neighbor_frame" => netd::fuzzing::neighbor_frame_seeds(),
         "netd_server_answer" => vec![dns_response()],
         "layer" => {

@@ -21,7 +21,7 @@ pub struct Target {
     pub run: fn(&[u8]),
 }
 
-pub const TARGETS: [Target; 40] = [
+pub const TARGETS: [Target; 41] = [
     Target { name: "api_body", run: api_body },
     Target { name: "dockerfile", run: dockerfile },
     Target { name: "compose_file", run: compose_file },
@@ -41,6 +41,7 @@ pub const TARGETS: [Target; 40] = [
     Target { name: "netd_journal", run: netd::fuzzing::journal },
     Target { name: "netd_question", run: netd_question },
     Target { name: "netd_server_answer", run: netd_server_answer },
+    Target { name: "echo_packet", run: netd::fuzzing::echo_packet },
     Target { name: "neighbor_frame", run: netd::fuzzing::neighbor_frame },
     Target { name: "layer", run: layer },
     Target { name: "copied_in", run: copied_in },
