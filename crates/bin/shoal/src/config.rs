@@ -58,6 +58,8 @@ struct ConfigFile {
     image_gc_threshold: Option<i64>,
     /// How full the disk may get, in percent, before that is reported as a problem.
     disk_warning_threshold: Option<i64>,
+    /// The host checks whose findings are not problems.
+    accepted_findings: Option<Vec<doctor::Check>>,
     /// Cgroup below which all containers are.
     cgroup_parent: Option<PathBuf>,
     /// `lan` or `wan`: how soon a silent manager is taken for lost.
@@ -129,6 +131,7 @@ pub(crate) struct DaemonConfig {
     pub remote_maintenance: bool,
     pub builds: builder::BuilderConfig,
     pub disk: node::DiskThresholds,
+    pub accepted_findings: Vec<doctor::Check>,
     pub cgroup_parent: PathBuf,
     pub raft_timing: store::RaftTiming,
     pub encryption: EncryptionMode,
@@ -155,6 +158,11 @@ impl DaemonConfig {
     /// Reads the file and lays the arguments over it.
     pub(crate) fn load(args: &DaemonArgs) -> Result<Self> {
         Self::new(args, read_file(args.config.as_deref())?)
+    }
+
+    /// Lays the arguments over the defaults. The API's port is left out, because it needs the file.
+    pub(crate) fn without_file(args: &DaemonArgs) -> Result<Self> {
+        Self::new(&DaemonArgs { api_addr: None, ..args.clone() }, ConfigFile::default())
     }
 
     fn new(args: &DaemonArgs, file: ConfigFile) -> Result<Self> {
@@ -214,6 +222,7 @@ impl DaemonConfig {
             remote_maintenance: file.remote_maintenance.or(file.remote_exec).unwrap_or(true),
             builds: builder_config(file.build_cache_size.as_deref(), file.build_insecure)?,
             disk: disk_thresholds(file.image_gc_threshold, file.disk_warning_threshold)?,
+            accepted_findings: file.accepted_findings.unwrap_or_default(),
             cgroup_parent: file.cgroup_parent.unwrap_or_else(|| "/shoal".into()),
             raft_timing,
             encryption,

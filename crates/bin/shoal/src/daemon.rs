@@ -182,6 +182,7 @@ fn node_options(config: DaemonConfig, instance: &Instance) -> node::NodeOptions 
         resources: config.resources,
         raft_timing: config.raft_timing,
         disk: config.disk,
+        accepted_findings: config.accepted_findings,
         metrics_addr: config.metrics_addr,
         acme_dns_hook: config.acme_dns_hook,
         floating_ip_hook: config.floating_ip_hook,
@@ -212,7 +213,7 @@ async fn report_ready_and_wait_for_stop() -> Result<()> {
     Ok(())
 }
 
-fn log_filter(config: &DaemonConfig) -> Result<EnvFilter> {
+pub(crate) fn log_filter(config: &DaemonConfig) -> Result<EnvFilter> {
     EnvFilter::try_new(crate::log_filter::directives(&config.log_level))
         .with_context(|| format!("--log-level: `{}`", config.log_level))
 }

@@ -10,6 +10,8 @@ mod daemon;
 #[cfg(feature = "daemon")]
 mod docker_socket;
 #[cfg(feature = "daemon")]
+mod doctor_command;
+#[cfg(feature = "daemon")]
 mod instance;
 #[cfg(feature = "daemon")]
 mod log_filter;
@@ -50,6 +52,13 @@ fn main() -> ExitCode {
     }
     match cli::parse(BUILD) {
         Ok(Invocation::Daemon(args)) => run_daemon(&args),
+        #[cfg(feature = "daemon")]
+        Ok(Invocation::Doctor(args)) => doctor_command::main(&args),
+        #[cfg(not(feature = "daemon"))]
+        Ok(Invocation::Doctor(_)) => {
+            eprintln!("shoal doctor: this is a client-only build: run it on a node instead");
+            cli::ExitKind::Usage.code()
+        }
         Ok(Invocation::Client(client)) => client.run(BUILD),
         Err(code) => code,
     }

@@ -6,6 +6,7 @@ use clap::Command;
 
 const EXAMPLES: &[(&str, &[&str])] = &[
     ("shoal daemon", &["shoal daemon --metrics-addr 127.0.0.1:9323"]),
+    ("shoal doctor", &["shoal doctor", "shoal doctor --report report.tar.gz"]),
     ("shoal swarm init", &["shoal swarm init --advertise-addr 192.0.2.10"]),
     ("shoal swarm join", &["shoal swarm join --token TOKEN 192.0.2.10:2377"]),
     ("shoal swarm join-token", &["shoal swarm join-token worker"]),

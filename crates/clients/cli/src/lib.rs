@@ -28,12 +28,15 @@ use clap::{CommandFactory, FromArgMatches};
 use clap_complete::CompleteEnv;
 
 pub use args::daemon::{DaemonArgs, Encryption, LogFormat};
+pub use args::doctor::{DoctorArgs, DoctorFormat};
 pub use error::{CliError, ExitKind};
 
 /// Parsed command line: the daemon, or a client of one.
 pub enum Invocation {
     /// `shoal daemon`: the binary wires and runs it.
     Daemon(Box<DaemonArgs>),
+    /// `shoal doctor`, which the binary runs too.
+    Doctor(Box<DoctorArgs>),
     /// Everything else: a client of a daemon.
     Client(Box<Client>),
 }
@@ -66,6 +69,10 @@ pub fn parse(build: BuildInfo) -> Result<Invocation, ExitCode> {
         Ok(args::Args { command: args::Command::Daemon(daemon), .. }) => {
             Ok(Invocation::Daemon(daemon))
         }
+        Ok(args::Args { command: args::Command::Doctor(mut doctor), options }) => {
+            doctor.host = (options.host != args::DEFAULT_HOST).then_some(options.host);
+            Ok(Invocation::Doctor(doctor))
+        }
         Ok(args) => {
             let client = Client { options: args.options, command: args.command };
             Ok(Invocation::Client(Box::new(client)))
@@ -80,6 +87,15 @@ pub fn parse(build: BuildInfo) -> Result<Invocation, ExitCode> {
             }
             Err(exit.code())
         }
+    }
+}
+
+/// Returns the options in a process's command line, if it is a daemon's.
+#[must_use]
+pub fn parse_daemon_args(build: BuildInfo, words: &[OsString]) -> Option<DaemonArgs> {
+    match parse_args(build, words).ok()?.command {
+        args::Command::Daemon(daemon) => Some(*daemon),
+        _ => None,
     }
 }
 

@@ -35,6 +35,12 @@ impl AppArmorStatus {
         LOADER.lock().refresh()
     }
 
+    /// Predicts the result of [`Self::refresh`] by compiling the profile without loading it.
+    #[must_use]
+    pub fn dry_run() -> Self {
+        Loader::of_host().refresh_with(&["--skip-kernel-load"])
+    }
+
     /// Returns `true` if new containers get the default profile.
     #[must_use]
     pub fn confines(&self) -> bool {
@@ -86,6 +92,10 @@ impl Loader {
     }
 
     fn refresh(&mut self) -> AppArmorStatus {
+        self.refresh_with(&[])
+    }
+
+    fn refresh_with(&mut self, options: &[&str]) -> AppArmorStatus {
         let read = |path: &str| fs::read_to_string(self.root.join(path));
         if !read("sys/module/apparmor/parameters/enabled").is_ok_and(|it| it.starts_with('Y')) {
             return AppArmorStatus::Disabled;
@@ -107,7 +117,7 @@ impl Loader {
         let mut parsers = self.parser_dirs.iter().map(|dir| dir.join("apparmor_parser"));
         let parser = parsers.find(|path| path.exists());
         let loaded = match &parser {
-            Some(parser) => load(parser, &rules(&self.root.join("etc/apparmor.d"))),
+            Some(parser) => load(parser, options, &rules(&self.root.join("etc/apparmor.d"))),
             None => {
                 Err(io::Error::other("apparmor_parser is missing: install the apparmor package"))
             }
@@ -130,9 +140,10 @@ fn is_loaded(profiles: &str) -> bool {
     profiles.lines().any(|line| line.split(' ').next() == Some(PROFILE_NAME))
 }
 
-fn load(parser: &Path, rules: &str) -> io::Result<()> {
+fn load(parser: &Path, options: &[&str], rules: &str) -> io::Result<()> {
     let mut parser = Command::new(parser)
         .args(["--replace", "--skip-cache"])
+        .args(options)
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::piped())

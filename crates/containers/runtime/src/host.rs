@@ -15,6 +15,19 @@ pub fn missing_controllers() -> io::Result<Vec<Controller>> {
     Cgroups::detect()?.missing_controllers(Path::new("/"))
 }
 
+/// Returns `true` if a time service has told the kernel that the clock is synchronized.
+#[allow(unsafe_code)]
+pub fn is_clock_synchronized() -> io::Result<bool> {
+    // SAFETY: the struct only has integers, for which zero is valid.
+    let mut state: libc::timex = unsafe { std::mem::zeroed() };
+    // SAFETY: the pointer is valid during the call, which changes nothing if `modes` is zero.
+    if unsafe { libc::adjtimex(&raw mut state) } < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // Without a time service, the kernel's error estimate stays at its limit of 16 seconds.
+    Ok(state.maxerror < 16_000_000)
+}
+
 /// Logs what containers have to do without on this host.
 pub(crate) fn log_warnings(storage: StorageMode) {
     if let Some(warning) = crate::AppArmorStatus::refresh().warning() {

@@ -143,6 +143,10 @@ fn condition(node: &Node, condition: &NodeCondition) -> Option<Problem> {
             ProblemKind::SetAside,
             "this is a bug in Shoal: report it with that node's daemon log".to_owned(),
         ),
+        ConditionCode::HostFindings => (
+            ProblemKind::NodeUnhealthy,
+            "run `shoal doctor` on that node for the fix, or set its `accepted_findings`".into(),
+        ),
         ConditionCode::PeerPath => (ProblemKind::NodeUnhealthy, "run `shoal network check`".into()),
         _ => (ProblemKind::NodeUnhealthy, explain()),
     };

@@ -87,3 +87,10 @@ impl ContainerDefaults {
         self.ulimits.iter().filter(is_missing).cloned().collect()
     }
 }
+
+/// Returns `true` if a kernel release such as `6.1.0-13-amd64` is recent enough for a node.
+#[must_use]
+pub fn is_supported_kernel(release: &str) -> bool {
+    let mut numbers = release.split(['.', '-', '+']).map(|it| it.parse::<u32>().unwrap_or(0));
+    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) >= (5, 10)
+}

@@ -103,6 +103,8 @@ pub const UPDATE_STATUS_LEVEL: u32 = 5;
 pub const TASK_DEFAULTS_LEVEL: u32 = 5;
 /// With more recorded bind sources than this, a service forgets those that it no longer mounts.
 pub const BIND_SOURCES_KEPT: usize = 100;
+/// The first format level with the node condition `HostFindings`.
+pub const HOST_FINDINGS_LEVEL: u32 = 5;
 /// The first format level with the node condition `LoopFailing`.
 pub const FAILING_LOOPS_LEVEL: u32 = 5;
 /// The first format level that stores version histories and lets users start a job's run.

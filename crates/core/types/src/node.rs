@@ -271,10 +271,12 @@ pub enum ConditionCode {
     ShuttingDown = 13,
     /// The loop of one of its objects has panicked, and hasn't recovered yet.
     LoopFailing = 14,
+    /// The checks of `shoal doctor` have found a warning or an error on its host.
+    HostFindings = 15,
 }
 
 impl ConditionCode {
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::ClockOff,
         Self::DiskFull,
         Self::StoreStopped,
@@ -289,6 +291,7 @@ impl ConditionCode {
         Self::AddressLost,
         Self::ShuttingDown,
         Self::LoopFailing,
+        Self::HostFindings,
     ];
 
     /// `true` if managers at format `level` can store the condition.
@@ -296,6 +299,7 @@ impl ConditionCode {
     pub fn is_known_at(self, level: u32) -> bool {
         match self {
             Self::LoopFailing => level >= crate::limits::FAILING_LOOPS_LEVEL,
+            Self::HostFindings => level >= crate::limits::HOST_FINDINGS_LEVEL,
             _ => self < Self::DiskLow || level >= crate::limits::MONITORING_LEVEL,
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! Rules that belong to anyone else are never changed or removed.
 
+pub(crate) mod blocked_ports;
 mod bypass;
 pub(crate) mod egress;
 pub(crate) mod firewalld;

@@ -53,6 +53,7 @@ use types::{NetworkCheck, NetworkId, NetworkMapUpdate, NodeCondition, PortBindin
 
 use crate::drain::{DrainingContainer, ScanQueue, TrackedAddresses};
 pub use crate::error::DataPathError;
+pub use crate::firewall::blocked_ports::{chain_blocking_tcp, chain_blocking_udp};
 pub use crate::firewall::forwarding::UnrelatedTraffic;
 use crate::instance_names::check_id;
 pub use crate::instance_names::{CANDIDATES, is_own_link};

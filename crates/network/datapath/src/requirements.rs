@@ -4,6 +4,7 @@
 //! may load modules.
 
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use linux_net::devices::{Device, add_device};
 use linux_net::netns::{in_new, own_namespace};
@@ -21,6 +22,12 @@ use crate::namespace::veth::{VethEnd, add_pair};
 /// for a few milliseconds.
 #[must_use]
 pub fn missing_features() -> Vec<String> {
+    // A daemon asks repeatedly, and the modules that a successful trial has loaded stay loaded.
+    static HAS_ALL: AtomicBool = AtomicBool::new(false);
+    if HAS_ALL.load(Ordering::Relaxed) {
+        return Vec::new();
+    }
+
     let tried = in_new(|| {
         let mut all = Vec::new();
         for (name, module, trial) in WHOLE {
@@ -31,6 +38,7 @@ pub fn missing_features() -> Vec<String> {
         }
         Ok(all)
     });
+    HAS_ALL.store(tried.as_ref().is_ok_and(Vec::is_empty), Ordering::Relaxed);
     tried.unwrap_or_else(|error| vec![format!("network namespaces: {error}")])
 }
 

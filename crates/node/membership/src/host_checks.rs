@@ -110,7 +110,7 @@ impl Membership {
     }
 
     /// Sets or clears one of this node's conditions. Returns `true` if that changed it.
-    pub(super) fn set_condition(&self, code: ConditionCode, found: Option<NodeCondition>) -> bool {
+    pub fn set_condition(&self, code: ConditionCode, found: Option<NodeCondition>) -> bool {
         let found = Vec::from_iter(found);
         self.parts
             .conditions

@@ -53,6 +53,7 @@ use tokio::sync::{Mutex, watch};
 use types::{ConditionCode, ErrorCode, Fault, NodeCondition, NodeDescription, NodeId};
 use wiring::{ManagerOptions, RunningManager};
 
+pub use crate::udp_ports::{PortOwner, bound_port_owner};
 pub use cluster_backup::{BackupContents, BackupStream, RestoreSource};
 pub use incoming_calls::{CallHandler, Connection};
 pub use requests::{FirstManager, InitOptions, JoinOptions, JoinedNode};

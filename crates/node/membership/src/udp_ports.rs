@@ -72,9 +72,9 @@ fn port_in_use(port: UdpPort, by: &PortOwner) -> Fault {
     )
 }
 
-/// The owner of a UDP port that is in use.
+/// The owner of a port that is in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum PortOwner {
+pub enum PortOwner {
     Process {
         name: String,
         pid: u32,
@@ -104,13 +104,23 @@ fn port_owner(port: UdpPort) -> Option<PortOwner> {
     };
     let in_use = tried.err().is_some_and(|error| error.kind() == ErrorKind::AddrInUse);
     let holder =
-        in_use.then(|| process_with(&sockets_on(port.number)).unwrap_or(PortOwner::Kernel));
+        in_use.then(|| process_with(&sockets_on("udp", port.number)).unwrap_or(PortOwner::Kernel));
     holder.filter(|holder| !port.shared || *holder != PortOwner::Kernel)
 }
 
+/// Finds the owner of a `tcp` or `udp` port without binding it. Only root can tell another user's
+/// process from the kernel.
+#[must_use]
+pub fn bound_port_owner(protocol: &str, port: u16) -> Option<PortOwner> {
+    let mut sockets = sockets_on(protocol, port);
+    // Closed connections stay in the table for a while, without an inode.
+    sockets.retain(|inode| inode != "0");
+    (!sockets.is_empty()).then(|| process_with(&sockets).unwrap_or(PortOwner::Kernel))
+}
+
 /// The inodes of sockets that are bound to a port.
-fn sockets_on(port: u16) -> Vec<String> {
-    let tables = ["/proc/self/net/udp", "/proc/self/net/udp6"];
+fn sockets_on(protocol: &str, port: u16) -> Vec<String> {
+    let tables = ["", "6"].map(|family| format!("/proc/self/net/{protocol}{family}"));
     let tables = tables.iter().filter_map(|path| fs::read_to_string(path).ok());
     tables.flat_map(|table| inodes(&table, port)).collect()
 }

@@ -7,12 +7,13 @@ use interfaces::runtime::ContainerBackend as _;
 use node_network::NodeNetwork;
 use supervision::TaskGroup;
 use tokio::sync::watch;
-use types::NodeCondition;
+use types::{ConditionCode, NodeCondition};
 
 use crate::Node;
 
 /// How often the node's description is refreshed.
 const DESCRIBE_PERIOD: Duration = Duration::from_secs(5);
+const DOCTOR_PERIOD: Duration = Duration::from_secs(60);
 
 /// The background tasks of a [`Node`].
 pub struct NodeTasks {
@@ -57,6 +58,7 @@ impl NodeTasks {
         let web = node.network.web().clone();
         tasks.spawn("webd-supervisor", async move { web.run().await });
         tasks.spawn("host-checks", Arc::clone(&node.membership).watch_host());
+        tasks.spawn("host-findings", report_host_findings(Arc::clone(node)));
         tasks.spawn("plugin-discovery", node.runtime.options().plugins.clone().watch());
         tasks.spawn("cluster-plugins", crate::plugins::follow_cluster(Arc::clone(node)));
         tasks.spawn(
@@ -84,6 +86,20 @@ impl NodeTasks {
         node.volumes.sync_volumes_before_stop().await;
         node.membership.stop().await;
         self.network.stop(|| _ = self.stop_network.send_replace(true)).await;
+    }
+}
+
+async fn report_host_findings(node: Arc<Node>) {
+    loop {
+        let mode = node.runtime.storage_mode();
+        let accepted = node.options.accepted_findings.clone();
+        match tokio::task::spawn_blocking(move || doctor::node_condition(mode, &accepted)).await {
+            Ok(found) => {
+                node.membership.set_condition(ConditionCode::HostFindings, found);
+            }
+            Err(error) => tracing::warn!(%error, "cannot check the host"),
+        }
+        clock::next_tick(DOCTOR_PERIOD).await;
     }
 }
 

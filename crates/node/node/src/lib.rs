@@ -42,6 +42,8 @@ pub struct NodeOptions {
     pub resources: types::GenericResources,
     pub raft_timing: store::RaftTiming,
     pub disk: DiskThresholds,
+    /// The host checks whose findings are not reported to the managers.
+    pub accepted_findings: Vec<doctor::Check>,
     /// The address of the Prometheus endpoint.
     pub metrics_addr: Option<SocketAddr>,
     /// The program that publishes DNS challenges for certificates.

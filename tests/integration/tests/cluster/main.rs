@@ -24,6 +24,7 @@ mod disk_full;
 mod dns;
 mod docker;
 mod docker_habits;
+mod doctor;
 mod drain;
 mod encryption;
 mod engine_details;

@@ -2,6 +2,7 @@
 //! are defined next to it.
 
 pub(crate) mod daemon;
+pub(crate) mod doctor;
 pub(crate) mod service_options;
 pub(crate) mod task;
 
@@ -113,6 +114,8 @@ pub(crate) enum Command {
     Explain(explain::Explain),
     /// List the swarm's current problems, and exit with code 1 if there are any
     Status(crate::commands::status::Status),
+    /// Check whether this host can run Shoal, and exit with code 1 if it cannot
+    Doctor(Box<doctor::DoctorArgs>),
     /// Manage volume, log and network plugins
     #[command(subcommand)]
     Plugin(crate::commands::plugin::Command),

@@ -73,6 +73,7 @@ pub(crate) async fn run(
     let on_image = async |command| image::run(&mut connect().await?, command).await;
     match command {
         Command::Daemon(_) => Err(CliError::failed("`shoal daemon` is not a client command")),
+        Command::Doctor(_) => Err(CliError::failed("`shoal doctor` is not a client command")),
         Command::Completion(args) => system::completion(args.shell),
         Command::System(System::DialStdio) => system::dial(&host),
         Command::Compose(command) => compose::run(&host, *command).await,

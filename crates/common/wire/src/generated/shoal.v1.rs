@@ -1789,6 +1789,8 @@ pub enum ConditionCode {
     ShuttingDown = 13,
     /// needs format level 5
     LoopFailing = 14,
+    /// needs format level 5
+    HostFindings = 15,
 }
 impl ConditionCode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1812,6 +1814,7 @@ impl ConditionCode {
             Self::AddressLost => "CONDITION_CODE_ADDRESS_LOST",
             Self::ShuttingDown => "CONDITION_CODE_SHUTTING_DOWN",
             Self::LoopFailing => "CONDITION_CODE_LOOP_FAILING",
+            Self::HostFindings => "CONDITION_CODE_HOST_FINDINGS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1832,6 +1835,7 @@ impl ConditionCode {
             "CONDITION_CODE_ADDRESS_LOST" => Some(Self::AddressLost),
             "CONDITION_CODE_SHUTTING_DOWN" => Some(Self::ShuttingDown),
             "CONDITION_CODE_LOOP_FAILING" => Some(Self::LoopFailing),
+            "CONDITION_CODE_HOST_FINDINGS" => Some(Self::HostFindings),
             _ => None,
         }
     }

@@ -1,4 +1,4 @@
-//! The recorded form of a node's status with a failing loop.
+//! The recorded form of a node's status with a failing loop or failed host checks.
 
 use base::Timestamp;
 use state::{Change, ChangeAuthor, ChangeSet, Proposal};
@@ -7,7 +7,15 @@ use wire::{decode_proposal, encode_proposal};
 
 #[test]
 fn a_failing_loop_is_stored_from_level_5_on() {
-    let code = ConditionCode::LoopFailing;
+    check_recorded(ConditionCode::LoopFailing, "failing-loop");
+}
+
+#[test]
+fn host_findings_are_stored_from_level_5_on() {
+    check_recorded(ConditionCode::HostFindings, "host-findings");
+}
+
+fn check_recorded(code: ConditionCode, sample: &str) {
     assert!(code.is_known_at(5) && !code.is_known_at(4));
 
     let conditions = vec![NodeCondition::new(code, "m")];
@@ -16,8 +24,8 @@ fn a_failing_loop_is_stored_from_level_5_on() {
     let proposal =
         Proposal::new(Timestamp(5), vec![ChangeSet::one(ChangeAuthor::Dispatch, change)]);
 
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/recorded/level-5/failing-loop");
-    let stored = std::fs::read(path).unwrap();
-    assert_eq!(decode_proposal(&stored).unwrap(), proposal);
+    let path = format!("{}/tests/recorded/level-5/{sample}", env!("CARGO_MANIFEST_DIR"));
+    let stored = std::fs::read(path).expect("the sample exists");
+    assert_eq!(decode_proposal(&stored).expect("the sample is valid"), proposal);
     assert_eq!(encode_proposal(&proposal), stored);
 }

@@ -113,11 +113,12 @@ pub struct NodeFacts {
 }
 
 impl NodeFacts {
-    /// The conditions that `node ls` appends to the status. A node whose disk is only nearly full
-    /// works normally, and scripts expect it to be plain `Ready`.
+    /// The conditions that `node ls` appends to the status. A node whose disk is only nearly full,
+    /// or whose host has findings, still gets tasks, and scripts expect it to be plain `Ready`.
     #[must_use]
     pub fn status_conditions(&self) -> Vec<String> {
-        let shown = self.conditions.iter().filter(|item| item.code != ConditionCode::DiskLow);
+        let hidden = [ConditionCode::DiskLow, ConditionCode::HostFindings];
+        let shown = self.conditions.iter().filter(|item| !hidden.contains(&item.code));
         shown.map(|condition| condition.message.clone()).collect()
     }
 }
