@@ -23,6 +23,14 @@ case "$*" in
 esac
 "#;
 
+/// Stands in for `timeout`, and lets every other request for the daemon's state time out.
+const SLOW_TIMEOUT: &str = r#"#!/bin/sh
+case "$*" in
+    *"shoal info"*) rmdir /run/slow 2>/dev/null || { mkdir /run/slow; exit 124; } ;;
+esac
+exec /usr/bin/timeout "$@"
+"#;
+
 /// Everything on the host ends when this is dropped.
 struct FreshHost(Child);
 
@@ -94,6 +102,16 @@ fn check_interruptions(lab: &Lab, token: &str, add: impl Fn() -> CommandOutput) 
     std::fs::remove_file(outage).unwrap();
 }
 
+/// An error of the doctor stops `add` before it installs anything on host 2.
+fn check_refusal(lab: &Lab, add: impl Fn() -> CommandOutput) {
+    let host = lab.host(2);
+    ssh(lab, host, "echo 'bogus = 1' >>/etc/shoal/shoal.toml").ok().unwrap();
+    let refusal = add().failure().unwrap();
+    assert!(refusal.contains("bogus") && refusal.contains("--skip-doctor"), "{refusal}");
+    assert!(!host.folder().join("local/bin/shoal").exists());
+    ssh(lab, host, "sed -i /bogus/d /etc/shoal/shoal.toml").ok().unwrap();
+}
+
 #[test]
 fn two_commands_make_a_cluster_and_running_them_again_repairs_it() {
     if !testkit::servers::are_unpacked() {
@@ -127,6 +145,7 @@ fn two_commands_make_a_cluster_and_running_them_again_repairs_it() {
     shoal("node add --init root@10.254.0.1").ok().unwrap();
     let token = shoal("-H ssh://root@10.254.0.1 swarm join-token -q worker").ok().unwrap();
     check_interruptions(&lab, &token, || shoal(add));
+    check_refusal(&lab, || shoal(add));
     let added = shoal(add).ok().unwrap();
     assert!(added.contains("joined a swarm as a worker") && added.contains("ingress"), "{added}");
 
@@ -139,7 +158,11 @@ fn two_commands_make_a_cluster_and_running_them_again_repairs_it() {
     assert!(foreign.contains("already in a cluster"), "{foreign}");
     assert_eq!(ssh(&lab, worker, stat).ok().unwrap(), installed.unwrap());
     ssh(&lab, worker, "kill -9 $(cat /run/daemon.pid); rm /usr/local/bin/shoal").ok().unwrap();
-    assert!(shoal(add).ok().unwrap().contains("already a member"));
+    std::fs::write(worker.folder().join("local/bin/timeout"), SLOW_TIMEOUT).unwrap();
+    ssh(&lab, worker, "chmod +x /usr/local/bin/timeout").ok().unwrap();
+    let repaired = shoal(&format!("{add} --skip-doctor"));
+    assert!(!repaired.err.contains("can run Shoal"), "{}", repaired.err);
+    assert!(repaired.ok().unwrap().contains("already a member"));
     let nodes = shoal("-H ssh://root@10.254.0.1 node ls --format {{.Hostname}}:{{.Status}}");
     assert_eq!(nodes.ok().unwrap(), "h1:Ready\nh2:Ready\n");
 }

@@ -18,7 +18,6 @@ use super::{network_check, print_line};
 use crate::client::{Daemon, SshTarget};
 use crate::error::CliError;
 
-const KERNEL_MIN: (u32, u32) = (5, 10);
 /// The exit code of `ssh` when it fails itself, as opposed to the remote command.
 const SSH_FAILURE: i32 = 255;
 const MANAGER_PORT: &str = "2377";
@@ -57,6 +56,9 @@ pub(crate) struct Add {
     /// Static binary to install instead of this one, such as one for another architecture
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
+    /// Install without running `shoal doctor` on the host first
+    #[arg(long)]
+    skip_doctor: bool,
     /// Host to set up, as ssh knows it. A user other than root needs sudo
     #[arg(value_name = "[USER@]HOST[:PORT]", value_parser = SshTarget::parse)]
     target: SshTarget,
@@ -82,11 +84,9 @@ impl HostFacts {
 
     /// Returns why Shoal can't be installed, and what to do about it.
     fn problem(&self, binary: &[u8], has_terminal: bool) -> Option<(String, String)> {
-        let mut numbers =
-            self.get("kernel").split(['.', '-', '+']).map(|it| it.parse().unwrap_or(0));
-        let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
+        let is_recent = types::daemon::is_supported_kernel(self.get("kernel"));
         let machine = self.get("machine");
-        let (problem, fix) = if self.get("system") != "Linux" || version < KERNEL_MIN {
+        let (problem, fix) = if self.get("system") != "Linux" || !is_recent {
             let found = format!("{} {}", self.get("system"), self.get("kernel"));
             (format!("it runs {found}"), "nodes need Linux 5.10 or later".to_owned())
         } else if self.get("systemd").is_empty() {
@@ -185,6 +185,7 @@ fn archive(
     for (name, text) in [
         ("add-node", from_deploy!("add-node")),
         ("role", if args.manager { "manager" } else { "worker" }),
+        ("doctor", if args.skip_doctor { "skip" } else { "run" }),
         ("managers", &invitation.managers.join("\n")),
         ("members", &invitation.members.join("\n")),
         ("advertise", args.advertise_addr.as_deref().unwrap_or_default()),
