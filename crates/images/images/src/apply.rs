@@ -289,6 +289,11 @@ impl LayerApplier {
         let own = self.layer.find(&target)?;
         let is_own = own.is_some();
         let found = own.map_or_else(|| self.find_below(&target), |own| Ok(Some(own)))?;
+        // Devices are left out in a user namespace, and a lower layer has no record of them.
+        if found.is_none() && safefs::is_in_user_namespace() {
+            return Ok(());
+        }
+
         let (fd, stat) = found.ok_or_else(|| {
             invalid_data(format!(
                 "{} links to {}, which does not exist",
@@ -383,7 +388,7 @@ impl LayerApplier {
     fn restore_times(&self) -> io::Result<()> {
         for (path, time) in &self.times {
             let Some(name) = path.file_name() else { continue };
-            if self.layer.find(path)?.is_some() {
+            if self.layer.find(path)?.is_some_and(|(_, stat)| is_dir(&stat)) {
                 let parent = self.layer.open_dir(path.parent().unwrap_or(Path::new("")))?;
                 set_modified(&parent, name, *time)?;
             }

@@ -3,7 +3,7 @@
 //! Docker's rules decide which existing entries may be replaced. Nothing outside the root is
 //! created or changed, whatever symlinks the archive contains or the container creates meanwhile.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read};
@@ -79,13 +79,19 @@ fn extract_with(
     let mut reader = TarReader::new(decompress(archive)?);
     // Set last, because creating files in a directory changes its times.
     let mut times = BTreeMap::new();
+    let mut skipped: BTreeSet<PathBuf> = BTreeSet::new();
     while let Some(mut entry) = reader.next()? {
         let Some(path) = entry_path(base, &entry.path)? else { continue };
         let into = FileLocation::open(root, &path)?;
         clear(&into, &mut entry, &path)?;
-        if is_skipped_device(&entry) {
+
+        let links_to_skipped = entry.kind == EntryKind::HardLink
+            && matches!(entry_path(base, &entry.target), Ok(Some(to)) if skipped.contains(&to));
+        if is_skipped_device(&entry) || links_to_skipped {
+            skipped.insert(path);
             continue;
         }
+        skipped.remove(&path);
 
         let mut attributes: FileMetadata = attributes(&entry);
         (attributes.uid, attributes.gid) = owner.unwrap_or((attributes.uid, attributes.gid));

@@ -10,8 +10,9 @@ use std::os::fd::OwnedFd;
 
 use nix::errno::Errno;
 use nix::sys::stat::{FileStat, Mode, SFlag, fstat, mknodat};
+use nix::sys::time::TimeSpec;
 
-use crate::metadata::{attribute, find_at, kind, modified};
+use crate::metadata::{attribute, find_at, kind, modified, set_modified};
 
 /// Returns the attribute that makes a directory opaque. A user namespace can't use `trusted.`
 /// attributes, and mounts its layers with `userxattr`.
@@ -26,7 +27,7 @@ pub fn opaque_attribute() -> &'static [u8] {
 /// Returns `true` for a whiteout, which hides the same name in lower layers.
 pub(crate) fn is_whiteout(stat: &FileStat) -> bool {
     (kind(stat) == SFlag::S_IFCHR && stat.st_rdev == 0)
-        || stat.st_mode == (libc::S_IFSOCK | libc::S_ISVTX)
+        || (stat.st_mode == (libc::S_IFSOCK | libc::S_ISVTX) && modified(stat) == SOCKET_TIME)
 }
 
 /// Returns `true` if `dir` hides the contents of the same directory in lower layers.
@@ -54,10 +55,33 @@ pub(crate) fn make_opaque(dir: &OwnedFd) -> io::Result<()> {
     safefs::set_times(dir, time, time)
 }
 
-/// The mode distinguishes it from a socket that a process has left behind.
+/// The mode and the time distinguish it from a socket that a process has left behind.
 fn create_socket(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
-    Ok(mknodat(parent, name, SFlag::S_IFSOCK, Mode::S_ISVTX, 0)?)
+    mknodat(parent, name, SFlag::S_IFSOCK, Mode::S_ISVTX, 0)?;
+    set_modified(parent, name, SOCKET_TIME)
 }
+
+/// An arbitrary moment in 1983, which every file system can store.
+const SOCKET_TIME: TimeSpec = TimeSpec::new(417_263_958, 0);
 
 /// In an archive, a whiteout of this name makes its directory opaque too.
 pub(crate) const OPAQUE_NAME: &str = ".wh..opq";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_containers_socket_with_the_same_mode_hides_nothing() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = OwnedFd::from(std::fs::File::open(temporary.path()).unwrap());
+        let hides = |name: &str| is_whiteout(&find_at(&dir, OsStr::new(name)).unwrap().unwrap().1);
+
+        mknodat(&dir, OPAQUE_NAME, SFlag::S_IFSOCK, Mode::S_ISVTX, 0).unwrap();
+        assert!(!hides(OPAQUE_NAME));
+        assert!(!is_opaque(&dir).unwrap());
+
+        create_socket(&dir, OsStr::new("removed")).unwrap();
+        assert!(hides("removed"));
+    }
+}

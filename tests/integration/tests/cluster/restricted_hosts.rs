@@ -37,6 +37,7 @@ fn a_node_works_inside_a_user_namespace() {
     inner.start().unwrap();
 
     check_files(inner);
+    check_linked_devices(inner);
     let options = "--read-only --memory 64m --pids-limit 50 --ulimit memlock=-1 \
                    --oom-score-adj=-900 --device /dev/zero:/dev/other";
     inner.run(&format!("run --rm {options} built head -c1 /dev/other")).unwrap();
@@ -84,6 +85,20 @@ fn check_files(host: &Host) {
         files.sort_unstable();
         assert_eq!(files, ["./dir/copied", "./dir/moved", "./kept", "./link"], "{source}");
     }
+}
+
+/// A device's hard links are left out with it, both in a layer and by `ADD`.
+fn check_linked_devices(host: &Host) {
+    let context = host.folder().join("devices");
+    let context = context.to_str().unwrap();
+    let script = "mkdir $0; cd $0; mknod null c 1 3; ln null link; touch kept
+                  /bin/busybox tar -cf a.tar null link kept; rm null link
+                  (echo FROM built; echo ADD a.tar /added/) >Dockerfile";
+    host.inside("sh", &["-ec", script, context]).unwrap().ok().unwrap();
+
+    host.run(&format!("import {context}/a.tar devices")).unwrap();
+    host.run(&format!("build -t added {context}")).unwrap();
+    assert_eq!(host.run("run --rm --network none added ls /added").unwrap(), "kept\n");
 }
 
 /// A process that holds the namespaces of an unprivileged system container.
