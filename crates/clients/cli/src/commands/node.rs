@@ -291,7 +291,11 @@ fn edit(spec: &mut NodeSpec, args: &Update) -> Result<(), CliError> {
         }
     }
     spec.labels.extend(args.label_add.iter().cloned());
-    spec.availability = args.availability.map_or(spec.availability, availability);
+    match args.availability {
+        Some(Availability::Drain) => _ = super::node_drain::set_drained(spec),
+        Some(other) => spec.availability = availability(other),
+        None => {}
+    }
     spec.role = match args.role {
         None => spec.role,
         Some(Role::Worker) => NodeRole::Worker,

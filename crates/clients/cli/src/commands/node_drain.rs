@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use base::Millis;
 use docker_api::object::{DrainStatus, Node};
 use serde::Deserialize;
-use types::{Availability, ErrorCode, parse_duration};
+use types::{Availability, ErrorCode, NodeSpec, labels, parse_duration};
 
 use super::{node, print_line};
 use crate::client::Daemon;
@@ -41,10 +41,7 @@ struct Explanation {
 
 pub(super) async fn run(daemon: &mut Daemon, args: &Drain) -> Result<(), CliError> {
     let Node { id, manager_status, .. } = node::find(daemon, &args.node).await?;
-    node::change(daemon, &id, |spec| {
-        Ok(std::mem::replace(&mut spec.availability, Availability::Drain) != Availability::Drain)
-    })
-    .await?;
+    node::change(daemon, &id, |spec| Ok(set_drained(spec))).await?;
 
     if manager_status.is_some() {
         tokio::time::sleep(DETECTION_TIME).await;
@@ -58,6 +55,14 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Drain) -> Result<(), CliErro
         eprintln!("WARNING: {}", printable(&warning));
     }
     print_line(format!("{} is drained and can be switched off.", args.node))
+}
+
+/// Returns `true` if the spec has changed.
+pub(super) fn set_drained(spec: &mut NodeSpec) -> bool {
+    // With this label, the end of a reboot would put the node back in service.
+    let was_rebooting = spec.labels.remove(labels::REBOOTING).is_some();
+    let earlier = std::mem::replace(&mut spec.availability, Availability::Drain);
+    was_rebooting || earlier != Availability::Drain
 }
 
 async fn wait(
@@ -117,5 +122,20 @@ async fn observe(daemon: &mut Daemon, name: &str, id: &str) -> Result<DrainStatu
             Ok(DrainStatus { blocked: vec![error.message], ..DrainStatus::default() })
         }
         Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_drain_during_a_reboot_leaves_nothing_to_restore() {
+        let mut spec = NodeSpec { availability: Availability::Drain, ..NodeSpec::default() };
+        assert!(!set_drained(&mut spec));
+
+        spec.labels.insert(labels::REBOOTING.into(), "active".into());
+        assert!(set_drained(&mut spec));
+        assert!(spec.labels.is_empty());
     }
 }
