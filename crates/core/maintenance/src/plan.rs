@@ -46,9 +46,19 @@ pub fn decide_plan(
         Some(run) => run.known_problems,
         None => facts.all_problems().into_keys().collect(),
     };
+    let formats =
+        hosts.iter().filter_map(|(id, host)| Some((id.to_string(), host.format?))).collect();
     let expires = facts.now + LOCK_TIME;
-    let run =
-        Run { job, holder, expires, completed_unattended: false, last, known_problems, nodes };
+    let run = Run {
+        job,
+        holder,
+        expires,
+        completed_unattended: false,
+        last,
+        known_problems,
+        nodes,
+        formats,
+    };
     let plan = describe(facts, hosts, &run);
     Ok((run, plan))
 }

@@ -14,7 +14,7 @@ use types::{
     SensitiveBytes, labels,
 };
 
-use crate::{Job, SkipReason};
+use crate::{Job, PackageFormat, SkipReason};
 
 /// How long a command that was killed keeps others waiting. A command whose lock has expired may
 /// continue as long as no other has taken over.
@@ -38,6 +38,9 @@ pub struct Run {
     pub known_problems: BTreeSet<String>,
     /// By node ID.
     pub nodes: BTreeMap<String, Phase>,
+    /// How Shoal is installed, by node ID.
+    #[serde(default)]
+    pub formats: BTreeMap<String, PackageFormat>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

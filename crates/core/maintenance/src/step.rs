@@ -42,11 +42,16 @@ pub fn decide_next_nodes(facts: &ClusterFacts, run: &Run, parallel: usize) -> Ne
     }
 
     // A package is tried on one node alone, so that a broken one stops there.
+    let package_kind = |node: &Node| {
+        (
+            node.description.platform.architecture.clone(),
+            run.formats.get(&node.id.to_string()).copied(),
+        )
+    };
     let phases = run.phases(&facts.view);
     let done = phases.iter().filter(|(_, phase)| *phase == Phase::Done);
-    let proven: Vec<_> = done.map(|(node, _)| &node.description.platform).collect();
-    let is_proven =
-        |node: &Node| run.job.is_reboot() || proven.contains(&&node.description.platform);
+    let proven: Vec<_> = done.map(|(node, _)| package_kind(node)).collect();
+    let is_proven = |node: &Node| run.job.is_reboot() || proven.contains(&package_kind(node));
 
     let size = if first.manager.is_none() && is_proven(first) { parallel } else { 1 };
     let mut batch = vec![first];

@@ -262,3 +262,17 @@ fn the_package_of_each_architecture_is_tried_on_one_node_first() {
     let (run, _) = plan_as(&facts, upgrade("shoal_1_amd64.deb"), "one").unwrap();
     assert_eq!(batches(&facts, run), ["a", "b", "c", "de"]);
 }
+
+#[test]
+fn the_package_of_each_format_is_tried_on_one_node_first() {
+    let facts = cluster(1, "");
+    let deb = host("old", AttemptState::NotStarted);
+    let rpm = HostState { format: Some(PackageFormat::Rpm), ..deb.clone() };
+    let mut hosts = Inventory::from(["b", "c", "d"].map(|name| (node_id(name), rpm.clone())));
+    hosts.insert(node_id("a"), deb);
+
+    let files = ["shoal_1_amd64.deb", "shoal-1-1.x86_64.rpm"];
+    let job = Job::Upgrade(files.map(|file| Package::named(file, "ab".into()).unwrap()).into());
+    let (run, _) = decide_plan(&facts, &hosts, job, String::new(), "one".into()).unwrap();
+    assert_eq!(batches(&facts, run), ["a", "b", "cd"]);
+}
