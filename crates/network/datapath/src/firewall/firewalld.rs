@@ -56,8 +56,13 @@ impl DataPathState {
         let mut table = tables_of(chains).concat();
         table.retain(|chain| chain.table == FIREWALLD);
         let Some(socket) = self.host.filter().filter(|_| !table.is_empty()) else { return Ok(0) };
+
+        let uplink = self.host_info.uplink.as_ref().map(|uplink| &uplink.link);
+        let external = uplink.into_iter().chain(&self.host_info.address_link);
+        let external: Vec<&str> = external.map(|link| link.name.as_str()).collect();
         let entry_for = |traffic: &RequiredTraffic| {
             Entry::allowing(traffic.allowance.clone().widened(&self.names.link_prefix))
+                .filter(|entry| !external.iter().any(|link| entry.trusts(link)))
         };
 
         let mut changes = Changes::default();
@@ -197,6 +202,12 @@ impl Entry {
         }
     }
 
+    /// A network can use the host's own bridge. Trusting that would open every port to the LAN.
+    fn trusts(&self, link: &str) -> bool {
+        let Self::Interface(name) = self else { return false };
+        name.strip_suffix('+').map_or(name == link, |prefix| link.starts_with(prefix))
+    }
+
     /// Returns the kind, as firewalld's methods spell it, and the value.
     fn parts(&self) -> (&'static str, &str) {
         match self {
@@ -224,3 +235,15 @@ const LINK_ZONE: &str = "trusted";
 const BUSCTL: &str = if cfg!(test) { "false" } else { "busctl" };
 
 const RETRIES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(120));
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_that_would_trust_the_uplink_is_recognized() {
+        for (name, expected) in [("br0", true), ("br+", true), ("br", false), ("s1234-+", false)] {
+            assert_eq!(Entry::Interface(name.into()).trusts("br0"), expected, "{name}");
+        }
+    }
+}
