@@ -23,13 +23,16 @@ impl Architecture {
         }
     }
 
-    /// Returns `None` for a script, or a program for an unsupported CPU.
-    pub(crate) fn of_program(bytes: &[u8]) -> Option<Self> {
-        let machine = bytes.get(18..20).filter(|_| bytes.starts_with(b"\x7fELF"))?;
-        match machine {
-            [62, 0] => Some(Self::Amd64),
-            [183, 0] => Some(Self::Arm64),
-            _ => None,
+    /// A script counts as a program for this host.
+    pub(crate) fn of_program(bytes: &[u8]) -> Result<Self> {
+        if !bytes.starts_with(b"\x7fELF") {
+            return Self::host();
+        }
+
+        match bytes.get(18..20) {
+            Some([62, 0]) => Ok(Self::Amd64),
+            Some([183, 0]) => Ok(Self::Arm64),
+            _ => bail!("the program is for neither x86-64 nor arm64"),
         }
     }
 
@@ -87,8 +90,9 @@ mod tests {
     #[test]
     fn a_program_reveals_its_architecture() {
         let shell = std::fs::read("/bin/sh").unwrap();
-        assert_eq!(Architecture::of_program(&shell), Architecture::host().ok());
-        assert_eq!(Architecture::of_program(&shell[..19]), None);
-        assert_eq!(Architecture::of_program(b"#!/bin/sh\necho not a binary"), None);
+        let host = Architecture::host().unwrap();
+        assert_eq!(Architecture::of_program(&shell).unwrap(), host);
+        assert_eq!(Architecture::of_program(b"#!/bin/sh\n").unwrap(), host);
+        assert!(Architecture::of_program(&shell[..19]).is_err());
     }
 }

@@ -50,9 +50,8 @@ pub(crate) fn run(root: &Path, options: &PackageOptions) -> Result<()> {
     check_version(version)?;
     let architecture = match &options.binary {
         Some(binary) => Architecture::of_program(&fs::read(binary).context("--binary")?),
-        None => options.target,
-    };
-    let architecture = architecture.map_or_else(Architecture::host, Ok)?;
+        None => options.target.map_or_else(Architecture::host, Ok),
+    }?;
     // The build takes minutes, so look for the tools first.
     check_tools(architecture, options.binary.is_none())?;
 
