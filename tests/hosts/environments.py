@@ -15,6 +15,7 @@ class Environment:
     # Something that an administrator does later, which the services must survive.
     disturbance: str = "systemctl restart shoal"
     is_container: bool = False
+    has_firewall: bool = False
 
 
 ENVIRONMENTS = {
@@ -29,7 +30,7 @@ ENVIRONMENTS = {
     ),
     "no-memory-controller": Environment(
         kernel_arguments="cgroup_disable=memory",
-        proof="! grep memory /sys/fs/cgroup/cgroup.controllers",
+        proof="shoal doctor | grep cgroup_enable=memory",
     ),
     "no-overlayfs": Environment(
         setup="""
@@ -44,11 +45,13 @@ ENVIRONMENTS = {
         setup="ufw allow 22/tcp && ufw --force enable",
         disturbance="ufw reload",
         proof="ufw status | grep -w active",
+        has_firewall=True,
     ),
     "firewalld": Environment(
         setup="systemctl enable --now firewalld",
         disturbance="firewall-cmd --reload",
         proof="firewall-cmd --state",
+        has_firewall=True,
     ),
     "selinux": Environment(
         kernel_arguments="security=selinux",

@@ -49,7 +49,7 @@ def wait_until(what: str, condition: Callable[[], T | None]) -> T:
         try:
             if result := condition():
                 return result
-        except CommandError as error:
+        except (CommandError, subprocess.TimeoutExpired) as error:
             last_error = error
         time.sleep(1)
     raise TimeoutError(f"timed out waiting until {what}") from last_error

@@ -1,5 +1,6 @@
 """Runs one scenario inside the namespaces that `run` has created."""
 
+import socket
 import sys
 from functools import partial
 from pathlib import Path
@@ -38,6 +39,16 @@ def check_layers(host: Host) -> None:
     assert host.run("shoal run --rm app sh -c 'test ! -e /gone && ls /app'") == "new"
 
 
+def other_ports_are_closed(host: Host) -> bool:
+    host.run("shoal run --detach --network host busybox httpd -f -p 9999")
+    wait_until("the server listens", lambda: host.run("ss -Hltn sport 9999"))
+    try:
+        socket.create_connection((host.address, 9999), timeout=10).close()
+    except OSError:
+        return True
+    return False
+
+
 def check_environment(environment: Environment, lab: Lab) -> None:
     services.start_manager(lab)
     host = environments.start(lab, environment)
@@ -52,6 +63,7 @@ def check_environment(environment: Environment, lab: Lab) -> None:
     services.check_reachable(lab, host)
     check_containers(host, "second")
 
+    assert other_ports_are_closed(host) == environment.has_firewall
     host.run(environment.proof)
     wait_until("the doctor finds no error", lambda: host.run("shoal doctor"))
 
