@@ -21,7 +21,10 @@ pub(crate) fn find(view: &Snapshot, now: Timestamp) -> Option<Problem> {
     if let Some(node) = view.nodes().find(|node| node.is_rebooting()) {
         message = format!("{message}, and node {} is still drained", node.hostname());
     }
-    let command = if view.has_unfinished_upgrade() { "swarm upgrade" } else { "node reboot" };
-    let hint = format!("repeat the command to resume it, or run `shoal {command} --abort`");
+    let abort = match view.has_unfinished_upgrade() {
+        true => "`shoal swarm upgrade --abort`",
+        false => "`shoal node reboot --abort`",
+    };
+    let hint = format!("repeat the command to resume it, or run {abort}");
     Some(Problem::new(ProblemKind::MaintenanceUnfinished, Subject::cluster(), message, hint))
 }
