@@ -25,7 +25,7 @@ LogLevel ERROR
 ConnectTimeout 60
 ServerAliveInterval 20
 """
-SYSTEMD_ARGUMENTS = "systemd.ssh_auto=no systemd.getty_auto=no systemd.default_timeout_start_sec=600"
+SYSTEMD_ARGUMENTS = "systemd.ssh_auto=0 systemd.getty_auto=0 systemd.default_timeout_start_sec=600"
 T = TypeVar("T")
 
 
