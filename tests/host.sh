@@ -50,9 +50,11 @@ wait_for() {
     done
 }
 
-# begin_daemon OPTION...: waits until it answers
+# begin_daemon SETTING...: takes lines of shoal.toml, and waits until the daemon responds
 begin_daemon() {
-    in_background "$work/daemon.log" "$program" daemon --data-dir "$work/data" --run-dir "$run" "$@"
+    printf '%s\n' "$@" | cat "$here/tests/ignore-disk-usage.toml" - >"$work/shoal.toml"
+    in_background "$work/daemon.log" "$program" daemon --data-dir "$work/data" --run-dir "$run" \
+        --config "$work/shoal.toml"
     wait_for "$work/daemon.log" shoal version
 }
 

@@ -21,6 +21,7 @@ SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 NODES = {"node1": "10.0.0.1", "node2": "10.0.0.2", "node3": "10.0.0.3"}
 SWITCH = "10.0.0.254"
 COMMAND_SECONDS = 240
+DISK_CONFIG = (Path(__file__).resolve().parents[1] / "ignore-disk-usage.toml").read_text()
 CONFIG = """\
 registry_mirrors = ["http://registry.internal:5000"]
 insecure_registries = ["registry.internal:5000"]
@@ -167,7 +168,7 @@ class Sandbox:
         hosts += [f"{address} {node}" for node, address in NODES.items()]
         (home / "etc/hosts").write_text("\n".join(hosts) + "\n")
         (home / "etc/resolv.conf").write_text(f"nameserver {SWITCH}\n")
-        (home / "etc/shoal/shoal.toml").write_text(CONFIG)
+        (home / "etc/shoal/shoal.toml").write_text(DISK_CONFIG + CONFIG)
         programs = self.directory.parent / "bin"
         environment = {
             "PATH": f"{programs}:{SYSTEM_PATH}",

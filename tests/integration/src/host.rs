@@ -7,6 +7,7 @@
 use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -123,10 +124,37 @@ impl Host {
             command.args(["--log-level", LOG_LEVEL]);
         }
         command.arg("--data-dir").arg(self.data_dir()).arg("--run-dir").arg(self.run_dir());
-        command.args(self.options.lock().iter());
+        command.args(self.daemon_options()?);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
         *daemon = Some(command.spawn().context("cannot start nsenter")?);
         Ok(())
+    }
+
+    /// Returns the test's options. On the machine's own disk, they name a copy of the test's
+    /// configuration that turns the disk thresholds off.
+    fn daemon_options(&self) -> Result<Vec<String>> {
+        let mut options = self.options.lock().clone();
+        // Releases without `status` have no thresholds either, and reject unknown settings.
+        if self.has_own_disk()? || self.shoal(&["status", "--help"])?.code != 0 {
+            return Ok(options);
+        }
+
+        let mut config = include_str!("../../ignore-disk-usage.toml").to_owned();
+        if let Some(index) = options.iter().position(|option| option == "--config") {
+            config.push_str(&fs::read_to_string(options.remove(index + 1))?);
+            options.remove(index);
+        }
+
+        let path = self.folder.join("effective.toml");
+        fs::write(&path, config)?;
+        options.extend(["--config".to_owned(), path.display().to_string()]);
+        Ok(options)
+    }
+
+    /// `true` if the test has mounted a file system on the host's directory or its data directory.
+    fn has_own_disk(&self) -> Result<bool> {
+        let data = fs::metadata(self.data_dir()).or_else(|_| fs::metadata(&self.folder))?;
+        Ok(data.dev() != fs::metadata(self.folder.join(".."))?.dev())
     }
 
     /// The next start runs the daemon under this command.
