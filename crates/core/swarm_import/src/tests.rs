@@ -240,6 +240,21 @@ fn the_plan_names_the_volumes_of_removed_replicas() {
     assert!(!notes.iter().any(|note| note.contains("d-1")), "{notes:?}");
 }
 
+#[test]
+fn the_plan_names_the_volume_of_a_high_slot_after_a_gap() {
+    let mut input = shop();
+    for name in ["pg1610", "pg169070", "pg16070", "pg1790"] {
+        worker(&mut input).volumes.insert(name.to_owned(), DockerVolume::default());
+    }
+    let mounts = json!({ "Mounts": [{ "Type": "volume", "Source": "pg16{{.Task.Slot}}0" }] });
+    add_service(&mut input, "cache", &mounts, &["b"]);
+
+    let notes = plan(&input).notes;
+    let unused: Vec<_> = notes.iter().filter(|note| note.contains("scale cache up")).collect();
+    assert_eq!(unused.len(), 1, "{notes:?}");
+    assert!(unused[0].starts_with("volume pg169070 on b stays"), "{notes:?}");
+}
+
 fn typed(spec: &Json) -> ServiceSpec {
     serde_json::from_str(&spec.to_string()).unwrap()
 }
