@@ -82,11 +82,9 @@ impl<'a> Planner<'a> {
     /// A service that was scaled down still has the volumes of its former replicas.
     fn note_unused_slots(&mut self, service: &str, source: &str, replicas: u64) {
         let hosts = self.hosts;
-        let volumes: usize = hosts.iter().map(|host| host.inventory.volumes.len()).sum();
         for host in hosts {
-            let slots = (replicas + 1..).take(volumes);
-            let names = slots.filter_map(|slot| expand(source, service, slot, host));
-            for name in names.filter(|name| host.inventory.volumes.contains_key(name)) {
+            let slot = |name: &str| find_slot(source, service, name, host);
+            for name in host.inventory.volumes.keys().filter(|name| slot(name) > Some(replicas)) {
                 self.note(format!(
                     "volume {name} on {} stays in Docker, unless you scale {service} up first",
                     host.node.hostname
@@ -246,6 +244,16 @@ fn pin(service: &mut ImportedService, host: &Host<'_>) {
 
 fn is_anonymous(volume: &str) -> bool {
     volume.len() == 64 && volume.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Returns the slot for which `source` expands to `volume`.
+fn find_slot(source: &str, service: &str, volume: &str, host: &Host<'_>) -> Option<u64> {
+    let (prefix, _) = source.split_once(".Task.Slot")?.0.rsplit_once("{{")?;
+    let rest = volume.strip_prefix(expand(prefix, service, 0, host)?.as_str())?;
+
+    // The text after the slot may start with a digit too.
+    let mut slots = (1..=rest.len()).map_while(|end| rest.get(..end)?.parse::<u64>().ok());
+    slots.find(|slot| expand(source, service, *slot, host).as_deref() == Some(volume))
 }
 
 /// Returns `None` if the name has a placeholder whose value differs between the clusters.
