@@ -76,7 +76,12 @@ fn a_worker_with_two_addresses_runs_a_task_whose_networks_can_be_inspected_and_r
     let usage = serde_json::json!({ "IPsInUse": 5, "DynamicIPsAvailable": 59 });
     assert_eq!(shown["Status"]["IPAM"]["Subnets"][subnet], usage);
     assert_eq!(shown["IPAM"]["Options"]["a"], "b");
-    assert_eq!(inspect(worker)[0]["Services"]["web"]["Tasks"][0]["EndpointID"], task);
+
+    // The worker lists the task once the leader has sent it the next network map.
+    wait_until("the task on the worker's network", SHORT, || {
+        Ok(inspect(worker)[0]["Services"]["web"]["Tasks"][0]["EndpointID"] == task)
+    })
+    .unwrap();
 
     run(manager, "service update -d --publish-rm 80 --network-rm back web");
     let request = b"DELETE /networks/ingress HTTP/1.1\r\nHost: shoal\r\n\r\n";
