@@ -276,3 +276,18 @@ fn the_package_of_each_format_is_tried_on_one_node_first() {
     let (run, _) = decide_plan(&facts, &hosts, job, String::new(), "one".into()).unwrap();
     assert_eq!(batches(&facts, run), ["a", "b", "cd"]);
 }
+
+#[test]
+fn a_standby_that_was_stale_before_the_run_is_only_a_warning() {
+    let mut facts =
+        cluster(1, "service db mount=data\nvolume data @b for=db standby=c shoal.copies=1");
+    let job = upgrade("shoal_1_amd64.deb");
+    let (earlier, _) = plan_as(&facts, job.clone(), "one").unwrap();
+    facts.copy_ages = facts.view.volumes().map(|it| (it.id, Millis::from_secs(3_600))).collect();
+    let (later, plan) = plan_as(&facts, job, "one").unwrap();
+
+    let reason = "the standby of volume data is not up to date".to_owned();
+    assert_eq!(batches(&facts, later), ["a", "bd", "c"]);
+    assert!(plan.warnings.contains(&reason));
+    assert_eq!(decide_next_nodes(&facts, &earlier, 1), NextNodes::Wait(reason));
+}
