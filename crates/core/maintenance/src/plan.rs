@@ -124,6 +124,7 @@ fn describe(facts: &ClusterFacts, hosts: &Inventory, run: &Run) -> Plan {
     let mut plan = Plan {
         remaining: run.remaining(view),
         skipped: run.skipped(view),
+        warnings: facts.overdue_standbys().into_values().collect(),
         has_unfinished_run: view.maintenance().is_some(),
         ..Plan::default()
     };

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Millis, Timestamp};
 use state::{RaftMember, Snapshot};
-use types::{ConditionCode, Node, NodeId, NodeState, TaskState, VolumeId, VolumePhase};
+use types::{ConditionCode, Node, NodeId, NodeState, TaskState, Volume, VolumeId, VolumePhase};
 
 use crate::{Phase, Run};
 
@@ -76,17 +76,29 @@ impl ClusterFacts {
         for volume in view.volumes().filter(|it| it.policy().is_replicated && !it.is_leased()) {
             found.insert(volume.id.to_string(), format!("volume {} has no standby", volume.name));
         }
+        found.extend(self.overdue_standbys());
         found
+    }
+
+    /// Returns the standbys that are far enough behind for `shoal status` to report them. A run may
+    /// accept those, but not one that only happens to be late or unreported when the run starts.
+    pub(crate) fn overdue_standbys(&self) -> BTreeMap<String, String> {
+        let overdue = self.view.volumes().filter(|volume| {
+            let policy = volume.policy();
+            let limit = Millis(policy.max_loss.0 + policy.sync_period().0);
+            volume.is_leased() && self.copy_ages.get(&volume.id).is_some_and(|age| *age > limit)
+        });
+        overdue.map(|volume| (standby_key(volume), describe_stale(volume))).collect()
     }
 
     /// Returns why the run must wait before its next node, or before it is complete.
     pub(crate) fn obstacle(&self, run: &Run) -> Option<String> {
         let mut problems = self.all_problems();
         problems.retain(|key, _| !run.known_problems.contains(key));
-        problems.into_values().next().or_else(|| self.stale_standby())
+        problems.into_values().next().or_else(|| self.stale_standby(run))
     }
 
-    fn stale_standby(&self) -> Option<String> {
+    fn stale_standby(&self, run: &Run) -> Option<String> {
         let is_alive = |id: Option<NodeId>| {
             id.and_then(|id| self.view.node(id)).is_some_and(|it| !it.is_lost())
         };
@@ -98,7 +110,16 @@ impl ClusterFacts {
                 && is_alive(volume.primary)
                 && is_alive(volume.standby)
                 && !is_current
+                && !run.known_problems.contains(&standby_key(volume))
         })?;
-        Some(format!("the standby of volume {} is not up to date", stale.name))
+        Some(describe_stale(stale))
     }
+}
+
+fn standby_key(volume: &Volume) -> String {
+    format!("{}/standby", volume.id)
+}
+
+fn describe_stale(volume: &Volume) -> String {
+    format!("the standby of volume {} is not up to date", volume.name)
 }

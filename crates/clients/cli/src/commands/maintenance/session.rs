@@ -88,7 +88,8 @@ impl<'a> Session<'a> {
             let _ = self.send::<()>(&stop).await;
             let command = self.job.command();
             return Err(error.hint(format!(
-                "fix the cause and repeat the command to resume, or run `{command} --abort`"
+                "fix the cause and repeat the command to resume, or run `{command} --abort`; \
+                 a new run accepts the problems that `shoal status` shows at its start"
             )));
         }
         self.end().await.map(drop)
