@@ -19,6 +19,8 @@ pub struct ClusterFacts {
     pub copy_ages: BTreeMap<VolumeId, Millis>,
     /// The messages of `shoal status`, by a key that stays the same while a problem lasts.
     pub problems: BTreeMap<String, String>,
+    /// The keys of the problems that come from the checks of `shoal doctor`.
+    pub host_findings: BTreeSet<String>,
 }
 
 impl ClusterFacts {
@@ -95,6 +97,11 @@ impl ClusterFacts {
     pub(crate) fn obstacle(&self, run: &Run) -> Option<String> {
         let mut problems = self.all_problems();
         problems.retain(|key, _| !run.known_problems.contains(key));
+        // A reboot can change the host, as with a new kernel. An upgrade only changes the checks.
+        if !run.job.is_reboot() {
+            problems.retain(|key, _| !self.host_findings.contains(key));
+        }
+
         problems.into_values().next().or_else(|| self.stale_standby(run))
     }
 

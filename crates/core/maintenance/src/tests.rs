@@ -32,6 +32,7 @@ fn cluster(managers: u64, lines: &str) -> ClusterFacts {
         connected,
         copy_ages: BTreeMap::new(),
         problems: BTreeMap::new(),
+        host_findings: BTreeSet::new(),
     }
 }
 
@@ -290,4 +291,16 @@ fn a_standby_that_was_stale_before_the_run_is_only_a_warning() {
     assert_eq!(batches(&facts, later), ["a", "bd", "c"]);
     assert!(plan.warnings.contains(&reason));
     assert_eq!(decide_next_nodes(&facts, &earlier, 1), NextNodes::Wait(reason));
+}
+
+#[test]
+fn a_new_host_finding_holds_up_a_reboot_but_not_an_upgrade() {
+    let mut facts = cluster(1, "");
+    let (rebooting, _) = plan_as(&facts, reboot(), "one").unwrap();
+    let (upgrading, _) = plan_as(&facts, upgrade("shoal_1_amd64.deb"), "one").unwrap();
+    facts.problems.insert("finding".into(), "no VXLAN".into());
+    facts.host_findings.insert("finding".into());
+
+    assert_eq!(decide_next_nodes(&facts, &rebooting, 1), NextNodes::Wait("no VXLAN".into()));
+    assert_eq!(batches(&facts, upgrading), ["a", "bcd"]);
 }

@@ -151,7 +151,20 @@ fn condition(node: &Node, condition: &NodeCondition) -> Option<Problem> {
         _ => (ProblemKind::NodeUnhealthy, explain()),
     };
     let problem = Problem::new(kind, subject(node), message, hint);
-    Some(problem.about(&format!("condition-{}", condition.code as i32)))
+    Some(problem.about(&condition_topic(condition.code)))
+}
+
+fn condition_topic(code: ConditionCode) -> String {
+    format!("condition-{}", code as i32)
+}
+
+impl Problem {
+    /// `true` if it comes from the checks of `shoal doctor`.
+    #[must_use]
+    pub fn is_host_finding(&self) -> bool {
+        self.kind == ProblemKind::NodeUnhealthy
+            && self.own_cause.ends_with(&condition_topic(ConditionCode::HostFindings))
+    }
 }
 
 fn certificate(view: &Snapshot, node: &Node, now: Timestamp) -> Option<Problem> {
@@ -176,4 +189,20 @@ fn lacks_sites(node: &Node) -> Option<Problem> {
         let hint = format!("upgrade Shoal on {name} and on all managers");
         Problem::new(ProblemKind::NodeUnhealthy, subject(node), message, hint).about("sites")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_doctors_condition_is_a_host_finding() {
+        let view = testkit::fixture("node a ready").view;
+        let node = view.node(testkit::node_id("a")).unwrap();
+        for code in ConditionCode::ALL {
+            let problem = condition(node, &NodeCondition::new(code, "bad"));
+            let is_finding = problem.is_some_and(|it| it.is_host_finding());
+            assert_eq!(is_finding, code == ConditionCode::HostFindings, "{code:?}");
+        }
+    }
 }

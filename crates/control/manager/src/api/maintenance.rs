@@ -2,7 +2,7 @@
 
 use interfaces::store::Store;
 use maintenance::{ClusterFacts, Run};
-use problems::ProblemKind;
+use problems::{Problem, ProblemKind};
 use state::{ChangeAuthor, Snapshot};
 use types::Fault;
 
@@ -17,11 +17,13 @@ impl ClusterApi {
         }
 
         let view = self.snapshot();
-        let problems = self
-            .problems(&view, false)
+        let found = self.problems(&view, false);
+        let host_findings =
+            found.iter().filter(|it| it.is_host_finding()).map(problem_key).collect();
+        let problems = found
             .into_iter()
             .filter(|it| it.kind != ProblemKind::MaintenanceUnfinished)
-            .map(|it| (format!("{}/{}", it.kind.name(), it.subject.id), it.message))
+            .map(|it| (problem_key(&it), it.message))
             .collect();
         let copy_ages = self.with_volumes(|input| {
             input.view.volumes().filter_map(|it| Some((it.id, input.copy_age(it)?))).collect()
@@ -34,6 +36,7 @@ impl ClusterApi {
             connected: self.dispatcher.greetings().keys().copied().collect(),
             copy_ages,
             problems,
+            host_findings,
         })
     }
 
@@ -53,5 +56,14 @@ impl ClusterApi {
         {
             tracing::warn!(%error, "cannot hand over the leadership before a restart");
         }
+    }
+}
+
+fn problem_key(problem: &Problem) -> String {
+    let kind = problem.kind.name();
+    match problem.kind {
+        // A node can have several conditions, and a known one must not hide a new one.
+        ProblemKind::NodeUnhealthy => format!("{kind}/{}", problem.own_cause),
+        _ => format!("{kind}/{}", problem.subject.id),
     }
 }
