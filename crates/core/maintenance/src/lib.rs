@@ -4,6 +4,7 @@
 //! cluster's state and what the nodes report, so any command and any leader can continue a run.
 //! A node's phase is stored before the node is asked to act, and it acts only once per attempt.
 
+mod checksums;
 mod drain;
 mod messages;
 mod plan;
@@ -13,6 +14,7 @@ mod step;
 #[cfg(test)]
 mod tests;
 
+pub use checksums::find_digest;
 pub use messages::{
     AttemptState, HostRequest, HostState, Job, PACKAGE_BYTES_MAX, Package, PackageFormat, Plan,
     Progress, RunRequest, SkipReason, Upload, check_identifier,

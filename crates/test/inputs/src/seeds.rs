@@ -44,6 +44,8 @@ const SECCOMP: &str = r#"{"defaultAction":"SCMP_ACT_ERRNO","defaultErrnoRet":1,"
     {"names":["read","clone"],"action":"SCMP_ACT_ALLOW","args":[{"index":0,"value":7,"valueTwo":1,
     "op":"SCMP_CMP_MASKED_EQ"}],"includes":{"caps":["CAP_SYS_ADMIN"]},
     "excludes":{"arches":["x"]}}]}"#;
+const CHECKSUM_LISTS: [&str; 2] =
+    ["00  shoal.rpm\n1f *./shoal.deb\n", "\u{feff}SHA256 (shoal.deb) = 1f\r\n"];
 const API_QUERIES: [&str; 2] = [
     "filters=%7B%22label%22%3A%7B%22a%3Db%22%3Atrue%7D%2C%22until%22%3A%5B%2210m%22%5D%7D&\
      since=1.5",
@@ -107,6 +109,7 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
         "schedule" => texts(&["*/5 1-3,7 * jan mon-fri\nEurope/Berlin", "@daily", "0 2 29 2 ?"]),
         "path_message" => path_messages(),
         "web_labels" | "web_request" => texts(&crate::web::SEEDS),
+        "checksum_list" => texts(&CHECKSUM_LISTS),
         "cdi_file" => texts(&CDI_FILES),
         "plugin_config" => texts(&[PLUGIN_CONFIG]),
         "plugin_documents" => texts(&PLUGIN_DOCUMENTS),

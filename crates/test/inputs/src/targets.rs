@@ -21,7 +21,7 @@ pub struct Target {
     pub run: fn(&[u8]),
 }
 
-pub const TARGETS: [Target; 41] = [
+pub const TARGETS: [Target; 42] = [
     Target { name: "api_body", run: api_body },
     Target { name: "dockerfile", run: dockerfile },
     Target { name: "compose_file", run: compose_file },
@@ -63,6 +63,7 @@ pub const TARGETS: [Target; 41] = [
     Target { name: "web_labels", run: crate::web::labels },
     Target { name: "web_request", run: crate::web::request },
     Target { name: "path_message", run: path_message },
+    Target { name: "checksum_list", run: checksum_list },
 ];
 
 /// The target of that name.
@@ -90,6 +91,15 @@ fn api_body(bytes: &[u8]) {
         docker_api::decode_json::<InitRequest>(bytes)
             .map(|init| init.spec.to_spec(&ClusterSpec::default())),
     );
+}
+
+/// A digest must come from a line that names the file.
+fn checksum_list(bytes: &[u8]) {
+    let name = "shoal.deb";
+    if let Ok(Some(digest)) = maintenance::find_digest(bytes, name) {
+        let text = base::decode_text(bytes).expect("a list with a digest is text");
+        assert!(text.lines().any(|line| line.contains(name) && line.contains(&digest)));
+    }
 }
 
 /// The bytes before a NUL are `.env`, and those after it every other file.

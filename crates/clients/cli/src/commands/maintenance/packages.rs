@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use bytes::Bytes;
-use maintenance::{PACKAGE_BYTES_MAX, Package};
+use maintenance::{PACKAGE_BYTES_MAX, Package, find_digest};
 use sha2::{Digest as _, Sha256};
 
 use crate::error::CliError;
@@ -51,25 +51,7 @@ fn listed_digest(sums: &Path, name: &str) -> io::Result<Option<String>> {
         return Ok(None);
     }
     find_digest(&read_regular(sums)?, name)
-}
-
-fn find_digest(sums: &[u8], name: &str) -> io::Result<Option<String>> {
-    let text =
-        base::decode_text(sums).map_err(|reason| io::Error::other(format!("it {reason}")))?;
-    let mut entries = text.lines().filter_map(parse_entry);
-    let entry = entries.find(|(_, file)| file.trim_start_matches("./") == name);
-    Ok(entry.map(|(digest, _)| digest.to_owned()))
-}
-
-/// Returns the digest and the file name from a line of `sha256sum`, with or without `--tag`.
-fn parse_entry(line: &str) -> Option<(&str, &str)> {
-    let line = line.trim();
-    if let Some(tagged) = line.strip_prefix("SHA256 (") {
-        return tagged.rsplit_once(") = ").map(|(file, digest)| (digest, file));
-    }
-
-    let (digest, file) = line.split_once([' ', '\t'])?;
-    Some((digest, file.trim_start_matches([' ', '*'])))
+        .map_err(|reason| io::Error::other(format!("it {reason}")))
 }
 
 #[cfg(test)]
