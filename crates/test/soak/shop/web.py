@@ -56,14 +56,14 @@ def query(sql: str, *values: str) -> list[str]:
 
 class Shop(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
-        self.respond("select name from orders")
+        self.respond(None if self.path == "/about" else "select name from orders")
 
     def do_POST(self) -> None:
         self.respond("insert into orders values (%s) on conflict do nothing", self.path[1:])
 
-    def respond(self, sql: str, *values: str) -> None:
+    def respond(self, sql: str | None, *values: str) -> None:
         try:
-            status, lines = 200, [RELEASE, *query(sql, *values)]
+            status, lines = 200, [RELEASE, *query(sql, *values)] if sql else [RELEASE]
         except (psycopg2.Error, queue.Empty) as error:
             status, lines = 500, [repr(error)]
 

@@ -42,6 +42,8 @@ pub(crate) enum Violation {
     SilentOutage(String),
     #[error("the floating IP does not have exactly one owner that serves it")]
     NoSoleOwner,
+    #[error("the web tier failed through {0}, although that host was not rebooting")]
+    WebInterrupted(String),
     #[error("a problem stays after the recovery")]
     ProblemStays,
     #[error("a command reported success, but {0}")]

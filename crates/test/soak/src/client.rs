@@ -106,6 +106,14 @@ impl Client {
         Ok(lost)
     }
 
+    /// Requests a page that needs no database, through the node at this address only.
+    pub(crate) fn view_page(&self, address: &str) -> Result<()> {
+        let address: SocketAddr = format!("{address}:443").parse()?;
+        let state = Arc::clone(&self.0);
+        in_namespace(&self.0.namespace, move || state.request_through(&[address], "GET /about"))
+            .map(drop)
+    }
+
     pub(crate) fn orders_since(&self, since: Instant) -> Vec<Order> {
         self.0.orders.lock().iter().filter(|order| order.sent >= since).cloned().collect()
     }
@@ -162,6 +170,10 @@ impl ClientState {
         let mut addresses = self.addresses.lock().clone();
         let first = turn % addresses.len();
         addresses.rotate_left(first);
+        self.request_through(&addresses, method_and_path)
+    }
+
+    fn request_through(&self, addresses: &[SocketAddr], method_and_path: &str) -> Result<String> {
         let connect = |address| TcpStream::connect_timeout(address, CONNECT_TIMEOUT).ok();
         let socket = addresses.iter().find_map(connect).context("no node accepts a connection")?;
         socket.set_read_timeout(Some(RESPONSE_TIMEOUT))?;

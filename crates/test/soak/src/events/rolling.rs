@@ -1,19 +1,67 @@
 //! `swarm upgrade` and `node reboot --all`, with the test in the role of systemd.
+//!
+//! Orders may fail, because the only database task pauses with its daemon, and restarts when it
+//! moves. The replicated web tier must keep responding.
 
 use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use integration::{BackgroundCommand, CommandOutput, FakeSystemd};
 
 use super::Event;
-use crate::checks::expect_effect;
+use crate::checks::{Violation, expect_effect};
+use crate::machine::Machine;
 use crate::world::World;
 
 pub(super) const EVENTS: &[Event] = &[
-    Event::new("swarm-upgrade", swarm_upgrade).exclusive(),
-    Event::new("swarm-upgrade-broken", broken_upgrade).exclusive(),
-    Event::new("node-reboot-all", reboot_all).exclusive(),
+    Event::new("swarm-upgrade", |world| while_serving(world, 0, swarm_upgrade)).exclusive(),
+    Event::new("swarm-upgrade-broken", |world| while_serving(world, 0, broken_upgrade)).exclusive(),
+    Event::new("node-reboot-all", |world| while_serving(world, 1, reboot_all)).exclusive(),
 ];
+
+const VIEW_PERIOD: Duration = Duration::from_millis(250);
+
+/// Runs an event that reboots each host `reboots` times. A reboot causes one outage on its own
+/// host, so any further outage is a failure.
+fn while_serving(world: &World, reboots: usize, event: fn(&World) -> Result<()>) -> Result<()> {
+    let is_over = &AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let mut viewers = Vec::new();
+        for node in world.nodes().filter(|node| !node.is_at_home()) {
+            viewers.push((node, scope.spawn(move || count_outages(node, is_over))));
+        }
+
+        let result = event(world);
+        is_over.store(true, Ordering::Relaxed);
+        result?;
+
+        for (node, viewer) in viewers {
+            let outages = viewer.join().expect("viewers don't panic");
+            ensure!(outages <= reboots, Violation::WebInterrupted(node.to_string()));
+        }
+        Ok(())
+    })
+}
+
+/// An outage is an unbroken series of failed requests through the node.
+fn count_outages(node: Machine<'_>, is_over: &AtomicBool) -> usize {
+    let world = node.world;
+    let mut outages = 0;
+    let mut was_serving = true;
+    while !is_over.load(Ordering::Relaxed) && world.pause(0).is_ok() {
+        let result = world.client.view_page(&node.address());
+        if was_serving && let Err(error) = &result {
+            world.note(&format!("{node} stops serving pages: {error:#}"));
+            outages += 1;
+        }
+
+        was_serving = result.is_ok();
+        std::thread::sleep(VIEW_PERIOD);
+    }
+    outages
+}
 
 fn swarm_upgrade(world: &World) -> Result<()> {
     let (output, restarts) = upgrade(world, &world.random_below(u64::from(u32::MAX)).to_string())?;
