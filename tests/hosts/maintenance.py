@@ -1,4 +1,7 @@
-"""Three managers upgrade and reboot under systemd, while a client sends requests to each."""
+"""Three managers upgrade and reboot under systemd, while a client sends requests to each.
+
+The last host is installed from a .deb, and the others from a tarball.
+"""
 
 import subprocess
 import threading
@@ -6,23 +9,34 @@ from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from itertools import pairwise
+from pathlib import Path
 
 import services
-from machines import WAIT_SECONDS, CommandError, Host, Lab, package, wait_until
+from machines import WAIT_SECONDS, CommandError, Host, Lab, package, run, wait_until
 
 RUN_SECONDS = 6 * WAIT_SECONDS
 DAEMON = "systemctl show --property MainPID --value shoal"
 BOOT = "cat /proc/sys/kernel/random/boot_id"
 # This passes the installer's own check, and fails only when it is started as the daemon.
 BROKEN = '#!/bin/sh\n[ "$*" != daemon ] && echo shoal 0.3.0\n'
+NEXT_VERSION = "99.0.0"
 
 
 class Cluster:
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
+        binary = (lab.directory.parent / "bin/shoal").read_bytes()
+        _, deb = release(lab, "current", binary)
+        self.broken = release(lab, "broken", BROKEN.encode())
+        # The loader ignores whatever follows a program.
+        self.next = release(lab, "next", binary + b"next", "--package-version", NEXT_VERSION)
+
         self.hosts = [lab.boot() for _ in range(3)]
         for host in self.hosts:
             host.configure()
+        # Followers go in the order of their names, so this host never gets the broken binary,
+        # which only install.sh would replace with the previous one.
+        install_deb(self.hosts[-1], deb)
 
         first, *others = self.hosts
         self.endpoint = f"-H ssh://root@{first.address}"
@@ -77,18 +91,29 @@ def responds(host: Host) -> bool:
         return False
 
 
-def upgrade(cluster: Cluster, name: str, content: bytes) -> None:
-    binary = cluster.lab.directory / name
+def release(lab: Lab, name: str, content: bytes, *options: str) -> tuple[Path, Path]:
+    """Packages a program, and returns its tarball and its .deb."""
+    binary = lab.directory / name
     binary.write_bytes(content)
     binary.chmod(0o755)
-    tarball = package(binary.with_suffix(".release"), "--binary", binary)
-    cluster.shoal(f"swarm upgrade --force {tarball}")
+    tarball = package(binary.with_suffix(".release"), "--binary", binary, *options)
+    return tarball, next(tarball.parent.glob("*.deb"))
+
+
+def install_deb(host: Host, deb: Path) -> None:
+    run("scp", "-F", host.directory / "ssh_config", deb, f"{host.address}:/var/tmp/shoal.deb")
+    host.run("dpkg --install /var/tmp/shoal.deb")
+
+
+def upgrade(cluster: Cluster, files: tuple[Path, Path]) -> None:
+    tarball, deb = files
+    cluster.shoal(f"swarm upgrade --force {tarball} {deb}")
 
 
 def a_broken_binary_stops_at_the_first_node(cluster: Cluster) -> None:
     daemons = cluster.on_all(DAEMON)
     try:
-        upgrade(cluster, "broken", BROKEN.encode())
+        upgrade(cluster, cluster.broken)
     except CommandError as error:
         assert "cannot upgrade guest" in str(error), error
     else:
@@ -99,9 +124,11 @@ def a_broken_binary_stops_at_the_first_node(cluster: Cluster) -> None:
 
 
 def every_node_upgrades(cluster: Cluster) -> None:
-    # The loader ignores whatever follows a program.
-    upgrade(cluster, "next", (cluster.lab.directory.parent / "bin/shoal").read_bytes() + b"next")
+    upgrade(cluster, cluster.next)
     assert cluster.on_all(f"tail -c 4 /proc/$({DAEMON})/exe") == 3 * ["next"]
+
+    status = cluster.hosts[-1].run("dpkg-query --show --showformat '${Status} ${Version}' shoal")
+    assert status == f"install ok installed {NEXT_VERSION}", status
 
 
 def every_node_reboots(cluster: Cluster) -> None:
