@@ -62,8 +62,9 @@ impl OwnUnit {
         if let Some(script) = self.script("install.sh") {
             command.arg("/bin/sh").arg(script).args(["--sha256", sha256]);
         } else if self.format() == Some(PackageFormat::Deb) {
-            command.args(["apt-get", "install", "--yes", "--reinstall", "--allow-downgrades"]);
-            command.args(["--no-remove", "--option", "DPkg::Lock::Timeout=300"]);
+            let query = ["--show", "--showformat=${db:Status-Status}", "shoal"];
+            let status = run(Command::new("dpkg-query").args(query)).await?;
+            command.args(deb_installer(&status).split(' '));
         } else {
             command.args(["rpm", "--upgrade", "--replacepkgs", "--replacefiles", "--oldpackage"]);
         }
@@ -73,6 +74,16 @@ impl OwnUnit {
     pub(crate) async fn reboot(&self) -> io::Result<()> {
         run(Command::new("systemctl").arg("reboot")).await.map(drop)
     }
+}
+
+/// apt-get waits for other installations and resolves dependencies. However, it can't reinstall a
+/// version that an earlier attempt has left unconfigured.
+fn deb_installer(package_status: &str) -> &'static str {
+    if package_status != "installed" {
+        return "dpkg --install";
+    }
+    "apt-get install --yes --reinstall --allow-downgrades --no-remove \
+     --option DPkg::Lock::Timeout=300"
 }
 
 pub(crate) async fn is_installing() -> io::Result<bool> {
@@ -113,4 +124,17 @@ async fn run(command: &mut Command) -> io::Result<String> {
 async fn output(command: &mut Command) -> io::Result<Output> {
     command.env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).kill_on_drop(true);
     tokio::time::timeout(COMMAND_TIMEOUT, command.output()).await?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dpkg_repeats_an_unfinished_installation() {
+        assert!(deb_installer("installed").starts_with("apt-get install "));
+        for status in ["half-configured", "half-installed", "unpacked"] {
+            assert_eq!(deb_installer(status), "dpkg --install");
+        }
+    }
 }
