@@ -89,7 +89,7 @@ impl<'a> Session<'a> {
             let command = self.job.command();
             return Err(error.hint(format!(
                 "fix the cause and repeat the command to resume, or run `{command} --abort`; \
-                 a new run accepts the problems that `shoal status` shows at its start"
+                 to continue despite a new problem, abort and then repeat the command"
             )));
         }
         self.end().await.map(drop)
