@@ -6,10 +6,10 @@ use std::os::fd::OwnedFd;
 use interfaces::network::{ContainerNetwork, NodeNetworking};
 use linux_net::netlink::{APPEND, CREATE, Message, attribute, attributes};
 use linux_net::netns::enter;
-use linux_net::nft::V4_ONLY;
-use linux_net::nft::expression::Rule;
+use linux_net::nft::expression::{Family, PayloadBase, Rule};
 use linux_net::nft::foreign::{ChainName, RulePlacement};
 use linux_net::nft::table::NftSocket;
+use linux_net::nft::{INET, V4_ONLY};
 use types::ConditionCode;
 
 use super::lab::*;
@@ -229,49 +229,66 @@ fn iptables_reads_back_the_port_that_is_let_in() {
     assert_eq!(ours, theirs);
 }
 
+fn append(wall: &mut NftSocket, (family, table, name): (u8, &str, &str), rule: &Rule) {
+    let chain = ChainName { family, table: table.into(), name: name.into() };
+    let place = RulePlacement { chain: &chain, comment: "administrator", before: None };
+    wall.add_foreign(&place, rule).unwrap();
+}
+
+fn from_office() -> Rule {
+    Rule::for_family(Family::V4).source(Family::V4, 0).equals(0, &[10, 0, 0, 7])
+}
+
+fn to_https(rule: Rule) -> Rule {
+    rule.protocol(6).load(PayloadBase::Transport, 2, 2, 0).equals(0, &443_u16.to_be_bytes())
+}
+
 #[test]
-fn the_proxys_ports_are_open_only_while_it_listens_and_across_a_restart() {
+fn the_proxys_ports_stay_closed_and_are_reported_until_https_is_allowed() {
     in_lab(1, async |lab| {
         lab.update_all().await;
         let host = &lab.hosts[0];
         let _proxy = Server::start_in(&host.namespace, "proxy", 443);
-        let _wall = load(&host.namespace, FIREWALLD);
+        let mut wall = load(&host.namespace, FIREWALLD);
         let is_open = || request(&lab.client, (host.address, 443)).is_ok();
-        assert!(!is_open());
 
         host.path.set_proxy_ports([80, 443].into()).await.unwrap();
-        assert!(is_open());
-
-        let options = host_options(host.dir.path(), "h1", Some(host.address));
-        let restarted = open_in(&host.namespace, options).await;
-        assert!(is_open());
-        restarted.update(lab.update_for(0)).await.unwrap();
-        assert!(is_open());
-
-        restarted.set_proxy_ports([].into()).await.unwrap();
+        host.path.repair().await.unwrap();
         assert!(!is_open());
+        let output = conditions(host).await;
+        assert!(output.contains("--permanent --add-port=80/tcp --add-port=443/tcp"), "{output}");
+        assert!(output.len() <= 256, "managers would truncate the command");
+
+        let chain = (INET, "firewalld", "filter_IN_public_allow");
+        append(&mut wall, chain, &to_https(Rule::new()).accept());
+        assert!(is_open());
+        assert_eq!(conditions(host).await, "");
     });
 }
 
 #[test]
-fn the_proxy_passes_ufw_and_a_rule_that_blocks_it_is_reported() {
+fn a_blocked_proxy_is_reported_unless_some_clients_are_allowed() {
     in_lab(1, async |lab| {
         lab.update_all().await;
         let host = &lab.hosts[0];
-        let _proxy = Server::start_in(&host.namespace, "proxy", 443);
         let mut wall = load(&host.namespace, UFW);
+        let chain = |name: &'static str| (V4_ONLY, "filter", name);
         assert_eq!(enter(&host.namespace, firewalls).unwrap(), [FirewallKind::Ufw]);
 
-        host.path.set_proxy_ports([443].into()).await.unwrap();
-        request(&lab.client, (host.address, 443)).unwrap();
-        assert_eq!(conditions(host).await, "");
-
-        let chain =
-            ChainName { family: V4_ONLY, table: "filter".into(), name: "ufw-user-input".into() };
-        let place = RulePlacement { chain: &chain, comment: "deny", before: None };
-        wall.add_foreign(&place, &Rule::new().legacy_port(6, 443).drop()).unwrap();
+        host.path.set_proxy_ports([80, 443].into()).await.unwrap();
+        host.path.repair().await.unwrap();
         let output = conditions(host).await;
-        assert!(output.contains("ufw-user-input") && output.contains("TCP port 443"), "{output}");
+        assert!(output.contains("`ufw allow 80/tcp && ufw allow 443/tcp`"), "{output}");
+
+        append(&mut wall, chain("ufw-user-input"), &to_https(Rule::new()).drop());
+        let output = conditions(host).await;
+        assert!(output.contains("ufw-user-input") && output.contains("443/tcp"), "{output}");
+
+        // Like a source zone, one rule selects the clients and another one the port.
+        let zone = "ufw-track-forward";
+        append(&mut wall, chain("ufw-before-logging-input"), &from_office().jump(zone));
+        append(&mut wall, chain(zone), &to_https(Rule::new()).accept());
+        assert_eq!(conditions(host).await, "");
     });
 }
 
@@ -296,6 +313,7 @@ fn only_the_firewalld_of_this_namespace_is_configured_and_it_is_cleaned_up() {
 
         set_pid(std::process::id());
         host.path.repair().await.unwrap();
+        host.path.with_node("leave", DataPathState::remove_firewall_rules).await.unwrap();
         assert_eq!(calls(), "");
 
         let mut command = tokio::process::Command::new("sleep");
@@ -303,15 +321,13 @@ fn only_the_firewalld_of_this_namespace_is_configured_and_it_is_cleaned_up() {
         let firewalld = enter(&host.namespace, || command.spawn()).unwrap();
         set_pid(firewalld.id().unwrap());
         host.path.set_proxy_ports([443].into()).await.unwrap();
+        host.path.repair().await.unwrap();
         host.path.with_node("leave", DataPathState::remove_firewall_rules).await.unwrap();
 
-        let https = "public rule priority=32767 port port=443 protocol=tcp accept";
         let vxlan = "public rule priority=32767 port port=4789 protocol=udp accept";
         let expected = [
-            format!("addRichRule ssi {https} 0"),
             format!("addRichRule ssi {vxlan} 0"),
             format!("addInterface ss trusted {prefix}+"),
-            format!("removeRichRule ss {https}"),
             format!("removeRichRule ss {vxlan}"),
             format!("removeInterface ss trusted {prefix}+"),
         ];
