@@ -1,8 +1,9 @@
 """The kinds of hosts that Shoal must work on. All of them start from the same disk."""
 
+import re
 from dataclasses import dataclass
 
-from machines import Host, Lab
+from machines import Host, Lab, wait_until
 from sandbox import SWITCH
 
 
@@ -99,3 +100,20 @@ def start(lab: Lab, environment: Environment) -> Host:
     """)
     container.configure()
     return container
+
+
+def open_proxy_ports(lab: Lab, host: Host, environment: Environment) -> None:
+    """Follows the advice of `shoal status` on a host whose firewall blocks a served name."""
+    if not environment.has_firewall:
+        return
+
+    def advice() -> list[str]:
+        # The exit status is 1 while there are problems.
+        status = lab.shoal("status || test $? = 1")
+        return re.findall(r"blocks the HTTP proxy on 80/tcp and 443/tcp: run `([^`]+)`", status)
+
+    command = wait_until("the blocked proxy is reported", advice)[0]
+    assert command in host.run("shoal doctor")
+
+    host.run(command)
+    wait_until("the report is gone", lambda: not advice())

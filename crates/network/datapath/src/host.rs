@@ -40,17 +40,23 @@ impl FirewallKind {
         }
     }
 
-    /// Returns the shell command that opens a TCP port.
+    /// Returns the shell command that opens TCP ports.
     #[must_use]
-    pub fn allow_tcp_command(self, port: u16) -> String {
-        match self {
-            Self::Firewalld => {
-                format!("firewall-cmd --permanent --add-port={port}/tcp && firewall-cmd --reload")
-            }
+    pub fn allow_tcp_command(self, ports: &[u16]) -> String {
+        let part = |port: &u16| match self {
+            Self::Firewalld => format!("--add-port={port}/tcp"),
             Self::Ufw => format!("ufw allow {port}/tcp"),
             Self::IptablesLegacy => {
                 format!("iptables-legacy -I INPUT -p tcp --dport {port} -j ACCEPT")
             }
+        };
+        let parts: Vec<String> = ports.iter().map(part).collect();
+
+        match self {
+            Self::Firewalld => {
+                format!("firewall-cmd --permanent {} && firewall-cmd --reload", parts.join(" "))
+            }
+            Self::Ufw | Self::IptablesLegacy => parts.join(" && "),
         }
     }
 }
@@ -72,10 +78,7 @@ pub fn firewalls() -> io::Result<Vec<FirewallKind>> {
         found.push(FirewallKind::Firewalld);
     }
 
-    // `ufw disable` leaves this chain behind, but empties it.
-    let ufw =
-        ChainName { family: V4_ONLY, table: "filter".into(), name: "ufw-before-input".into() };
-    if socket.foreign_rules(&ufw).is_ok_and(|rules| !rules.is_empty()) {
+    if has_ufw(&mut socket) {
         found.push(FirewallKind::Ufw);
     }
 
@@ -84,4 +87,11 @@ pub fn firewalls() -> io::Result<Vec<FirewallKind>> {
         found.push(FirewallKind::IptablesLegacy);
     }
     Ok(found)
+}
+
+pub(crate) fn has_ufw(socket: &mut NftSocket) -> bool {
+    // `ufw disable` leaves this chain behind, but empties it.
+    let chain =
+        ChainName { family: V4_ONLY, table: "filter".into(), name: "ufw-before-input".into() };
+    socket.foreign_rules(&chain).is_ok_and(|rules| !rules.is_empty())
 }

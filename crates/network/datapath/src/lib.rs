@@ -55,6 +55,7 @@ use crate::drain::{DrainingContainer, ScanQueue, TrackedAddresses};
 pub use crate::error::DataPathError;
 pub use crate::firewall::blocked_ports::{chain_blocking_tcp, chain_blocking_udp};
 pub use crate::firewall::forwarding::UnrelatedTraffic;
+pub use crate::firewall::proxy_ports::{BlockedProxy, blocked_proxy};
 use crate::instance_names::check_id;
 pub use crate::instance_names::{CANDIDATES, is_own_link};
 pub use crate::local_api::ConnectOptions;

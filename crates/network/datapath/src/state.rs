@@ -23,7 +23,6 @@ use crate::drain::TrackedAddresses;
 use crate::firewall::egress;
 use crate::firewall::firewalld::Firewalld;
 use crate::firewall::forwarding::Forwarding;
-use crate::firewall::proxy_ports::ProxyPorts;
 use crate::instance_names::{InstanceNames, LinkNames, choose_mesh_subnets};
 use crate::local_networks::LocalNetworks;
 use crate::namespace::dns_redirect::ResolverPorts;
@@ -62,7 +61,7 @@ pub(crate) struct DataPathState {
     pub(crate) local: LocalNetworks,
     pub(crate) forwarding: Forwarding,
     pub(crate) firewalld: Firewalld,
-    pub(crate) proxy_ports: ProxyPorts,
+    pub(crate) proxy_ports: Vec<u16>,
     peers: Peers,
     pub(crate) encryption: EncryptionState,
     pub(crate) pool: NamespacePool,
@@ -154,7 +153,7 @@ impl DataPathState {
             local: LocalNetworks::default(),
             forwarding,
             firewalld: Firewalld::open(run_dir),
-            proxy_ports: ProxyPorts::open(run_dir),
+            proxy_ports: Vec::new(),
             peers: Peers { all: AllPeers::new(), changed: false, token: first_token() },
             encryption: EncryptionState::default(),
             pool,

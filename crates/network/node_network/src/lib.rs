@@ -296,7 +296,7 @@ impl NodeNetwork {
                     wanted.mark_unchanged();
                     missing = self.reserve().await.is_none_or(|missing| !missing.is_empty());
                 }
-                Wakeup::ProxyPorts => self.open_proxy_ports().await,
+                Wakeup::ProxyPorts => self.report_proxy_ports().await,
                 Wakeup::Conditions => {
                     let mut found = problem.borrow_and_update().clone();
                     ports::add_proxy_ports(&mut found, &web_ports.borrow_and_update());

@@ -52,25 +52,25 @@ impl NodeNetwork {
         Some(missing)
     }
 
-    /// Returns once the proxy has the update, and the host's firewall lets its clients in.
+    /// Returns once the proxy has the update, and the data path knows its ports.
     pub(crate) async fn update_proxy(&self, update: &NetworkMapUpdate) {
         let mut ports = self.web.listening_ports();
         ports.mark_unchanged();
 
         self.web.update(update).await;
         if ports.has_changed().unwrap_or_default() {
-            self.open_proxy_ports().await;
+            self.report_proxy_ports().await;
         }
     }
 
-    pub(crate) async fn open_proxy_ports(&self) {
+    /// Tells the data path which ports to check the host's firewall for.
+    pub(crate) async fn report_proxy_ports(&self) {
         let _reserving = self.reserving.lock().await;
         let ports = self.web.listening_ports().borrow().clone();
         let Some(ports) = ports else { return };
 
-        // The data path's own loop tries again.
         if let Err(error) = self.path.set_proxy_ports(ports).await {
-            tracing::warn!(error = %chain(&error), "cannot update the host's firewall");
+            tracing::warn!(error = %chain(&error), "cannot check the host's firewall");
         }
     }
 }

@@ -3,18 +3,18 @@
 use std::io;
 
 use datapath::host::{FirewallKind, firewalls};
-use datapath::{chain_blocking_tcp, chain_blocking_udp};
+use datapath::{blocked_proxy, chain_blocking_tcp, chain_blocking_udp};
 use types::limits::{DATA_PATH_PORT_DEFAULT, ENCRYPTION_PORTS_DEFAULT};
 
 use crate::{Check, DoctorOptions, Finding, MANAGER_PORT, is_root};
 
-pub(crate) fn rules() -> Vec<Finding> {
+pub(crate) fn rules(options: &DoctorOptions) -> Vec<Finding> {
     let check = Check::Firewall;
     if !is_root() {
         return vec![check.needs_root("read the firewall's rules")];
     }
 
-    match blocked_traffic() {
+    match blocked_traffic(options) {
         Ok(found) if found.is_empty() => {
             vec![check.ok("no rule blocks the cluster's default ports")]
         }
@@ -25,14 +25,16 @@ pub(crate) fn rules() -> Vec<Finding> {
     }
 }
 
-fn blocked_traffic() -> io::Result<Vec<Finding>> {
+fn blocked_traffic(options: &DoctorOptions) -> io::Result<Vec<Finding>> {
     let check = Check::Firewall;
     let kinds = firewalls()?;
     let mut found = Vec::new();
 
     if let Some(chain) = chain_blocking_tcp(MANAGER_PORT)? {
         let fix = match kinds.first() {
-            Some(kind) => format!("on a manager, run `{}`", kind.allow_tcp_command(MANAGER_PORT)),
+            Some(kind) => {
+                format!("on a manager, run `{}`", kind.allow_tcp_command(&[MANAGER_PORT]))
+            }
             None => "on a manager, allow it in that chain for the other nodes".to_owned(),
         };
         let message = format!("{chain} blocks TCP port {MANAGER_PORT} for some or all hosts");
@@ -44,6 +46,13 @@ fn blocked_traffic() -> io::Result<Vec<Finding>> {
             let message = format!("{chain} blocks UDP port {port}, which overlay networks use");
             found.push(check.warning(message, "allow it in that chain for the other nodes"));
         }
+    }
+
+    if options.serves_web
+        && let Some(blocked) = blocked_proxy()?
+    {
+        let fix = format!("if this node should serve host names, {}", blocked.fix);
+        found.push(check.advice(blocked.problem, fix));
     }
 
     if kinds.contains(&FirewallKind::IptablesLegacy) {

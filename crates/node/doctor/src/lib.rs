@@ -45,7 +45,7 @@ pub fn examine(options: &DoctorOptions) -> Vec<Finding> {
         (Check::Cgroups, |_| kernel::cgroups()),
         (Check::Storage, |options| vec![storage::data_dir(&options.data_dir)]),
         (Check::DiskSpace, |options| vec![storage::space(options)]),
-        (Check::Firewall, |_| firewall::rules()),
+        (Check::Firewall, firewall::rules),
         (Check::Forwarding, |options| Vec::from_iter(firewall::forwarding(options))),
         (Check::Ports, ports::conflicts),
         (Check::Clock, |_| vec![time::system_clock()]),

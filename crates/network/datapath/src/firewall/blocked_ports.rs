@@ -4,7 +4,7 @@
 
 use std::io;
 
-use linux_net::nft::evaluate::Packet;
+use linux_net::nft::evaluate::{Link, Packet};
 use linux_net::nft::expression::{Family, NEW};
 use linux_net::nft::table::NftSocket;
 use linux_net::nft::trace::{TraceResult, Tracer};
@@ -31,11 +31,9 @@ fn blocking_chain(protocol: u8, port: u16) -> io::Result<Option<String>> {
         return Ok(Some("the chain INPUT of iptables-legacy".to_owned()));
     }
 
-    let mut route = RouteSocket::open()?;
-    let uplink = find_uplink(&route.links()?, &route.routes(Family::V4.number())?, "");
     let packet = Packet {
         family: Family::V4,
-        input: uplink.map(|uplink| uplink.link),
+        input: uplink()?,
         output: None,
         service: Some((protocol, port)),
         state: NEW,
@@ -54,6 +52,12 @@ fn blocking_chain(protocol: u8, port: u16) -> io::Result<Option<String>> {
         return Ok(Some(format!("the chain {chain} of table {}", base.table)));
     }
     Ok(None)
+}
+
+pub(super) fn uplink() -> io::Result<Option<Link>> {
+    let mut route = RouteSocket::open()?;
+    let uplink = find_uplink(&route.links()?, &route.routes(Family::V4.number())?, "");
+    Ok(uplink.map(|uplink| uplink.link))
 }
 
 const TCP: u8 = libc::IPPROTO_TCP as u8;

@@ -187,18 +187,14 @@ impl Firewalld {
 
 impl Entry {
     fn allowing(allowance: Allowance) -> Option<Self> {
-        // With the last priority, the administrator's rules come first.
-        let open = |port: u16, protocol: &str| {
-            Self::RichRule(format!(
-                "rule priority=32767 port port={port} protocol={protocol} accept"
-            ))
-        };
         match allowance {
             Allowance::From(link) | Allowance::Within(link) => Some(Self::Interface(link)),
             // firewalld accepts replies and translated connections before it looks at zones.
             Allowance::To(_) => None,
-            Allowance::Port(port) => Some(open(port, "udp")),
-            Allowance::Proxy(port) => Some(open(port, "tcp")),
+            // With the last priority, the administrator's rules come first.
+            Allowance::Port(port) => Some(Self::RichRule(format!(
+                "rule priority=32767 port port={port} protocol=udp accept"
+            ))),
         }
     }
 

@@ -18,7 +18,7 @@ use linux_net::nft::trace::{RulePosition, TraceResult, Tracer};
 use linux_net::nft::{INET, V4_ONLY, V6_ONLY, hook};
 
 use crate::firewall::iptables_legacy::{Chain, LegacyTable};
-use crate::firewall::tables::{TCP, UDP, forwarding};
+use crate::firewall::tables::{UDP, forwarding};
 use crate::state::DataPathState;
 
 /// A packet that has to pass, and the rule that allows it.
@@ -38,8 +38,6 @@ pub(super) enum Allowance {
     Within(String),
     /// A UDP port of the data path.
     Port(u16),
-    /// A TCP port of the HTTP proxy.
-    Proxy(u16),
 }
 
 /// The rules that Shoal wants at each position before another firewall's final drop.
@@ -137,34 +135,6 @@ impl DataPathState {
             let packet = Packet { family, input, output: None, service, state, translated: false };
             RequiredTraffic { hook: hook::INPUT, packet, allowance: Allowance::Port(port) }
         }));
-        all.extend(self.proxy_traffic());
-        all
-    }
-
-    /// Clients reach the proxy through the uplink, and other nodes at the data path address.
-    fn proxy_traffic(&self) -> Vec<RequiredTraffic> {
-        let uplink = self.host_info.uplink.clone().map(|uplink| uplink.link);
-        let own = self.host_info.address_link.clone();
-        let mut inputs = vec![uplink.clone().or(own.clone()), own.or(uplink)];
-        inputs.dedup();
-
-        let mut all = Vec::new();
-        for port in self.proxy_ports.iter() {
-            for input in &inputs {
-                all.extend(Family::ALL.map(|family| RequiredTraffic {
-                    hook: hook::INPUT,
-                    packet: Packet {
-                        family,
-                        input: input.clone(),
-                        output: None,
-                        service: Some((TCP, port)),
-                        state: NEW,
-                        translated: false,
-                    },
-                    allowance: Allowance::Proxy(port),
-                }));
-            }
-        }
         all
     }
 
@@ -185,7 +155,6 @@ impl DataPathState {
     /// Removes Shoal's rules from other firewalls. A rule that cannot be removed is harmless,
     /// because the traffic that it allows no longer exists.
     pub(crate) fn remove_firewall_rules(&mut self) -> io::Result<()> {
-        self.proxy_ports.set(BTreeSet::new())?;
         self.close_firewalld();
 
         let comment = self.names.table.clone();
@@ -216,6 +185,8 @@ impl DataPathState {
     /// Describes the traffic of Shoal that other firewalls drop despite Shoal's rules.
     pub(crate) fn foreign_drops(&mut self) -> io::Result<Vec<String>> {
         let mut all = self.legacy_drops()?;
+        all.extend(self.proxy_drops()?);
+
         let comment = self.names.table.clone();
         let required = self.required_traffic();
         let Some(socket) = self.host.filter() else { return Ok(all) };
@@ -282,19 +253,7 @@ impl DataPathState {
                     head(Chain::Forward)
                 ));
             }
-            if !table.drops(Chain::Input) {
-                continue;
-            }
-
-            for port in self.proxy_ports.iter().filter(|port| !table.allows_port(TCP, *port)) {
-                all.push(format!(
-                    "{}: the HTTP proxy is blocked; to allow it, run `{tool} -I INPUT -p tcp \
-                     --dport {port} -j ACCEPT`",
-                    head(Chain::Input)
-                ));
-            }
-
-            if over_v6 != (family == Family::V6) {
+            if !table.drops(Chain::Input) || over_v6 != (family == Family::V6) {
                 continue;
             }
             let closed = ports.iter().filter(|port| !table.allows_udp_port(**port));
@@ -328,7 +287,6 @@ impl Allowance {
             Self::To(link) => Rule::new().out_link(link),
             Self::Within(link) => Rule::new().in_link(link).out_link(link),
             Self::Port(port) => port_rule(family, UDP, *port),
-            Self::Proxy(port) => port_rule(family, TCP, *port),
         }
         .accept()
     }
@@ -344,10 +302,6 @@ impl Allowance {
             Self::Port(port) => (
                 format!("other nodes' packets to UDP port {port}"),
                 format!("--add-port={port}/udp"),
-            ),
-            Self::Proxy(port) => (
-                format!("requests to the HTTP proxy on TCP port {port}"),
-                format!("--add-port={port}/tcp"),
             ),
         }
     }

@@ -4,7 +4,7 @@
 //! A rule that only may match decides nothing, and whatever cannot be read is assumed to let the
 //! packet pass.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::rc::Rc;
 
@@ -79,6 +79,40 @@ impl<'a> Tracer<'a> {
             }
             ChainResult::Returned => TraceResult::Passes,
         })
+    }
+
+    /// Returns `true` if a rule singles out the packet's port and accepts it from some senders.
+    pub fn may_accept_port(&mut self, base: &BaseChain, packet: &Packet) -> io::Result<bool> {
+        // A rule that could also match port 0 isn't about any particular port.
+        let service = packet.service.map(|(protocol, _)| (protocol, 0));
+        let other = Packet { service, ..packet.clone() };
+
+        let mut seen = BTreeSet::new();
+        let mut pending = vec![(base.chain_name(), false)];
+        while let Some((chain, is_for_port)) = pending.pop() {
+            if !seen.insert((chain.name.clone(), is_for_port)) {
+                continue;
+            }
+
+            let rules = self.rules(&chain)?;
+            for rule in rules.iter().take(RULES_MAX) {
+                let (matched, verdict) = self.evaluate(&chain, rule, packet);
+                if matched == RuleMatch::No {
+                    continue;
+                }
+
+                let is_for_port =
+                    is_for_port || self.evaluate(&chain, rule, &other).0 == RuleMatch::No;
+                match verdict {
+                    Verdict::Accept if is_for_port => return Ok(true),
+                    Verdict::Jump(name) | Verdict::Goto(name) => {
+                        pending.push((ChainName { name, ..chain.clone() }, is_for_port));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the chains that packets reached, with all their rules.
