@@ -2,11 +2,12 @@
 //!
 //! Only the runtime configuration changes, and only if the kernel's rules block something. That
 //! also covers reloads and restarts. Each entry is recorded before it is added, and only recorded
-//! entries are ever removed.
+//! entries are ever removed. The calls run on a thread, so a hung firewalld can't stall the node.
 
 use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
@@ -14,21 +15,28 @@ use linux_net::nft::table::BaseChain;
 use linux_net::nft::trace::{TraceResult, Tracer};
 use supervision::Backoff;
 
-use super::firewalld_bus::FirewalldBus;
+use super::firewalld_bus::{FirewalldBus, TIMEOUT};
 use super::host_firewall::{Allowance, FIREWALLD, RequiredTraffic, tables_of, traffic_for};
 use super::write_record;
 use crate::state::DataPathState;
 
-/// The entries that Shoal has added to firewalld.
+/// Sends changes to firewalld, one batch at a time.
 #[derive(Debug)]
 pub(crate) struct Firewalld {
     pub(crate) busctl: PathBuf,
-    file: PathBuf,
-    /// Each entry with its zone.
-    added: BTreeSet<(String, Entry)>,
+    ledger: Ledger,
+    running: Option<Receiver<(Ledger, Changes, io::Result<()>)>>,
     /// The changes that failed last, and when to try them again.
     failed: Option<(Changes, Instant)>,
     backoff: Backoff,
+}
+
+/// The entries that Shoal has added to firewalld.
+#[derive(Clone, Debug)]
+struct Ledger {
+    file: PathBuf,
+    /// Each entry with its zone.
+    added: BTreeSet<(String, Entry)>,
 }
 
 /// A setting of a zone.
@@ -53,13 +61,12 @@ impl DataPathState {
         chains: &[BaseChain],
         required: &[RequiredTraffic],
     ) -> io::Result<usize> {
+        let finished = self.firewalld.wait(Duration::ZERO);
+        let external = self.external_links();
         let mut table = tables_of(chains).concat();
         table.retain(|chain| chain.table == FIREWALLD);
         let Some(socket) = self.host.filter().filter(|_| !table.is_empty()) else { return Ok(0) };
 
-        let uplink = self.host_info.uplink.as_ref().map(|uplink| &uplink.link);
-        let external = uplink.into_iter().chain(&self.host_info.address_link);
-        let external: Vec<&str> = external.map(|link| link.name.as_str()).collect();
         let entry_for = |traffic: &RequiredTraffic| {
             Entry::allowing(traffic.allowance.clone().widened(&self.names.link_prefix))
                 .filter(|entry| !external.iter().any(|link| entry.trusts(link)))
@@ -79,7 +86,7 @@ impl DataPathState {
         }
 
         let wanted: BTreeSet<Entry> = required.iter().filter_map(entry_for).collect();
-        for (zone, entry) in &self.firewalld.added {
+        for (zone, entry) in &self.firewalld.ledger.added {
             let is_known = match entry {
                 Entry::Interface(_) => self.local.is_loaded(),
                 Entry::RichRule(_) => self.knows_ports(),
@@ -88,13 +95,24 @@ impl DataPathState {
                 changes.surplus.insert((zone.clone(), entry.clone()));
             }
         }
-        Ok(self.firewalld.perform(changes, &self.namespace))
+        Ok(finished + self.firewalld.perform(changes, &self.namespace, PATIENCE))
     }
 
     /// Removes all of Shoal's entries.
     pub(super) fn close_firewalld(&mut self) {
-        let changes = Changes { surplus: self.firewalld.added.clone(), ..Changes::default() };
-        self.firewalld.perform(changes, &self.namespace);
+        let started = Instant::now();
+        self.firewalld.wait(TIMEOUT);
+
+        let changes =
+            Changes { surplus: self.firewalld.ledger.added.clone(), ..Changes::default() };
+        self.firewalld.perform(changes, &self.namespace, TIMEOUT.saturating_sub(started.elapsed()));
+    }
+
+    /// Returns the links on which other hosts reach this one.
+    pub(super) fn external_links(&self) -> Vec<String> {
+        let uplink = self.host_info.uplink.as_ref().map(|uplink| &uplink.link);
+        let links = uplink.into_iter().chain(&self.host_info.address_link);
+        links.map(|link| link.name.clone()).collect()
     }
 }
 
@@ -103,64 +121,104 @@ impl Firewalld {
         let file = run_dir.join("firewalld");
         let text = fs::read_to_string(&file).unwrap_or_default();
         let added = text.lines().filter_map(parse_line).collect();
-        Self { busctl: BUSCTL.into(), file, added, failed: None, backoff: RETRIES }
+        let ledger = Ledger { file, added };
+        Self { busctl: BUSCTL.into(), ledger, running: None, failed: None, backoff: RETRIES }
     }
 
-    /// A failure stops nothing, because blocked traffic is reported as a node condition.
-    fn perform(&mut self, changes: Changes, namespace: &OwnedFd) -> usize {
-        if self
-            .failed
-            .as_ref()
-            .is_some_and(|(failed, at)| *failed == changes && Instant::now() < *at)
-        {
+    /// A failure stops nothing, because blocked traffic is reported as a node condition. Changes
+    /// that are skipped here come up again at the next repair.
+    fn perform(&mut self, changes: Changes, namespace: &OwnedFd, patience: Duration) -> usize {
+        let failed = self.failed.as_ref();
+        let is_early =
+            failed.is_some_and(|(failed, at)| *failed == changes && Instant::now() < *at);
+        if is_early || self.running.is_some() {
             return 0;
         }
 
-        let count = changes.missing.len() + changes.surplus.len();
-        if count > 0
-            && let Err(error) = self.send(&changes, namespace)
-        {
+        self.failed = None;
+        if changes == Changes::default() {
+            self.backoff.reset();
+        } else if let Err(error) = self.start(changes, namespace) {
+            tracing::warn!(%error, "cannot start configuring firewalld");
+        }
+        self.wait(patience)
+    }
+
+    fn start(&mut self, changes: Changes, namespace: &OwnedFd) -> io::Result<()> {
+        let namespace = namespace.try_clone()?;
+        let busctl = self.busctl.clone();
+        let mut ledger = self.ledger.clone();
+        let (sender, receiver) = sync_channel(1);
+
+        std::thread::Builder::new().name("firewalld".to_owned()).spawn(move || {
+            let bus = FirewalldBus::connect(&busctl, &namespace);
+            let result = bus.and_then(|bus| ledger.send(&bus, &changes));
+            let _ = sender.send((ledger, changes, result));
+        })?;
+        self.running = Some(receiver);
+        Ok(())
+    }
+
+    /// Returns the number of changes in the running batch, if it succeeds within `patience`.
+    fn wait(&mut self, patience: Duration) -> usize {
+        let Some(running) = &self.running else { return 0 };
+        let outcome = running.recv_timeout(patience);
+        if !matches!(outcome, Err(RecvTimeoutError::Timeout)) {
+            self.running = None;
+        }
+        let Ok((ledger, changes, result)) = outcome else { return 0 };
+
+        self.ledger = ledger;
+        if let Err(error) = result {
             tracing::warn!(%error, "cannot configure firewalld");
             self.failed = Some((changes, Instant::now() + self.backoff.next_delay()));
             return 0;
         }
 
-        self.failed = None;
         self.backoff.reset();
-        count
+        changes.missing.len() + changes.surplus.len()
     }
+}
 
-    fn send(&mut self, changes: &Changes, namespace: &OwnedFd) -> io::Result<()> {
-        let bus = FirewalldBus::connect(&self.busctl, namespace)?;
+impl Ledger {
+    fn send(&mut self, bus: &FirewalldBus, changes: &Changes) -> io::Result<()> {
+        // Interfaces sort first, because a starting container may need them.
         let mut missing = BTreeSet::new();
         for (link, entry) in &changes.missing {
             let zone = match entry {
                 Entry::Interface(_) => LINK_ZONE.to_owned(),
                 Entry::RichRule(_) => bus.zone_of(link.as_deref())?,
             };
-            missing.insert((zone, entry.clone()));
+            missing.insert((entry.clone(), zone));
         }
 
         // An entry that firewalld rejects must not hold up the others.
         let mut result = Ok(());
-        for (zone, entry) in &missing {
-            result = result.and(self.add(&bus, zone, entry));
+        for (entry, zone) in &missing {
+            result = result.and(self.add(bus, zone, entry));
         }
         for (zone, entry) in &changes.surplus {
-            result = result.and(self.remove(&bus, zone, entry));
+            result = result.and(self.remove(bus, zone, entry));
         }
         result
     }
 
     fn add(&mut self, bus: &FirewalldBus, zone: &str, entry: &Entry) -> io::Result<()> {
-        self.added.insert((zone.to_owned(), entry.clone()));
+        let key = (zone.to_owned(), entry.clone());
+        let is_new = self.added.insert(key.clone());
         self.record()?;
 
-        match entry {
-            Entry::Interface(name) => bus.call_zone(&["addInterface", "ss", zone, name])?,
-            Entry::RichRule(rule) => bus.call_zone(&["addRichRule", "ssi", zone, rule, "0"])?,
+        let result = match entry {
+            Entry::Interface(name) => bus.call_zone(&["addInterface", "ss", zone, name]),
+            Entry::RichRule(rule) => bus.call_zone(&["addRichRule", "ssi", zone, rule, "0"]),
         };
-        Ok(())
+
+        // A rejected entry may be the administrator's. After a timeout, it may still be added.
+        if is_new && result.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::TimedOut) {
+            self.added.remove(&key);
+            self.record()?;
+        }
+        result.map(drop)
     }
 
     fn remove(&mut self, bus: &FirewalldBus, zone: &str, entry: &Entry) -> io::Result<()> {
@@ -230,6 +288,9 @@ const LINK_ZONE: &str = "trusted";
 /// Unit tests must not reach the machine's own bus.
 const BUSCTL: &str = if cfg!(test) { "false" } else { "busctl" };
 
+/// How long the data path stays locked for a batch, so that a new network normally works at once.
+const PATIENCE: Duration = Duration::from_secs(1);
+
 const RETRIES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(120));
 
 #[cfg(test)]
@@ -241,5 +302,41 @@ mod tests {
         for (name, expected) in [("br0", true), ("br+", true), ("br", false), ("s1234-+", false)] {
             assert_eq!(Entry::Interface(name.into()).trusts("br0"), expected, "{name}");
         }
+    }
+
+    /// Starts to add an interface to a fake firewalld that has the given fault.
+    fn start_adding(dir: &Path, fault: &str) -> Firewalld {
+        let busctl = dir.join("busctl");
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/src/tests/firewalls/busctl");
+        std::os::unix::fs::symlink(script, &busctl).unwrap();
+        fs::write(dir.join("pid"), std::process::id().to_string()).unwrap();
+        fs::write(dir.join(fault), "").unwrap();
+
+        let mut firewalld = Firewalld { busctl, ..Firewalld::open(dir) };
+        let namespace = OwnedFd::from(fs::File::open("/proc/self/ns/net").unwrap());
+        let mut changes = Changes::default();
+        changes.missing.insert((None, Entry::Interface("br0".into())));
+        assert_eq!(firewalld.perform(changes, &namespace, Duration::ZERO), 0);
+        firewalld
+    }
+
+    #[test]
+    fn a_slow_firewalld_is_configured_in_the_background() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut firewalld = start_adding(dir.path(), "hang");
+
+        fs::remove_file(dir.path().join("hang")).unwrap();
+        assert_eq!(firewalld.wait(TIMEOUT), 1);
+        assert_eq!(firewalld.ledger.added.len(), 1);
+    }
+
+    #[test]
+    fn a_rejected_entry_is_not_recorded() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut firewalld = start_adding(dir.path(), "reject");
+
+        firewalld.wait(TIMEOUT);
+        assert!(firewalld.failed.is_some());
+        assert!(Firewalld::open(dir.path()).ledger.added.is_empty());
     }
 }

@@ -88,6 +88,6 @@ const NAME: &str = "org.fedoraproject.FirewallD1";
 const OBJECT: &str = "/org/fedoraproject/FirewallD1";
 const ZONES: &str = "org.fedoraproject.FirewallD1.zone";
 
-/// The data path is locked meanwhile, so this stays well below the watchdog's limit.
-const TIMEOUT: Duration = Duration::from_secs(15);
+/// A daemon that removes its entries waits this long, so it stays well below the watchdog's limit.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_PERIOD: Duration = Duration::from_millis(2);

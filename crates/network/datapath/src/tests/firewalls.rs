@@ -326,8 +326,8 @@ fn only_the_firewalld_of_this_namespace_is_configured_and_it_is_cleaned_up() {
 
         let vxlan = "public rule priority=32767 port port=4789 protocol=udp accept";
         let expected = [
-            format!("addRichRule ssi {vxlan} 0"),
             format!("addInterface ss trusted {prefix}+"),
+            format!("addRichRule ssi {vxlan} 0"),
             format!("removeRichRule ss {vxlan}"),
             format!("removeInterface ss trusted {prefix}+"),
         ];
