@@ -187,6 +187,7 @@ impl DataPathState {
         let mut all = self.legacy_drops()?;
         all.extend(self.proxy_drops()?);
 
+        let external = self.external_links();
         let comment = self.names.table.clone();
         let required = self.required_traffic();
         let Some(socket) = self.host.filter() else { return Ok(all) };
@@ -221,7 +222,7 @@ impl DataPathState {
                     FIREWALLD => it.widened(&self.names.link_prefix),
                     _ => it,
                 });
-                all.push(dropped_message(table, &chain, &what.collect()));
+                all.push(dropped_message(table, &chain, &what.collect(), &external));
             }
         }
         Ok(all)
@@ -317,13 +318,29 @@ fn port_rule(family: u8, protocol: u8, port: u16) -> Rule {
         .equals(0, &port.to_be_bytes())
 }
 
-fn dropped_message(table: &str, chain: &str, what: &BTreeSet<Allowance>) -> String {
+fn dropped_message(
+    table: &str,
+    chain: &str,
+    what: &BTreeSet<Allowance>,
+    external: &[String],
+) -> String {
+    let is_external = |allowance: &Allowance| match allowance {
+        Allowance::From(link) | Allowance::To(link) | Allowance::Within(link) => {
+            external.contains(link)
+        }
+        Allowance::Port(_) => false,
+    };
+
     let (dropped, reported): (Vec<String>, BTreeSet<String>) =
         what.iter().map(Allowance::describe).unzip();
     let remedy = match table {
         // Rich rules in these chains come before the zone's open ports.
         FIREWALLD if chain.ends_with("_pre") || chain.ends_with("_deny") => {
             "remove the rich rule that blocks it".to_owned()
+        }
+        // Trusting that link would open all of the host's ports to its network.
+        FIREWALLD if what.iter().any(is_external) => {
+            "allow the containers' subnet in a firewalld policy".to_owned()
         }
         FIREWALLD => {
             let reported: Vec<String> = reported
@@ -442,3 +459,17 @@ const USER_CHAIN: &str = "shoal_user";
 
 /// Also the name of its table.
 pub(crate) const FIREWALLD: &str = "firewalld";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trusting_the_uplink_is_never_suggested() {
+        let what = BTreeSet::from([Allowance::From("br0".into())]);
+        for (uplink, expected) in [("br0", false), ("eth0", true)] {
+            let message = dropped_message(FIREWALLD, "filter_FORWARD", &what, &[uplink.into()]);
+            assert_eq!(message.contains("--zone=trusted"), expected, "{message}");
+        }
+    }
+}
