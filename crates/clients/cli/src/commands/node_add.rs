@@ -291,4 +291,34 @@ mod tests {
             assert_eq!(found.unwrap_or_default().0, expected, "{change}");
         }
     }
+
+    #[test]
+    #[cfg(unix)]
+    fn a_doctor_that_crashes_stops_a_new_node_but_a_missing_one_does_not() {
+        let (_, rest) = from_deploy!("add-node").split_once("\ncheck_host() {").unwrap();
+        let (body, _) = rest.split_once("\n}\n").unwrap();
+
+        for (help, status, state, continues, expected) in [
+            (0, 0, "inactive", true, ""),
+            (125, 125, "inactive", true, "has no 'doctor'"),
+            (0, 101, "inactive", false, "status 101"),
+            (139, 139, "inactive", false, "status 139"),
+            (0, 101, "active", true, "status 101"),
+        ] {
+            let script = format!(
+                "exec 2>&1; doctor=run; state={state}
+                say() {{ echo \"$*\"; }}
+                die() {{ exit 1; }}
+                binary() {{ [ $# = 1 ] || return {help}; return {status}; }}
+                check_host() {{ {body}
+                }}
+                check_host binary"
+            );
+            let output = std::process::Command::new("sh").arg("-euc").arg(script).output().unwrap();
+
+            let text = String::from_utf8_lossy(&output.stdout);
+            assert_eq!(output.status.success(), continues, "{status}: {text}");
+            assert!(text.contains(expected), "{text}");
+        }
+    }
 }
