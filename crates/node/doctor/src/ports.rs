@@ -4,6 +4,7 @@
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
 
 use membership::{PortOwner, bound_port_owner};
 use types::limits::{DATA_PATH_PORT_DEFAULT, ENCRYPTION_PORTS_DEFAULT};
@@ -67,8 +68,32 @@ fn listener(setting: &str, address: SocketAddr) -> Option<Finding> {
     ))
 }
 
-/// The binary can have any name, so this goes by the subcommand.
 fn is_shoal(pid: u32) -> bool {
     let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    matches!(line.split('\0').nth(1), Some("daemon" | "netd" | "webd"))
+    let binary = std::fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
+    runs_shoal(&binary, &line)
+}
+
+/// During an upgrade the daemon's binary isn't this one, so Shoal's name also counts.
+fn runs_shoal(binary: &Path, command_line: &str) -> bool {
+    let mut words = command_line.split('\0');
+    let program = Path::new(words.next().unwrap_or_default());
+    let mut names = [binary, program].into_iter().filter_map(Path::file_name);
+
+    let is_ours = names.any(|name| name.to_string_lossy().starts_with("shoal"))
+        || std::env::current_exe().is_ok_and(|own| own == binary);
+    is_ours && matches!(words.next(), Some("daemon" | "netd" | "webd"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_programs_daemon_is_not_shoal() {
+        assert!(!runs_shoal(Path::new("/usr/bin/ipfs"), "ipfs\0daemon"));
+        assert!(!runs_shoal(Path::new("/usr/bin/shoal"), "shoal\0run\0daemon"));
+        assert!(runs_shoal(Path::new("/usr/bin/shoal (deleted)"), "/proc/self/exe\0netd"));
+        assert!(runs_shoal(&std::env::current_exe().unwrap(), "renamed\0daemon"));
+    }
 }
