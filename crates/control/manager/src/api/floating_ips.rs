@@ -1,6 +1,8 @@
 //! The leader's loop for floating IPs, which stores the decisions of `cluster::floating_ip` and
 //! runs the hook. The nodes get their orders from the stored records, with their directives.
 
+mod running_hooks;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
@@ -18,6 +20,7 @@ use tokio::time::sleep;
 use types::floating_ip::{FLAG, FloatingIp, FloatingOutage};
 use types::{ClusterSpec, Fault, NodeId, limits};
 
+use self::running_hooks::RunningHooks;
 use super::ClusterApi;
 
 /// How often timeouts are checked.
@@ -43,30 +46,31 @@ impl ClusterApi {
         let mut deciders = Deciders::new();
         let mut changes = self.watch();
         let mut facts = self.dispatcher.floating.subscribe();
+        let mut hooks = RunningHooks::default();
         loop {
+            self.record_floating_hooks(&mut hooks, &mut deciders);
             let view = self.snapshot();
-            let plans = self.decide_floating_ips(&view, &mut deciders, hook.is_some());
+            let plans = self.decide_floating_ips(&view, &mut deciders, &hooks, hook.is_some());
             let statuses = plans.iter().map(|plan| (plan.record.address, plan.status.clone()));
             let statuses: FloatingStatuses = statuses.collect();
 
-            if let Err(fault) = self.store_floating_ips(&view, &plans).await {
+            if let Err(fault) = hooks.during(self.store_floating_ips(&view, &plans)).await {
                 tracing::warn!(%fault, "cannot store the owners of the floating IPs");
-                sleep(CHECK_PERIOD).await;
+                hooks.during(sleep(CHECK_PERIOD)).await;
                 continue;
             }
             self.floating.send_replace(statuses);
-            if self.run_floating_hooks(hook, &plans, &mut deciders).await {
-                continue;
-            }
+            self.start_floating_hooks(hook, &plans, &mut hooks);
 
             drop(view);
             tokio::select! {
                 biased;
                 batch = changes.next() => if matches!(batch, ChangeBatch::Closed) { return },
+                Some(()) = hooks.any_finished() => {}
                 Ok(()) = facts.changed(), if !plans.is_empty() => {}
                 () = sleep(CHECK_PERIOD), if !plans.is_empty() => {}
             }
-            sleep(GATHER_PERIOD).await;
+            hooks.during(sleep(GATHER_PERIOD)).await;
         }
     }
 
@@ -74,6 +78,7 @@ impl ClusterApi {
         &self,
         view: &Snapshot,
         deciders: &mut Deciders,
+        hooks: &RunningHooks<'_>,
         has_hook: bool,
     ) -> Vec<FloatingPlan> {
         let is_enabled = view.format_level() >= limits::FLOATING_IP_LEVEL && !view.is_rehearsal();
@@ -90,8 +95,11 @@ impl ClusterApi {
             now: self.now(),
             monotonic: self.clock.monotonic(),
         };
-        let decide =
-            |address| deciders.entry(address).or_default().decide(input, record(view, address));
+        let decide = |address| match hooks.status(address) {
+            // The successor must not change while the provider may be routing the address to it.
+            Some(status) => FloatingPlan { record: record(view, address), status, hook: None },
+            None => deciders.entry(address).or_default().decide(input, record(view, address)),
+        };
         addresses.into_iter().map(decide).collect()
     }
 
@@ -118,30 +126,29 @@ impl ClusterApi {
             .map(drop)
     }
 
-    /// Runs the hooks that are due side by side. Returns `false` if there were none.
-    async fn run_floating_hooks(
-        &self,
-        hook: Option<&Path>,
+    fn start_floating_hooks<'a>(
+        &'a self,
+        hook: Option<&'a Path>,
         plans: &[FloatingPlan],
-        deciders: &mut Deciders,
-    ) -> bool {
-        let mut runs = Vec::new();
+        hooks: &mut RunningHooks<'a>,
+    ) {
         for plan in plans {
             let Some(claim) = plan.hook else { continue };
             let address = plan.record.address;
-            runs.push(async move {
+            let run = async move {
                 (address, claim, self.run_floating_hook(hook, address, claim.node).await)
-            });
+            };
+            hooks.start(address, plan.status.clone(), Box::pin(run));
         }
+    }
 
-        let has_any = !runs.is_empty();
-        for (address, claim, result) in futures::future::join_all(runs).await {
+    fn record_floating_hooks(&self, hooks: &mut RunningHooks<'_>, deciders: &mut Deciders) {
+        for (address, claim, result) in hooks.take_finished() {
             if let Err(error) = &result {
                 tracing::warn!(%address, %error, "cannot route a floating IP");
             }
             deciders.entry(address).or_default().record_hook(claim, result, self.clock.monotonic());
         }
-        has_any
     }
 
     /// The error is a message for the user.
