@@ -3,6 +3,7 @@
 //! wireguard-go shares no code with Shoal, and `boringtun-cli` uses the same protocol library. Both
 //! create their device and their socket in the same namespace.
 
+use std::os::unix::net::UnixStream;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -39,7 +40,12 @@ impl OtherImplementation {
                 command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
             })
         });
-        if child.is_none() {
+        if child.is_some() {
+            // `wg` deletes a control socket that refuses a connection, so it must not run between
+            // the program's `bind` and `listen`.
+            let socket = control_socket(&link);
+            eventually("the control socket listens", || UnixStream::connect(&socket).is_ok());
+        } else {
             host.run(&format!("ip link add {link} type wireguard"));
         }
         let shown = format!("wg show {link}");
@@ -83,9 +89,13 @@ impl Drop for OtherImplementation {
         if let Some(child) = &mut self.child {
             let _ = child.kill();
             let _ = child.wait();
-            let _ = std::fs::remove_file(format!("/var/run/wireguard/{}.sock", self.link));
+            let _ = std::fs::remove_file(control_socket(&self.link));
         }
     }
+}
+
+fn control_socket(link: &str) -> String {
+    format!("/var/run/wireguard/{link}.sock")
 }
 
 fn base64(bytes: &[u8]) -> String {
