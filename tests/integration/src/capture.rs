@@ -126,7 +126,7 @@ impl FrameCounts {
         let ports = [port(0), port(2)];
         if ports.iter().any(|port| TUNNEL_PORTS.contains(port)) {
             self.encrypted += 1;
-        } else if ports[1] == VXLAN_PORT && udp.len() >= 16 {
+        } else if ports[1] == VXLAN_PORT && has_vxlan_header(udp) {
             let vni = u32::from_be_bytes([0, udp[12], udp[13], udp[14]]);
             *self.clear.entry(vni).or_default() += 1;
         }
@@ -136,11 +136,18 @@ impl FrameCounts {
 /// From the UDP header on.
 fn datagram(frame: &[u8]) -> Option<&[u8]> {
     let (protocol, header) = match frame.get(12..14)? {
+        // Only the first fragment has a UDP header. The others continue its payload.
+        [8, 0] if frame.get(20)? & 0x1f != 0 || *frame.get(21)? != 0 => return None,
         [8, 0] => (frame.get(23)?, usize::from(frame[14] & 15) * 4),
         [0x86, 0xdd] => (frame.get(20)?, 40),
         _ => return None,
     };
     frame.get(14 + header..).filter(|udp| *protocol == UDP && udp.len() >= 8)
+}
+
+/// The port alone proves nothing, because a NAT router can choose it for any flow.
+fn has_vxlan_header(udp: &[u8]) -> bool {
+    udp.len() >= 16 && udp[8] & VXLAN_HAS_VNI != 0 && udp[15] == 0
 }
 
 fn open() -> Result<OwnedFd> {
@@ -189,6 +196,7 @@ fn lock(state: &Mutex<State>) -> parking_lot::MutexGuard<'_, State> {
 }
 
 const VXLAN_PORT: u16 = 4789;
+const VXLAN_HAS_VNI: u8 = 0x08;
 const TUNNEL_PORTS: [u16; 2] = [4793, 4794];
 const UDP: u8 = 17;
 /// The largest frame that the kernel passes on before segmentation.
@@ -199,3 +207,37 @@ const SETTLE_MAX: Duration = Duration::from_secs(30);
 /// Only frames up to this size are searched for words, because searching all of them would be too
 /// slow.
 const SEARCHED_BYTES_MAX: usize = 500;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const VXLAN: [u8; 8] = [8, 0, 0, 0, 0, 0x10, 0, 0];
+    const MORE_FRAGMENTS: u16 = 0x2000;
+
+    fn cleartext_vnis(fragment: u16, payload: [u8; 8]) -> Vec<u32> {
+        let mut frame = vec![0; 42];
+        frame[12..15].copy_from_slice(&[8, 0, 0x45]);
+        frame[20..22].copy_from_slice(&fragment.to_be_bytes());
+        frame[23] = UDP;
+        frame[36..38].copy_from_slice(&VXLAN_PORT.to_be_bytes());
+        frame.extend(payload);
+
+        let mut counts = FrameCounts::default();
+        counts.take(&frame, &[]);
+        counts.clear.into_keys().collect()
+    }
+
+    #[test]
+    fn vxlan_is_cleartext_even_if_it_is_fragmented() {
+        assert_eq!(cleartext_vnis(0, VXLAN), [4096]);
+        assert_eq!(cleartext_vnis(MORE_FRAGMENTS, VXLAN), [4096]);
+    }
+
+    #[test]
+    fn ciphertext_is_not_mistaken_for_vxlan() {
+        let wireguard = [4, 0, 0, 0, 0x0c, 0xd1, 2, 0];
+        assert!(cleartext_vnis(0, wireguard).is_empty());
+        assert!(cleartext_vnis(185, VXLAN).is_empty());
+    }
+}
