@@ -84,7 +84,8 @@ def boot():
     with open(WORK / "guest.log", "ab") as log:
         machine = subprocess.Popen(
             [
-                "qemu-system-x86_64",
+                "tests/tools/qemu",
+                "x86_64",
                 "-accel",
                 "tcg,thread=single",
                 "-m",

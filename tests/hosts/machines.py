@@ -13,6 +13,7 @@ from sandbox import CONFIG, ROOT, SWITCH, Sandbox, ip
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 SYSTEMS = TARGET / "hosts"
 GUEST = SYSTEMS / "guest"
+QEMU = ROOT / "tests/tools/qemu"
 # Emulated code is up to 20 times slower.
 WAIT_SECONDS = 420
 SSH_CONFIG = f"""
@@ -134,7 +135,7 @@ class Lab:
         ip(f"tuntap add {host.name} mode tap")
         ip(f"link set {host.name} master br0 up")
 
-        command = [f"qemu-system-{cpu}", "-accel", "tcg", "-m", "2048", "-nographic", *options]
+        command = [QEMU, cpu, "-accel", "tcg", "-m", "2048", "-nographic", *options]
         command += ["-netdev", f"tap,id=lan,ifname={host.name},script=no,downscript=no"]
         mac = f"52:54:00:00:00:{host.number:02x}"
         command += ["-device", f"virtio-net-pci,netdev=lan,romfile=,mac={mac}"]
