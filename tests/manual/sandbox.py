@@ -11,6 +11,7 @@ import select
 import shutil
 import signal
 import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -50,6 +51,16 @@ def isolated(command: list[str | Path]) -> list[str | Path]:
     """Wraps a command in new namespaces, with a shell as PID 1 to reap orphaned processes."""
     namespaces = ["--pid", "--fork", "--kill-child", "--mount-proc", "--net"]
     return ["unshare", *namespaces, "bash", "-c", '"$@"; exit $?', "init", *command]
+
+
+def run_script(script: Path, directory: Path, *arguments: str) -> int:
+    """Runs a Python script that creates a sandbox in `directory`, and returns its exit status."""
+    command = isolated([sys.executable, "-Bu", script, directory, *arguments])
+    environment = {**os.environ, "PYTHONPATH": str(Path(__file__).resolve().parent)}
+    try:
+        return subprocess.call(command, env=environment)
+    finally:
+        remove_cgroups(directory)
 
 
 def cgroups(directory: Path) -> list[Path]:
