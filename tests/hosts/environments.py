@@ -13,6 +13,8 @@ class Environment:
     proof: str
     kernel_arguments: str = ""
     setup: str = ""
+    # What the manual asks for before the host can be a manager.
+    manager_setup: str = ""
     # Something that an administrator does later, which the services must survive.
     disturbance: str = "systemctl restart shoal"
     is_container: bool = False
@@ -44,12 +46,14 @@ ENVIRONMENTS = {
     "lxc": Environment(is_container=True, proof="grep -w 100000 /proc/self/uid_map"),
     "ufw": Environment(
         setup="ufw allow 22/tcp && ufw --force enable",
+        manager_setup="ufw allow 2377/tcp",
         disturbance="ufw reload",
         proof="ufw status | grep -w active",
         has_firewall=True,
     ),
     "firewalld": Environment(
         setup="systemctl enable --now firewalld",
+        manager_setup="firewall-cmd --add-port 2377/tcp",
         disturbance="firewall-cmd --reload",
         proof="firewall-cmd --state",
         has_firewall=True,

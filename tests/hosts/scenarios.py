@@ -39,6 +39,14 @@ def check_layers(host: Host) -> None:
     assert host.run("shoal run --rm app sh -c 'test ! -e /gone && ls /app'") == "new"
 
 
+def check_manager(lab: Lab, host: Host, environment: Environment) -> None:
+    """With two managers, a write succeeds only if both have stored it."""
+    host.run(environment.manager_setup)
+    lab.shoal(f"node promote {host.name}")
+    host.run("echo hello | shoal config create greeting -")
+    assert "greeting" in lab.shoal("config ls")
+
+
 def other_ports_are_closed(host: Host) -> bool:
     host.run("shoal run --detach --network host busybox httpd -f -p 9999")
     wait_until("the server listens", lambda: host.run("ss -Hltn sport 9999"))
@@ -55,6 +63,7 @@ def check_environment(environment: Environment, lab: Lab) -> None:
     lab.shoal(f"node add root@{host.address}")
 
     services.deploy(lab, "busybox")
+    environments.open_proxy_ports(lab, host, environment)
     services.check_reachable(lab, host)
     check_containers(host, "first")
     check_layers(host)
@@ -62,6 +71,8 @@ def check_environment(environment: Environment, lab: Lab) -> None:
     host.run(environment.disturbance)
     services.check_reachable(lab, host)
     check_containers(host, "second")
+
+    check_manager(lab, host, environment)
 
     assert other_ports_are_closed(host) == environment.has_firewall
     host.run(environment.proof)
