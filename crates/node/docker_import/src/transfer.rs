@@ -6,9 +6,11 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
-use local_volumes::{CONTENT_DIR, Inode};
+use local_volumes::CONTENT_DIR;
 use replication::LocalCopy;
 use runtime::{ContainerRuntime, Volume, VolumeDirError};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -65,9 +67,15 @@ struct TransferState {
     /// The scratch directory that was used last.
     scratch: Option<PathBuf>,
     /// The directories that were last copied from or to.
-    in_docker: Option<Inode>,
-    in_shoal: Option<Inode>,
+    in_docker: Option<DirectoryIdentity>,
+    in_shoal: Option<DirectoryIdentity>,
 }
+
+/// The inode number, which may be reused, and the creation time if the file system stores it.
+///
+/// Local volumes trust these values only on a few file systems. Here they always count, because a
+/// false alarm costs one confirmation, while a missed replacement overwrites the good copy.
+type DirectoryIdentity = (u64, Option<Duration>);
 
 /// `true` until the volume's import is finished or undone.
 #[must_use]
@@ -173,20 +181,22 @@ impl Transfer {
             Side::Swarm => self.state.in_docker,
             Side::Shoal => self.state.in_shoal,
         };
-        let found = Inode::read(directory)?;
-        let approval = self.directory.join(format!("accept-{found}"));
-        if known.is_some_and(|known| !known.matches(found)) && !approval.exists() {
+        let found = identify(directory)?;
+        let (inode, created) = found;
+        let created = created.unwrap_or_default().as_nanos();
+        let approval = self.directory.join(format!("accept-{inode}-{created}"));
+        if known.is_some_and(|known| known != found) && !approval.exists() {
             return Err(TransferError::Replaced(approval));
         }
         Ok(())
     }
 
     fn remember(&mut self, side: Side, directory: &Path) -> io::Result<()> {
-        *self.identity(side) = Some(Inode::read(directory)?);
+        *self.identity(side) = Some(identify(directory)?);
         Ok(())
     }
 
-    fn identity(&mut self, side: Side) -> &mut Option<Inode> {
+    fn identity(&mut self, side: Side) -> &mut Option<DirectoryIdentity> {
         match side {
             Side::Swarm => &mut self.state.in_docker,
             Side::Shoal => &mut self.state.in_shoal,
@@ -271,6 +281,12 @@ impl Transfer {
 
 fn state_directory(runtime: &ContainerRuntime, volume: &str) -> PathBuf {
     runtime.volumes().dir().join(format!(".import-{volume}"))
+}
+
+fn identify(directory: &Path) -> io::Result<DirectoryIdentity> {
+    let metadata = fs::metadata(directory)?;
+    let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    Ok((metadata.ino(), created))
 }
 
 fn is_empty(directory: &Path) -> io::Result<bool> {

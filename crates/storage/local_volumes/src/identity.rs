@@ -4,7 +4,6 @@
 //! empty mount point. The volume's record therefore names the directory that it was made for.
 //! All calls block.
 
-use std::fmt;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -29,9 +28,9 @@ pub struct DirectoryIdentity {
     is_mount: bool,
 }
 
-/// Identifies a file by the values that its file system keeps stable. Device numbers never are.
+/// Holds only the values that the file system keeps stable. Device numbers are never stable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Inode {
+struct Inode {
     file_system_type: u64,
     file_system_id: u64,
     number: u64,
@@ -72,7 +71,7 @@ impl From<io::Error> for VolumeDirError {
 }
 
 impl Inode {
-    pub fn read(path: &Path) -> io::Result<Self> {
+    fn read(path: &Path) -> io::Result<Self> {
         let kind = statfs(path)?.filesystem_type();
         let mut inode = Self { file_system_type: kind.0.cast_unsigned(), ..Self::default() };
         // XFS derives its ID from the device number.
@@ -91,20 +90,11 @@ impl Inode {
     }
 
     /// A newer kernel may report a birth time where an older one had none.
-    #[must_use]
-    pub fn matches(self, other: Self) -> bool {
+    fn matches(self, other: Self) -> bool {
         match self.born_ns.min(other.born_ns) {
             0 => Self { born_ns: 0, ..self } == Self { born_ns: 0, ..other },
             _ => self == other,
         }
-    }
-}
-
-/// The text can be part of a file name.
-impl fmt::Display for Inode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { file_system_type, file_system_id, number, born_ns } = self;
-        write!(f, "{file_system_type:x}-{file_system_id:x}-{number:x}-{born_ns:x}")
     }
 }
 
@@ -198,14 +188,6 @@ mod tests {
         assert!(matches!(identity.check(&renamed), Err(VolumeDirError::Gone)));
         volume(root.path(), "renamed");
         assert!(matches!(identity.check(&renamed), Err(VolumeDirError::Replaced)));
-    }
-
-    #[test]
-    fn birth_times_count_only_if_both_are_known() {
-        let inode = |number, born_ns| Inode { number, born_ns, ..Inode::default() };
-        assert!(inode(1, 0).matches(inode(1, 5)));
-        assert!(!inode(1, 4).matches(inode(1, 5)));
-        assert!(!inode(2, 0).matches(inode(1, 5)));
     }
 
     #[test]

@@ -13,7 +13,7 @@ mod store;
 mod tombstones;
 mod tracker;
 
-pub use crate::identity::{DirectoryIdentity, Inode, VolumeDirError};
+pub use crate::identity::{DirectoryIdentity, VolumeDirError};
 pub use crate::plugin::{PluginVolumes, VolumeUse};
 pub use crate::replace::IdleCheck;
 pub use crate::store::{CONTENT_DIR, Volume, VolumeEvent, VolumeMark, VolumeStore};
