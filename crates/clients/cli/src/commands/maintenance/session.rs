@@ -15,7 +15,7 @@ use types::ErrorCode;
 use super::RunOptions;
 use crate::client::{self, Daemon};
 use crate::commands::{now, print_line};
-use crate::error::CliError;
+use crate::error::{CliError, ExitKind};
 use crate::output::printable;
 use crate::output::status::{StatusLine, WithoutTerminal};
 
@@ -86,11 +86,8 @@ impl<'a> Session<'a> {
             // If this fails too, the lock expires.
             let stop = RunRequest::Stop { holder: self.holder.clone() };
             let _ = self.send::<()>(&stop).await;
-            let command = self.job.command();
-            return Err(error.hint(format!(
-                "fix the cause and repeat the command to resume, or run `{command} --abort`; \
-                 to continue despite a new problem, abort and then repeat the command"
-            )));
+            let hint = resume_hint(self.job, error.exit);
+            return Err(error.hint(hint));
         }
         self.end().await.map(drop)
     }
@@ -212,7 +209,36 @@ impl Drop for Session<'_> {
     }
 }
 
+/// A new run accepts the cluster's current problems, which can only help after a timeout.
+fn resume_hint(job: &Job, exit: ExitKind) -> String {
+    let resume = "fix the cause and repeat the command to resume";
+    if exit != ExitKind::WaitTimedOut {
+        return resume.to_owned();
+    }
+
+    let then = match job.is_reboot() {
+        true => "name only the remaining nodes, or the finished ones will reboot again",
+        false => "start again, but once all managers are upgraded, an abort rules out a downgrade",
+    };
+    format!("{resume}; to ignore a new problem, run `{} --abort` and {then}", job.command())
+}
+
 fn is_final(error: &CliError) -> bool {
     use ErrorCode::{Conflict, Invalid, PermissionDenied};
     matches!(error.code, Some(Conflict | Invalid | PermissionDenied))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_abort_is_only_suggested_after_a_timeout_and_with_its_consequence() {
+        let reboot = Job::Reboot { nodes: [].into(), if_required: false };
+        for (job, consequence) in [(reboot, "reboot again"), (Job::Upgrade([].into()), "downgrade")]
+        {
+            assert!(!resume_hint(&job, ExitKind::Failed).contains("abort"));
+            assert!(resume_hint(&job, ExitKind::WaitTimedOut).contains(consequence));
+        }
+    }
 }
