@@ -304,3 +304,32 @@ fn a_new_host_finding_holds_up_a_reboot_but_not_an_upgrade() {
     assert_eq!(decide_next_nodes(&facts, &rebooting, 1), NextNodes::Wait("no VXLAN".into()));
     assert_eq!(batches(&facts, upgrading), ["a", "bcd"]);
 }
+
+#[test]
+fn the_plan_says_that_a_primary_cannot_reboot_with_a_stale_standby() {
+    let mut facts =
+        cluster(1, "service db mount=data\nvolume data @b for=db standby=c shoal.copies=1");
+    for (age, expected) in [(Millis(1), 0), (Millis::from_secs(3_600), 1)] {
+        facts.copy_ages = facts.view.volumes().map(|it| (it.id, age)).collect();
+        let (_, plan) = plan_as(&facts, reboot(), "one").unwrap();
+        let advice = plan.warnings.iter().filter(|it| it.contains("shoal volume move data"));
+        assert_eq!(advice.count(), expected);
+    }
+}
+
+#[test]
+fn a_node_that_joins_during_an_upgrade_is_named_unless_it_runs_the_release() {
+    let (run, _) = plan_as(&cluster(1, ""), upgrade("shoal_1_amd64.deb"), "one").unwrap();
+    let mut facts = cluster(1, "node e ready");
+    assert_eq!(run.skipped(&facts.view), ["e was skipped, because it joined during the upgrade"]);
+
+    store(&mut facts, Some(&run));
+    let (resumed, _) = plan_as(&facts, run.job.clone(), "one").unwrap();
+    assert_eq!(resumed.remaining(&facts.view), 5);
+
+    let mut description = Box::new(node(&facts, "e").description.clone());
+    description.engine_version = "1".into();
+    let change = Change::DescribeNode { id: node_id("e"), description };
+    apply(&mut facts.view, ChangeAuthor::Dispatch, change);
+    assert!(run.skipped(&facts.view).is_empty());
+}
