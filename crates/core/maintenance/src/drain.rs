@@ -10,6 +10,8 @@ use state::Snapshot;
 use types::floating_ip::FloatingIp;
 use types::{Node, ServiceId, Task, Volume, VolumePhase};
 
+use crate::ClusterFacts;
+
 /// Returns what has yet to leave the node.
 pub(crate) fn obstacle(view: &Snapshot, node: &Node) -> Option<String> {
     for volume in view.volumes() {
@@ -34,6 +36,26 @@ pub(crate) fn obstacle(view: &Snapshot, node: &Node) -> Option<String> {
     let left = view.tasks_on_node(node.id).filter(|it| it.holds_resources() && !stays(view, it));
     let count = left.count();
     (count > 0).then(|| format!("draining, tasks left: {count}"))
+}
+
+/// Describes the volumes that have to leave the node, but whose standby may never catch up.
+pub(crate) fn stalled_moves(facts: &ClusterFacts, node: &Node) -> Vec<String> {
+    let host = node.hostname();
+    let describe = |volume: &Volume| {
+        let name = &volume.name;
+        format!(
+            "{host} can't reboot while the standby of volume {name} is out of date, even after an \
+             abort: repair the standby, or run `shoal volume move {name} NODE`"
+        )
+    };
+
+    let mut found = Vec::new();
+    for volume in facts.view.volumes().filter(|it| it.primary == Some(node.id)) {
+        if facts.is_overdue(volume) && can_move(&facts.view, volume) {
+            found.push(describe(volume));
+        }
+    }
+    found
 }
 
 pub(crate) fn outages(view: &Snapshot, node: &Node) -> Vec<String> {

@@ -172,6 +172,7 @@ fn warnings(facts: &ClusterFacts, run: &Run, node: &Node) -> Vec<String> {
     }
     if run.job.is_reboot() {
         found.extend(drain::outages(&facts.view, node));
+        found.extend(drain::stalled_moves(facts, node));
     }
 
     if node.id.to_string() == run.last {

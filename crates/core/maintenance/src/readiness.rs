@@ -85,12 +85,14 @@ impl ClusterFacts {
     /// Returns the standbys that are far enough behind for `shoal status` to report them. A run may
     /// accept those, but not one that only happens to be late or unreported when the run starts.
     pub(crate) fn overdue_standbys(&self) -> BTreeMap<String, String> {
-        let overdue = self.view.volumes().filter(|volume| {
-            let policy = volume.policy();
-            let limit = Millis(policy.max_loss.0 + policy.sync_period().0);
-            volume.is_leased() && self.copy_ages.get(&volume.id).is_some_and(|age| *age > limit)
-        });
+        let overdue = self.view.volumes().filter(|volume| self.is_overdue(volume));
         overdue.map(|volume| (standby_key(volume), describe_stale(volume))).collect()
+    }
+
+    pub(crate) fn is_overdue(&self, volume: &Volume) -> bool {
+        let policy = volume.policy();
+        let limit = Millis(policy.max_loss.0 + policy.sync_period().0);
+        volume.is_leased() && self.copy_ages.get(&volume.id).is_some_and(|age| *age > limit)
     }
 
     /// Returns why the run must wait before its next node, or before it is complete.

@@ -108,7 +108,10 @@ fn decide_drain(facts: &ClusterFacts, job: &Job, node: &Node) -> Option<NodeStep
     match (job.is_reboot(), node.is_drained()) {
         (false, _) => None,
         (true, false) => Some(NodeStep::Fail("its drain was cancelled".to_owned())),
-        (true, true) => drain::obstacle(&facts.view, node).map(NodeStep::Wait),
+        (true, true) => {
+            let stalled = drain::stalled_moves(facts, node).pop();
+            stalled.or_else(|| drain::obstacle(&facts.view, node)).map(NodeStep::Wait)
+        }
     }
 }
 
