@@ -145,7 +145,17 @@ impl Run {
             Phase::Skipped(why) => Some(format!("{} was skipped, because {why}", node.hostname())),
             _ => None,
         });
-        lines.collect()
+        let late = view.nodes().filter(|node| self.has_missed(node)).map(|it| {
+            format!("{} was skipped, because it joined during the upgrade", it.hostname())
+        });
+        lines.chain(late).collect()
+    }
+
+    /// Packages are uploaded before the first step, so only a resumed run can include a new node.
+    fn has_missed(&self, node: &Node) -> bool {
+        let Job::Upgrade(packages) = &self.job else { return false };
+        !self.nodes.contains_key(&node.id.to_string())
+            && !packages.iter().all(|it| it.has_version(&node.description.engine_version))
     }
 
     fn to_spec(&self) -> Arc<SecretOrConfigSpec> {
