@@ -110,8 +110,9 @@ impl Client {
     pub(crate) fn view_page(&self, address: &str) -> Result<()> {
         let address: SocketAddr = format!("{address}:443").parse()?;
         let state = Arc::clone(&self.0);
-        in_namespace(&self.0.namespace, move || state.request_through(&[address], "GET /about"))
-            .map(drop)
+        // With no other node to try, a slow connection is not a failure.
+        let view = move || state.request_through(&[address], RESPONSE_TIMEOUT, "GET /about");
+        in_namespace(&self.0.namespace, view).map(drop)
     }
 
     pub(crate) fn orders_since(&self, since: Instant) -> Vec<Order> {
@@ -170,11 +171,16 @@ impl ClientState {
         let mut addresses = self.addresses.lock().clone();
         let first = turn % addresses.len();
         addresses.rotate_left(first);
-        self.request_through(&addresses, method_and_path)
+        self.request_through(&addresses, CONNECT_TIMEOUT, method_and_path)
     }
 
-    fn request_through(&self, addresses: &[SocketAddr], method_and_path: &str) -> Result<String> {
-        let connect = |address| TcpStream::connect_timeout(address, CONNECT_TIMEOUT).ok();
+    fn request_through(
+        &self,
+        addresses: &[SocketAddr],
+        connect_timeout: Duration,
+        method_and_path: &str,
+    ) -> Result<String> {
+        let connect = |address| TcpStream::connect_timeout(address, connect_timeout).ok();
         let socket = addresses.iter().find_map(connect).context("no node accepts a connection")?;
         socket.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         socket.set_nodelay(true)?;

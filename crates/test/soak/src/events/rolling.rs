@@ -23,19 +23,28 @@ pub(super) const EVENTS: &[Event] = &[
 
 const VIEW_PERIOD: Duration = Duration::from_millis(250);
 
+/// Stops the viewers even after a panic, because their scope waits for them.
+struct StopOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
 /// Runs an event that reboots each host `reboots` times. A reboot causes one outage on its own
 /// host, so any further outage is a failure.
 fn while_serving(world: &World, reboots: usize, event: fn(&World) -> Result<()>) -> Result<()> {
     let is_over = &AtomicBool::new(false);
     std::thread::scope(|scope| {
+        let stop = StopOnDrop(is_over);
         let mut viewers = Vec::new();
         for node in world.nodes().filter(|node| !node.is_at_home()) {
             viewers.push((node, scope.spawn(move || count_outages(node, is_over))));
         }
 
-        let result = event(world);
-        is_over.store(true, Ordering::Relaxed);
-        result?;
+        event(world)?;
+        drop(stop);
 
         for (node, viewer) in viewers {
             let outages = viewer.join().expect("viewers don't panic");
