@@ -2,7 +2,8 @@
 //!
 //! Only the runtime configuration changes, and only if the kernel's rules block something. That
 //! also covers reloads and restarts. Each entry is recorded before it is added, and only recorded
-//! entries are ever removed. The calls run on a thread, so a hung firewalld can't stall the node.
+//! entries are ever removed. The calls run on a thread, so a hung firewalld stalls the node
+//! only until its first timeout.
 
 use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
@@ -29,6 +30,8 @@ pub(crate) struct Firewalld {
     /// The changes that failed last, and when to try them again.
     failed: Option<(Changes, Instant)>,
     backoff: Backoff,
+    /// How long the data path stays locked for a batch, so that a new network works at once.
+    patience: Duration,
 }
 
 /// The entries that Shoal has added to firewalld.
@@ -95,7 +98,9 @@ impl DataPathState {
                 changes.surplus.insert((zone.clone(), entry.clone()));
             }
         }
-        Ok(finished + self.firewalld.perform(changes, &self.namespace, PATIENCE))
+
+        let patience = self.firewalld.patience;
+        Ok(finished + self.firewalld.perform(changes, &self.namespace, patience))
     }
 
     /// Removes all of Shoal's entries.
@@ -122,7 +127,14 @@ impl Firewalld {
         let text = fs::read_to_string(&file).unwrap_or_default();
         let added = text.lines().filter_map(parse_line).collect();
         let ledger = Ledger { file, added };
-        Self { busctl: BUSCTL.into(), ledger, running: None, failed: None, backoff: RETRIES }
+        Self {
+            busctl: BUSCTL.into(),
+            ledger,
+            running: None,
+            failed: None,
+            backoff: RETRIES,
+            patience: TIMEOUT,
+        }
     }
 
     /// A failure stops nothing, because blocked traffic is reported as a node condition. Changes
@@ -168,6 +180,8 @@ impl Firewalld {
         }
         let Ok((ledger, changes, result)) = outcome else { return 0 };
 
+        let is_hung = result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut);
+        self.patience = if is_hung { HUNG_PATIENCE } else { TIMEOUT };
         self.ledger = ledger;
         if let Err(error) = result {
             tracing::warn!(%error, "cannot configure firewalld");
@@ -288,8 +302,8 @@ const LINK_ZONE: &str = "trusted";
 /// Unit tests must not reach the machine's own bus.
 const BUSCTL: &str = if cfg!(test) { "false" } else { "busctl" };
 
-/// How long the data path stays locked for a batch, so that a new network normally works at once.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// How long to wait for a firewalld whose last batch timed out.
+const HUNG_PATIENCE: Duration = Duration::from_secs(1);
 
 const RETRIES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(120));
 
@@ -328,6 +342,26 @@ mod tests {
         fs::remove_file(dir.path().join("hang")).unwrap();
         assert_eq!(firewalld.wait(TIMEOUT), 1);
         assert_eq!(firewalld.ledger.added.len(), 1);
+    }
+
+    #[test]
+    fn only_a_timeout_shortens_the_next_wait() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut firewalld = Firewalld::open(dir.path());
+        assert_eq!(firewalld.patience, TIMEOUT);
+
+        for (result, expected) in [
+            (Err(io::Error::other("rejected")), TIMEOUT),
+            (Err(io::Error::from(io::ErrorKind::TimedOut)), HUNG_PATIENCE),
+            (Ok(()), TIMEOUT),
+        ] {
+            let (sender, receiver) = sync_channel(1);
+            sender.send((firewalld.ledger.clone(), Changes::default(), result)).unwrap();
+            firewalld.running = Some(receiver);
+
+            firewalld.wait(TIMEOUT);
+            assert_eq!(firewalld.patience, expected);
+        }
     }
 
     #[test]

@@ -88,6 +88,6 @@ const NAME: &str = "org.fedoraproject.FirewallD1";
 const OBJECT: &str = "/org/fedoraproject/FirewallD1";
 const ZONES: &str = "org.fedoraproject.FirewallD1.zone";
 
-/// A daemon that removes its entries waits this long, so it stays well below the watchdog's limit.
+/// The data path can be locked for this long, so it stays well below the watchdog's limit.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_PERIOD: Duration = Duration::from_millis(2);
