@@ -61,6 +61,30 @@ fn without_a_daemon_only_errors_fail_and_nothing_is_left_behind() {
 }
 
 #[test]
+fn unusable_data_directories_and_configured_files_are_found() {
+    let lab = Lab::new(1).unwrap();
+    let host = lab.host(1);
+
+    let dangling = "ln -s nowhere dangling;";
+    assert_finds(&doctor(host, dangling, "--data-dir dangling"), 1, "storage", "error");
+    let full = "mkdir full; mount -t tmpfs -o size=64k x full; head -c 65536 /dev/zero >full/f;";
+    assert_finds(&doctor(host, full, "--data-dir full/new"), 1, "storage", "error");
+    // ramfs has no extended attributes.
+    let moved = "mkdir moved; mount -t ramfs x moved; echo overlay2 >moved/storage-driver;";
+    assert_finds(&doctor(host, moved, "--data-dir moved"), 1, "storage", "error");
+
+    let config = "api_addr = '127.0.0.1:2376'
+                  tlscacert = '/missing/ca'
+                  tlscert = '/missing/cert'
+                  tlskey = '/missing/key'
+                  floating_ip_hook = '/missing/hook'";
+    fs::write(host.folder().join("files.toml"), config).unwrap();
+    let output = doctor(host, "", "--data-dir new --config files.toml");
+    assert_finds(&output, 1, "configuration", "error");
+    assert_finds(&output, 1, "hooks", "warning");
+}
+
+#[test]
 fn a_finding_reaches_status_until_it_is_accepted_and_reports_have_no_secrets() {
     let lab = Lab::new(1).unwrap();
     let host = lab.host(1);
