@@ -43,3 +43,52 @@ pub async fn run(mut command: Command, limit: Duration) -> Result<(), HookError>
     let stderr = String::from_utf8_lossy(&output).trim().to_owned();
     if status.success() { Ok(()) } else { Err(HookError::Failed { status, stderr }) }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::AsRawFd as _;
+
+    use tokio::net::unix::pipe;
+
+    use super::*;
+
+    const LIMIT: Duration = Duration::from_secs(60);
+
+    /// Returns a hook whose processes all write to the pipe.
+    fn hook(script: &str, output: &pipe::Sender) -> Command {
+        let path = format!("/proc/{}/fd/{}", std::process::id(), output.as_raw_fd());
+        let mut command = Command::new("sh");
+        command.arg("-c").arg(format!("exec >{path}; {script}"));
+        command
+    }
+
+    async fn read_until_all_exit(mut output: pipe::Receiver) -> String {
+        let mut text = String::new();
+        tokio::time::timeout(LIMIT, output.read_to_string(&mut text)).await.unwrap().unwrap();
+        text
+    }
+
+    #[tokio::test]
+    async fn an_abandoned_hook_loses_its_children() {
+        let (sender, mut output) = pipe::pipe().unwrap();
+        tokio::select! {
+            biased;
+            started = output.read_u8() => assert_eq!(started.unwrap(), b'x'),
+            result = run(hook("(printf x; sleep 30; echo late) & wait", &sender), LIMIT) => {
+                panic!("the hook ended: {result:?}");
+            }
+        }
+
+        drop(sender);
+        assert_eq!(read_until_all_exit(output).await, "");
+    }
+
+    #[tokio::test]
+    async fn a_successful_hook_keeps_its_children() {
+        let (sender, output) = pipe::pipe().unwrap();
+        run(hook("(sleep 0.2; echo late) &", &sender), LIMIT).await.unwrap();
+
+        drop(sender);
+        assert_eq!(read_until_all_exit(output).await, "late\n");
+    }
+}
