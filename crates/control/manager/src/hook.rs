@@ -4,7 +4,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use tokio::io::AsyncReadExt as _;
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 
 const OUTPUT_BYTES_MAX: u64 = 4_096;
 
@@ -18,8 +18,19 @@ pub enum HookError {
     TimedOut(Duration),
 }
 
-/// Waits for the program to exit, and kills it after `limit` or if the future is dropped.
+/// Waits for the program to exit, for at most `limit`.
+///
+/// Unless it succeeds, its process group is killed, even if the future is dropped or the daemon
+/// dies. Otherwise a slow child could undo the work of a later hook.
 pub async fn run(mut command: Command, limit: Duration) -> Result<(), HookError> {
+    // A hook that is a binary must also work on a host without a shell.
+    let watchdog = spawn_watchdog()
+        .inspect_err(|error| tracing::warn!(%error, "cannot start /bin/sh to supervise a hook"))
+        .ok();
+    if let Some(group) = watchdog.as_ref().and_then(Child::id) {
+        command.process_group(group.cast_signed());
+    }
+
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
     let mut child = command.spawn()?;
 
@@ -40,8 +51,25 @@ pub async fn run(mut command: Command, limit: Duration) -> Result<(), HookError>
     };
 
     let status = status.ok_or(HookError::TimedOut(limit))??;
-    let stderr = String::from_utf8_lossy(&output).trim().to_owned();
-    if status.success() { Ok(()) } else { Err(HookError::Failed { status, stderr }) }
+    if !status.success() {
+        let stderr = String::from_utf8_lossy(&output).trim().to_owned();
+        return Err(HookError::Failed { status, stderr });
+    }
+
+    // Killing the watchdog before its input closes spares the hook's background processes.
+    if let Some(mut watchdog) = watchdog {
+        let _ = watchdog.start_kill();
+    }
+    Ok(())
+}
+
+/// Starts the leader of a new process group, which kills the group when its input closes.
+///
+/// systemd doesn't clean up after the daemon, because the unit has `KillMode=process`.
+fn spawn_watchdog() -> std::io::Result<Child> {
+    let mut command = Command::new("/bin/sh");
+    command.args(["-c", "trap '' HUP INT TERM; read -r line; kill -s KILL 0"]).process_group(0);
+    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()
 }
 
 #[cfg(test)]
