@@ -3,7 +3,8 @@
 mod local_daemon;
 
 use std::io::{self, Write as _};
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail};
@@ -29,7 +30,9 @@ fn run(args: &DoctorArgs) -> Result<ExitCode> {
     let (config, loaded) = load_config(args, daemon.args().unwrap_or_default())?;
     let (info, responding) = daemon.info();
 
-    let mut findings = vec![loaded, responding];
+    let mut findings = vec![tls_problem(&config).unwrap_or(loaded), responding];
+    findings.extend(hook_problem("floating_ip_hook", config.floating_ip_hook.as_deref()));
+    findings.extend(hook_problem("acme_dns_hook", config.acme_dns_hook.as_deref()));
     findings.extend(doctor::examine(&options(&config)));
     for finding in &mut findings {
         if finding.severity >= Severity::Advice && config.accepted_findings.contains(&finding.check)
@@ -93,6 +96,41 @@ fn load_config(args: &DoctorArgs, mut flags: DaemonArgs) -> Result<(DaemonConfig
         _ => check.error(format!("{error:#}"), "correct it; the other checks used the defaults"),
     };
     Ok((DaemonConfig::without_file(&flags)?, finding))
+}
+
+fn tls_problem(config: &DaemonConfig) -> Option<Finding> {
+    let (_, files) = config.api.as_ref()?;
+    let error = anyhow::Error::new(files.acceptor().err()?);
+
+    let check = Check::Configuration;
+    Some(match error.root_cause().downcast_ref::<io::Error>().map(io::Error::kind) {
+        Some(io::ErrorKind::PermissionDenied) => check.needs_root("read the TLS files"),
+        _ => check.error(
+            format!("api_addr: {error:#}"),
+            "set `tlscacert`, `tlscert` and `tlskey` to the absolute paths of valid PEM files",
+        ),
+    })
+}
+
+fn hook_problem(setting: &str, hook: Option<&Path>) -> Option<Finding> {
+    let hook = hook?;
+    let check = Check::Hooks;
+    let fix = format!("set `{setting}` to the absolute path of an executable file");
+    if hook.is_relative() {
+        let message = format!("{setting} depends on the daemon's PATH or working directory");
+        return Some(check.unchecked(message, fix));
+    }
+
+    let reason = match hook.metadata() {
+        Ok(file) if file.is_file() && file.mode() & 0o111 != 0 => return None,
+        Ok(_) => "not an executable file".to_owned(),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            return Some(check.needs_root(&format!("check {setting}")));
+        }
+        Err(error) => error.to_string(),
+    };
+    // The value stays out of reports, since it could be a command line with a token.
+    Some(check.warning(format!("cannot run {setting}: {reason}"), fix))
 }
 
 fn options(config: &DaemonConfig) -> DoctorOptions {

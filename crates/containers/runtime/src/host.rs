@@ -8,7 +8,7 @@ use shim::cgroup::Cgroups;
 pub use shim::cgroup::Controller;
 
 pub use crate::selinux::{SelinuxState, selinux_state};
-pub use crate::storage_mode::{StorageMode, storage_mode};
+pub use crate::storage_mode::{StorageMode, probe_storage, storage_mode};
 
 /// Returns the controllers whose limits this host ignores. Fails if no cgroups are mounted.
 pub fn missing_controllers() -> io::Result<Vec<Controller>> {

@@ -80,9 +80,11 @@ fn recorded(data_dir: &Path) -> io::Result<Option<StorageMode>> {
 }
 
 fn detect(data_dir: &Path) -> io::Result<StorageMode> {
-    if let Some(mode) = mode_of_containers(data_dir) {
-        return Ok(mode);
-    }
+    mode_of_containers(data_dir).map_or_else(|| probe_storage(data_dir), Ok)
+}
+
+/// Returns the best mode that the file system supports now, whatever the directory has recorded.
+pub fn probe_storage(data_dir: &Path) -> io::Result<StorageMode> {
     if !nix::unistd::geteuid().is_root() {
         return Err(io::ErrorKind::PermissionDenied.into());
     }

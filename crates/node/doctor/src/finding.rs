@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 pub enum Check {
     Configuration,
     Daemon,
+    Hooks,
     KernelVersion,
     KernelFeatures,
     Encryption,

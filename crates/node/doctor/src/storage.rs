@@ -1,15 +1,22 @@
 //! Checks the file system of the data directory, which need not exist yet.
 
+use std::io::ErrorKind;
 use std::path::Path;
 
 use nix::sys::statvfs::{FsFlags, statvfs};
 use runtime::DiskUsage;
-use runtime::host::{StorageMode, storage_mode};
+use runtime::host::{StorageMode, probe_storage, storage_mode};
 
 use crate::{Check, DoctorOptions, Finding, is_root};
 
 pub(crate) fn data_dir(dir: &Path) -> Finding {
     let check = Check::Storage;
+    let is_missing = |path: &Path| matches!(path.try_exists(), Ok(false));
+    if let Some(link) = dir.ancestors().find(|it| it.is_symlink() && is_missing(it)) {
+        let message = format!("{} is a dangling symlink", link.display());
+        return check.error(message, "create or mount its target");
+    }
+
     let existing = nearest_existing(dir);
     if !existing.is_dir() {
         return check.error(format!("{} is not a directory", existing.display()), RELOCATE);
@@ -18,10 +25,27 @@ pub(crate) fn data_dir(dir: &Path) -> Finding {
         return check.error(format!("{} is on a read-only file system", dir.display()), RELOCATE);
     }
 
-    match storage_mode(dir) {
-        Ok(mode) => driver(mode),
-        Err(_) if !is_root() => check.needs_root("test overlayfs in the data directory"),
-        Err(error) => {
+    let supported = probe_storage(dir);
+    let is_full = supported.as_ref().is_err_and(|error| error.kind() == ErrorKind::StorageFull)
+        || statvfs(existing).is_ok_and(|it| it.blocks() > 0 && it.blocks_free() == 0);
+    // Once the daemon has stored its ID, it starts on a full disk too.
+    if is_full && is_missing(&dir.join("instance")) {
+        let message = format!("cannot set up {}: the disk is full", dir.display());
+        return check.error(message, "free some space, or set `data_dir` to another disk");
+    }
+
+    match (storage_mode(dir), supported) {
+        (Ok(StorageMode::Overlay), Ok(StorageMode::Copies)) => check.error(
+            format!("{} was set up with overlayfs, which doesn't work there", dir.display()),
+            "move it to ext4, XFS or btrfs and load the overlay module, or use a new `data_dir`",
+        ),
+        (Ok(mode @ StorageMode::Copies), _) | (Ok(mode), Ok(_)) => driver(mode),
+        _ if !is_root() => check.needs_root("test overlayfs in the data directory"),
+        (_, Err(error)) if error.raw_os_error() == Some(nix::libc::ENODEV) => check.error(
+            "the data directory needs overlayfs, but the kernel lacks it",
+            "run `modprobe overlay`, or reboot if you have upgraded the kernel",
+        ),
+        (Err(error), _) | (_, Err(error)) => {
             check.warning(format!("cannot test overlayfs in {}: {error}", dir.display()), RELOCATE)
         }
     }
