@@ -32,6 +32,18 @@ enum HoldError {
     InterfaceChanged,
     #[error("cannot configure the address: {0}")]
     Io(#[from] io::Error),
+    #[error("IPv6 is disabled on the node; set net.ipv6.conf.all.disable_ipv6=0")]
+    Ipv6Disabled,
+}
+
+impl HoldError {
+    /// The kernel returns `EACCES` for `disable_ipv6`, and `EPERM` for a missing capability.
+    fn of_adding(address: IpAddr, error: io::Error) -> Self {
+        match error.raw_os_error() {
+            Some(nix::libc::EACCES) if address.is_ipv6() => Self::Ipv6Disabled,
+            _ => Self::Io(error),
+        }
+    }
 }
 
 /// Another host that has the address. A later variant outranks an earlier one, because a node's
@@ -129,7 +141,8 @@ impl Holder {
             return Err(HoldError::InterfaceChanged);
         }
         if !self.is_static()? {
-            self.route.add_floating(self.link, self.order.address)?;
+            let added = self.route.add_floating(self.link, self.order.address);
+            added.map_err(|error| HoldError::of_adding(self.order.address, error))?;
         }
         Ok(())
     }
@@ -222,6 +235,14 @@ fn rival(order: FloatingOrder, frame: &NeighborFrame) -> Option<Rival> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn disabled_ipv6_is_told_from_missing_privileges() {
+        let address = "fd00::50".parse().unwrap();
+        let error = |code| HoldError::of_adding(address, io::Error::from_raw_os_error(code));
+        assert!(matches!(error(nix::libc::EACCES), HoldError::Ipv6Disabled));
+        assert!(matches!(error(nix::libc::EPERM), HoldError::Io(_)));
+    }
 
     #[test]
     fn of_two_owners_exactly_the_older_one_yields() {
