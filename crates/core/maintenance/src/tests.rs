@@ -170,6 +170,7 @@ fn the_plan_names_down_nodes_missing_files_and_outages() {
     for file in ["shoal_1_arm64.deb", "shoal-1-1.x86_64.rpm", "shoal-1-linux-x86_64.tar.gz"] {
         let fault = plan_as(&facts, upgrade(file), "one").unwrap_err();
         assert!(fault.message.ends_with("needs the .deb file for x86_64"), "{fault}");
+        assert!(fault.field.is_empty(), "{fault}");
     }
 }
 
@@ -332,4 +333,16 @@ fn a_node_that_joins_during_an_upgrade_is_named_unless_it_runs_the_release() {
     let change = Change::DescribeNode { id: node_id("e"), description };
     apply(&mut facts.view, ChangeAuthor::Dispatch, change);
     assert!(run.skipped(&facts.view).is_empty());
+}
+
+#[test]
+fn a_release_that_cannot_open_the_stored_format_is_rejected() {
+    let facts = cluster(1, "");
+    for version in ["0.1.0", "0.2.9+1"] {
+        let fault = plan_as(&facts, upgrade(&format!("shoal_{version}_amd64.deb")), "one");
+        assert!(fault.unwrap_err().message.contains("format level"));
+    }
+    for version in [env!("CARGO_PKG_VERSION"), "10.0.0", "next"] {
+        plan_as(&facts, upgrade(&format!("shoal_{version}_amd64.deb")), "one").unwrap();
+    }
 }

@@ -85,6 +85,7 @@ fn a_broken_package_stops_at_the_first_node_and_a_good_one_reaches_all() {
     assert_eq!(restarted, ["h1"]);
     assert!(is_unfinished(manager));
     assert!(manager.attempt("node reboot -f h2").unwrap().err.contains("upgrade --abort"));
+    assert!(!manager.attempt("node reboot -f gone").unwrap().err.contains("--abort"));
 
     let (output, restarted) = run(&lab, &good, "");
     assert!(output.ok().unwrap().ends_with("h2 is upgraded.\nThe upgrade is complete.\n"));
@@ -141,6 +142,7 @@ fn only_hosts_that_need_and_allow_a_reboot_get_one() {
         assert!(output.code == 1 && output.err.contains("remote_maintenance is off"), "{output:?}");
         assert!(restarted.is_empty());
     }
+    assert!(!manager.attempt("node reboot -f gone").unwrap().err.contains("--abort"));
 }
 
 #[test]
@@ -151,6 +153,24 @@ fn a_daemon_that_is_not_the_systemd_unit_refuses_maintenance() {
     for command in ["node reboot --all".to_owned(), upgrade(&lab, "good")] {
         let (output, _) = run(&lab, &command, "");
         assert!(output.code == 1 && output.err.contains("shoal.service"), "{output:?}");
+    }
+}
+
+#[test]
+fn host_programs_that_die_cause_neither_a_loop_nor_a_false_result() {
+    let lab = cluster(1, 0);
+    let dir = lab.folder().join("systemd-h1");
+    fs::write(dir.join("bin/needs-restarting"), "#!/bin/sh\nexit 2\n").unwrap();
+    let plan = lab.host(1).attempt("node reboot --all --if-required --dry-run").unwrap();
+    assert_eq!(plan.out, "h1: reboot\n");
+
+    let starts = dir.join("starts");
+    let script = format!("echo >>'{}'; kill -9 $PPID", starts.display());
+    fs::write(dir.join("lib/shoal/install.sh"), script).unwrap();
+    for expected in [2, 4] {
+        let (output, _) = run(&lab, &upgrade(&lab, "good"), "");
+        assert!(output.code == 1 && output.err.contains("was interrupted"), "{output:?}");
+        assert_eq!(fs::read(&starts).unwrap().len(), expected);
     }
 }
 
@@ -229,6 +249,7 @@ fn a_reboot_drains_first_and_survives_the_loss_of_its_command() {
     drop(running);
     assert_eq!(manager.spread("web").unwrap()["h1"], 2);
     wait_until("the abandoned run", LONG, || Ok(is_unfinished(manager))).unwrap();
+    assert!(manager.attempt("node reboot -f gone").unwrap().err.contains("reboot --abort"));
     reboot(worker).unwrap();
 
     // This command dies with its own host.
