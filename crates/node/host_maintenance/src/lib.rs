@@ -1,7 +1,8 @@
 //! A node's part in rolling upgrades and reboots: it receives a package, installs it, or reboots.
 //!
 //! The daemon that starts an installer is not the one that reports the result, so the state is in
-//! files: `package/DIGEST.EXT`, `attempt/ID` with its `.log` and `.status`, and `installed`.
+//! files: `package/DIGEST.EXT`, `attempt/ID` with its `.log`, `.status` and `.retried`, and
+//! `installed`.
 
 mod systemd;
 
@@ -120,7 +121,18 @@ impl HostMaintenance {
         }
 
         let wrapper = self.path("attempt").join(attempt);
-        self.clear("attempt").await.map_err(fault)?;
+        let retried = wrapper.with_extension("retried");
+        if fs::try_exists(&retried).await.map_err(fault)? {
+            let message = "the installer was interrupted twice: see `journalctl -u shoal-upgrade`";
+            return Err(Fault::new(ErrorCode::FailedPrecondition, message));
+        }
+
+        // One retry covers a power cut. Each further one could restart the daemon again.
+        if fs::try_exists(&wrapper).await.map_err(fault)? {
+            fs::write(retried, "").await.map_err(fault)?;
+        } else {
+            self.clear("attempt").await.map_err(fault)?;
+        }
         fs::write(&wrapper, WRAPPER).await.map_err(fault)?;
         fs::write(self.path("installed"), "").await.map_err(fault)?;
         unit.install(&wrapper, &package, sha256).await.map_err(fault)

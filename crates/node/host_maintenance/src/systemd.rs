@@ -94,7 +94,8 @@ pub(crate) async fn is_installing() -> io::Result<bool> {
 /// Red Hat's distributions have a program for this. Debian's and SUSE's create a file.
 pub(crate) async fn needs_reboot() -> io::Result<bool> {
     match output(Command::new("needs-restarting").arg("-r")).await {
-        Ok(result) => Ok(result.status.code() == Some(1)),
+        // A check that fails must not leave a host on a vulnerable kernel.
+        Ok(result) => Ok(!result.status.success()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             Ok(["/run/reboot-required", "/run/reboot-needed"]
                 .iter()
