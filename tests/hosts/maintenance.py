@@ -19,7 +19,6 @@ DAEMON = "systemctl show --property MainPID --value shoal"
 BOOT = "cat /proc/sys/kernel/random/boot_id"
 # This passes the installer's own check, and fails only when it is started as the daemon.
 BROKEN = '#!/bin/sh\n[ "$*" != daemon ] && echo shoal 0.3.0\n'
-NEXT_VERSION = "99.0.0"
 
 
 class Cluster:
@@ -28,8 +27,10 @@ class Cluster:
         binary = (lab.directory.parent / "bin/shoal").read_bytes()
         _, deb = release(lab, "current", binary)
         self.broken = release(lab, "broken", BROKEN.encode())
+        # A node must report the version of its package, apart from a suffix.
+        self.version = deb.name.split("_")[1] + "+1"
         # The loader ignores whatever follows a program.
-        self.next = release(lab, "next", binary + b"next", "--package-version", NEXT_VERSION)
+        self.next = release(lab, "next", binary + b"next", "--package-version", self.version)
 
         self.hosts = [lab.boot() for _ in range(3)]
         for host in self.hosts:
@@ -128,7 +129,7 @@ def every_node_upgrades(cluster: Cluster) -> None:
     assert cluster.on_all(f"tail -c 4 /proc/$({DAEMON})/exe") == 3 * ["next"]
 
     status = cluster.hosts[-1].run("dpkg-query --show --showformat '${Status} ${Version}' shoal")
-    assert status == f"install ok installed {NEXT_VERSION}", status
+    assert status == f"install ok installed {cluster.version}", status
 
 
 def every_node_reboots(cluster: Cluster) -> None:

@@ -88,9 +88,26 @@ impl Package {
         Some(Self { name: name.to_owned(), format, architecture: architecture.to_owned(), sha256 })
     }
 
+    /// Returns `None` if the file's name has no version.
+    pub(crate) fn release(&self) -> Option<[u32; 3]> {
+        self.name.split(['-', '_']).find_map(parse_release)
+    }
+
+    /// `true` if both releases are known, and they differ.
+    pub(crate) fn differs_from(&self, version: &str) -> bool {
+        self.release().zip(parse_release(version)).is_some_and(|(own, other)| own != other)
+    }
+
     pub(crate) fn has_version(&self, version: &str) -> bool {
         self.name.split(['-', '_']).nth(1) == Some(version)
     }
+}
+
+/// Ignores a suffix such as `+1`, which a package can have without its binary reporting it.
+fn parse_release(version: &str) -> Option<[u32; 3]> {
+    let mut numbers = version.split(['+', '~', '-']).next()?.split('.');
+    let mut next = || numbers.next()?.parse::<u32>().ok();
+    Some([next()?, next()?, next()?])
 }
 
 /// The CLI's requests to the leader. `holder` identifies one invocation of a command.
@@ -170,6 +187,8 @@ pub struct HostState {
     pub boot_id: String,
     /// Changes each time the daemon starts.
     pub daemon_id: String,
+    /// The running daemon's version. The node's stored description may lag behind it.
+    pub version: String,
     pub needs_reboot: bool,
     /// The digest of the package that it has received.
     pub staged: Option<String>,

@@ -7,6 +7,9 @@ use types::{ErrorCode, Fault, Node, NodeId};
 
 use crate::{ClusterFacts, HostState, Job, LOCK_TIME, Phase, Plan, Run, SkipReason, Upload, drain};
 
+/// The first release that opens each format level.
+pub(crate) const FIRST_RELEASES: [(u32, [u32; 3]); 2] = [(4, [0, 2, 0]), (5, [0, 3, 0])];
+
 /// The responses of the nodes that were reachable.
 pub type Inventory = BTreeMap<NodeId, HostState>;
 
@@ -28,6 +31,7 @@ pub fn decide_plan(
     holder: String,
 ) -> Result<(Run, Plan), Fault> {
     let resumed = find_resumed(facts, &job, &holder)?;
+    check_format(&job, facts.view.format_level())?;
 
     let mut nodes = BTreeMap::new();
     for node in select_nodes(&facts.view, &job) {
@@ -79,6 +83,20 @@ fn find_resumed(facts: &ClusterFacts, job: &Job, holder: &str) -> Result<Option<
     let message = format!("an earlier {} is unfinished", old.job.kind());
     let hint = format!("repeat that command, or run `{} --abort`", old.job.command());
     Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint))
+}
+
+/// An unfinished upgrade holds the level back, so the previous release passes until it is complete.
+pub(crate) fn check_format(job: &Job, level: u32) -> Result<(), Fault> {
+    let Job::Upgrade(packages) = job else { return Ok(()) };
+    let is_too_old = |release: [u32; 3]| {
+        FIRST_RELEASES.iter().any(|(since, first)| level >= *since && release < *first)
+    };
+    let Some(old) = packages.iter().find(|it| it.release().is_some_and(is_too_old)) else {
+        return Ok(());
+    };
+
+    let message = format!("{} is too old to open this cluster's format level {level}", old.name);
+    Err(Fault::new(ErrorCode::FailedPrecondition, message).hint("use a newer release"))
 }
 
 /// Someone may have reinstalled the old release by hand since the run stopped.

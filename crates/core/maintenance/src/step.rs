@@ -131,7 +131,15 @@ fn decide_restart(
         _ if job.is_reboot() && has_restarted => finish(),
         AttemptState::NotStarted => decide_request(facts, job, node, restart, host),
         AttemptState::Running => wait(if job.is_reboot() { "shutting down" } else { "installing" }),
-        AttemptState::Exited { status: 0, .. } if has_restarted => finish(),
+        AttemptState::Exited { status: 0, output } if has_restarted => {
+            match job.package_for(host) {
+                Some(package) if package.differs_from(&host.version) => NodeStep::Fail(format!(
+                    "it runs version {} after installing {}:\n{output}",
+                    host.version, package.name
+                )),
+                _ => finish(),
+            }
+        }
         AttemptState::Exited { status: 0, output } => {
             NodeStep::Fail(format!("the installer did not restart the daemon:\n{output}"))
         }

@@ -346,3 +346,25 @@ fn a_release_that_cannot_open_the_stored_format_is_rejected() {
         plan_as(&facts, upgrade(&format!("shoal_{version}_amd64.deb")), "one").unwrap();
     }
 }
+
+#[test]
+fn going_back_is_allowed_until_the_level_rises() {
+    assert!(plan::check_format(&upgrade("shoal_0.2.0_amd64.deb"), 4).is_ok());
+    assert!(plan::check_format(&upgrade("shoal_0.1.0_amd64.deb"), 4).is_err());
+    assert_eq!(plan::FIRST_RELEASES.last().unwrap().0, types::limits::FORMAT_LEVEL);
+}
+
+#[test]
+fn an_upgraded_node_must_run_the_version_of_its_package() {
+    let facts = cluster(1, "");
+    let restart = Restart { attempt: "one".into(), from: "old".into(), unlock_certificate: None };
+    let phase = Phase::Restarting(restart);
+    let exited = AttemptState::Exited { status: 0, output: String::new() };
+    let state = HostState { version: "0.3.0".into(), ..host("new", exited) };
+
+    for (version, fails) in [("0.4.0", true), ("0.4.0~a", true), ("0.3.0+1", false), ("x", false)] {
+        let job = upgrade(&format!("shoal_{version}_amd64.deb"));
+        let step = decide_node_step(&facts, &job, node(&facts, "b"), &phase, Some(&state));
+        assert_eq!(matches!(step, NodeStep::Fail(_)), fails, "{version}");
+    }
+}

@@ -60,6 +60,7 @@ impl HostMaintenance {
             architecture: std::env::consts::ARCH.to_owned(),
             boot_id: self.options.boot_id.trim().to_owned(),
             daemon_id: self.options.daemon_id.clone(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
             ..HostState::default()
         };
         if !attempt.is_empty() {
