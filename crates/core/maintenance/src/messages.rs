@@ -190,6 +190,10 @@ pub struct HostState {
     /// The running daemon's version. The node's stored description may lag behind it.
     pub version: String,
     pub needs_reboot: bool,
+    /// It has accepted a reboot, in this run or an earlier one.
+    pub is_rebooting: bool,
+    /// An installer of this run or an earlier one is running.
+    pub is_installing: bool,
     /// The digest of the package that it has received.
     pub staged: Option<String>,
     /// The digest of the package that the running build came from, if known.

@@ -63,6 +63,7 @@ pub fn decide_plan(
         nodes,
         formats,
     };
+    check_pending_restarts(facts, hosts, &run)?;
     let plan = describe(facts, hosts, &run);
     Ok((run, plan))
 }
@@ -99,6 +100,46 @@ pub(crate) fn check_format(job: &Job, level: u32) -> Result<(), Fault> {
     Err(Fault::new(ErrorCode::FailedPrecondition, message).hint("use a newer release"))
 }
 
+/// An abort can't take back a reboot or stop an installer, so a node that looks healthy may be
+/// about to go down. Rebooting only such nodes again takes no further node away.
+fn check_pending_restarts(facts: &ClusterFacts, hosts: &Inventory, run: &Run) -> Result<(), Fault> {
+    let is_retry = run.job.is_reboot()
+        && select_nodes(&facts.view, &run.job)
+            .iter()
+            .all(|node| hosts.get(&node.id).is_some_and(|host| host.is_rebooting));
+
+    for node in facts.view.nodes() {
+        if matches!(run.nodes.get(&node.id.to_string()), Some(Phase::Restarting(_))) {
+            continue;
+        }
+
+        let name = node.hostname();
+        let (activity, way_out) = match hosts.get(&node.id) {
+            None if node.manager.is_some() && facts.is_up(node) => {
+                return Err(not_responding(node));
+            }
+            Some(host) if host.is_installing => {
+                ("still running an installer", "run `systemctl stop shoal-upgrade` on it")
+            }
+            Some(host) if host.is_rebooting && !is_retry => {
+                ("about to reboot", "reboot only that node, or restart its daemon")
+            }
+            _ => continue,
+        };
+        return Err(Fault::new(
+            ErrorCode::FailedPrecondition,
+            format!("node {name} is {activity}"),
+        )
+        .hint(format!("wait until it has finished; if it never does, {way_out}")));
+    }
+    Ok(())
+}
+
+/// The node will soon either reconnect or count as down.
+fn not_responding(node: &Node) -> Fault {
+    Fault::new(ErrorCode::Unavailable, format!("node {} is not responding", node.hostname()))
+}
+
 /// Someone may have reinstalled the old release by hand since the run stopped.
 fn lacks_release(job: &Job, host: Option<&HostState>) -> bool {
     let Some(host) = host else { return false };
@@ -111,8 +152,7 @@ fn first_phase(job: &Job, node: &Node, host: Option<&HostState>) -> Result<Phase
         if node.is_lost() {
             return Ok(Phase::Skipped(SkipReason::Down));
         }
-        // It will soon either reconnect or count as down.
-        return Err(Fault::new(ErrorCode::Unavailable, format!("node {name} is not responding")));
+        return Err(not_responding(node));
     };
 
     let is_needed = match (job, host.refusal, host.format) {

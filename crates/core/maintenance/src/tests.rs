@@ -368,3 +368,28 @@ fn an_upgraded_node_must_run_the_version_of_its_package() {
         assert_eq!(matches!(step, NodeStep::Fail(_)), fails, "{version}");
     }
 }
+
+#[test]
+fn a_pending_restart_blocks_later_runs_but_not_its_own() {
+    let idle = host("old", AttemptState::NotStarted);
+    let plan = |facts: &ClusterFacts, busy: &HostState, name: &str| {
+        let mut hosts = Inventory::from(["a", "b"].map(|it| (node_id(it), idle.clone())));
+        hosts.insert(node_id("c"), busy.clone());
+        let job = Job::Reboot { nodes: [node_id(name).to_string()].into(), if_required: false };
+        decide_plan(facts, &hosts, job, String::new(), "one".into())
+    };
+
+    let mut facts = cluster(3, "");
+    let rebooting = HostState { is_rebooting: true, ..idle.clone() };
+    let installing = HostState { is_installing: true, ..idle.clone() };
+    assert!(plan(&facts, &idle, "b").is_ok());
+    for (busy, name) in [(&rebooting, "b"), (&installing, "b"), (&installing, "c")] {
+        assert_eq!(plan(&facts, busy, name).unwrap_err().code, ErrorCode::FailedPrecondition);
+    }
+
+    let (mut run, _) = plan(&facts, &rebooting, "c").unwrap();
+    let restart = Restart { attempt: "one".into(), from: "old".into(), unlock_certificate: None };
+    run.nodes.insert(node_id("c").to_string(), Phase::Restarting(restart));
+    store(&mut facts, Some(&run));
+    assert!(plan(&facts, &installing, "c").is_ok());
+}

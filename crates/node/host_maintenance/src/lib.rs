@@ -56,7 +56,9 @@ impl HostMaintenance {
 
     /// `attempt` may be empty. Checking whether a reboot is required can take seconds.
     pub async fn observe(&self, attempt: &str, checks_reboot: bool) -> Result<HostState, Fault> {
+        let is_rebooting = self.rebooting.lock().await.is_some();
         let mut state = HostState {
+            is_rebooting,
             architecture: std::env::consts::ARCH.to_owned(),
             boot_id: self.options.boot_id.trim().to_owned(),
             daemon_id: self.options.daemon_id.clone(),
@@ -75,6 +77,7 @@ impl HostMaintenance {
             return Ok(HostState { refusal: Some(SkipReason::NoSystemd), ..state });
         };
 
+        state.is_installing = systemd::is_installing().await.map_err(fault)?;
         state.format = unit.format();
         state.needs_reboot = checks_reboot && systemd::needs_reboot().await.map_err(fault)?;
         state.staged = self.staged_digest().await;

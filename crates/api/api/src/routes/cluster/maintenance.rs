@@ -128,9 +128,17 @@ async fn clean_up(api: &ClusterApi, facts: &ClusterFacts, headers: &HeaderMap) -
 
 async fn inventory(api: &ClusterApi, job: &Job) -> Inventory {
     let query = format!("checkReboot={}", matches!(job, Job::Reboot { if_required: true, .. }));
+    let view = api.snapshot();
+    let selected: BTreeSet<NodeId> = select_nodes(&view, job).iter().map(|it| it.id).collect();
+
     let mut queries = Vec::new();
-    for node in select_nodes(&api.snapshot(), job) {
-        queries.push((node.id, query.clone()));
+    for node in view.nodes() {
+        if selected.contains(&node.id) {
+            queries.push((node.id, query.clone()));
+        } else if !node.is_lost() {
+            // An aborted run may have left it about to restart.
+            queries.push((node.id, "checkReboot=false".to_owned()));
+        }
     }
     observe(api, queries, NODE_TIMEOUT).await
 }
