@@ -161,7 +161,8 @@ fn first_phase(job: &Job, node: &Node, host: Option<&HostState>) -> Result<Phase
         (Job::Upgrade(_), None, Some(format)) => {
             let Some(package) = job.package_for(host) else {
                 let wanted = format!("{} file for {}", format.extension(), host.architecture);
-                return Err(Fault::invalid("FILE", format!("node {name} needs the {wanted}")));
+                let message = format!("node {name} needs the {wanted}");
+                return Err(Fault::new(ErrorCode::Invalid, message));
             };
             host.installed.as_ref() != Some(&package.sha256)
         }

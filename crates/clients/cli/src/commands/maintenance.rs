@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use base::Millis;
 use docker_api::object::{Info, UnlockKey};
 use maintenance::{Job, Plan, RunRequest};
-use types::parse_duration;
+use types::{labels, parse_duration};
 
 use self::packages::PackageFiles;
 use self::session::Session;
@@ -76,11 +76,26 @@ pub(super) async fn reboot(daemon: &mut Daemon, args: &Reboot) -> Result<(), Cli
     let mut nodes = BTreeSet::new();
     if !args.all {
         for name in &args.nodes {
-            nodes.insert(node::find(daemon, name).await?.id);
+            nodes.insert(find_node_id(daemon, name).await?);
         }
     }
     let job = Job::Reboot { nodes, if_required: args.if_required };
     run(daemon, &args.options, &job, &PackageFiles::new()).await
+}
+
+/// A run that names a removed node can't be resumed.
+async fn find_node_id(daemon: &mut Daemon, name: &str) -> Result<String, CliError> {
+    let error = match node::find(daemon, name).await {
+        Err(error) if error.is_not_found() => error,
+        result => return result.map(|node| node.id),
+    };
+
+    let path = format!("/configs/{}", labels::MAINTENANCE_CONFIG);
+    let record = daemon.get::<serde_json::Value>(&path).await.unwrap_or_default();
+    if record["Spec"]["Labels"][labels::MAINTENANCE] != "reboot" {
+        return Err(error);
+    }
+    Err(error.hint("if it was removed during its reboot, run `shoal node reboot --abort`"))
 }
 
 async fn run(
