@@ -8,7 +8,8 @@ use types::{ErrorCode, Fault, Node, NodeId};
 use crate::{ClusterFacts, HostState, Job, LOCK_TIME, Phase, Plan, Run, SkipReason, Upload, drain};
 
 /// The first release that opens each format level.
-pub(crate) const FIRST_RELEASES: [(u32, [u32; 3]); 2] = [(4, [0, 2, 0]), (5, [0, 3, 0])];
+pub(crate) const FIRST_RELEASES: [(u32, [u32; 3]); 3] =
+    [(3, [0, 2, 0]), (4, [0, 2, 0]), (5, [0, 3, 0])];
 
 /// The responses of the nodes that were reachable.
 pub type Inventory = BTreeMap<NodeId, HostState>;
