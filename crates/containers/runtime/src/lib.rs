@@ -146,6 +146,7 @@ struct Inner {
     boot_id: String,
     images: ImageStore,
     storage_mode: StorageMode,
+    is_storage_unusable: bool,
     volumes: Arc<VolumeStore>,
     plugin_volumes: PluginVolumes,
     execs: ExecTable,
@@ -275,6 +276,7 @@ impl Inner {
         let binary = ShimBinary::create(&options.binary, &options.run_dir).map_err(step)?;
         let storage_mode = StorageMode::open(&options.data_dir)
             .map_err(io_failed("cannot read the storage driver's name", &options.data_dir))?;
+        let is_storage_unusable = storage_mode.is_unusable_in(&options.data_dir);
         host::log_warnings(storage_mode);
 
         let cgroups = Cgroups::detect()
@@ -317,6 +319,7 @@ impl Inner {
             boot_id,
             images,
             storage_mode,
+            is_storage_unusable,
             docker_log_links,
             containers,
             seccomp_filters: Mutex::default(),

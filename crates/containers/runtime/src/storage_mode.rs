@@ -40,6 +40,10 @@ impl StorageMode {
         )
     }
 
+    pub(crate) fn is_unusable_in(self, data_dir: &Path) -> bool {
+        self == Self::Overlay && matches!(probe_storage(data_dir), Ok(Self::Copies))
+    }
+
     /// Returns the mode of the daemon's data directory, and records it at the first start.
     pub(crate) fn open(data_dir: &Path) -> io::Result<Self> {
         if let Some(mode) = recorded(data_dir)? {
@@ -61,6 +65,12 @@ impl ContainerRuntime {
     #[must_use]
     pub fn storage_mode(&self) -> StorageMode {
         self.inner.storage_mode
+    }
+
+    /// `true` if the data directory has moved to a file system where its mode doesn't work.
+    #[must_use]
+    pub fn is_storage_unusable(&self) -> bool {
+        self.inner.is_storage_unusable
     }
 }
 

@@ -16,8 +16,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use runtime::AppArmorStatus;
-use runtime::host::StorageMode;
+use runtime::{AppArmorStatus, ContainerRuntime};
 use types::{ConditionCode, NodeCondition};
 
 pub use crate::finding::{Check, Finding, Severity, describe};
@@ -66,10 +65,10 @@ pub fn examine(options: &DoctorOptions) -> Vec<Finding> {
 /// It leaves out the disk, firewall, ports and clock. They have conditions of their own, which take
 /// into account what the cluster really uses.
 #[must_use]
-pub fn node_condition(mode: StorageMode, accepted: &[Check]) -> Option<NodeCondition> {
+pub fn node_condition(runtime: &ContainerRuntime, accepted: &[Check]) -> Option<NodeCondition> {
     let mut found = vec![kernel::version(), kernel::features()];
     found.extend(kernel::cgroups());
-    found.extend([storage::driver(mode), security::apparmor(&AppArmorStatus::refresh())]);
+    found.extend([storage::of_runtime(runtime), security::apparmor(&AppArmorStatus::refresh())]);
     found.retain(|it| it.severity >= Severity::Warning && !accepted.contains(&it.check));
 
     // The names come first, because managers truncate the message.

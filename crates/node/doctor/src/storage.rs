@@ -4,8 +4,8 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use nix::sys::statvfs::{FsFlags, statvfs};
-use runtime::DiskUsage;
 use runtime::host::{StorageMode, probe_storage, storage_mode};
+use runtime::{ContainerRuntime, DiskUsage};
 
 use crate::{Check, DoctorOptions, Finding, is_root};
 
@@ -35,10 +35,7 @@ pub(crate) fn data_dir(dir: &Path) -> Finding {
     }
 
     match (storage_mode(dir), supported) {
-        (Ok(StorageMode::Overlay), Ok(StorageMode::Copies)) => check.error(
-            format!("{} was set up with overlayfs, which doesn't work there", dir.display()),
-            "move it to ext4, XFS or btrfs and load the overlay module, or use a new `data_dir`",
-        ),
+        (Ok(StorageMode::Overlay), Ok(StorageMode::Copies)) => unusable_driver(),
         (Ok(mode @ StorageMode::Copies), _) | (Ok(mode), Ok(_)) => driver(mode),
         _ if !is_root() => check.needs_root("test overlayfs in the data directory"),
         (_, Err(error)) if error.raw_os_error() == Some(nix::libc::ENODEV) => check.error(
@@ -51,7 +48,19 @@ pub(crate) fn data_dir(dir: &Path) -> Finding {
     }
 }
 
-pub(crate) fn driver(mode: StorageMode) -> Finding {
+/// Uses the probe from the daemon's start, so that an idle node doesn't write to its disk.
+pub(crate) fn of_runtime(runtime: &ContainerRuntime) -> Finding {
+    if runtime.is_storage_unusable() { unusable_driver() } else { driver(runtime.storage_mode()) }
+}
+
+fn unusable_driver() -> Finding {
+    Check::Storage.error(
+        "the data directory was set up with overlayfs, which no longer works there",
+        "move it to ext4, XFS or btrfs and load the overlay module, or use a new `data_dir`",
+    )
+}
+
+fn driver(mode: StorageMode) -> Finding {
     match mode {
         StorageMode::Overlay => Check::Storage.ok("the data directory supports overlayfs"),
         StorageMode::Copies => Check::Storage.warning(

@@ -91,9 +91,10 @@ impl NodeTasks {
 
 async fn report_host_findings(node: Arc<Node>) {
     loop {
-        let mode = node.runtime.storage_mode();
+        let runtime = node.runtime.clone();
         let accepted = node.options.accepted_findings.clone();
-        match tokio::task::spawn_blocking(move || doctor::node_condition(mode, &accepted)).await {
+        let check = move || doctor::node_condition(&runtime, &accepted);
+        match tokio::task::spawn_blocking(check).await {
             Ok(found) => {
                 node.membership.set_condition(ConditionCode::HostFindings, found);
             }

@@ -12,13 +12,30 @@ RUN mkdir -p /data/dir && cd /data && touch gone kept dir/old && ln kept link
 RUN rm -r /data/gone /data/dir && mkdir /data/dir && touch /data/dir/new
 "#;
 
+fn put_data_on_overlayfs(host: &Host) {
+    let script = "cd $0 && mkdir l u w data && \
+                  mount -t overlay -o lowerdir=l,upperdir=u,workdir=w,volatile none data";
+    host.inside("sh", &["-c", script, host.folder().to_str().unwrap()]).unwrap().ok().unwrap();
+}
+
+#[test]
+fn status_reports_a_data_directory_that_has_moved_onto_overlayfs() {
+    let lab = Lab::new(1).unwrap();
+    let host = lab.host(1);
+    put_data_on_overlayfs(host);
+    std::fs::write(host.data_dir().join("storage-driver"), "overlay2").unwrap();
+    host.start().unwrap();
+    host.run(&format!("swarm init --advertise-addr {}", host.address())).unwrap();
+
+    let is_reported = || Ok(host.attempt("status")?.out.contains("no longer works there"));
+    wait_until("the finding", SHORT, is_reported).unwrap();
+}
+
 #[test]
 fn a_data_directory_on_overlayfs_uses_plain_copies() {
     let lab = Lab::new(1).unwrap();
     let host = lab.host(1);
-    let script = "cd $0 && mkdir l u w data && \
-                  mount -t overlay -o lowerdir=l,upperdir=u,workdir=w,volatile none data";
-    host.inside("sh", &["-c", script, host.folder().to_str().unwrap()]).unwrap().ok().unwrap();
+    put_data_on_overlayfs(host);
     host.start().unwrap();
 
     check_files(host);
