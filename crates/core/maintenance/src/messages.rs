@@ -98,6 +98,10 @@ impl Package {
         self.release().zip(parse_release(version)).is_some_and(|(own, other)| own != other)
     }
 
+    pub(crate) fn runs_on(&self, host: &HostState) -> bool {
+        host.installed.as_ref() == Some(&self.sha256) && !self.differs_from(&host.version)
+    }
+
     pub(crate) fn has_version(&self, version: &str) -> bool {
         self.name.split(['-', '_']).nth(1) == Some(version)
     }
@@ -105,7 +109,7 @@ impl Package {
 
 /// Ignores a suffix such as `+1`, which a package can have without its binary reporting it.
 fn parse_release(version: &str) -> Option<[u32; 3]> {
-    let mut numbers = version.split(['+', '~', '-']).next()?.split('.');
+    let mut numbers = version.trim_start_matches('v').split(['+', '~', '-']).next()?.split('.');
     let mut next = || numbers.next()?.parse::<u32>().ok();
     Some([next()?, next()?, next()?])
 }

@@ -144,7 +144,7 @@ fn not_responding(node: &Node) -> Fault {
 /// Someone may have reinstalled the old release by hand since the run stopped.
 fn lacks_release(job: &Job, host: Option<&HostState>) -> bool {
     let Some(host) = host else { return false };
-    job.package_for(host).is_some_and(|it| host.installed.as_ref() != Some(&it.sha256))
+    job.package_for(host).is_some_and(|it| !it.runs_on(host))
 }
 
 fn first_phase(job: &Job, node: &Node, host: Option<&HostState>) -> Result<Phase, Fault> {
@@ -165,7 +165,7 @@ fn first_phase(job: &Job, node: &Node, host: Option<&HostState>) -> Result<Phase
                 let message = format!("node {name} needs the {wanted}");
                 return Err(Fault::new(ErrorCode::Invalid, message));
             };
-            host.installed.as_ref() != Some(&package.sha256)
+            !package.runs_on(host)
         }
         // A node that has to be upgraded by hand no longer holds up the run once it has been.
         (Job::Upgrade(packages), refusal, _) => {

@@ -134,7 +134,7 @@ fn decide_restart(
         AttemptState::Exited { status: 0, output } if has_restarted => {
             match job.package_for(host) {
                 Some(package) if package.differs_from(&host.version) => NodeStep::Fail(format!(
-                    "it runs version {} after installing {}:\n{output}",
+                    "it runs version {} after installing {}\n{output}",
                     host.version, package.name
                 )),
                 _ => finish(),

@@ -338,7 +338,7 @@ fn a_node_that_joins_during_an_upgrade_is_named_unless_it_runs_the_release() {
 #[test]
 fn a_release_that_cannot_open_the_stored_format_is_rejected() {
     let facts = cluster(1, "");
-    for version in ["0.1.0", "0.2.9+1"] {
+    for version in ["0.1.0", "v0.1.0", "0.2.9+1"] {
         let fault = plan_as(&facts, upgrade(&format!("shoal_{version}_amd64.deb")), "one");
         assert!(fault.unwrap_err().message.contains("format level"));
     }
@@ -392,4 +392,18 @@ fn a_pending_restart_blocks_later_runs_but_not_its_own() {
     run.nodes.insert(node_id("c").to_string(), Phase::Restarting(restart));
     store(&mut facts, Some(&run));
     assert!(plan(&facts, &installing, "c").is_ok());
+}
+
+#[test]
+fn an_installed_file_with_a_newer_name_is_not_up_to_date() {
+    let facts = cluster(1, "");
+    let idle = host("old", AttemptState::NotStarted);
+    let state = HostState { version: "0.3.0".into(), installed: Some("ab".into()), ..idle };
+    let hosts: Inventory = facts.view.nodes().map(|it| (it.id, state.clone())).collect();
+
+    for (version, expected) in [("0.3.0", Phase::NotNeeded), ("0.4.0", Phase::Waiting)] {
+        let job = upgrade(&format!("shoal_{version}_amd64.deb"));
+        let (run, _) = decide_plan(&facts, &hosts, job, String::new(), "one".into()).unwrap();
+        assert_eq!(run.nodes[&node_id("b").to_string()], expected);
+    }
 }
