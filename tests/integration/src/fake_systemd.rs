@@ -93,7 +93,12 @@ impl<'a> FakeSystemd<'a> {
     }
 
     pub fn restart_daemon(&self) -> Result<()> {
+        self.restart_daemon_around(|| ())
+    }
+
+    pub fn restart_daemon_around(&self, while_stopped: impl FnOnce()) -> Result<()> {
         self.host.stop()?;
+        while_stopped();
         self.host.start()?;
         Ok(fs::remove_file(self.dir.join("restart"))?)
     }

@@ -87,6 +87,11 @@ impl ApiServer {
         }))
     }
 
+    /// `true` while a rolling upgrade is replacing this daemon.
+    pub async fn is_upgrading(&self) -> bool {
+        self.0.host_maintenance.is_upgrading().await
+    }
+
     pub(crate) fn node(&self) -> &Arc<Node> {
         &self.0.node
     }

@@ -113,7 +113,7 @@ async fn run(mut config: DaemonConfig, kept: api::InheritedSocket) -> Result<()>
     serving.spawn("api-tokens", server.clone().serve_tokens(proxied));
     serving.spawn("rebooted-nodes", server.clone().restore_rebooted_nodes());
     if let Some(port) = port {
-        serving.spawn("api-port", server.serve_port(port));
+        serving.spawn("api-port", server.clone().serve_port(port));
     }
     // The socket answers while the membership starts: it may have to wait for other managers.
     let resuming = tokio::spawn(supervision::essential("resume", resume(Arc::clone(&node))));
@@ -125,7 +125,10 @@ async fn run(mut config: DaemonConfig, kept: api::InheritedSocket) -> Result<()>
     tasks.stop(&node).await;
     serving.abort();
     cache.maintain().await;
-    node.membership.release_all().await;
+    // Even a node without containers serves clients, through the mesh and the proxy.
+    if !server.is_upgrading().await {
+        node.membership.release_all().await;
+    }
     if !is_kept {
         let _ = std::fs::remove_file(&socket_path);
         link.into_iter().for_each(DockerSocketLink::remove);

@@ -142,6 +142,12 @@ impl HostMaintenance {
         unit.install(&wrapper, &package, sha256).await.map_err(fault)
     }
 
+    /// `true` while the installer of a rolling upgrade runs, which will restart this daemon.
+    pub async fn is_upgrading(&self) -> bool {
+        // Checking for the package first keeps an ordinary stop from waiting for systemd.
+        self.staged_digest().await.is_some() && systemd::is_installing().await.unwrap_or_default()
+    }
+
     /// Reboots the host, unless it has done so since it had this boot ID.
     pub async fn reboot(&self, attempt: &str, boot_id: &str) -> Result<(), Fault> {
         let mut rebooting = self.rebooting.lock().await;

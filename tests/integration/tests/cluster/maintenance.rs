@@ -95,6 +95,36 @@ fn a_broken_package_stops_at_the_first_node_and_a_good_one_reaches_all() {
 }
 
 #[test]
+fn a_node_without_containers_keeps_its_network_only_for_an_upgrade() {
+    let mut lab = cluster(1, 1);
+    lab.add_client().unwrap();
+    let manager = lab.host(1);
+    let idle = lab.host(2);
+    load_image(&lab).unwrap();
+    let options = "--name web -p 8080:80 --constraint node.role==manager";
+    manager.run(&format!("service create {options} {IMAGE}")).unwrap();
+    let request = || lab.client().whoami(idle.port_v4(8080));
+    wait_until("the published port", LONG, || request().map(|_| true)).unwrap();
+
+    let mut served = None;
+    let output = start(&lab, &upgrade(&lab, "good"), "").finish(|| {
+        for host in lab.hosts().iter().filter(|it| FakeSystemd::of(it).wants_restart()) {
+            FakeSystemd::of(host).restart_daemon_around(|| {
+                if host.name() == idle.name() {
+                    served = Some(request());
+                }
+            })?;
+        }
+        Ok(())
+    });
+    output.unwrap().ok().unwrap();
+    served.unwrap().unwrap();
+
+    idle.stop().unwrap();
+    assert!(request().is_err());
+}
+
+#[test]
 fn an_abort_removes_the_temporary_files_that_no_installer_needs() {
     let lab = cluster(1, 1);
     let manager = lab.host(1);
