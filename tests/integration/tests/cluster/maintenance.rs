@@ -1,6 +1,9 @@
 //! Tests `swarm upgrade` and `node reboot`, with stand-ins for systemd and the installer.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
 
 use integration::{
     BackgroundCommand, CommandOutput, FakeSystemd, Host, IMAGE, LONG, Lab, load_image, wait_for,
@@ -122,6 +125,22 @@ fn a_node_without_containers_keeps_its_network_only_for_an_upgrade() {
 
     idle.stop().unwrap();
     assert!(request().is_err());
+}
+
+#[test]
+fn an_upload_may_take_longer_than_a_new_connection_may_stay_silent() {
+    let lab = cluster(1, 1);
+    let digest = "fb8e20fc2e4c3f248c60c39bd652f3c1347298bb977b8b4d5903b85055620603";
+    let mut client = UnixStream::connect(lab.host(1).socket()).unwrap();
+    client.set_read_timeout(Some(LONG)).unwrap();
+
+    write!(client, "PUT /shoal/nodes/h2/package?sha256={digest} HTTP/1.1\r\n").unwrap();
+    client.write_all(b"Host: shoal\r\nContent-Length: 2\r\n\r\na").unwrap();
+    std::thread::sleep(Duration::from_secs(12));
+    client.write_all(b"b").unwrap();
+
+    let status = BufReader::new(client).lines().next().unwrap().unwrap();
+    assert_eq!(status, "HTTP/1.1 200 OK");
 }
 
 #[test]
