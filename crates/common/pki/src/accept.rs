@@ -269,6 +269,12 @@ impl TlsConn {
         Some(Self { _share: Some(share), ..self })
     }
 
+    /// Lets the peer stay silent from now on. A protocol whose preface is shorter than HTTP/2's
+    /// must call this once it has read that preface.
+    pub fn finish_preface(&mut self) {
+        self.deadline.finish_preface();
+    }
+
     /// Prepares the connection for datagrams, which should be dropped rather than delayed.
     ///
     /// # Errors

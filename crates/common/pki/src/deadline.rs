@@ -47,9 +47,14 @@ impl ConnectionDeadline {
         }
         self.missing = self.missing.saturating_sub(bytes);
         if self.missing == 0 {
-            let life = self.begun + ANONYMOUS_LIFETIME;
-            self.deadline = self.is_anonymous.then(|| Box::pin(sleep_until(life)));
+            self.finish_preface();
         }
+    }
+
+    pub(crate) fn finish_preface(&mut self) {
+        self.missing = 0;
+        let life = self.begun + ANONYMOUS_LIFETIME;
+        self.deadline = self.is_anonymous.then(|| Box::pin(sleep_until(life)));
     }
 
     /// Polls for the end of the connection: ready if it is to end now, else the task is woken when

@@ -72,6 +72,9 @@ impl PendingCalls {
         let waits = Id::from_bytes(&id).zip(peer).and_then(|(id, node)| self.take(id, node));
         let waits =
             waits.ok_or_else(|| io::Error::other("no request is waiting for this connection"))?;
+
+        // The node sends nothing more until it responds, which can take as long as the request.
+        connection.finish_preface();
         // The caller may have just given up.
         let _ = waits.send(connection);
         Ok(())
