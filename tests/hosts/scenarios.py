@@ -40,9 +40,12 @@ def check_layers(host: Host) -> None:
 
 
 def check_manager(lab: Lab, host: Host, environment: Environment) -> None:
-    """With two managers, a write succeeds only if both have stored it."""
+    """The leader must reach the new manager, and accept a write that it forwards."""
     host.run(environment.manager_setup)
     lab.shoal(f"node promote {host.name}")
+    state = f"node inspect --format '{{{{.ManagerStatus.Reachability}}}}' {host.name}"
+    wait_until("it is a manager", lambda: host.run(f"shoal {state}") == "reachable")
+
     host.run("echo hello | shoal config create greeting -")
     assert "greeting" in lab.shoal("config ls")
 
