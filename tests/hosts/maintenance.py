@@ -35,6 +35,8 @@ class Cluster:
         self.hosts = [lab.boot() for _ in range(3)]
         for host in self.hosts:
             host.configure()
+            # An emulated TLS handshake can take longer than the default election timeout.
+            host.run("echo 'raft_timing = \"wan\"' >>/etc/shoal/shoal.toml")
         # Followers go in the order of their names, so this host never gets the broken binary,
         # which only install.sh would replace with the previous one.
         install_deb(self.hosts[-1], deb)
