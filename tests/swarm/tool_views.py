@@ -80,8 +80,21 @@ def logs(stack: Stack) -> Subjects:
         yield "logs", name, pairs
 
 
+def services_with_event(stack: Stack, action: str) -> set[str]:
+    return {
+        event["Actor"]["ID"]
+        for event in list(stack.engine.events)
+        if (event["Type"], event["Action"]) == ("service", action)
+        and event["Actor"]["Attributes"]["name"].startswith(stack.names.prefix)
+    }
+
+
 def events(stack: Stack) -> Subjects:
-    """Reports each object's actions, and the attributes that came with them."""
+    """Reports the actions of a removed stack's objects, and the attributes that came with them."""
+    # Events have their own connection, and can arrive after the API shows their effect.
+    created = services_with_event(stack, "create")
+    stack.wait("the removal events", lambda: created <= services_with_event(stack, "remove"))
+
     found = defaultdict(set)
     for event in list(stack.engine.events):
         actor = event["Actor"]
