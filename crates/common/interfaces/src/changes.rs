@@ -57,6 +57,8 @@ pub enum ChangeBatch {
 /// Events of one applied log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EntryEvents {
+    /// The index of the first snapshot that includes the entry.
+    pub index: u64,
     /// Name of the caller who requested the changes. Empty for the cluster's own changes.
     pub caller: Arc<str>,
     events: Arc<[StateEvent]>,
@@ -87,12 +89,12 @@ impl Default for ChangeLog {
 
 impl ChangeLog {
     /// Publishes the events of one applied entry.
-    pub fn publish(&self, caller: &str, events: &[StateEvent]) {
+    pub fn publish(&self, index: u64, caller: &str, events: &[StateEvent]) {
         if events.is_empty() {
             return;
         }
         let mut ring = self.shared.ring.lock();
-        ring.batches.push_back(EntryEvents { caller: caller.into(), events: events.into() });
+        ring.batches.push_back(EntryEvents { index, caller: caller.into(), events: events.into() });
         ring.events += events.len();
         while ring.batches.len() > BATCHES_MAX || ring.events > EVENTS_MAX {
             ring.events -= ring.batches.pop_front().map_or(0, |batch| batch.events.len());
@@ -169,12 +171,13 @@ mod tests {
     #[test]
     fn every_event_is_seen_once() {
         let log = ChangeLog::default();
-        log.publish("", &[StateEvent::Cluster]);
+        log.publish(1, "", &[StateEvent::Cluster]);
         let mut cursor = log.watch();
         assert_eq!(cursor.try_next(), None);
-        log.publish("", &[StateEvent::Cluster]);
-        log.publish("", &[]);
-        let item = EntryEvents { caller: "".into(), events: [StateEvent::Cluster].into() };
+        log.publish(1, "", &[StateEvent::Cluster]);
+        log.publish(1, "", &[]);
+        let item =
+            EntryEvents { index: 1, caller: "".into(), events: [StateEvent::Cluster].into() };
         assert_eq!(cursor.try_next(), Some(ChangeBatch::Events(vec![item])));
         assert_eq!(cursor.try_next(), None);
     }
@@ -184,7 +187,7 @@ mod tests {
         let log = ChangeLog::default();
         let mut cursor = log.watch();
         for _ in 0..=BATCHES_MAX {
-            log.publish("", &[StateEvent::Cluster]);
+            log.publish(1, "", &[StateEvent::Cluster]);
         }
         assert_eq!(cursor.try_next(), Some(ChangeBatch::Resync));
         assert_eq!(cursor.try_next(), None);
@@ -199,7 +202,7 @@ mod tests {
         let mut quick = log.watch();
         let events = vec![StateEvent::Cluster; EVENTS_MAX / 2];
         for _ in 0..3 {
-            log.publish("", &events);
+            log.publish(1, "", &events);
             assert!(matches!(quick.try_next(), Some(ChangeBatch::Events(_))));
         }
         assert_eq!(slow.try_next(), Some(ChangeBatch::Resync));

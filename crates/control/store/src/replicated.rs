@@ -82,7 +82,9 @@ impl ReplicatedStore {
         let changes = ChangeLog::default();
         let log = changes.clone();
         let on_apply: OnApply<Reply> = Box::new(move |applied| match applied {
-            crate::ApplyEvent::Entry { reply, .. } => log.publish(&reply.caller, &reply.events),
+            crate::ApplyEvent::Entry { index, reply } => {
+                log.publish(index, &reply.caller, &reply.events);
+            }
             crate::ApplyEvent::Restored { .. } => log.reset(),
         });
         let store = RaftStore::open(options(StateMachine::default(), on_apply)).await?;

@@ -2,7 +2,7 @@
 //!
 //! Publishing never blocks. A reader that falls behind misses events.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use base::Timestamp;
@@ -58,7 +58,7 @@ impl ClusterEventLog {
     /// Publishes events until shutdown.
     pub async fn run<S: Store>(self, store: S, mut shutdown: watch::Receiver<bool>) {
         let mut changes = store.watch();
-        let mut before = store.snapshot();
+        let mut window = Window::at(store.snapshot());
         loop {
             let batch = tokio::select! {
                 biased;
@@ -69,10 +69,9 @@ impl ClusterEventLog {
             match batch {
                 ChangeBatch::Closed => return,
                 // The individual changes were missed.
-                ChangeBatch::Resync => {}
-                ChangeBatch::Events(batches) => self.publish(&before, &now, &batches),
+                ChangeBatch::Resync => window = Window::at(now),
+                ChangeBatch::Events(batches) => self.advance(&mut window, now, &batches),
             }
-            before = now;
         }
     }
 
@@ -103,7 +102,26 @@ impl ClusterEventLog {
         (past, coming.boxed())
     }
 
-    fn publish(&self, before: &Snapshot, now: &Snapshot, batches: &[EntryEvents]) {
+    /// Publishes the events of `batches`, all of which `now` includes.
+    fn advance(&self, window: &mut Window, now: Snapshot, batches: &[EntryEvents]) {
+        let included = batches.partition_point(|batch| batch.index <= window.now.index());
+        let (late, newer) = batches.split_at(included);
+        self.publish(window, late);
+
+        if !newer.is_empty() {
+            window.before = std::mem::replace(&mut window.now, now);
+            window.compared.clear();
+            self.publish(window, newer);
+        }
+
+        // Once the window's last entry has arrived, the older state can be freed.
+        if batches.last().is_some_and(|batch| batch.index == window.now.index()) {
+            *window = Window::at(window.now.clone());
+        }
+    }
+
+    fn publish(&self, window: &mut Window, batches: &[EntryEvents]) {
+        let (before, now) = (&window.before, &window.now);
         let has_subscribers = self.tx.receiver_count() > 0;
         // The last caller who changed each object. Changes by deciders have no caller.
         let mut touched: BTreeMap<state::StateEvent, &str> = BTreeMap::new();
@@ -125,6 +143,10 @@ impl ClusterEventLog {
         }
         let change = StateDiff { before, now };
         for (event, caller) in touched {
+            if !window.compared.insert(event) {
+                continue;
+            }
+
             let reported = now.isolate("events", &event, || match event {
                 state::StateEvent::Cluster
                 | state::StateEvent::ExternalEndpoint(_)
@@ -151,6 +173,23 @@ impl ClusterEventLog {
             // There may be no subscribers.
             let _ = self.tx.send(event);
         }
+    }
+}
+
+/// The states before and after a range of log entries.
+///
+/// A snapshot can include entries that the watcher hasn't received yet. Their changes only show
+/// against the older state, so it is kept until they arrive.
+struct Window {
+    before: Snapshot,
+    now: Snapshot,
+    /// The objects whose difference between these states has been published.
+    compared: BTreeSet<state::StateEvent>,
+}
+
+impl Window {
+    fn at(now: Snapshot) -> Self {
+        Self { before: now.clone(), now, compared: BTreeSet::new() }
     }
 }
 
@@ -330,22 +369,53 @@ mod tests {
         assert_eq!(change(&before, &before), None);
     }
 
-    #[test]
-    fn an_event_names_the_caller_who_asked_for_it() {
-        let before = "node a ready";
-        let now = "node a ready\nservice web replicas=1";
-        let before = fixture(before).view;
-        let now = fixture(now).view;
+    fn state_at(index: u64, services: &[&str]) -> Snapshot {
+        let mut lines = vec!["node a ready".to_owned()];
+        lines.extend(services.iter().map(|name| format!("service {name} replicas=1")));
+
+        let mut view = fixture(&lines.join("\n")).view;
+        view.apply_proposal(index, &state::Proposal::default(), &mut Vec::new());
+        assert_eq!(view.index(), index);
+        view
+    }
+
+    /// Each entry has an index, a caller, and the service that it changes.
+    fn batches(entries: &[(u64, &str, &str)]) -> Vec<EntryEvents> {
         let changes = interfaces::ChangeLog::default();
         let mut cursor = changes.watch();
-        let event = state::StateEvent::Service(service_id("web"));
-        changes.publish("ann", &[event]);
-        changes.publish("", &[event]);
-        let Some(ChangeBatch::Events(batches)) = cursor.try_next() else { panic!("two batches") };
+        for &(index, caller, service) in entries {
+            changes.publish(index, caller, &[state::StateEvent::Service(service_id(service))]);
+        }
+
+        let Some(ChangeBatch::Events(batches)) = cursor.try_next() else { panic!("no entries") };
+        batches
+    }
+
+    #[test]
+    fn an_event_names_the_caller_who_asked_for_it() {
         let log = ClusterEventLog::default();
-        log.publish(&before, &now, &batches);
+        let mut window = Window::at(state_at(100, &[]));
+        let entries = batches(&[(101, "ann", "web"), (102, "", "web")]);
+        log.advance(&mut window, state_at(102, &["web"]), &entries);
+
         let (past, _) = log.subscribe();
         assert_eq!(past.len(), 1);
         assert_eq!(past[0].attributes["caller"], "ann");
+    }
+
+    #[test]
+    fn a_snapshot_ahead_of_the_watcher_neither_loses_nor_repeats_events() {
+        let log = ClusterEventLog::default();
+        let mut window = Window::at(state_at(100, &["web", "db", "cache"]));
+        log.advance(&mut window, state_at(103, &["cache"]), &batches(&[(101, "", "web")]));
+        log.advance(&mut window, state_at(104, &[]), &batches(&[(102, "", "web")]));
+        let rest = batches(&[(103, "", "db"), (104, "", "cache")]);
+        log.advance(&mut window, state_at(104, &[]), &rest);
+
+        let (past, _) = log.subscribe();
+        let seen: Vec<_> =
+            past.iter().map(|event| (event.action, event.attributes["name"].as_str())).collect();
+        assert_eq!(seen, [("remove", "web"), ("remove", "db"), ("remove", "cache")]);
+        assert_eq!(window.before.index(), 104);
     }
 }
