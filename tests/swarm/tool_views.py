@@ -19,6 +19,13 @@ OMITTED = re.compile(
 )
 SERVICE_PROGRESS = r"UpdateStatus|JobStatus|(Previous)?Spec\.(Mode|.*\.Env)"
 TASK_PROGRESS = r"DesiredState|Slot|Status|NodeID|JobIteration|Spec.*\.Env"
+LAST_ACTIONS = {
+    "config": "remove",
+    "container": "destroy",
+    "network": "remove",
+    "secret": "remove",
+    "service": "remove",
+}
 
 
 def fields(document: Json, only: str = "") -> Pairs:
@@ -80,20 +87,24 @@ def logs(stack: Stack) -> Subjects:
         yield "logs", name, pairs
 
 
-def services_with_event(stack: Stack, action: str) -> set[str]:
-    return {
-        event["Actor"]["ID"]
-        for event in list(stack.engine.events)
-        if (event["Type"], event["Action"]) == ("service", action)
-        and event["Actor"]["Attributes"]["name"].startswith(stack.names.prefix)
-    }
+def removals_have_arrived(stack: Stack) -> bool:
+    created, removed = set(), set()
+    for event in list(stack.engine.events):
+        name = (event["Actor"].get("Attributes") or {}).get("name", "")
+        if event["Type"] not in LAST_ACTIONS or not name.startswith(stack.names.prefix):
+            continue
+
+        if event["Action"] == "create":
+            created.add(event["Actor"]["ID"])
+        elif event["Action"] == LAST_ACTIONS[event["Type"]]:
+            removed.add(event["Actor"]["ID"])
+    return created <= removed
 
 
 def events(stack: Stack) -> Subjects:
     """Reports the actions of a removed stack's objects, and the attributes that came with them."""
     # Events have their own connection, and can arrive after the API shows their effect.
-    created = services_with_event(stack, "create")
-    stack.wait("the removal events", lambda: created <= services_with_event(stack, "remove"))
+    stack.wait("the removal events", lambda: removals_have_arrived(stack))
 
     found = defaultdict(set)
     for event in list(stack.engine.events):
