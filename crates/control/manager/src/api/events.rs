@@ -92,7 +92,7 @@ impl ClusterEventLog {
                     Err(broadcast::error::RecvError::Lagged(missed)) => {
                         tracing::debug!(
                             missed,
-                            "disconnecting an event stream that reads too slowly"
+                            "skipping events for a client that reads too slowly"
                         );
                     }
                     Err(broadcast::error::RecvError::Closed) => return None,
