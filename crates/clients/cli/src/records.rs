@@ -66,6 +66,7 @@ pub(crate) fn service(shown: object::Service) -> Result<Service, CliError> {
         }),
         rebalance: None,
         bind_sources: types::BindSources::new(),
+        delivery: types::delivery::DeliveryState::default(),
     })
 }
 

@@ -224,6 +224,16 @@ fn service_change_to_wire(change: &Change) -> Form {
             status: Some(status.into()),
             forget: *forget,
         }),
+        Change::StepHold { id, expect, step } => Form::StepHold(form::StepHold {
+            id: id_bytes(id.0),
+            expect: *expect,
+            step: Some(step.into()),
+        }),
+        Change::SetScale { id, expect, scale } => Form::SetScale(form::SetScale {
+            id: id_bytes(id.0),
+            expect: *expect,
+            scale: Some((*scale).into()),
+        }),
         Change::RunJob(id) => Form::RunJob(id_bytes(id.0)),
         Change::SetJobRun { id, run } => {
             Form::SetJobRun(form::SetJobRun { id: id_bytes(id.0), run: Some(run.into()) })
@@ -406,6 +416,16 @@ fn service_change_from_wire(form: Form) -> Result<Change, Fault> {
             expect: f.expect,
             status: needed(f.status, "status")?,
             forget: f.forget,
+        },
+        Form::StepHold(f) => Change::StepHold {
+            id: identity(&f.id, "id")?,
+            expect: f.expect,
+            step: needed(f.step, "step")?,
+        },
+        Form::SetScale(f) => Change::SetScale {
+            id: identity(&f.id, "id")?,
+            expect: f.expect,
+            scale: needed_plain(f.scale, "scale")?,
         },
         Form::RunJob(id) => Change::RunJob(identity(&id, "id")?),
         Form::SetJobRun(f) => {

@@ -99,9 +99,10 @@ impl<'a> Deployer<'a> {
                 self.check_rollback(*id, RollbackTarget::Version(*number))
             }
             // A removed service's volumes would keep the options that an administrator gave them.
-            Change::RunJob(id) | Change::SetRebalance { id, .. } | Change::RemoveService(id) => {
-                self.check_contents(&self.own_service(*id)?.spec)
-            }
+            Change::RunJob(id)
+            | Change::StepHold { id, .. }
+            | Change::SetRebalance { id, .. }
+            | Change::RemoveService(id) => self.check_contents(&self.own_service(*id)?.spec),
 
             Change::CreateNetwork { spec, .. } => {
                 self.check_new("network", &spec.name, &spec.labels)?;

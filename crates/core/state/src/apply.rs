@@ -10,6 +10,7 @@ pub(crate) mod network;
 mod plugins;
 mod recovery;
 mod rollback;
+mod scale;
 mod secret_or_config;
 mod service;
 

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use base::Timestamp;
+use types::delivery::{HoldStep, ScaleState};
 use types::{
     CaRotation, Cluster, ClusterSpec, ExternalEndpoint, ImageKey, JobRun, ManagerStatus,
     NetworkConnection, NetworkId, NetworkSpec, Node, NodeDescription, NodeId, NodeRole, NodeSpec,
@@ -104,6 +105,20 @@ pub enum Change {
         expect: u64,
         number: u64,
         status: UpdateStatus,
+    },
+    /// Moves a held update on. From level 5 on.
+    StepHold {
+        id: ServiceId,
+        /// The hold's index when the step was decided.
+        expect: u64,
+        step: HoldStep,
+    },
+    /// Sets the autoscaled count and the sleep state. From level 5 on.
+    SetScale {
+        id: ServiceId,
+        /// The version of the spec that it was decided for.
+        expect: u64,
+        scale: ScaleState,
     },
     /// A job runs again, with the template that it has now.
     RunJob(ServiceId),
@@ -314,11 +329,15 @@ impl ChangeAuthor {
             | Change::ConnectTask { .. }
             | Change::SetExternalEndpoint(_)
             | Change::DisconnectTask { .. } => self == Self::Allocator,
-            Change::RollBack { .. } | Change::SetRebalance { .. } | Change::RunJob(_) => {
+            Change::RollBack { .. }
+            | Change::StepHold { .. }
+            | Change::SetRebalance { .. }
+            | Change::RunJob(_) => {
                 matches!(self, Self::Api | Self::Orchestrator)
             }
             Change::SetUpdateStatus { .. }
             | Change::SetJobRun { .. }
+            | Change::SetScale { .. }
             | Change::CreateTasks { .. }
             | Change::SetDesiredState { .. }
             | Change::RemoveTasks(_)

@@ -78,6 +78,38 @@ causes! {
 }
 
 causes! {
+    /// Why a held update was accepted, rejected or paused.
+    HoldCause {
+        /// The conditions were met without a judgement: for example, the command succeeded.
+        Ready = 2, "ready";
+        /// The new tasks were judged for the whole period.
+        Passed = 3, "passed";
+        Promoted = 4, "promoted";
+        Superseded = 5, "superseded";
+        Cancelled = 6, "cancelled";
+        DependencyFailed = 7, "dependency-failed";
+        CommandFailed = 8, "command-failed";
+        CommandLost = 9, "command-lost";
+        DeadlineExceeded = 10, "deadline-exceeded";
+        TaskFailed = 11, "task-failed";
+        ErrorRate = 12, "error-rate";
+    }
+}
+
+causes! {
+    /// Why a service that scales or sleeps has its replica count.
+    ScaleCause {
+        Deploy = 2, "deploy";
+        HighLoad = 3, "high-load";
+        LowLoad = 4, "low-load";
+        Idle = 5, "idle";
+        Request = 6, "request";
+        /// A volume's `shoal.backup-before` command needs a running task.
+        Backup = 7, "backup";
+    }
+}
+
+causes! {
     /// Why a volume's data was retained.
     RetainCause {
         /// The primary's data no longer continues this copy, which may therefore be newer.

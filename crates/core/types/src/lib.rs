@@ -15,6 +15,7 @@ mod constraint;
 mod container;
 mod container_id;
 pub mod daemon;
+pub mod delivery;
 mod device;
 mod duration;
 mod encryption;

@@ -123,6 +123,8 @@ pub const WEB_LEVEL: u32 = 4;
 /// The first format level that records which of the proxy's keys stay on the managers, whose nodes
 /// pass TLS connections through to them.
 pub const WEB_SAFETY_LEVEL: u32 = 5;
+/// The first format level with held updates, autoscaling, sleep and secrets in variables.
+pub const DELIVERY_LEVEL: u32 = 5;
 /// The first format level with floating IPs.
 pub const FLOATING_IP_LEVEL: u32 = 5;
 /// The owner of each floating IP broadcasts one frame a second.

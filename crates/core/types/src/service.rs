@@ -34,6 +34,7 @@ pub struct Service {
     pub rebalance: Option<Rebalance>,
     /// Only recorded for a stack's services.
     pub bind_sources: crate::BindSources,
+    pub delivery: crate::delivery::DeliveryState,
 }
 
 /// One run of a job.

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::guards::{EntryPoints, RouteGuard, RouterRank};
 pub use self::labels::{
-    HTTP, HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS, HTTP_HEADERS, HTTP_PROTOCOL, HTTP_REDIRECT,
-    HTTP_STICKY, HTTP_STRIP,
+    HTTP, HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS, HTTP_HEADERS, HTTP_PREVIEW, HTTP_PROTOCOL,
+    HTTP_REDIRECT, HTTP_STICKY, HTTP_STRIP,
 };
 pub use self::names::{host_matches, hosts_overlap, is_private_name, parse_host};
 pub use self::parts::{Passthrough, ProxyRoute, RouteTarget, WebChanges, WebPart, key_id};

@@ -59,6 +59,7 @@ pub fn pending(nodes: u64, services: u64, replicas: u32) -> Snapshot {
             run: None,
             rebalance: None,
             bind_sources: types::BindSources::new(),
+            delivery: types::delivery::DeliveryState::default(),
         });
         for slot in 1..=replicas {
             restore.task(task(TaskId(ids.generate()), id, slot));

@@ -130,6 +130,7 @@ impl Builder {
                     run: None,
                     rebalance: None,
                     bind_sources: types::BindSources::new(),
+                    delivery: types::delivery::DeliveryState::default(),
                 };
                 self.services.insert(id, service);
             }

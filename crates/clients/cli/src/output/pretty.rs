@@ -303,6 +303,7 @@ mod tests {
             run: None,
             rebalance: None,
             bind_sources: types::BindSources::new(),
+            delivery: types::delivery::DeliveryState::default(),
             endpoint: None,
         }
     }

@@ -36,6 +36,7 @@ pub(crate) fn service(replicas: u64, reasons: &[&str]) -> Service {
         run: None,
         rebalance: None,
         bind_sources: types::BindSources::new(),
+        delivery: types::delivery::DeliveryState::default(),
         reasons: reasons.iter().map(reason).collect(),
     }
 }

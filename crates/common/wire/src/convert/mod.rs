@@ -21,11 +21,13 @@ macro_rules! same {
 
 mod cluster;
 mod container;
+mod delivery;
 mod encryption;
 mod failed_requests;
 mod fault;
 mod floating_ip;
 mod image;
+mod load;
 mod local_network;
 mod network;
 mod network_check;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use base::Timestamp;
+use types::delivery::DeliveryState;
 use types::{
     BindSource, Fault, JobRun, Rebalance, Service, ServiceReason, UpdateCause, UpdateDetail,
     UpdateState, UpdateStatus,
@@ -24,6 +25,9 @@ impl From<&Service> for v1::Service {
             endpoint: service.endpoint.as_ref().map(|endpoint| endpoint.as_ref().into()),
             run: service.run.as_ref().map(Into::into),
             balance: service.rebalance.map(Into::into),
+            // Older managers reject the field even if it is empty.
+            delivery: (service.delivery != DeliveryState::default())
+                .then(|| (&service.delivery).into()),
             bind_sources: service
                 .bind_sources
                 .iter()
@@ -50,6 +54,7 @@ impl TryFrom<v1::Service> for Service {
             endpoint: endpoint.map(Arc::new),
             run: service.run.map(Into::into),
             rebalance: service.balance.map(Into::into),
+            delivery: service.delivery.unwrap_or_default().try_into()?,
             bind_sources: service
                 .bind_sources
                 .into_iter()

@@ -24,6 +24,7 @@ pub(super) fn changes_to_wire(changes: &WebChanges) -> Vec<v1::WebChange> {
             let managers = managers.iter().map(ToString::to_string).collect();
             Some(Part::Passthrough(v1::WebPassthrough { names, managers, secret: secret.0 }))
         }
+        WebPart::Load(watch) => Some(Part::Load((&watch).into())),
         // Each node derives these itself.
         WebPart::Backends { .. } => None,
     };
@@ -36,6 +37,7 @@ pub(super) fn changes_to_wire(changes: &WebChanges) -> Vec<v1::WebChange> {
 
 pub(super) fn changes_from_wire(changes: Vec<v1::WebChange>) -> WebChanges {
     let part = |part: Part| match part {
+        Part::Load(watch) => WebPart::Load(watch.into()),
         Part::Route(route) => WebPart::Route(Box::new(route_from_wire(route))),
         Part::Certificate(v1::WebCertificatePart { name, chain, key }) => {
             WebPart::Certificate { name, chain, key: RedactedString(key) }

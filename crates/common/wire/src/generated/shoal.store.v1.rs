@@ -29,7 +29,7 @@ pub struct ChangeSet {
 pub struct Change {
     #[prost(
         oneof = "change::Change",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64, 65, 66"
     )]
     pub change: ::core::option::Option<change::Change>,
 }
@@ -166,6 +166,12 @@ pub mod change {
         /// needs format level 5
         #[prost(message, tag = "64")]
         SetFloatingIps(super::SetFloatingIps),
+        /// needs format level 5
+        #[prost(message, tag = "65")]
+        StepHold(super::StepHold),
+        /// needs format level 5
+        #[prost(message, tag = "66")]
+        SetScale(super::SetScale),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -295,6 +301,44 @@ pub struct RollBack {
     pub status: ::core::option::Option<super::super::v1::UpdateStatus>,
     #[prost(bool, tag = "4")]
     pub forget: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StepHold {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub expect: u64,
+    #[prost(oneof = "step_hold::Step", tags = "3, 4, 5, 6, 7, 8, 9")]
+    pub step: ::core::option::Option<step_hold::Step>,
+}
+/// Nested message and enum types in `StepHold`.
+pub mod step_hold {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Step {
+        #[prost(bool, tag = "3")]
+        Check(bool),
+        #[prost(bool, tag = "4")]
+        PinStable(bool),
+        #[prost(bytes, tag = "5")]
+        RunCommand(::prost::bytes::Bytes),
+        #[prost(bool, tag = "6")]
+        Advance(bool),
+        #[prost(message, tag = "7")]
+        Promote(super::super::super::v1::HoldVerdict),
+        #[prost(message, tag = "8")]
+        Fail(super::super::super::v1::HoldVerdict),
+        #[prost(message, tag = "9")]
+        Pause(super::super::super::v1::HoldVerdict),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetScale {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub expect: u64,
+    #[prost(message, optional, tag = "3")]
+    pub scale: ::core::option::Option<super::super::v1::ScaleState>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoreVersion {

@@ -17,6 +17,7 @@ impl ClusterRequest {
     /// Returns the new service's ID.
     pub async fn create_service(&self, spec: ServiceSpec) -> Result<ServiceId, Fault> {
         let spec = Arc::new(validated(&self.view, spec)?);
+        spec.validate_delivery(self.view.format_level(), None)?;
         let id = self.api.new_id();
         let change = Change::CreateService { id: ServiceId(id), spec: Arc::clone(&spec) };
         // Errors about routes name other services, so permissions are checked first.
@@ -35,6 +36,7 @@ impl ClusterRequest {
         let mut spec = validated(&self.view, spec)?;
 
         let known = self.view.service(id);
+        spec.validate_delivery(self.view.format_level(), known.map(|known| &*known.spec))?;
         known.map_or(Ok(()), |known| self.view.check_scaling(known, &spec))?;
         if let Some(known) = known.filter(|_| spec.task.container.registry_auth.0.is_empty()) {
             // The credentials are never returned, so a client can't send them back.

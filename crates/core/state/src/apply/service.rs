@@ -44,6 +44,9 @@ impl Snapshot {
                 let target = RollbackTarget::Version(*number);
                 self.roll_back(entry, (*id, *expect), target, status, events)
             }
+            Change::SetScale { id, expect, scale } => {
+                self.set_scale(stamp, (*id, *expect), *scale, events)
+            }
             Change::RunJob(id) => self.run_job(stamp, *id, events),
             Change::SetJobRun { id, run } => self.set_job_run(stamp, *id, run, events),
             Change::SetRebalance { id, balance } => {
@@ -112,6 +115,7 @@ impl Snapshot {
             run: first_run(stamp, spec),
             rebalance: None,
             bind_sources: types::BindSources::new(),
+            delivery: types::delivery::DeliveryState::default(),
         };
         self.net.reindex_service(None, Some(&service));
         self.services.insert(id, Arc::new(service));

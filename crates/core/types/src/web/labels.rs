@@ -25,8 +25,10 @@ pub const HTTP_STICKY: &str = "shoal.http-sticky";
 pub const HTTP_PROTOCOL: &str = "shoal.http-protocol";
 /// `acme`, `cluster`, `none`, or a secret with a certificate chain and its key.
 pub const HTTP_CERT: &str = "shoal.http-cert";
+/// A name that reaches only the new tasks of a canary or blue-green update.
+pub const HTTP_PREVIEW: &str = "shoal.http-preview";
 
-const OPTIONS: [&str; 8] = [
+const OPTIONS: [&str; 9] = [
     HTTP_REDIRECT,
     HTTP_AUTH,
     HTTP_CLIENTS,
@@ -35,6 +37,7 @@ const OPTIONS: [&str; 8] = [
     HTTP_STICKY,
     HTTP_PROTOCOL,
     HTTP_CERT,
+    HTTP_PREVIEW,
 ];
 pub(super) const STICKY_COOKIE: &str = "shoal-task";
 
@@ -85,7 +88,9 @@ pub(super) fn parse(labels: &Labels) -> Result<Vec<WebRoute>, Fault> {
 pub(super) fn check_mix(labels: &Labels, traefik: &WebSpec) -> Result<(), Fault> {
     let has = |label: &&str| labels.contains_key(*label);
     if !has(&HTTP) {
-        let option = OPTIONS.into_iter().find(has).filter(|_| !traefik.routes.is_empty());
+        // A preview name restricts nothing, and earlier releases ignored it here.
+        let mut options = OPTIONS.into_iter().filter(|option| *option != HTTP_PREVIEW);
+        let option = options.find(has).filter(|_| !traefik.routes.is_empty());
         return option.map_or(Ok(()), |option| {
             let fault = Fault::invalid(option, "does not apply to routes from Traefik's labels");
             Err(fault.hint(format!("name the routes in {HTTP} instead")))

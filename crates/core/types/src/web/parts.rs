@@ -28,6 +28,7 @@ pub enum WebPart {
         response: String,
     },
     Passthrough(Passthrough),
+    Load(crate::delivery::LoadWatch),
     /// The tasks of a service that take new requests, by task ID. Each node derives these from its
     /// network map.
     Backends {
@@ -44,6 +45,7 @@ impl WebPart {
             Self::Certificate { name, .. } => format!("certificate {name}"),
             Self::Challenge { token, .. } => format!("challenge {token}"),
             Self::Passthrough(_) => "passthrough".to_owned(),
+            Self::Load(watch) => format!("load {}", watch.service),
             Self::Backends { service, .. } => format!("backends {service}"),
         }
     }

@@ -1,0 +1,39 @@
+//! Held updates, autoscaling and sleep: their labels, the state that is stored beside a service's
+//! spec, and the load reports that drive them.
+
+mod decision;
+mod hold;
+mod labels;
+mod load;
+mod scale;
+mod secret_env;
+mod values;
+
+#[cfg(test)]
+mod tests;
+
+pub use self::decision::{HoldDecision, RequestCounts, TrafficComparison, Verdict};
+pub use self::hold::{Hold, HoldPhase, HoldStep, StableVersion};
+pub use self::labels::{BLUE_GREEN, CANARY, PRE_DEPLOY, PRE_DEPLOY_TASK, SCALE, SLEEP_AFTER};
+pub use self::load::{LoadReport, LoadWatch, ServiceLoad, TaskLoad};
+pub use self::scale::ScaleState;
+pub use self::secret_env::SECRET_ENV_PREFIX;
+pub use self::values::{BlueGreen, Canary, CanarySize, ScalePolicy, ScaleTarget, parse_command};
+pub use crate::cause::{HoldCause, ScaleCause};
+
+/// What the managers have decided about a service's releases and size. It is empty for a service
+/// that uses none of these features.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DeliveryState {
+    pub hold: Option<Hold>,
+    /// The last decision about each held version in the service's history, oldest first.
+    pub decisions: Vec<HoldDecision>,
+    pub scale: Option<ScaleState>,
+}
+
+impl DeliveryState {
+    #[must_use]
+    pub fn decision_about(&self, version: u64) -> Option<&HoldDecision> {
+        self.decisions.iter().find(|decision| decision.version == version)
+    }
+}

@@ -1,0 +1,70 @@
+//! Tests the delivery labels' values and combinations.
+
+use base::Millis;
+
+use super::*;
+use crate::limits::DELIVERY_LEVEL;
+use crate::web::{HTTP, HTTP_PREVIEW};
+use crate::{ServiceMode, ServiceSpec};
+
+fn with(labels: &[(&str, &str)]) -> ServiceSpec {
+    let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
+    let mut spec =
+        ServiceSpec { name: "web".into(), labels: labels.collect(), ..Default::default() };
+    spec.task.container.image = "web:1".into();
+    spec
+}
+
+#[test]
+fn valid_labels_are_read_and_need_the_format_level() {
+    let spec = with(&[
+        (HTTP, "shop.test"),
+        (HTTP_PREVIEW, "next.test"),
+        (PRE_DEPLOY, "[ -f done ] || migrate"),
+        (CANARY, "25% for 10m"),
+        (SCALE, "2-10 requests=20"),
+        (SLEEP_AFTER, "15m"),
+    ]);
+    assert_eq!(spec.validate_delivery(DELIVERY_LEVEL, None), Ok(()));
+    assert!(spec.validate_delivery(DELIVERY_LEVEL - 1, None).is_err());
+
+    assert_eq!(spec.pre_deploy().unwrap(), ["/bin/sh", "-c", "[ -f done ] || migrate"]);
+    assert_eq!(parse_command(r#"[ "migrate", "up" ]"#).unwrap(), ["migrate", "up"]);
+    assert_eq!(spec.canary().unwrap().tasks(5), 2);
+    assert_eq!(spec.scale_policy().unwrap().target, ScaleTarget::Requests(20));
+    assert_eq!(spec.sleep_after(), Some(Millis::from_secs(900)));
+}
+
+#[test]
+fn an_invalid_label_is_rejected_unless_it_was_already_stored() {
+    for (label, value) in [
+        (PRE_DEPLOY, " "),
+        (PRE_DEPLOY, "['migrate']"),
+        (CANARY, "yes"),
+        (CANARY, "101% manual"),
+        (BLUE_GREEN, "keep 0s"),
+        (HTTP_PREVIEW, "next.test"),
+        (SCALE, "0-3 requests=1"),
+        (SCALE, "1-3 cpu=70%"),
+        (SLEEP_AFTER, "15m"),
+        ("shoal.secret-env.PASSWORD", "pw"),
+    ] {
+        let spec = with(&[(label, value)]);
+        assert_eq!(spec.validate_delivery(DELIVERY_LEVEL, None).unwrap_err().field, label);
+        assert_eq!(spec.validate_delivery(DELIVERY_LEVEL, Some(&spec)), Ok(()));
+        assert_eq!(spec.validate(DELIVERY_LEVEL), Ok(()));
+    }
+}
+
+#[test]
+fn a_canary_needs_tasks_that_can_run_side_by_side() {
+    let plain = with(&[(CANARY, "1 manual")]);
+    let global = ServiceSpec { mode: ServiceMode::Global, ..plain.clone() };
+    let mut fenced = plain.clone();
+    fenced.task.container.labels.insert(crate::labels::ISOLATION_STOP.into(), "30s".into());
+
+    for spec in [global, fenced, with(&[(CANARY, "1 manual"), (BLUE_GREEN, "keep 1m")])] {
+        assert!(spec.validate_delivery(DELIVERY_LEVEL, Some(&plain)).is_err());
+        assert_eq!(spec.canary(), None);
+    }
+}
