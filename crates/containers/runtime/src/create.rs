@@ -261,6 +261,7 @@ fn build_launch(
             stdin: config.spec.open_stdin,
             init: config.spec.init.unwrap_or_default(),
             files: config.spec.files().count() as u32,
+            secret_env: secret_variables(&config.spec, &inner.container_dir(&config.id)),
             volumes: resolved.volumes.clone(),
             images: resolved.images.clone(),
             shared: resolved.shared.clone(),
@@ -272,6 +273,15 @@ fn build_launch(
             ..LaunchExtras::default()
         },
     })
+}
+
+/// Pairs each variable that comes from a secret with the shim's file for that secret.
+fn secret_variables(spec: &ContainerSpec, dir: &Path) -> Vec<(String, PathBuf)> {
+    let variables = spec.secret_env().filter_map(|(name, secret)| {
+        let number = spec.files().position(|file| file == secret)?;
+        Some((name.to_owned(), shim::secrets::path(dir, number as u32)))
+    });
+    variables.collect()
 }
 
 /// Returns the path of the compiled filter for these capabilities, and compiles it on first use.

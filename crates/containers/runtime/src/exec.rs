@@ -326,6 +326,13 @@ fn launch(
         // As in Docker, the container's `--group-add` applies to every user.
         other => (other.to_owned(), whole.groups.clone()),
     };
+
+    // A variable that the client sets takes precedence over a secret.
+    let mut secret_env = whole.more.secret_env.clone();
+    secret_env.retain(|(name, _)| {
+        wanted.env.iter().all(|it| it.split('=').next() != Some(name.as_str()))
+    });
+
     Ok(LaunchRecord {
         run_dir,
         user,
@@ -337,6 +344,7 @@ fn launch(
             stdin: wanted.stdin,
             join: Some(first),
             hold: attached,
+            secret_env,
             volatile: true,
             shims_group: whole.more.shims_group.clone(),
             ..LaunchExtras::default()

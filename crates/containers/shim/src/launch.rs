@@ -57,6 +57,9 @@ pub struct LaunchExtras {
     /// Files that the daemon sends before the start: see [`crate::given`].
     #[serde(skip_serializing_if = "is_default")]
     pub files: u32,
+    /// Environment variables, each with the in-memory file that holds its value.
+    #[serde(skip_serializing_if = "is_default")]
+    pub secret_env: Vec<(String, PathBuf)>,
     #[serde(skip_serializing_if = "is_default")]
     pub volumes: Vec<VolumeSetup>,
     #[serde(skip_serializing_if = "is_default")]

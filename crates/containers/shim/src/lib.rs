@@ -28,6 +28,7 @@ pub mod open_files;
 pub mod output;
 pub mod process;
 pub mod proto;
+mod secret_env;
 pub mod secrets;
 pub mod view;
 

@@ -116,11 +116,14 @@ pub(crate) fn start(
 
 fn execute(
     launch: &LaunchRecord,
-    config: OciConfig,
+    mut config: OciConfig,
     join: Option<OwnedFd>,
     cgroups: &Cgroups,
 ) -> Result<RunningProcess, StartFailure> {
     let step = |name| move |error: io::Error| StartFailure::step(name, &error);
+    let secrets = crate::secret_env::read(&launch.more).map_err(step("cannot set a variable"))?;
+    config.process.env.extend(secrets);
+
     let (streams, stdio) = match config.process.terminal {
         true => (None, None),
         false => {

@@ -8,6 +8,7 @@ use types::{DeviceRequest, FileReference, Mount, Ulimit};
 use crate::flags::mounts::{
     Device, parse_device, parse_file, parse_gpus, parse_mount, parse_ulimit,
 };
+use crate::flags::secrets::{SecretOption, parse_secret};
 use crate::flags::values::{parse_bytes, parse_duration, parse_label, parse_swap};
 
 /// Single-valued options: `create` sets them, and `update` changes the ones that are given.
@@ -96,10 +97,10 @@ pub(crate) struct Lists {
     /// Add a mount: type=volume|bind|tmpfs|image,source=…,target=…[,readonly]
     #[arg(long, value_name = "MOUNT", value_parser = parse_mount)]
     pub(crate) mount: Vec<Mount>,
-    /// Give the service a secret: NAME, or source=…,target=…,uid=…,gid=…,mode=…[,in-place]
-    #[arg(long, value_name = "SECRET", value_parser = parse_file)]
-    pub(crate) secret: Vec<FileReference>,
-    /// Give the service a config, with the same syntax as --secret
+    /// Give the service a secret: NAME, or source=…,target=…,uid=…,gid=…,mode=…,env=…[,in-place]
+    #[arg(long, value_name = "SECRET", value_parser = parse_secret)]
+    pub(crate) secret: Vec<SecretOption>,
+    /// Give the service a config, with the same syntax as --secret except for env
     #[arg(long, value_name = "CONFIG", value_parser = parse_file)]
     pub(crate) config: Vec<FileReference>,
     /// Add the user to a supplementary group, by name or GID
@@ -135,8 +136,8 @@ pub(crate) struct Changes {
     #[arg(long, value_name = "TARGET")]
     pub(crate) mount_rm: Vec<String>,
     /// Add a secret
-    #[arg(long, value_name = "SECRET", value_parser = parse_file)]
-    pub(crate) secret_add: Vec<FileReference>,
+    #[arg(long, value_name = "SECRET", value_parser = parse_secret)]
+    pub(crate) secret_add: Vec<SecretOption>,
     /// Remove a secret
     #[arg(long, value_name = "SECRET")]
     pub(crate) secret_rm: Vec<String>,

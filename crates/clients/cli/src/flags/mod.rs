@@ -6,5 +6,6 @@
 pub(crate) mod create;
 pub(crate) mod mounts;
 pub(crate) mod networking;
+pub(crate) mod secrets;
 pub(crate) mod spec;
 pub(crate) mod values;

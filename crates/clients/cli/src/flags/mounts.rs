@@ -133,6 +133,10 @@ fn recursive(bind: &mut BindOptions, value: &str) -> Result<(), String> {
 
 /// Parses a secret or config reference. Its ID is looked up later.
 pub(crate) fn parse_file(text: &str) -> Result<FileReference, String> {
+    file_from_fields(text, &fields(text)?)
+}
+
+pub(super) fn file_from_fields(text: &str, fields: &[String]) -> Result<FileReference, String> {
     let mut file = FileReference {
         id: PLACEHOLDER_ID,
         name: String::new(),
@@ -142,13 +146,12 @@ pub(crate) fn parse_file(text: &str) -> Result<FileReference, String> {
         mode: 0o444,
         in_place: false,
     };
-    let fields = fields(text)?;
-    if let [name] = fields.as_slice()
+    if let [name] = fields
         && !name.contains('=')
     {
         file.name.clone_from(name);
     } else {
-        for field in &fields {
+        for field in fields {
             match field.split_once('=').unwrap_or((field, "")) {
                 ("source" | "src", value) => file.name = value.to_owned(),
                 ("target", value) => file.target = value.to_owned(),

@@ -7,6 +7,7 @@ use super::{insert, set};
 use crate::args::task::{Changes, Container, Lists};
 use crate::error::CliError;
 use crate::flags::mounts::Device;
+use crate::flags::secrets::change_variables;
 
 pub(super) fn apply(spec: &mut ServiceSpec, options: &Container) -> Result<(), CliError> {
     let container = &mut spec.task.container;
@@ -121,7 +122,8 @@ fn apply_security_option(privileges: &mut Privileges, option: &str) -> Result<()
 pub(super) fn set_lists(spec: &mut ServiceSpec, lists: &Lists) {
     let container = &mut spec.task.container;
     container.mounts.clone_from(&lists.mount);
-    container.secrets.clone_from(&lists.secret);
+    container.secrets = lists.secret.iter().map(|secret| secret.file.clone()).collect();
+    change_variables(container, &[], &lists.secret);
     container.configs.clone_from(&lists.config);
     container.groups.clone_from(&lists.group);
     container.sysctls = lists.sysctl.iter().cloned().collect();
@@ -144,7 +146,9 @@ pub(super) fn update_lists(spec: &mut ServiceSpec, changes: &Changes) {
         .mounts
         .retain(|mount| !changes.mount_rm.contains(&mount.target) && !added(&mount.target));
     container.mounts.extend(changes.mount_add.iter().cloned());
-    change_files(&mut container.secrets, &changes.secret_rm, &changes.secret_add);
+    change_variables(container, &changes.secret_rm, &changes.secret_add);
+    let secrets: Vec<_> = changes.secret_add.iter().map(|secret| secret.file.clone()).collect();
+    change_files(&mut container.secrets, &changes.secret_rm, &secrets);
     change_files(&mut container.configs, &changes.config_rm, &changes.config_add);
     container.groups.retain(|group| !changes.group_rm.contains(group));
     changes.group_add.iter().for_each(|group| insert(&mut container.groups, group.clone()));
