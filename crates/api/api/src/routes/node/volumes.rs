@@ -112,13 +112,16 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResul
         types::validate_plugin_name("--driver", plugin)?;
     }
     check_policy(&node, &wanted)?;
+    let unknown = docker_api::label_warnings(wanted.labels.keys());
+    let warning = (!unknown.is_empty()).then(|| format!("WARNING: {}", unknown.join(" ")));
+
     let VolumeRequest { name, driver, driver_opts: options, labels, .. } = wanted;
     let volume = Volume { driver, options, labels, ..Volume::default() };
     let runtime = node.runtime.clone();
     let created =
         run_to_completion(async move { runtime.create_volume(&name, volume).await }).await?;
     set_object_name(&request, &created.name);
-    Ok(docker_api::created(&to_api(&node, &created)))
+    Ok(docker_api::with_warning(docker_api::created(&to_api(&node, &created)), warning))
 }
 
 /// Refuses labels that would promise a copy or a backup which is never made.
