@@ -58,6 +58,9 @@ pub(crate) enum OnDisconnect {
     KeepRunning,
     /// The process was started for this client.
     HangUp { typed_into: bool },
+    /// The process keeps running. An empty frame follows its last output, so that the client can
+    /// distinguish the end from a lost connection.
+    KeepRunningAndMarkEnd,
 }
 
 /// Copies between the client and the streams until either side ends.
@@ -101,6 +104,9 @@ pub(crate) async fn attach_client<S>(
     let reported = async {
         while let Some(reported) = reader.next().await {
             if matches!(reported, StreamEvent::Exited(_)) {
+                if abandoned == OnDisconnect::KeepRunningAndMarkEnd {
+                    let _ = into.write_all(&frame(StdStream::Stdout, &[])).await;
+                }
                 break;
             }
             if let Some(bytes) = encode_output(tty, reported)

@@ -27,7 +27,18 @@ pub(crate) use node::run_to_completion;
 /// The first matching route wins.
 pub(crate) fn table() -> RouteTable {
     let table = operations_routes(recovery_routes(web_routes(RouteTable::default())));
-    container_routes(cluster_routes(node_routes(plugin_routes(table))))
+    container_routes(cluster_routes(node_routes(plugin_routes(session_routes(table)))))
+}
+
+/// The routes of `service run` and `port-forward`.
+fn session_routes(table: RouteTable) -> RouteTable {
+    let start = (node::one_off::start, remote::forward);
+    let connect = (node::port_forward::connect, remote::forward);
+    table
+        .on(POST, "/shoal/services/{}/one-off", Write, Deploy, services::create_one_off)
+        .on(GET, "/shoal/services/{}/one-off", Leader, Deploy, services::poll_one_off)
+        .on(POST, "/shoal/containers/{}/run", Container, Deploy, start)
+        .on(POST, "/shoal/containers/{}/port-forward", Container, Deploy, connect)
 }
 
 fn node_routes(table: RouteTable) -> RouteTable {

@@ -65,6 +65,9 @@ fn rule(route: &Route) -> Option<Rule> {
         | "/containers/{}/stats"
         | "/containers/{}/archive"
         | "/containers/{}/exec"
+        | "/containers/{}/resize"
+        | "/shoal/containers/{}/run"
+        | "/shoal/containers/{}/port-forward"
         | "/exec/{}/start"
         | "/exec/{}/resize"
         | "/exec/{}/json" => Rule::InHandler,
@@ -74,6 +77,7 @@ fn rule(route: &Route) -> Option<Rule> {
         | "/shoal/services/{}/history"
         | "/shoal/services/{}/rollback"
         | "/shoal/services/{}/run"
+        | "/shoal/services/{}/one-off"
         | "/shoal/services/{}/rebalance"
         | "/shoal/explain/service/{}" => Rule::Service,
         "/tasks/{}" | "/tasks/{}/logs" => Rule::Task,
@@ -251,6 +255,9 @@ mod tests {
         all GET /shoal/web/stats /shoal/explain/node/{} /shoal/nodes/{}/paths
         deploy GET /shoal/services/{}/history /distribution/{}/json
         deploy GET /containers/{}/json /containers/{}/archive /exec/{}/json
+        deploy GET /shoal/services/{}/one-off
+        deploy POST /shoal/services/{}/one-off /shoal/containers/{}/run /containers/{}/resize
+        deploy POST /shoal/containers/{}/port-forward
         deploy PUT /containers/{}/archive
         deploy POST /containers/{}/exec /exec/{}/start /exec/{}/resize
         deploy POST /services/create /services/{}/update /networks/create /shoal/stacks/{}/rollback

@@ -193,16 +193,21 @@ impl Daemon {
             Some(_) => self.host.open().await?,
             None => std::mem::replace(&mut self.connection, self.host.open().await?),
         };
-        match line.hijack(request).await.map_err(|unsent| lost(&unsent))? {
-            Ok(taken) => Ok(taken),
-            Err(response) => {
-                let (head, body) = response.into_parts();
-                Err(CliError::from_daemon(parse_error_response(
-                    head.status,
-                    &read_body(body).await?,
-                )))
-            }
+        upgrade(&mut line, request).await
+    }
+
+    /// Turns this connection into the raw stream of `path`.
+    pub(crate) async fn into_stream(mut self, path: &str) -> Result<HijackedStream, CliError> {
+        self.check_allowed(&Method::POST, path)?;
+        if !self.connection.ready().await {
+            self.connection = self.host.open().await?;
         }
+        let request = request(Method::POST, path, Body::default())?;
+        upgrade(&mut self.connection, request).await.map(|(_, stream)| stream)
+    }
+
+    pub(crate) fn host(&self) -> &Host {
+        &self.host
     }
 
     pub(crate) async fn delete<T>(&mut self, path: &str) -> Result<T, CliError>
@@ -299,6 +304,19 @@ impl Daemon {
         let host = self.host.clone();
         let connection = host.open().await?;
         Ok(Self { host, connection, deploy: None, is_read_only: self.is_read_only })
+    }
+}
+
+async fn upgrade(
+    line: &mut HttpConnection,
+    request: Request<Body>,
+) -> Result<(String, HijackedStream), CliError> {
+    match line.hijack(request).await.map_err(|unsent| lost(&unsent))? {
+        Ok(taken) => Ok(taken),
+        Err(response) => {
+            let (head, body) = response.into_parts();
+            Err(CliError::from_daemon(parse_error_response(head.status, &read_body(body).await?)))
+        }
     }
 }
 

@@ -109,7 +109,15 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("shoal token create", &["shoal token create ci-shop --role deploy --stack shop"]),
     ("shoal web renew", &["shoal web renew shop.example.com"]),
     ("shoal service history", &["shoal service history web"]),
-    ("shoal service run", &["shoal service run backup"]),
+    (
+        "shoal service run",
+        &[
+            "shoal service run backup",
+            "shoal service run web -- ./manage.py migrate",
+            "shoal service run -it web -- sh",
+        ],
+    ),
+    ("shoal port-forward", &["shoal port-forward db 5432", "shoal port-forward web 8080:80"]),
     ("shoal stack rollback", &["shoal stack rollback shop"]),
     ("shoal stack logs", &["shoal stack logs --follow shop", "shoal stack logs shop web db"]),
     (

@@ -116,6 +116,7 @@ pub(crate) struct Container {
     control: Mutex<Option<mpsc::Sender<ShimRequest>>>,
     /// The secrets and configs to hand to the shim when the container starts.
     pub(crate) pending_files: Mutex<Vec<MountedSecretOrConfig>>,
+    pub(crate) start_gate: crate::one_off::StartGate,
     /// The time until which it may run without contact with the managers, if there is a limit.
     pub(crate) lease: AtomicU64,
     pub(crate) volume_lease: Mutex<LeaseState>,
@@ -156,6 +157,7 @@ impl Container {
             paused: AtomicBool::new(paused),
             control: Mutex::new(None),
             pending_files: Mutex::new(Vec::new()),
+            start_gate: watch::Sender::new(None),
             lease: AtomicU64::new(0),
             volume_lease: Mutex::default(),
             volume_mounts: OnceLock::new(),

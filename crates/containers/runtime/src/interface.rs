@@ -111,6 +111,11 @@ impl ContainerBackend for ContainerRuntime {
     }
 
     async fn start(&self, id: &str) -> Result<(), RuntimeError> {
+        let container = self.container(id)?;
+        if crate::one_off::needs_client(&container) {
+            return crate::one_off::start_with_client(&self.inner, &container).await;
+        }
+
         lifecycle::start(&self.inner, id, Vec::new()).await.map(drop)
     }
 

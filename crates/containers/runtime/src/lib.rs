@@ -35,7 +35,8 @@ mod layer_copies;
 mod lifecycle;
 mod listening_ports;
 mod log_driver;
-
+mod one_off;
+mod port_forward;
 mod processes;
 mod record;
 mod recovery;

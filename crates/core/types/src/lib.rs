@@ -44,6 +44,7 @@ mod network_map;
 mod node;
 mod normal_form;
 mod omitted;
+pub mod one_off;
 mod plugin;
 mod port_mapping;
 mod random_name;

@@ -56,6 +56,7 @@ mod network_security;
 mod networks;
 mod node_add;
 mod node_commands;
+mod one_off;
 mod page;
 mod plugins;
 mod power_loss;

@@ -84,6 +84,28 @@ fn assert_denied(output: CommandOutput, reason: &str) {
     assert!(error.contains(reason), "{error}");
 }
 
+fn check_commands_and_ports(ci: &Remote<'_>, viewer: &Remote<'_>) {
+    let run = |service: &str| format!("service run --entrypoint /whoami {service} -- --help");
+    assert!(ci.shoal(&run("shop_web")).ok().unwrap().contains("usage"));
+
+    let admin = ci.lab.host(1);
+    let options = "--name shop_root --label com.docker.stack.namespace=shop --cap-add NET_ADMIN";
+    admin.run(&format!("service create -d {options} {IMAGE}")).unwrap();
+    admin.wait_for_running("shop_root", 1, LONG).unwrap();
+
+    let connect = |client: &Remote<'_>, service: &str| {
+        let path = format!("/shoal/containers/{service}/port-forward?port=81");
+        let upgrade = ["--http1.1", "-XPOST", "-HConnection: Upgrade", "-HUpgrade: tcp"];
+        client.curl(&path, &upgrade).out
+    };
+    assert!(connect(ci, "shop_web").contains("port 81: Connection refused"));
+    for (client, service) in [(ci, "bank_web"), (ci, "shop_root"), (viewer, "shop_web")] {
+        assert_denied(client.shoal(&run(service)), "Permission denied");
+        assert!(connect(client, service).contains("Permission denied"), "{service}");
+    }
+    admin.run("service rm shop_root").unwrap();
+}
+
 #[test]
 fn a_deploy_token_deploys_its_stack_and_reaches_nothing_else() {
     if !std::path::Path::new(CURRENT_CLI).is_file() {
@@ -139,6 +161,7 @@ fn a_deploy_token_deploys_its_stack_and_reaches_nothing_else() {
     let spec = viewer.docker("service inspect bank_web").ok().unwrap();
     assert!(spec.contains("MODE=") && !spec.contains("live"), "{spec}");
     assert_denied(viewer.docker("service scale -d bank_web=2"), "requires deploy");
+    check_commands_and_ports(&ci, &viewer);
     remote("root --role admin").shoal("token ls").ok().unwrap();
     let brief = remote("brief --role admin --expires 1ms");
     assert_denied(brief.shoal("node ls"), "expired");

@@ -108,6 +108,8 @@ pub(crate) enum Command {
     Load(image::Load),
     /// Show the history of an image's layers
     History(image::History),
+    /// Forward a local port to a port of a service, even if it is not published
+    PortForward(crate::commands::port_forward::PortForward),
     /// Open the cluster dashboard in your browser
     Ui(ui::Ui),
     /// Explain the state of a service, task or node, and how to fix any problem

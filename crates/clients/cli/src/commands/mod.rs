@@ -25,8 +25,10 @@ mod network_check;
 pub(crate) mod node;
 mod node_add;
 mod node_drain;
+mod one_off;
 mod pin_image;
 pub(crate) mod plugin;
+pub(crate) mod port_forward;
 pub(crate) mod secret_and_config;
 pub(crate) mod service;
 mod service_history;
@@ -78,6 +80,7 @@ pub(crate) async fn run(
         Command::System(System::DialStdio) => system::dial(&host),
         Command::Compose(command) => compose::run(&host, *command).await,
         Command::Ui(args) => ui::run(host.clone(), options.host, &args).await,
+        Command::PortForward(args) => port_forward::run(&host, &args).await,
         Command::Stack(command) => stack::run(&host, command).await,
         Command::Container(command) => container::run(&host, command).await,
         Command::Common(command) => {

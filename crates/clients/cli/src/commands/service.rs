@@ -51,7 +51,7 @@ pub(crate) enum Command {
     History(service_history::History),
     /// Undo the last change to a service, or return to an earlier version
     Rollback(service_history::Rollback),
-    /// Run a job now, whatever its schedule, and wait for its result
+    /// Run a job now, or run a one-off command with a service's image and settings
     Run(Run),
     /// Stop all tasks of services, and remember their replica counts
     Stop(Switch),
@@ -122,9 +122,11 @@ pub(crate) struct Scale {
 pub(crate) struct Run {
     #[command(flatten)]
     pub(crate) waiting: Waiting,
-    /// Job name or ID
-    #[arg(value_name = "JOB")]
-    pub(crate) job: String,
+    /// Service name or ID; without a command, it must be a job
+    #[arg(value_name = "SERVICE")]
+    pub(crate) service: String,
+    #[command(flatten)]
+    pub(crate) one_off: super::one_off::OneOff,
 }
 
 #[derive(clap::Args, Debug)]
@@ -155,7 +157,8 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Rollback(args) => {
             service_history::roll_back(daemon, &args.service, args.to, &args.waiting).await
         }
-        Command::Run(args) => run_job(daemon, &args).await,
+        Command::Run(args) if args.one_off.command.is_empty() => run_job(daemon, &args).await,
+        Command::Run(args) => super::one_off::run(daemon, &args).await,
         Command::Stop(args) => {
             let stop = |spec: &mut ServiceSpec| set_stopped(spec, true);
             switch(daemon, &args, stop).await
@@ -449,14 +452,14 @@ async fn update(daemon: &mut Daemon, args: &mut Update) -> Result<(), CliError> 
 }
 
 async fn run_job(daemon: &mut Daemon, args: &Run) -> Result<(), CliError> {
-    let id = find(daemon, &args.job).await?.id;
+    let id = find(daemon, &args.service).await?.id;
     let tracker = ConvergenceTracker::for_run(super::now());
     daemon.execute(Method::POST, &format!("/shoal/services/{id}/run")).await?;
-    print_line(&args.job)?;
+    print_line(&args.service)?;
     if args.waiting.detach {
         return Ok(());
     }
-    service_progress::wait_with(tracker, daemon, &id, &args.job, &args.waiting).await
+    service_progress::wait_with(tracker, daemon, &id, &args.service, &args.waiting).await
 }
 
 fn set_stopped(spec: &mut ServiceSpec, stopped: bool) {

@@ -60,6 +60,16 @@ impl<'a> Session<'a> {
         taken: HijackedStream,
         exit: impl Future<Output = Result<i32, CliError>>,
     ) -> Result<i32, CliError> {
+        self.run_to_end(daemon, taken, exit).await.map(|(code, _)| code)
+    }
+
+    /// Like [`Self::run`], and also returns whether the daemon marked the end of the output.
+    pub(super) async fn run_to_end(
+        self,
+        daemon: &mut Daemon,
+        taken: HijackedStream,
+        exit: impl Future<Output = Result<i32, CliError>>,
+    ) -> Result<(i32, bool), CliError> {
         let Streams { stdin, tty, .. } = self.streams;
         let mut keys = self.keys.clone();
         let raw = (tty && stdin).then(RawMode::enable).flatten();
@@ -76,17 +86,17 @@ impl<'a> Session<'a> {
         };
         let (running, ended) = oneshot::channel();
         let program = async {
-            tokio::select! {
+            let is_marked = tokio::select! {
                 biased;
                 shown = copy_output(from, tty) => shown?,
-                () = typing => {}
-            }
+                () = typing => false,
+            };
             drop(raw);
             let code = if has_left.get() { 0 } else { exit.await? };
             drop(running);
-            Ok(code)
+            Ok((code, is_marked))
         };
-        tokio::try_join!(program, self.forward_signals(daemon, ended)).map(|(code, ())| code)
+        tokio::try_join!(program, self.forward_signals(daemon, ended)).map(|(end, ())| end)
     }
 
     /// Ends between two requests, so that the connection can be used again.
@@ -149,14 +159,16 @@ pub(super) fn terminal_size() -> Option<(u16, u16)> {
     console::Term::stdout().size_checked()
 }
 
-/// Copies the process's output to standard output and standard error.
-async fn copy_output(mut from: ReadHalf<HijackedStream>, tty: bool) -> Result<(), CliError> {
+/// Copies the process's output to standard output and standard error. Returns `true` if an empty
+/// frame marked its end.
+async fn copy_output(mut from: ReadHalf<HijackedStream>, tty: bool) -> Result<bool, CliError> {
+    let mut is_marked = false;
     let mut buffer = vec![0; BUFFER_BYTES];
     let mut frames = StreamDemuxer::default();
     loop {
-        let Ok(count) = from.read(&mut buffer).await else { return Ok(()) };
+        let Ok(count) = from.read(&mut buffer).await else { return Ok(is_marked) };
         if count == 0 {
-            return Ok(());
+            return Ok(is_marked);
         }
         if tty {
             let mut out = std::io::stdout().lock();
@@ -167,6 +179,7 @@ async fn copy_output(mut from: ReadHalf<HijackedStream>, tty: bool) -> Result<()
         frames.push(&buffer[..count]);
         let wrong = |_| CliError::invalid_response(&"invalid stream frame");
         while let Some((stream, bytes)) = frames.next_frame().map_err(wrong)? {
+            is_marked = bytes.is_empty();
             match stream {
                 StdStream::Stderr => std::io::stderr().write_all(&bytes)?,
                 _ => {

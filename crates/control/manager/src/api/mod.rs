@@ -21,6 +21,8 @@ mod network_check;
 mod networks;
 mod node_calls;
 mod nodes;
+mod one_off;
+mod one_off_spec;
 mod plugins;
 mod problems;
 mod secrets_and_configs;
@@ -79,6 +81,7 @@ pub struct ClusterApi {
     events: ClusterEventLog,
     deliveries: ::alerts::DeliveryLog,
     floating: watch::Sender<floating_ips::FloatingStatuses>,
+    one_off_leases: Arc<one_off::Leases>,
 }
 
 /// One API request, with its caller and the snapshot it is answered from.
@@ -143,6 +146,7 @@ impl ClusterApi {
             conditions,
             events,
             floating: watch::Sender::default(),
+            one_off_leases: Arc::default(),
             deliveries,
         })
     }

@@ -91,6 +91,7 @@ pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> 
     let source = worker_image_warning(&cluster.view, &spec.task.container.image);
     let notes = adapted.into_iter().chain(source).chain(route_warnings(&cluster, None, &spec));
     let notes = notes.chain(manager::api::writer_warnings(&cluster.view, &spec));
+    let notes = notes.chain(secret_env_warning(&cluster.view, &spec));
     let warnings = warnings(&spec, kept, notes.collect());
     let id = cluster.create_service(spec).await?.to_string();
     Ok(docker_api::created(&Created { id, warnings }))
@@ -147,6 +148,7 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     notes.extend(spec.adapt_swarm_settings());
     notes.extend(route_warnings(&cluster, Some(service.id), &spec));
     notes.extend(manager::api::writer_warnings(&cluster.view, &spec));
+    notes.extend(secret_env_warning(&cluster.view, &spec));
     let mut warnings = warnings(&spec, kept, notes);
     if spec.is_scheduled() && spec.task.force_update != service.spec.task.force_update {
         let name = &spec.name;
@@ -179,6 +181,18 @@ pub(crate) async fn rebalance(cluster: ClusterRequest, request: ApiRequest) -> A
 pub(crate) async fn run(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     cluster.run_job(find::service(&cluster.view, &request.parameter)?).await?;
     Ok(docker_api::no_content())
+}
+
+pub(crate) async fn create_one_off(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
+    let wanted: types::one_off::OneOffRequest = request.json().await?;
+    let service = find::service(&cluster.view, &request.parameter)?;
+    let id = cluster.create_one_off(service, wanted).await?.to_string();
+    Ok(docker_api::created(&Created { id, warnings: None }))
+}
+
+pub(crate) async fn poll_one_off(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let job = find::service(&cluster.view, &request.parameter)?;
+    Ok(docker_api::json(&cluster.poll_one_off(job)?))
 }
 
 pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
@@ -239,6 +253,14 @@ fn worker_image_warning(view: &state::Snapshot, image: &str) -> Option<String> {
     }
 }
 
+/// Names a node that would start the service's tasks without their secret variables.
+fn secret_env_warning(view: &state::Snapshot, spec: &ServiceSpec) -> Option<String> {
+    let (variable, _) = spec.task.container.secret_env().next()?;
+    let level = types::limits::DELIVERY_LEVEL;
+    let node = view.nodes().find(|node| node.description.format_level < level)?;
+    Some(format!("tasks on node {} will not get {variable}: upgrade that node", node.hostname()))
+}
+
 /// An error is reported when the spec is stored.
 fn route_warnings(
     cluster: &ClusterRequest,
@@ -254,6 +276,7 @@ fn warnings(
     login_is_kept: bool,
     mut warnings: Vec<String>,
 ) -> Option<Vec<String>> {
+    warnings.extend(docker_api::service_label_warnings(spec));
     if !login_is_kept {
         warnings.push(
             "the registry credentials were not stored, so nodes will pull without them".to_owned(),

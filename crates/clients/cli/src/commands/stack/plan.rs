@@ -150,7 +150,8 @@ impl DeployPlan {
         let prefix = format!("{}_", project.name);
         let is_disabled = |name: &str| project.disabled[name].is_present();
         for object::Service { id, spec, .. } in old {
-            let is_orphan = !spec.name.strip_prefix(&prefix).is_some_and(is_disabled);
+            let is_orphan =
+                !spec.is_one_off() && !spec.name.strip_prefix(&prefix).is_some_and(is_disabled);
             plan.orphans.extend(is_orphan.then(|| spec.name.clone()));
 
             let rules = spec.labels.get(STACK_RULES).map_or(STACK_RULES_COMPOSE, String::as_str);
