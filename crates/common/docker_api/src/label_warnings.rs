@@ -13,10 +13,10 @@ const KNOWN: &str = "
     drain-deadline floating-ip floating-ips follow-tag follow-volume http http-auth http-cert
     http-clients http-headers http-preview http-protocol http-redirect http-sticky http-strip
     import import-phase import-ports import-run isolation-stop keep-finished keep-finished-for
-    keep-follow-volume maintenance maintenance-expires max-loss one-off pre-deploy rebalance
-    rebooting relay remove-down-nodes request-alerts scale schedule secret-env.NAME shared site
-    sleep-after stack-rules stopped timezone traefik-constraint traefik-labels update-deadline web
-    worker-images
+    keep-follow-volume maintenance maintenance-expires max-loss one-off pre-deploy pre-deploy-task
+    rebalance rebooting relay remove-down-nodes request-alerts scale schedule secret-env.NAME
+    shared site sleep-after stack-rules stopped timezone traefik-constraint traefik-labels
+    update-deadline web worker-images
 ";
 /// These limit the work that one request can cause.
 const WARNINGS_MAX: usize = 20;
