@@ -15,7 +15,7 @@ mod tests;
 pub use self::decision::{HoldDecision, RequestCounts, TrafficComparison, Verdict};
 pub use self::hold::{Hold, HoldPhase, HoldStep, StableVersion};
 pub use self::labels::{BLUE_GREEN, CANARY, PRE_DEPLOY, PRE_DEPLOY_TASK, SCALE, SLEEP_AFTER};
-pub use self::load::{LoadReport, LoadWatch, ServiceLoad, TaskLoad};
+pub use self::load::{LoadOrder, LoadOrders, LoadReport, ServiceUse};
 pub use self::scale::ScaleState;
 pub use self::secret_env::SECRET_ENV_PREFIX;
 pub use self::values::{BlueGreen, Canary, CanarySize, ScalePolicy, ScaleTarget, parse_command};

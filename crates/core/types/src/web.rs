@@ -71,6 +71,8 @@ pub struct WebRoute {
     pub options: RouteOptions,
     /// Only for a route from Traefik's labels.
     pub rank: Option<RouterRank>,
+    /// During a held update, the route reaches only the new tasks.
+    pub is_preview: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

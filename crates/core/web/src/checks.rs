@@ -2,8 +2,8 @@
 
 use state::Snapshot;
 use types::web::{
-    CertificateSource, HTTP, HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS, HTTP_PORT, HTTPS_PORT,
-    LabelDialect, WebSpec, host_matches,
+    CertificateSource, HTTP, HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS, HTTP_PORT, HTTP_PREVIEW,
+    HTTPS_PORT, LabelDialect, WebSpec, host_matches,
 };
 use types::{ErrorCode, Fault, PortProtocol, ServiceId, ServiceSpec, limits};
 
@@ -25,6 +25,7 @@ pub fn check_service(
         let message = format!("upgrade all managers before you use {HTTP}");
         return Err(Fault::new(ErrorCode::FailedPrecondition, message));
     }
+    crate::delivery::check_nodes(view, id, spec)?;
     let mut web = spec.public_web(dialect, &view.web_settings())?;
     web.warnings.append(&mut web.rejections);
     if web.routes.is_empty() && web.guards.is_empty() && proxy_ports(spec).next().is_none() {
@@ -48,8 +49,9 @@ pub fn check_service(
     for route in &web.routes {
         let host = route.host.as_str();
         let path = route.path.as_str();
+        let label = if route.is_preview { HTTP_PREVIEW } else { HTTP };
         if api_name.as_deref() == Some(host) {
-            return Err(taken(HTTP, format!("{host} is the name of the cluster's API")));
+            return Err(taken(label, format!("{host} is the name of the cluster's API")));
         }
         if route.certificate != CertificateSource::None
             && api_name.as_ref().is_some_and(|name| host_matches(host, name))
@@ -62,7 +64,7 @@ pub fn check_service(
         let owner = plan.routes.get(&(host.to_owned(), path.to_owned())).and_then(|it| it.service);
         if let Some(owner) = owner.filter(|it| Some(*it) != id).and_then(|it| view.service(it)) {
             let owner = &owner.spec.name;
-            return Err(taken(HTTP, format!("{host}{path} is already used by service {owner}")));
+            return Err(taken(label, format!("{host}{path} is already used by service {owner}")));
         }
         if let Some(name) = route.secrets().find(|name| view.secret_for(spec, name).is_none()) {
             let names_it = |it: &&str| spec.labels.get(*it).is_some_and(|it| it.trim() == name);

@@ -5,6 +5,7 @@
 
 pub mod certificates;
 mod checks;
+mod delivery;
 pub mod follow_tag;
 mod keys;
 mod parts;
@@ -13,6 +14,7 @@ mod priorities;
 mod watch;
 
 pub use checks::{check_api_name, check_service};
+pub use delivery::{delivery_parts, has_preview_tasks, load_order};
 pub use keys::{KeyPolicy, WebAudience};
 pub use plan::{PlannedRoute, WebPlan, WebProblem, check_client_ca};
 pub use watch::WebWatch;

@@ -379,9 +379,7 @@ fn fill_in(
 ) -> Result<(), String> {
     (route.users, route.client_ca) = read_restrictions(view, service.spec, wanted)?;
     route.target = match &wanted.action {
-        RouteAction::Forward(port) => {
-            RouteTarget::Service { id: service.id.to_string(), port: *port }
-        }
+        RouteAction::Forward(port) => crate::delivery::target(view, service.id, wanted, *port),
         RouteAction::Redirect(host) => RouteTarget::Redirect(host.clone()),
         RouteAction::Block => RouteTarget::Blocked,
     };

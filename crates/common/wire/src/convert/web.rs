@@ -13,31 +13,44 @@ use crate::v1::web_route::Target;
 
 pub(super) fn changes_to_wire(changes: &WebChanges) -> Vec<v1::WebChange> {
     let part = |part: &Arc<WebPart>| match WebPart::clone(part) {
-        WebPart::Route(route) => Some(Part::Route(route_to_wire(*route))),
+        WebPart::Route(route) => Part::Route(route_to_wire(*route)),
         WebPart::Certificate { name, chain, key } => {
-            Some(Part::Certificate(v1::WebCertificatePart { name, chain, key: key.0 }))
+            Part::Certificate(v1::WebCertificatePart { name, chain, key: key.0 })
         }
         WebPart::Challenge { token, response } => {
-            Some(Part::Challenge(v1::WebChallenge { token, response }))
+            Part::Challenge(v1::WebChallenge { token, response })
         }
         WebPart::Passthrough(Passthrough { names, managers, secret }) => {
             let managers = managers.iter().map(ToString::to_string).collect();
-            Some(Part::Passthrough(v1::WebPassthrough { names, managers, secret: secret.0 }))
+            Part::Passthrough(v1::WebPassthrough { names, managers, secret: secret.0 })
         }
-        WebPart::Load(watch) => Some(Part::Load((&watch).into())),
-        // Each node derives these itself.
-        WebPart::Backends { .. } => None,
+        WebPart::Load { service, order } => {
+            Part::Load(v1::WebLoad { service, order: Some((&order).into()) })
+        }
+        WebPart::Backends { service, tasks } => {
+            let tasks = tasks
+                .into_iter()
+                .map(|(task, at)| v1::WebBackend { task, address: at.to_string() });
+            Part::Backends(v1::WebBackends { service, tasks: tasks.collect() })
+        }
     };
     let change = |(key, new): (&String, &Option<Arc<WebPart>>)| v1::WebChange {
         key: key.clone(),
-        part: new.as_ref().and_then(part),
+        part: new.as_ref().map(part),
     };
     changes.iter().map(change).collect()
 }
 
 pub(super) fn changes_from_wire(changes: Vec<v1::WebChange>) -> WebChanges {
     let part = |part: Part| match part {
-        Part::Load(watch) => WebPart::Load(watch.into()),
+        Part::Load(v1::WebLoad { service, order }) => {
+            WebPart::Load { service, order: order.unwrap_or_default().into() }
+        }
+        Part::Backends(v1::WebBackends { service, tasks }) => {
+            let tasks =
+                tasks.into_iter().filter_map(|it| Some((it.task, it.address.parse().ok()?)));
+            WebPart::Backends { service, tasks: tasks.collect() }
+        }
         Part::Route(route) => WebPart::Route(Box::new(route_from_wire(route))),
         Part::Certificate(v1::WebCertificatePart { name, chain, key }) => {
             WebPart::Certificate { name, chain, key: RedactedString(key) }

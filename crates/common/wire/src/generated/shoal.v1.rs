@@ -4708,7 +4708,7 @@ pub mod control_server {
 pub struct WebChange {
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
-    #[prost(oneof = "web_change::Part", tags = "2, 3, 4, 5, 6")]
+    #[prost(oneof = "web_change::Part", tags = "2, 3, 4, 5, 6, 7")]
     pub part: ::core::option::Option<web_change::Part>,
 }
 /// Nested message and enum types in `WebChange`.
@@ -4724,7 +4724,9 @@ pub mod web_change {
         #[prost(message, tag = "5")]
         Passthrough(super::WebPassthrough),
         #[prost(message, tag = "6")]
-        Load(super::LoadWatch),
+        Load(super::WebLoad),
+        #[prost(message, tag = "7")]
+        Backends(super::WebBackends),
     }
 }
 /// A route without a target rejects all requests. A later release that adds a restriction must use
@@ -4775,19 +4777,39 @@ pub mod web_route {
 }
 /// Asks for load reports about one service.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct LoadWatch {
+pub struct WebLoad {
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub order: ::core::option::Option<LoadOrder>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LoadOrder {
+    #[prost(bool, tag = "1")]
+    pub counts_errors: bool,
     #[prost(bool, tag = "2")]
-    pub wants_requests: bool,
+    pub is_judged: bool,
     #[prost(bool, tag = "3")]
-    pub wants_cpu: bool,
+    pub measures_requests: bool,
     #[prost(bool, tag = "4")]
-    pub wants_use: bool,
+    pub measures_cpu: bool,
     #[prost(bool, tag = "5")]
-    pub is_asleep: bool,
-    #[prost(string, repeated, tag = "6")]
-    pub preview_tasks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    pub may_sleep: bool,
+}
+/// The tasks behind a preview name.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WebBackends {
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub tasks: ::prost::alloc::vec::Vec<WebBackend>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WebBackend {
+    #[prost(string, tag = "1")]
+    pub task: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WebService {
@@ -5126,7 +5148,7 @@ pub struct ManagersResponse {
 /// From the node.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeMessage {
-    #[prost(oneof = "node_message::Message", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "node_message::Message", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub message: ::core::option::Option<node_message::Message>,
 }
 /// Nested message and enum types in `NodeMessage`.
@@ -5153,39 +5175,50 @@ pub mod node_message {
         Probe(super::Probe),
         #[prost(message, tag = "10")]
         Load(super::LoadReport),
+        #[prost(message, tag = "11")]
+        Uses(super::UseReport),
     }
 }
-/// The load since the last report, only for the services that have a `LoadWatch`.
+/// The load since the last report, only for the services that have a `LoadOrder`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LoadReport {
     #[prost(message, repeated, tag = "1")]
-    pub services: ::prost::alloc::vec::Vec<ServiceLoad>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ServiceLoad {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub service: ::prost::bytes::Bytes,
+    pub requests: ::prost::alloc::vec::Vec<TaskRequests>,
+    /// by service, in thousandths of a request
     #[prost(message, repeated, tag = "2")]
-    pub tasks: ::prost::alloc::vec::Vec<TaskLoad>,
-    #[prost(bool, tag = "3")]
-    pub is_used: bool,
-    #[prost(bool, tag = "4")]
-    pub wants_wake: bool,
+    pub in_progress_milli: ::prost::alloc::vec::Vec<MeanLoad>,
+    /// by task, in billionths of a core
+    #[prost(message, repeated, tag = "3")]
+    pub cpu_nanos: ::prost::alloc::vec::Vec<MeanLoad>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TaskLoad {
+pub struct TaskRequests {
     #[prost(bytes = "bytes", tag = "1")]
     pub task: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "2")]
     pub attempts: u64,
     #[prost(uint64, tag = "3")]
     pub errors: u64,
-    /// the mean number of open requests, in thousandths
-    #[prost(uint64, tag = "4")]
-    pub in_progress_milli: u64,
-    /// in billionths of a core
-    #[prost(uint64, optional, tag = "5")]
-    pub cpu_nanos: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MeanLoad {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub value: u64,
+}
+/// Lists all services that may sleep. It is sent when it changes, and in each new session.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UseReport {
+    #[prost(message, repeated, tag = "1")]
+    pub services: ::prost::alloc::vec::Vec<ServiceUse>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ServiceUse {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub service: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "2")]
+    pub used: bool,
 }
 /// The network map (names, load balancers and routes) has been applied up to this index.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

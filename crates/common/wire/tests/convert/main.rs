@@ -11,6 +11,7 @@ mod encryption;
 mod failing_loop;
 mod fault;
 mod floating_ip;
+mod load;
 mod local_network;
 mod log;
 mod messages;

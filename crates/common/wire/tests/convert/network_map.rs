@@ -164,6 +164,14 @@ fn web_changes() -> types::web::WebChanges {
         WebPart::Route(Box::new(route)),
         WebPart::Certificate { name: "a.test".into(), chain: "chain".into(), key: secret() },
         WebPart::Challenge { token: "token".into(), response: "response".into() },
+        WebPart::Backends {
+            service: "id".into(),
+            tasks: vec![("task".into(), [10, 0, 0, 2].into())],
+        },
+        WebPart::Load {
+            service: "id".into(),
+            order: types::delivery::LoadOrder { may_sleep: true, ..Default::default() },
+        },
         WebPart::Passthrough(types::web::Passthrough {
             names: vec!["*.test".into()],
             managers: vec![[192, 0, 2, 1].into()],

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use state::{Snapshot, StateEvent, StoredObject};
+use types::delivery::LoadOrder;
 use types::web::{WebChanges, WebPart};
+use types::{Service, ServiceId};
 use web::{WebAudience, WebPlan, WebWatch};
 
 /// All parts by key. Sessions share the version that they were last sent.
@@ -14,14 +16,50 @@ pub(super) type WebParts = Arc<BTreeMap<String, Arc<WebPart>>>;
 pub(super) struct WebTable {
     parts: BTreeMap<WebAudience, WebParts>,
     watch: WebWatch,
+    deliveries: BTreeMap<ServiceId, DeliveryFacts>,
     pub(super) is_stale: bool,
     /// The parts have never been derived completely, because that fails.
     pub(super) is_missing: bool,
 }
 
+/// What a service's parts depend on besides its spec.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct DeliveryFacts {
+    order: Option<LoadOrder>,
+    hold_index: Option<u64>,
+    has_preview_tasks: bool,
+}
+
+impl DeliveryFacts {
+    fn of(view: &Snapshot, service: &Service) -> Option<Self> {
+        let facts = view.isolate("load-orders", service.id, || Self {
+            order: web::load_order(view, service),
+            hold_index: service.hold().map(|hold| hold.index),
+            has_preview_tasks: web::has_preview_tasks(service),
+        });
+        facts.filter(|facts| *facts != Self::default())
+    }
+}
+
 impl WebTable {
     pub(super) fn mark(&mut self, view: &Snapshot, event: &StateEvent) {
-        self.is_stale = self.is_stale || self.is_missing || self.watch.is_affected_by(view, event);
+        self.is_stale = self.is_stale
+            || self.is_missing
+            || self.watch.is_affected_by(view, event)
+            || self.affects_delivery(view, event);
+    }
+
+    fn affects_delivery(&self, view: &Snapshot, event: &StateEvent) -> bool {
+        match event {
+            StateEvent::Service(id) => {
+                let facts = view.service(*id).and_then(|it| DeliveryFacts::of(view, it));
+                facts.as_ref() != self.deliveries.get(id)
+            }
+            StateEvent::Task { service, .. } => {
+                self.deliveries.get(service).is_some_and(|facts| facts.has_preview_tasks)
+            }
+            _ => false,
+        }
     }
 
     /// Derives the parts again. Returns `true` if they have changed.
@@ -39,6 +77,11 @@ impl WebTable {
         self.watch = WebWatch::new(view);
         let plan = WebPlan::new(view);
 
+        let facts = view.services().filter_map(|it| Some((it.id, DeliveryFacts::of(view, it)?)));
+        self.deliveries = facts.collect();
+        let services = self.deliveries.keys().filter_map(|id| view.service(*id));
+        let for_all: Vec<_> = services.flat_map(|it| web::delivery_parts(view, it)).collect();
+
         let mut has_changed = false;
         for audience in WebAudience::ALL {
             let known = self.parts.entry(audience).or_default();
@@ -48,7 +91,8 @@ impl WebTable {
                 let same = known.get(&key).filter(|known| ***known == part).cloned();
                 (key, same.unwrap_or_else(|| Arc::new(part)))
             };
-            let parts: BTreeMap<_, _> = plan.parts(view, audience).into_iter().map(share).collect();
+            let parts = plan.parts(view, audience).into_iter().chain(for_all.iter().cloned());
+            let parts: BTreeMap<_, _> = parts.map(share).collect();
             if parts != **known {
                 *known = Arc::new(parts);
                 has_changed = true;

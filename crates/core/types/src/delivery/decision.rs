@@ -34,7 +34,7 @@ pub struct TrafficComparison {
     pub stable: RequestCounts,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct RequestCounts {
     pub attempts: u64,
     /// The attempts that ended with a 5xx response or a failed connection.

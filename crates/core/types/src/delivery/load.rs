@@ -1,45 +1,57 @@
 //! What nodes are asked to measure, and what they report. Reports stay in the leader's memory.
 
+use std::collections::BTreeMap;
+use std::ops::AddAssign;
+
 use serde::{Deserialize, Serialize};
 
 use super::RequestCounts;
 use crate::{ServiceId, TaskId};
 
-/// Asks the nodes for reports about one service. A service that needs none has no watch.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LoadWatch {
-    pub service: String,
-    pub wants_requests: bool,
-    pub wants_cpu: bool,
-    /// The proxy reports when the service becomes used or idle.
-    pub wants_use: bool,
-    /// The proxy holds requests, and asks for the service to be woken.
-    pub is_asleep: bool,
-    /// The IDs of the tasks that the preview name reaches.
-    pub preview_tasks: Vec<String>,
+/// Asks the nodes for reports about one service. A service that needs none has no order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoadOrder {
+    pub counts_errors: bool,
+    /// New tasks are being judged, so the counts are needed sooner.
+    pub is_judged: bool,
+    pub measures_requests: bool,
+    pub measures_cpu: bool,
+    /// The proxy reports the service's use, and holds its requests while it has no task.
+    pub may_sleep: bool,
 }
 
+pub type LoadOrders = BTreeMap<ServiceId, LoadOrder>;
+
+/// Whether each service that may sleep is in use on one node. A missing service isn't known to be
+/// idle, so it stays awake.
+pub type ServiceUse = BTreeMap<ServiceId, bool>;
+
+/// What a node has measured since its last report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LoadReport {
-    pub services: Vec<ServiceLoad>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServiceLoad {
-    pub service: ServiceId,
-    pub tasks: Vec<TaskLoad>,
-    /// A request is open, or has arrived since the last report.
-    pub is_used: bool,
-    pub wants_wake: bool,
-}
-
-/// A task's load since the node's last report.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TaskLoad {
-    pub task: TaskId,
-    pub requests: RequestCounts,
+    /// The requests that this node's proxy has sent to tasks on any node.
+    pub requests: BTreeMap<TaskId, RequestCounts>,
     /// The mean number of requests in progress, in thousandths.
-    pub in_progress_milli: u64,
-    /// The mean CPU use in billionths of a core. Only the task's own node reports it.
-    pub cpu_nanos: Option<u64>,
+    pub in_progress_milli: BTreeMap<ServiceId, u64>,
+    /// The mean CPU use of this node's tasks, in billionths of a core.
+    pub cpu_nanos: BTreeMap<TaskId, u64>,
+}
+
+impl RequestCounts {
+    #[must_use]
+    pub const fn successes(self) -> u64 {
+        self.attempts.saturating_sub(self.errors)
+    }
+
+    #[must_use]
+    pub fn error_rate(self) -> f64 {
+        self.errors as f64 / self.attempts.max(1) as f64
+    }
+}
+
+impl AddAssign for RequestCounts {
+    fn add_assign(&mut self, other: Self) {
+        self.attempts = self.attempts.saturating_add(other.attempts);
+        self.errors = self.errors.saturating_add(other.errors);
+    }
 }

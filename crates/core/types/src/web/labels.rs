@@ -80,7 +80,26 @@ pub(super) fn parse(labels: &Labels) -> Result<Vec<WebRoute>, Fault> {
         }
         add_route(&mut routes, route, HTTP_REDIRECT)?;
     }
+    if let Some(name) = labels.get(HTTP_PREVIEW) {
+        add_preview(&mut routes, name, &first)?;
+    }
     Ok(routes)
+}
+
+/// Gives the preview name the paths, ports and restrictions of the service's first name.
+fn add_preview(routes: &mut Vec<WebRoute>, name: &str, first: &str) -> Result<(), Fault> {
+    let host = parse_host(name.trim()).map_err(|reason| Fault::invalid(HTTP_PREVIEW, reason))?;
+    if routes.iter().any(|route| route.host == host) {
+        let message = format!("{host} is already one of the service's names: use another one");
+        return Err(Fault::invalid(HTTP_PREVIEW, message));
+    }
+
+    let originals: Vec<_> = routes.iter().filter(|route| route.host == first).cloned().collect();
+    for original in originals {
+        let route = WebRoute { host: host.clone(), is_preview: true, ..original };
+        add_route(routes, route, HTTP_PREVIEW)?;
+    }
+    Ok(())
 }
 
 /// A service's routes come from one kind of labels, so a restriction in the other kind would be

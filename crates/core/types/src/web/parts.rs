@@ -28,9 +28,12 @@ pub enum WebPart {
         response: String,
     },
     Passthrough(Passthrough),
-    Load(crate::delivery::LoadWatch),
+    Load {
+        service: String,
+        order: crate::delivery::LoadOrder,
+    },
     /// The tasks of a service that take new requests, by task ID. Each node derives these from its
-    /// network map.
+    /// network map, except for those behind a preview name.
     Backends {
         service: String,
         tasks: Vec<(String, IpAddr)>,
@@ -45,7 +48,7 @@ impl WebPart {
             Self::Certificate { name, .. } => format!("certificate {name}"),
             Self::Challenge { token, .. } => format!("challenge {token}"),
             Self::Passthrough(_) => "passthrough".to_owned(),
-            Self::Load(watch) => format!("load {}", watch.service),
+            Self::Load { service, .. } => format!("load {service}"),
             Self::Backends { service, .. } => format!("backends {service}"),
         }
     }

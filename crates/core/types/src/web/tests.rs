@@ -25,6 +25,20 @@ fn summary(spec: &WebSpec) -> Vec<String> {
 }
 
 #[test]
+fn a_preview_name_is_claimed_and_restricted_like_the_first_name() {
+    let labels = "shoal.http=a.test:8000, a.test/api:9000, b.test/other
+                  shoal.http-auth=users
+                  shoal.http-clients=ca
+                  shoal.http-preview=";
+    let routes = read(&format!("{labels}Next.test")).unwrap().into_claims();
+    let preview =
+        |at: usize| WebRoute { host: "next.test".into(), is_preview: true, ..routes[at].clone() };
+    assert_eq!(routes[3..], [preview(0), preview(1)]);
+
+    assert_eq!(read(&format!("{labels}b.test")).unwrap_err().field, HTTP_PREVIEW);
+}
+
+#[test]
 fn names_paths_ports_and_options_are_read() {
     let spec = read(
         "shoal.http=Shop.Example.com.:8000, shop.example.com/api/:9000,*.example.com

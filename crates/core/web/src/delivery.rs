@@ -1,0 +1,110 @@
+//! Derives what the nodes need for held updates, autoscaling and sleep: orders for load reports,
+//! and the tasks behind preview names.
+
+use std::net::IpAddr;
+
+use state::Snapshot;
+use types::delivery::{BLUE_GREEN, CANARY, LoadOrder, SCALE, SLEEP_AFTER, ScaleTarget};
+use types::web::{HTTP_PREVIEW, RouteAction, RouteTarget, WebPart, WebRoute};
+use types::{ErrorCode, Fault, Service, ServiceId, ServiceSpec, TaskState, limits};
+
+/// Returns what the nodes should measure for this service, if anything.
+#[must_use]
+pub fn load_order(view: &Snapshot, service: &Service) -> Option<LoadOrder> {
+    let spec = &service.spec;
+    let is_on = service.is_asleep() || service.wanted_replicas().is_some_and(|count| count > 0);
+    if !is_on || view.format_level() < limits::DELIVERY_LEVEL {
+        return None;
+    }
+
+    let is_judged = service.hold().is_some_and(|hold| hold.phase.serves_new_tasks());
+    // A blue-green update is compared with the traffic before it.
+    let counts_errors =
+        (is_judged || spec.blue_green().is_some()) && spec.uses_proxy(view.label_dialect());
+    // A label that an earlier release has stored has no effect until the next deploy.
+    let scale = service.delivery.scale;
+    let target = scale.and_then(|_| spec.scale_policy()).map(|policy| policy.target);
+
+    let order = LoadOrder {
+        counts_errors,
+        is_judged: is_judged && counts_errors,
+        measures_requests: matches!(target, Some(ScaleTarget::Requests(_))),
+        measures_cpu: matches!(target, Some(ScaleTarget::Cpu(_))),
+        may_sleep: scale.is_some() && spec.sleep_after().is_some(),
+    };
+    (order != LoadOrder::default()).then_some(order)
+}
+
+/// Returns `true` if the service's preview name has tasks of its own. Between updates, it reaches
+/// the same tasks as the other names.
+#[must_use]
+pub fn has_preview_tasks(service: &Service) -> bool {
+    service.hold().is_some() && service.spec.labels.contains_key(HTTP_PREVIEW)
+}
+
+/// The proxy treats the new tasks as a service with this ID, so previews aren't judged.
+fn preview_id(service: ServiceId) -> String {
+    format!("{service}/preview")
+}
+
+/// Every node is sent these, because a node without a proxy still measures CPU.
+#[must_use]
+pub fn delivery_parts(view: &Snapshot, service: &Service) -> Vec<WebPart> {
+    let load = |order| WebPart::Load { service: service.id.to_string(), order };
+    let preview = has_preview_tasks(service).then(|| WebPart::Backends {
+        service: preview_id(service.id),
+        tasks: preview_tasks(view, service),
+    });
+    load_order(view, service).map(load).into_iter().chain(preview).collect()
+}
+
+fn preview_tasks(view: &Snapshot, service: &Service) -> Vec<(String, IpAddr)> {
+    view.tasks_of_service(service.id)
+        .filter(|it| {
+            it.is_active() && it.status.state == TaskState::Running && view.is_new_task(it)
+        })
+        .filter_map(|it| Some((it.id.to_string(), it.network.as_ref()?.mesh.as_ref()?.v4?.into())))
+        .collect()
+}
+
+/// Returns the target of a route that forwards to `port` according to the service's newest spec.
+pub(crate) fn target(view: &Snapshot, id: ServiceId, route: &WebRoute, port: u16) -> RouteTarget {
+    let Some(held) = view.service(id).filter(|service| service.hold().is_some()) else {
+        return RouteTarget::Service { id: id.to_string(), port };
+    };
+    if route.is_preview {
+        return RouteTarget::Service { id: preview_id(id), port };
+    }
+
+    // The stable tasks keep listening on their own port.
+    let serving = view.serving_spec(held).web(view.label_dialect()).unwrap_or_default();
+    let same = serving.routes.iter().find(|it| it.host == route.host && it.path == route.path);
+    let port = match same.map(|it| &it.action) {
+        Some(RouteAction::Forward(stable)) => *stable,
+        _ => port,
+    };
+    RouteTarget::Service { id: id.to_string(), port }
+}
+
+/// Rejects a new label that depends on load reports while some node can't send any.
+pub(crate) fn check_nodes(
+    view: &Snapshot,
+    id: Option<ServiceId>,
+    spec: &ServiceSpec,
+) -> Result<(), Fault> {
+    let known = id.and_then(|id| view.service(id));
+    let is_added = |label: &&str| {
+        spec.labels.contains_key(*label)
+            && known.is_none_or(|known| !known.spec.labels.contains_key(*label))
+    };
+    let Some(label) = [CANARY, BLUE_GREEN, SCALE, SLEEP_AFTER].into_iter().find(is_added) else {
+        return Ok(());
+    };
+
+    // A node that has just joined hasn't described itself yet.
+    let mut nodes = view.nodes().filter(|it| !it.is_lost() && !it.description.hostname.is_empty());
+    nodes.find(|it| it.description.format_level < limits::DELIVERY_LEVEL).map_or(Ok(()), |node| {
+        let message = format!("upgrade node {} before you use {label}", node.hostname());
+        Err(Fault::new(ErrorCode::FailedPrecondition, message))
+    })
+}
