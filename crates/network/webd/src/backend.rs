@@ -4,10 +4,10 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
@@ -15,11 +15,14 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpSocket, UnixStream};
+use types::delivery::LoadOrder;
 
 use crate::body::RequestBody;
 use crate::connection::{HEAD_BYTES_MAX, configure_socket};
 use crate::failures::FailureTracker;
 use crate::h2c;
+use crate::meter::{Meter, MeteredRequest, Reading};
+use crate::waking::{HOLD_TIME_MAX, WakeQueue};
 
 /// Long enough for a lost SYN to be repeated once.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -35,6 +38,10 @@ pub(crate) struct Service {
     backends: ArcSwap<Vec<Arc<Backend>>>,
     turn: AtomicUsize,
     pub failures: Mutex<FailureTracker>,
+    /// Only set while the managers need the service's load.
+    meter: ArcSwapOption<Meter>,
+    counts_errors: AtomicBool,
+    pub waking: WakeQueue,
 }
 
 impl Service {
@@ -57,6 +64,30 @@ impl Service {
         for backend in known.into_values() {
             *backend.pool.lock() = Pool { is_retired: true, ..Pool::default() };
         }
+        self.waking.set_has_tasks(!tasks.is_empty());
+    }
+
+    pub(crate) fn set_order(&self, order: LoadOrder) {
+        let is_metered = order.counts_errors || order.measures_requests || order.may_sleep;
+        if is_metered != self.meter.load().is_some() {
+            self.meter.store(is_metered.then(Arc::default));
+        }
+        self.counts_errors.store(order.counts_errors, Ordering::Relaxed);
+        self.waking.set_enabled(order.may_sleep);
+    }
+
+    pub(crate) fn begin_request(&self) -> Option<MeteredRequest> {
+        Some(self.meter.load_full()?.begin(self.counts_errors.load(Ordering::Relaxed)))
+    }
+
+    pub(crate) fn take_load(&self) -> Option<Reading> {
+        self.meter.load_full().map(|meter| meter.take())
+    }
+
+    pub(crate) fn is_used(&self) -> bool {
+        // A WebSocket may be older than the meter.
+        self.meter.load_full().is_some_and(|meter| meter.is_used())
+            || self.backends.load().iter().any(|it| it.active.load(Ordering::Relaxed) > 0)
     }
 
     /// Returns the preferred task if it is usable, and otherwise the less busy of two.
@@ -98,6 +129,7 @@ pub(crate) struct Backend {
     address: Address,
     /// The number of requests in flight.
     active: AtomicUsize,
+    added: Instant,
     pool: Mutex<Pool>,
 }
 
@@ -106,6 +138,7 @@ struct Pool {
     idle: Vec<IdleConnection>,
     avoided_until: Option<Instant>,
     is_retired: bool,
+    has_connected: bool,
 }
 
 struct IdleConnection {
@@ -178,11 +211,20 @@ pub(crate) struct Lease {
     pub is_reused: bool,
     /// Whether an h2c call has left its connection fit for the next one.
     pub is_reusable: bool,
+    /// Keeps the request in progress until its response or its WebSocket has ended.
+    metered: Option<MeteredRequest>,
+}
+
+impl Lease {
+    pub(crate) fn keep_in_progress(&mut self, request: Option<MeteredRequest>) {
+        self.metered = request;
+    }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
         self.backend.active.fetch_sub(1, Ordering::Relaxed);
+        drop(self.metered.take());
         let Some(sender) = self.sender.take() else { return };
         let is_reusable = match &sender {
             // hyper closes the connection if an exchange is abandoned.
@@ -198,7 +240,19 @@ impl Drop for Lease {
 
 impl Backend {
     fn new(task: String, address: Address) -> Self {
-        Self { task, address, active: AtomicUsize::new(0), pool: Mutex::default() }
+        Self {
+            task,
+            address,
+            active: AtomicUsize::new(0),
+            added: Instant::now(),
+            pool: Mutex::default(),
+        }
+    }
+
+    /// Returns `true` if a failure may be due to the service waking up or falling asleep.
+    pub(crate) fn is_starting_or_retired(&self) -> bool {
+        let pool = self.pool.lock();
+        pool.is_retired || !pool.has_connected && self.added.elapsed() < HOLD_TIME_MAX
     }
 
     fn is_avoided(&self) -> bool {
@@ -211,7 +265,14 @@ impl Backend {
         let sender = if may_reuse { self.take_kept(dial) } else { None };
         let is_reused = sender.is_some();
         let backend = Arc::clone(self);
-        let mut lease = Lease { backend, port: dial.port, sender, is_reused, is_reusable: false };
+        let mut lease = Lease {
+            backend,
+            port: dial.port,
+            sender,
+            is_reused,
+            is_reusable: false,
+            metered: None,
+        };
         if is_reused {
             return Ok(lease);
         }
@@ -219,6 +280,7 @@ impl Backend {
         let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         self.pool.lock().avoided_until = connected.is_err().then(|| Instant::now() + AVOID_TIME);
         lease.sender = Some(connected?);
+        self.pool.lock().has_connected = true;
         Ok(lease)
     }
 

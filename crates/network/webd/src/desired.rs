@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use types::delivery::LoadOrders;
 use types::web::{RouteTarget, WebChanges, WebPart, key_id};
 use types::{NetworkId, NetworkMapUpdate, ServiceId, TaskId};
 
@@ -12,6 +13,7 @@ pub(crate) struct DesiredState {
     /// A full network map has arrived. Until then, an earlier daemon's webd is left alone.
     pub is_known: bool,
     pub source: Option<Ipv4Addr>,
+    pub orders: LoadOrders,
     parts: BTreeMap<String, Arc<WebPart>>,
     /// The keys of the parts that have changed since the last call of `take_changes`.
     unsent: BTreeSet<String>,
@@ -56,6 +58,12 @@ impl DesiredState {
             let routed: BTreeSet<ServiceId> = self.parts.values().filter_map(target).collect();
             touched.extend(routed.symmetric_difference(&self.routed));
             self.routed = routed;
+
+            let order = |part: &Arc<WebPart>| match &**part {
+                WebPart::Load { service, order } => Some((service.parse().ok()?, *order)),
+                _ => None,
+            };
+            self.orders = self.parts.values().filter_map(order).collect();
         }
         for service in touched {
             let all = self.tasks.range((service, TaskId::MIN)..=(service, TaskId::MAX));

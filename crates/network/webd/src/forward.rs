@@ -12,7 +12,9 @@ use hyper_util::rt::TokioIo;
 use crate::backend::{Backend, Dial, Lease, SendError, Service, TaskBody};
 use crate::body::{RequestBody, ResponseBody};
 use crate::h2c::RequestFacts;
+use crate::meter::MeteredRequest;
 use crate::request::{Rejection, remove_hop_by_hop};
+use crate::waking::HeldRequest;
 
 /// The number of tasks that one request may fail on.
 const TASKS_TRIED_MAX: usize = 3;
@@ -25,6 +27,7 @@ pub(crate) struct Forwarding<'a> {
     pub sticky: Option<(&'a str, String)>,
     /// The protocol that the client wants to switch to, and its connection once it has.
     pub upgrade: Option<(HeaderValue, OnUpgrade)>,
+    pub metered: Option<MeteredRequest>,
 }
 
 impl Forwarding<'_> {
@@ -38,7 +41,8 @@ impl Forwarding<'_> {
         self.address(&mut head)?;
         let cookies = self.sticky.as_ref().and_then(|_| head.headers.get(header::COOKIE).cloned());
         let preferred = self.preferred_tasks(cookies.as_ref());
-        let (response, lease, backend) = self.exchange(head, body, &preferred).await?;
+        let (response, mut lease, backend) = self.exchange(head, body, &preferred).await?;
+        lease.keep_in_progress(self.metered.take());
         let (mut head, body) = response.into_parts();
         let protocol = head.headers.get(header::UPGRADE).cloned();
         remove_hop_by_hop(&mut head.headers);
@@ -96,6 +100,12 @@ impl Forwarding<'_> {
         pairs.filter(|pair| pair.0 == *name).map(|pair| pair.1).take(8).collect()
     }
 
+    fn count_attempt(&self, backend: &Backend, is_error: bool) {
+        if let Some(request) = &self.metered {
+            request.count_attempt(&backend.task, is_error);
+        }
+    }
+
     /// A request is repeated if the task hasn't processed it, or if it only reads and has no body.
     async fn exchange(
         &self,
@@ -106,15 +116,47 @@ impl Forwarding<'_> {
         let only_reads = [Method::GET, Method::HEAD, Method::OPTIONS].contains(&head.method);
         let copy = (only_reads && body.is_end_stream()).then(|| head.clone());
         let mut request = Request::from_parts(head, body);
-        let mut failed = Vec::new();
+        let mut failed: Vec<Arc<Backend>> = Vec::new();
         let mut may_reuse = true;
-        while failed.len() < TASKS_TRIED_MAX {
-            let Some(backend) = self.service.choose(preferred, &failed) else { break };
-            let Ok(mut lease) = backend.lease(self.dial, may_reuse).await else {
+        let mut held: Option<HeldRequest<'_>> = None;
+        let mut is_unreachable = false;
+
+        loop {
+            let may_try = failed.len() < TASKS_TRIED_MAX;
+            let next = may_try.then(|| self.service.choose(preferred, &failed)).flatten();
+            let Some(backend) = next else {
+                // The held requests connect all at once, which may overflow the task's backlog.
+                let is_waking = held.is_some() && is_unreachable
+                    || failed.iter().all(|it| it.is_starting_or_retired());
+                if !is_waking || !self.service.waking.is_enabled() {
+                    break;
+                }
+                let mut place = held.take().map_or_else(|| self.service.waking.hold(), Ok)?;
+                Box::pin(place.wait()).await?;
+                held = Some(place);
+                failed.clear();
+                continue;
+            };
+
+            let leased = backend.lease(self.dial, may_reuse).await;
+            is_unreachable = leased.is_err();
+            let Ok(mut lease) = leased else {
+                if held.is_none() {
+                    self.count_attempt(&backend, true);
+                }
                 failed.push(backend);
                 continue;
             };
-            request = match lease.sender.as_mut().ok_or(BAD_GATEWAY)?.send(request).await {
+
+            let sent = lease.sender.as_mut().ok_or(BAD_GATEWAY)?.send(request).await;
+            match &sent {
+                Ok(response) => self.count_attempt(&backend, response.status().is_server_error()),
+                Err(SendError::Client) => {}
+                Err(SendError::Task) if copy.is_none() => self.count_attempt(&backend, true),
+                Err(_) if lease.is_reused => {}
+                Err(_) => self.count_attempt(&backend, true),
+            }
+            request = match sent {
                 Ok(response) => return Ok((response, lease, backend)),
                 Err(SendError::Unsent(request)) => *request,
                 Err(SendError::Client) if copy.is_none() => {

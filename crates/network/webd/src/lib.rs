@@ -15,6 +15,9 @@ mod h2c;
 mod head_scanner;
 mod launch;
 mod limits;
+#[cfg(test)]
+mod load_tests;
+mod meter;
 mod passthrough;
 mod passwords;
 mod process;
@@ -25,6 +28,8 @@ mod stats;
 mod supervisor;
 mod table;
 mod tls;
+mod use_watch;
+mod waking;
 
 pub use process::run_if_webd;
 pub use protocol::ProxyUpdate;

@@ -135,5 +135,7 @@ async fn serve_request(proxy: &Arc<Proxy>, stream: &mut UnixStream) -> io::Resul
         Request::Update(update) => protocol::send(stream, &proxy.apply(update)).await,
         Request::Stats => protocol::send(stream, &proxy.stats()).await,
         Request::Failures => protocol::send(stream, &proxy.failed_requests()).await,
+        Request::Load => protocol::send(stream, &proxy.take_load()).await,
+        Request::WatchUse => crate::use_watch::serve(proxy, stream).await,
     }
 }

@@ -62,6 +62,10 @@ pub(crate) enum Request {
     Stats,
     /// The response is a list of `FailedRequests`.
     Failures,
+    /// The response lists a `Reading` for each measured service.
+    Load,
+    /// From then on, the connection only reports which services are in use.
+    WatchUse,
 }
 
 pub(crate) async fn send(stream: &mut UnixStream, message: &impl Serialize) -> io::Result<()> {

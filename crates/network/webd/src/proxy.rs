@@ -22,6 +22,7 @@ use crate::connection::{Client, RequestSlot};
 use crate::failures::PendingRequest;
 use crate::forward::Forwarding;
 use crate::limits::Limits;
+use crate::meter::Reading;
 use crate::request::{self, FORWARDED_PREFIX, FORWARDED_PROTO, Origin, Rejection};
 use crate::table::{HeaderRule, Host, Route, Table, TableBuilder};
 use crate::{NameStats, ProxyUpdate};
@@ -29,6 +30,7 @@ use crate::{NameStats, ProxyUpdate};
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 /// Longer URLs aren't matched against a route's redirects.
 const URL_BYTES_MAX: usize = 8 << 10;
+const RETRY_AFTER_SECONDS: u16 = 5;
 
 type Outcome = Result<Response<ResponseBody>, Rejection>;
 
@@ -37,6 +39,8 @@ pub struct Proxy {
     pub(crate) table: ArcSwap<Table>,
     pub(crate) limits: Limits,
     pub(crate) draining: watch::Sender<bool>,
+    /// Signals that the result of [`Self::service_use`] may have changed.
+    pub(crate) use_changes: watch::Sender<()>,
     builder: Mutex<TableBuilder>,
     api: Service,
 }
@@ -62,6 +66,7 @@ impl Proxy {
             table: ArcSwap::default(),
             limits: Limits::new(),
             draining: watch::Sender::new(false),
+            use_changes: watch::Sender::new(()),
             builder: Mutex::default(),
             api: Service::api(api),
         })
@@ -73,6 +78,7 @@ impl Proxy {
         let mut builder = self.builder.lock();
         if let Some(table) = builder.apply(update, &self.table.load(), &mut problems) {
             self.table.store(Arc::new(table));
+            self.use_changes.send_replace(());
         }
         problems
     }
@@ -100,6 +106,19 @@ impl Proxy {
         all
     }
 
+    /// Returns the load of each measured service since the last call.
+    pub(crate) fn take_load(&self) -> Vec<(String, Reading)> {
+        let table = self.table.load();
+        table.measured.iter().filter_map(|(id, it)| Some((id.clone(), it.take_load()?))).collect()
+    }
+
+    /// Says for each service that may sleep whether it is in use.
+    pub(crate) fn service_use(&self) -> BTreeMap<String, bool> {
+        let table = self.table.load();
+        let services = table.measured.iter().filter(|(_, service)| service.waking.is_enabled());
+        services.map(|(id, service)| (id.clone(), service.is_used())).collect()
+    }
+
     pub(crate) fn close_idle_connections(&self) {
         self.builder.lock().services.values().for_each(|it| it.close_idle_connections());
     }
@@ -107,6 +126,8 @@ impl Proxy {
     /// Asks clients to connect again, and waits until all have left. Stop accepting first.
     pub async fn drain(&self) {
         self.draining.send_replace(true);
+        // No daemon will tell this process about new tasks.
+        self.table.load().measured.values().for_each(|it| it.waking.set_enabled(false));
         self.limits.all_closed().await;
     }
 
@@ -204,8 +225,13 @@ impl Proxy {
         let mut body = RequestBody::new(body, routed.head.version, options.is_h2c);
         let uploaded = body.completion();
 
+        let metered = service.begin_request();
+        if metered.as_ref().is_some_and(|it| it.was_idle) && service.waking.is_enabled() {
+            self.use_changes.send_replace(());
+        }
+
         let mut pending = PendingRequest::new(&service.failures);
-        let forwarding = Forwarding { service, dial, sticky, upgrade };
+        let forwarding = Forwarding { service, dial, sticky, upgrade, metered };
         let mut response = pin!(forwarding.send(routed.head, body));
         let outcome = tokio::select! {
             biased;
@@ -348,6 +374,9 @@ fn rejection_response((status, reason): Rejection) -> Response<ResponseBody> {
     if status == StatusCode::UNAUTHORIZED {
         let challenge = HeaderValue::from_static("Basic realm=\"restricted\", charset=\"UTF-8\"");
         response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+    }
+    if status == StatusCode::SERVICE_UNAVAILABLE {
+        response.headers_mut().insert(header::RETRY_AFTER, RETRY_AFTER_SECONDS.into());
     }
     response
 }

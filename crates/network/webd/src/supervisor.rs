@@ -19,13 +19,16 @@ use tokio::net::unix::pipe;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use types::delivery::{LoadOrders, LoadReport, ServiceUse};
 use types::web::{FailedRequests, HTTP_PORT, HTTPS_PORT};
 use types::{NetworkMapUpdate, PortBinding, PortProtocol};
 
 use crate::NameStats;
 use crate::desired::DesiredState;
 use crate::launch::{self, Listeners, WorkDir};
+use crate::meter::Reading;
 use crate::protocol::{self, API_SOCKET, Hello, ProxyUpdate, Request};
+use crate::use_watch::{self, UseSource};
 
 /// A webd that takes longer to respond is killed.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -60,6 +63,8 @@ pub struct WebSupervisor {
     taken: watch::Receiver<BTreeSet<u16>>,
     listening: watch::Receiver<Option<BTreeSet<u16>>>,
     failed: watch::Sender<Vec<FailedRequests>>,
+    orders: watch::Receiver<LoadOrders>,
+    uses: watch::Sender<ServiceUse>,
     is_disabled: bool,
 }
 
@@ -79,6 +84,8 @@ struct State {
     wake: Arc<Notify>,
     taken: watch::Sender<BTreeSet<u16>>,
     listening: watch::Sender<Option<BTreeSet<u16>>>,
+    orders: watch::Sender<LoadOrders>,
+    use_source: watch::Sender<UseSource>,
 }
 
 /// A connection to a webd.
@@ -117,10 +124,23 @@ impl WebSupervisor {
             wake: Arc::clone(&wake),
             taken: sender,
             listening: watch::Sender::new(None),
+            orders: watch::Sender::default(),
+            use_source: watch::Sender::new(UseSource::Fixed(ServiceUse::new())),
         };
         let listening = state.listening.subscribe();
         let failed = watch::Sender::default();
-        Self { state: Arc::new(Mutex::new(state)), wake, taken, listening, failed, is_disabled }
+        let orders = state.orders.subscribe();
+        let uses = watch::Sender::default();
+        Self {
+            state: Arc::new(Mutex::new(state)),
+            wake,
+            taken,
+            listening,
+            failed,
+            orders,
+            uses,
+            is_disabled,
+        }
     }
 
     /// Returns `true` if this node's settings turn the proxy off.
@@ -176,6 +196,44 @@ impl WebSupervisor {
         self.failed.subscribe()
     }
 
+    /// Watches which services the managers want measured.
+    #[must_use]
+    pub fn load_orders(&self) -> watch::Receiver<LoadOrders> {
+        self.orders.clone()
+    }
+
+    /// Watches which of the services that may sleep are in use on this node.
+    #[must_use]
+    pub fn service_use(&self) -> watch::Receiver<ServiceUse> {
+        self.uses.subscribe()
+    }
+
+    /// Returns the requests since the last call.
+    pub async fn take_load(&self) -> LoadReport {
+        let readings = self.list::<(String, Reading)>(Request::Load).await;
+        let mut readings: BTreeMap<_, _> = readings.into_iter().collect();
+        let state = self.state.lock().await;
+        // A node without a proxy has no requests, while those of a broken proxy are unknown.
+        let has_no_proxy = !state.is_wanted();
+
+        let mut report = LoadReport::default();
+        for (id, order) in &state.desired.orders {
+            let reading = readings.remove(&id.to_string());
+            let Some(reading) = reading.or_else(|| has_no_proxy.then(Reading::default)) else {
+                continue;
+            };
+            if order.measures_requests {
+                report.in_progress_milli.insert(*id, reading.in_progress_milli);
+            }
+            for (task, counts) in reading.tasks {
+                if let Ok(task) = task.parse() {
+                    report.requests.insert(task, counts);
+                }
+            }
+        }
+        report
+    }
+
     async fn list<T: DeserializeOwned + Send + 'static>(&self, request: Request) -> Vec<T> {
         // A caller that gives up must not leave a response unread.
         let state = Arc::clone(&self.state);
@@ -189,6 +247,14 @@ impl WebSupervisor {
 
     /// Restarts webd and retries its ports until it is dropped. It is idle without routes.
     pub async fn run(&self) {
+        let (dir, sources) = {
+            let state = self.state.lock().await;
+            (state.dir.clone(), state.use_source.subscribe())
+        };
+        tokio::join!(self.supervise(), use_watch::follow(dir, sources, &self.uses));
+    }
+
+    async fn supervise(&self) {
         loop {
             let is_wanted = self.state.lock().await.reconcile().await;
             self.failed.send_replace(self.list(Request::Failures).await);
@@ -225,7 +291,22 @@ impl State {
             let ports = Some(self.listeners.keys().copied().collect::<BTreeSet<u16>>());
             self.listening.send_if_modified(|known| std::mem::replace(known, ports) != *known);
         }
+        self.publish_orders(is_wanted);
         is_wanted
+    }
+
+    fn publish_orders(&self, is_wanted: bool) {
+        let orders = self.desired.orders.clone();
+        let may_sleep = orders.iter().filter(|(_, order)| order.may_sleep);
+        let all_idle: ServiceUse = may_sleep.map(|(id, _)| (*id, false)).collect();
+        let source = match &self.running {
+            _ if !is_wanted || all_idle.is_empty() => UseSource::Fixed(all_idle),
+            Some(running) => UseSource::Proxy(running.hello.pid),
+            None => UseSource::Fixed(ServiceUse::new()),
+        };
+
+        self.use_source.send_if_modified(|known| std::mem::replace(known, source) != *known);
+        self.orders.send_if_modified(|known| std::mem::replace(known, orders) != *known);
     }
 
     fn dismiss(&mut self) -> io::Result<()> {

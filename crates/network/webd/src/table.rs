@@ -10,6 +10,7 @@ use regex_lite::{Regex, RegexBuilder};
 use rustls::ServerConfig;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
+use types::delivery::LoadOrder;
 use types::web::{ProxyRoute, RouteTarget, WebPart};
 
 use crate::backend::Service;
@@ -85,6 +86,8 @@ pub(crate) struct Table {
     pub hosts: HashMap<String, Host>,
     pub challenges: HashMap<String, String>,
     pub managers: Option<Arc<ManagerLink>>,
+    /// The services whose load the managers need, by ID.
+    pub measured: BTreeMap<String, Arc<Service>>,
     pub source: Option<Ipv4Addr>,
     pub trusted_proxies: Vec<IpNet>,
 }
@@ -141,6 +144,7 @@ pub(crate) struct TableBuilder {
     keys: BTreeMap<String, (String, Arc<CertifiedKey>)>,
     challenges: BTreeMap<String, (String, String)>,
     managers: Option<(String, Arc<ManagerLink>)>,
+    orders: BTreeMap<String, (String, LoadOrder)>,
     /// By the key of their backends.
     pub services: HashMap<String, Arc<Service>>,
 }
@@ -158,6 +162,7 @@ impl TableBuilder {
             self.routes.retain(|key, _| update.changes.contains_key(key));
             self.keys.retain(|key, _| update.changes.contains_key(key));
             self.challenges.clear();
+            self.orders.clear();
             self.managers = None;
             self.services.retain(|key, _| update.changes.contains_key(key));
         }
@@ -190,7 +195,11 @@ impl TableBuilder {
             Some(WebPart::Backends { tasks, .. }) => {
                 self.services.entry(key).or_default().set_tasks(tasks);
             }
+            Some(WebPart::Load { service, order }) => {
+                self.orders.insert(key, (service.clone(), *order));
+            }
             None => {
+                self.orders.remove(&key);
                 self.routes.remove(&key);
                 self.keys.remove(&key);
                 self.challenges.remove(&key);
@@ -212,8 +221,7 @@ impl TableBuilder {
             Err(problem) => (blocked(), Err(problem)),
         };
         if let RouteTarget::Service { id, .. } = &route.spec.target {
-            let key = WebPart::Backends { service: id.clone(), tasks: Vec::new() }.key();
-            route.service = Some(Arc::clone(self.services.entry(key).or_default()));
+            route.service = Some(Arc::clone(self.services.entry(backends_key(id)).or_default()));
         }
         self.routes.insert(key, Arc::new(route));
         result
@@ -246,6 +254,28 @@ impl TableBuilder {
             table.managers = Some(Arc::clone(link));
         }
         table.challenges = self.challenges.values().cloned().collect();
+        table.measured = self.apply_orders(old);
         table
     }
+
+    fn apply_orders(&self, old: &Table) -> BTreeMap<String, Arc<Service>> {
+        let mut measured = BTreeMap::new();
+        for (id, order) in self.orders.values() {
+            // A service whose routes are all blocked is still reported as idle.
+            let service = self.services.get(&backends_key(id)).cloned().unwrap_or_default();
+            service.set_order(*order);
+            measured.insert(id.clone(), service);
+        }
+
+        for (id, service) in &old.measured {
+            if measured.get(id).is_none_or(|current| !Arc::ptr_eq(current, service)) {
+                service.set_order(LoadOrder::default());
+            }
+        }
+        measured
+    }
+}
+
+fn backends_key(service: &str) -> String {
+    WebPart::Backends { service: service.to_owned(), tasks: Vec::new() }.key()
 }
