@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use base::Millis;
 use tokio::sync::watch;
 pub use types::HostPort;
+use types::delivery::{LoadReport, ServiceUse};
 use types::floating_ip::{FloatingOrder, FloatingReport};
 use types::{Attachment, BadPath, DnsConfig, NetworkCheck, NetworkId, NetworkMapUpdate};
 
@@ -75,6 +76,24 @@ pub struct PathLinks {
     /// `true` while a manager is reachable.
     pub contact: watch::Sender<bool>,
     pub floating: FloatingLinks,
+    pub load: LoadLinks,
+}
+
+/// Carries the node's measurements for canaries, autoscaling and sleep to the agent.
+#[derive(Clone, Debug)]
+pub struct LoadLinks {
+    pub reports: watch::Receiver<LoadReport>,
+    pub uses: watch::Receiver<ServiceUse>,
+}
+
+impl Default for LoadLinks {
+    /// Returns channels that lead nowhere.
+    fn default() -> Self {
+        Self {
+            reports: watch::channel(LoadReport::default()).1,
+            uses: watch::channel(ServiceUse::new()).1,
+        }
+    }
 }
 
 /// Carries the managers' orders for floating IPs to the network, and its reports back.

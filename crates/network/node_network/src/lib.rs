@@ -37,7 +37,7 @@ use anyhow::{Context, Result};
 use base::chain;
 use datapath::{DataPath, EncryptionMode, LocalContainer, LocalLink};
 use interfaces::network::{
-    ContainerNetwork, DrainLimits, NetworkSandbox, NodeNetworking, PathLinks,
+    ContainerNetwork, DrainLimits, LoadLinks, NetworkSandbox, NodeNetworking, PathLinks,
 };
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{failed, faulted};
@@ -45,6 +45,7 @@ use netd::Forwarding;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{oneshot, watch};
 use types::daemon::NetworkDefaults;
+use types::delivery::LoadReport;
 use types::{
     DnsConfig, Fault, NetworkCheck, NetworkId, NetworkMapUpdate, NetworkPart, NodeCondition,
 };
@@ -128,6 +129,7 @@ pub struct NodeNetwork {
     /// `true` while the node is in contact with a manager.
     contact: watch::Sender<bool>,
     floating: floating_ips::FloatingChannels,
+    load_reports: watch::Sender<LoadReport>,
     /// The index of the last update.
     index: Arc<AtomicU64>,
     /// This node's external endpoints, as the managers report them.
@@ -188,6 +190,7 @@ impl NodeNetwork {
             attach_results: connect::AttachResults::default(),
             contact: watch::Sender::new(true),
             floating: floating_ips::FloatingChannels::default(),
+            load_reports: watch::Sender::default(),
             index: Arc::default(),
             external_endpoints: watch::Sender::default(),
             reserving: Arc::default(),
@@ -212,7 +215,16 @@ impl NodeNetwork {
             failed_requests,
             contact: self.contact.clone(),
             floating: self.floating.links(),
+            load: LoadLinks {
+                reports: self.load_reports.subscribe(),
+                uses: self.web.service_use(),
+            },
         }
+    }
+
+    /// Hands a report to the agent, which drops it if it has no session.
+    pub fn send_load_report(&self, report: LoadReport) {
+        self.load_reports.send_replace(report);
     }
 
     pub fn path(&self) -> &DataPath {

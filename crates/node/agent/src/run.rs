@@ -9,6 +9,7 @@ mod directives;
 mod halt;
 mod heartbeat;
 mod leader_check;
+mod load;
 mod log_uploads;
 mod network_check;
 mod network_map;
@@ -168,6 +169,8 @@ enum Wakeup {
     Message(Option<Box<ManagerMessage>>),
     Described,
     Conditions,
+    Load,
+    Use,
     Uploaded,
     Volumes,
     Halt,
@@ -269,6 +272,8 @@ where
                 Ok(()) = self.conditions.changed() => Wakeup::Conditions,
                 Ok(()) = self.contact.links.bad.changed() => Wakeup::Conditions,
                 Ok(()) = self.contact.links.floating.reports.changed() => Wakeup::Conditions,
+                Ok(()) = self.contact.links.load.uses.changed() => Wakeup::Use,
+                Ok(()) = self.contact.links.load.reports.changed() => Wakeup::Load,
                 Ok(()) = self.halt.changed() => Wakeup::Halt,
                 () = self.volumes.changed(&clock) => Wakeup::Volumes,
                 Some(_) = self.upload_tasks.join_next() => Wakeup::Uploaded,
@@ -284,6 +289,8 @@ where
                 Wakeup::Message(None) => self.close_session("closed by the manager"),
                 Wakeup::Described => self.send_description(),
                 Wakeup::Conditions => self.send_heartbeat(),
+                Wakeup::Load => self.send_load(),
+                Wakeup::Use => self.send_use(),
                 Wakeup::Volumes | Wakeup::Halt => {}
                 Wakeup::Uploaded => self.uploads.retain(|_, upload| !upload.is_finished()),
                 Wakeup::Checked(done) => done.into_iter().for_each(|done| self.checked(done)),
@@ -390,6 +397,7 @@ where
             incarnation: self.stored.incarnation,
         };
         self.send(Out::Hello(hello));
+        self.resend_use();
         self.volumes.forget_sent();
         // Report everything again, because the last session's reports may not have been stored.
         self.unreported = self.tasks.iter().map(|(id, task)| (*id, task.status.clone())).collect();

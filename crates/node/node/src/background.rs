@@ -54,6 +54,7 @@ impl NodeTasks {
         let tasks = &mut self.reporting;
         tasks.spawn("description", refresh_description(Arc::clone(node)));
         tasks.spawn("usage", Arc::clone(&node.usage).run());
+        tasks.spawn("load-reports", crate::load::report_load(Arc::clone(node)));
         tasks.spawn("leader-work", run_leader_work(Arc::clone(node)));
         let web = node.network.web().clone();
         tasks.spawn("webd-supervisor", async move { web.run().await });
@@ -113,6 +114,7 @@ async fn run_leader_work(node: Arc<Node>) {
                 web_certificates::run(cluster.clone(), node.options.acme_dns_hook.clone()),
                 cluster.assign_floating_ips(node.options.floating_ip_hook.as_deref()),
                 cluster.remove_abandoned_commands(),
+                cluster.follow_load(),
                 cluster.follow_tags(node.runtime.images().registry()),
             );
         };

@@ -4,6 +4,7 @@
 //! get only the handles they use, so none of them depends on this crate.
 
 mod background;
+mod load;
 mod machine;
 mod plugins;
 mod usage;

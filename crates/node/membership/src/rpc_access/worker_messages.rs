@@ -35,6 +35,8 @@ const MESSAGES: &[(&str, Attack)] = &[
     ("NodeMessage.survivors", |scene| survivors(scene).boxed_local()),
     ("NodeMessage.volumes", |scene| volumes(scene).boxed_local()),
     ("NodeMessage.probe", |scene| probe(scene).boxed_local()),
+    ("NodeMessage.load", |scene| load(scene).boxed_local()),
+    ("NodeMessage.uses", |scene| uses(scene).boxed_local()),
     ("ImageReport.named", |scene| names(scene, Report::Named).boxed_local()),
     ("ImageReport.offered", |scene| names(scene, Report::Offered).boxed_local()),
     ("ImageReport.withdrawn", |scene| withdrawn(scene).boxed_local()),
@@ -183,6 +185,16 @@ async fn volumes(scene: &mut Scene) {
     let mut report = scene.volume_report(7);
     report.removed = report.replicas.iter().map(|replica| replica.id.clone()).collect();
     scene.attacker.send(FromNode::Volumes(report)).await;
+}
+
+async fn load(scene: &mut Scene) {
+    let cpu_nanos = vec![v1::MeanLoad { id: id_bytes(scene.task().id.0), value: u64::MAX }];
+    scene.attacker.send(FromNode::Load(v1::LoadReport { cpu_nanos, ..Default::default() })).await;
+}
+
+async fn uses(scene: &mut Scene) {
+    let services = vec![v1::ServiceUse { service: id_bytes(scene.task().service.0), used: false }];
+    scene.attacker.send(FromNode::Uses(v1::UseReport { services })).await;
 }
 
 /// Answers to probes that were never sent to this node.
