@@ -13,6 +13,7 @@ mod image_names;
 mod images;
 mod key_rotation;
 mod liveness;
+mod load;
 mod lost;
 mod network_check;
 mod network_map;
@@ -30,6 +31,7 @@ pub use image_names::{
 pub use images::{ImageSource, ImageTransfers, decide_images, may_fetch};
 pub use key_rotation::{KeyLag, KeyRotationProgress, key_rotation_progress};
 pub use liveness::HeartbeatTracker;
+pub use load::{LiveLoad, LoadMonitor};
 pub use lost::lost_tasks;
 pub use network_check::{
     NodeCheckResult, PathVerdict, data_path_address, diagnose_paths, is_down, members,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use base::Millis;
-use dispatch::{ClockReadings, HeartbeatTracker};
+use dispatch::{ClockReadings, HeartbeatTracker, LoadMonitor};
 use interfaces::store::Store;
 use interfaces::{ChangeBatch, ChangeCursor, Clock};
 use state::{Change, ChangeAuthor, ChangeSet, Snapshot};
@@ -188,6 +188,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.silence = SuspicionTracker::default();
         self.pending_checks.clear();
         self.published.clear();
+        *self.handle.load.monitor.lock() = LoadMonitor::default();
         self.handle.floating.send_replace(Default::default());
         self.reset_volumes(term.is_some());
         self.handle.unknown_tasks.send_modify(BTreeMap::clear);
@@ -223,6 +224,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.sessions.remove(&node);
         self.cancel_checks(node);
         self.published.forget(node);
+        self.handle.load.monitor.lock().forget_node(node);
         self.handle.remove_floating_node(node);
         self.mark_volume_report_stale(node);
         self.clocks.forget(node);
@@ -292,6 +294,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.clocks.forget(node);
         self.cancel_checks(node);
         self.mark_volume_report_stale(node);
+        self.handle.load.monitor.lock().forget_node(node);
         self.sessions.insert(node, Session::new(number, address, link.tx));
         self.readers.spawn(read_session(node, number, link.rx, self.handle.inbox.clone()));
     }
@@ -311,6 +314,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             Some(In::Checked(checked)) => self.handle_check_result(node, checked),
             Some(In::Volumes(report)) => self.handle_volume_report(node, report),
             Some(In::Survivors(survivors)) => self.handle_unknown_tasks(node, survivors),
+            Some(In::Load(report)) => self.handle_load_report(node, report),
+            Some(In::Uses(report)) => self.handle_use_report(node, report),
             Some(In::Probe(reply)) => self.handle_probe_reply(node, reply),
             None => tracing::debug!(node.id = %node, "ignoring a message of an unknown kind"),
         }
@@ -415,6 +420,8 @@ fn step_of(message: &NodeMessage) -> &'static str {
         Some(In::Report(_)) => "task-report",
         Some(In::Description(_)) => "node-description",
         Some(In::Volumes(_)) => "volume-report",
+        Some(In::Load(_)) => "load-report",
+        Some(In::Uses(_)) => "use-report",
         Some(In::Survivors(_)) => "restore-report",
         Some(In::Programmed(_) | In::Checked(_) | In::Probe(_)) | None => "node-reply",
     }

@@ -9,6 +9,7 @@ mod event_loop;
 mod floating_ips;
 mod flush;
 mod heartbeats;
+mod load;
 mod messages;
 mod network_check;
 mod networks;
@@ -26,6 +27,7 @@ pub(crate) mod volume_orders;
 mod volumes;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use futures::stream::BoxStream;
 use interfaces::SessionLink;
@@ -110,6 +112,7 @@ pub struct DispatcherHandle {
     pub(crate) floating: watch::Sender<cluster::floating_ip::FloatingFacts>,
     /// Tasks that a restore has left unknown, as their nodes last reported them.
     pub(crate) unknown_tasks: watch::Sender<BTreeMap<NodeId, Vec<dispatch::UnknownTask>>>,
+    pub(crate) load: Arc<load::SharedLoad>,
     calls: PendingCalls,
 }
 
@@ -150,6 +153,7 @@ impl DispatcherHandle {
                 volumes: watch::Sender::default(),
                 floating: watch::Sender::default(),
                 unknown_tasks: watch::Sender::default(),
+                load: Arc::default(),
                 calls: PendingCalls::default(),
             },
             ends,

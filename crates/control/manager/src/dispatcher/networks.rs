@@ -230,6 +230,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     pub(super) fn refresh_suspects(&mut self) {
         if std::mem::take(&mut self.networks.suspects_are_stale) {
             self.handle.set_silent_nodes(self.silence.silent());
+            self.handle.load.monitor.lock().set_silent_nodes(self.silence.silent().clone());
             for (node, suspected) in self.silence.verdicts(&self.view) {
                 self.networks.network_map.set_suspected(&self.networks.view, node, suspected);
             }
