@@ -16,6 +16,7 @@ mod interpolate;
 mod load;
 mod merge;
 mod node;
+mod pre_start;
 mod project;
 mod render;
 mod short_syntax;

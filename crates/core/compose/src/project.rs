@@ -204,6 +204,8 @@ impl Project {
         fields::visit(&self.root, &PROJECT, "", &mut |path, field, parent| {
             if let FieldEffect::Unsupported(advice) = field.effect(target)
                 && parent[field.name].is_set()
+                && (field.name != "pre_start"
+                    || crate::pre_start::pre_deploy_label(parent).is_none())
             {
                 all.push(parent[field.name].error(format!("{path}: {advice}")));
             }

@@ -59,6 +59,9 @@ pub fn service_request(
     if project.uses_swarm_rules {
         labels[STACK_RULES] = json!(STACK_RULES_SWARM);
     }
+    if let Some(command) = crate::pre_start::pre_deploy_label(service) {
+        labels[types::delivery::PRE_DEPLOY] = json!(command);
+    }
     let condition = |other| format!("{other}:{}", service["depends_on"][other]["condition"].text());
     let conditions: Vec<String> = project.dependencies(service).map(condition).collect();
     if !conditions.is_empty() && labels.get(DEPENDS_ON).is_none() {

@@ -539,3 +539,19 @@ fn a_model_printed_with_its_variables_resolves_like_the_original() {
     assert_eq!((key.is_required, &*key.alternate), (true, "${INNER}"));
     assert_eq!(variables["TAG"].default, "1");
 }
+
+#[test]
+fn only_a_plain_pre_start_step_becomes_a_pre_deploy_command() {
+    for (steps, label) in [
+        ("{command: migrate up}", json!(r#"["migrate","up"]"#)),
+        ("{command: migrate, user: root}", Value::Null),
+        ("{command: a}, {command: b}", Value::Null),
+    ] {
+        let text = format!("services: {{web: {{image: web, pre_start: [{steps}]}}}}");
+        let read = |path: &str| Ok((path == "/p/compose.yaml").then(|| text.clone().into_bytes()));
+        let project = compose::load(&options(&["/p/compose.yaml"], "p"), &read).unwrap();
+
+        assert_eq!(translated(&project, DeployTarget::Stack)["Labels"]["shoal.pre-deploy"], label);
+        assert_eq!(project.unsupported_fields(DeployTarget::Stack).is_empty(), label.is_string());
+    }
+}

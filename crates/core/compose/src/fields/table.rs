@@ -158,7 +158,8 @@ pub const SERVICE: FieldForm = Object(&[
     row("pre_start", List(&HOOK)).to(
         Translated,
         Unsupported(
-            "use a separate service, and make this one wait for it to complete with `depends_on`",
+            "a stack runs one step that only sets `command`, in place of shoal.pre-deploy. For \
+             more, use a separate service, and wait for it to complete with `depends_on`",
         ),
     ),
     row("post_start", List(&HOOK)).to(Translated, HOOKS),
