@@ -336,7 +336,8 @@ impl<S: Store, C: Clock> Reconciler<S, C> {
                 now,
                 &mut change_sets,
             );
-            if !decided {
+            if !decided || change_sets.last().is_some_and(|last| self.working_copy.moves_hold(last))
+            {
                 break;
             }
         }

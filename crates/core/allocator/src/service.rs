@@ -97,7 +97,7 @@ fn endpoint(
     service: &Service,
     given: &mut Allocations<'_>,
 ) -> Result<Option<ServiceEndpoint>, Shortage> {
-    let spec = &service.spec;
+    let spec = view.serving_spec(service);
     let old = service.endpoint.as_deref();
     let mut vips = Vec::new();
     if spec.endpoint_mode() == EndpointMode::Vip {

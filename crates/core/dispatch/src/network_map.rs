@@ -419,8 +419,9 @@ impl NetworkMap {
     }
 
     fn derive_service(&mut self, view: &Snapshot, id: ServiceId) {
-        let parts =
-            view.service(id).map(|service| parts::services(service, self.ingress, self.dialect));
+        let parts = view
+            .service(id)
+            .map(|service| parts::services(view, service, self.ingress, self.dialect));
         let parts = parts.unwrap_or_default();
         let wanted: BTreeSet<NetworkId> = parts
             .iter()

@@ -6,13 +6,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::{IdGenerator, Timestamp};
 use state::{Change, ChangeAuthor, ChangeSet, DecisionContext, Plan, Snapshot};
+use types::delivery::ScaleCause;
 use types::{
     JobRun, NodeId, Rebalance, RestartHistory, Revision, Service, ServiceReason, SlotKey, Task,
     TaskId, TaskState, UpdateStatus,
 };
 
 use crate::slots::{SlotView, slots_of};
-use crate::{drain_and_rebalance, job, reap, reason, restart, scaling, single_writer, update};
+use crate::{
+    drain_and_rebalance, hold, job, reap, reason, restart, scaling, single_writer, update,
+};
 
 /// Tasks that one plan touches at most: one log entry stays small and is applied in milliseconds.
 pub(crate) const TASKS_PER_PLAN_MAX: usize = 5_000;
@@ -38,6 +41,8 @@ pub(crate) struct ServiceDecision<'a> {
     overriding_change: Option<Change>,
     /// Description of the dependency that must be ready before the service's first task.
     pub waits_for: Option<String>,
+    /// No replica may run, because a pre-deploy command needs exclusive access.
+    pub yields_to_command: bool,
     pub plan: Plan,
 }
 
@@ -50,27 +55,17 @@ pub(crate) fn decide_service(ctx: &mut DecisionContext<'_>, service: &Service) -
     let Some(revision) = revision.cloned() else {
         return Plan::default(); // cannot be: a service holds its revision
     };
-    let mut decision = ServiceDecision {
-        view: ctx.view,
-        now: ctx.now,
-        silent: ctx.silent,
-        service,
-        revision: &revision,
-        history_limit: ctx.view.cluster().map_or(0, |c| c.spec.task_history_limit),
-        budget: TASKS_PER_PLAN_MAX,
-        create: BTreeMap::new(),
-        desire: BTreeMap::new(),
-        delete: BTreeSet::new(),
-        restart_histories: BTreeMap::new(),
-        update: None,
-        reason: None,
-        balance: None,
-        job_run: None,
-        overriding_change: None,
-        waits_for: None,
-        plan: Plan::default(),
-    };
-    let slots = slots_of(ctx.view, service.id);
+    if service.is_asleep() && ctx.view.backup_needs_task(service) {
+        let scale = service.woken(ScaleCause::Backup, ctx.now);
+        let expect = service.meta.spec_version;
+        return hold::plan_of(Change::SetScale { id: service.id, expect, scale });
+    }
+    if let Some(held) = service.hold() {
+        return hold::decide_held(ctx, service, &revision, held);
+    }
+
+    let mut decision = ServiceDecision::new(ctx, service, &revision);
+    let slots = slots_of(ctx.view, service, |_| true);
     if is_job {
         job::decide_job(&mut decision, &slots);
         job::decide_finished(&mut decision, &slots);
@@ -79,11 +74,18 @@ pub(crate) fn decide_service(ctx: &mut DecisionContext<'_>, service: &Service) -
         reason::decide_reason(&mut decision, &kept);
         return decision.finish(ctx.ids);
     }
+
+    hold::command::decide_commands(&mut decision);
     let kept = scaling::decide_slots(&mut decision, &slots);
+    // The replicas that made way for a command have to return before the update can be judged.
+    let is_returning = decision.yields_to_command
+        || service.delivery.was_ever_held() && kept.is_empty() && !decision.create.is_empty();
     for slot in &kept {
         restart::decide_slot(&mut decision, slot);
     }
-    update::decide_update(&mut decision, &kept);
+    if !is_returning {
+        update::decide_update(&mut decision, &kept);
+    }
     drain_and_rebalance::decide_drains(&mut decision, &kept);
     drain_and_rebalance::decide_rebalance(&mut decision, &kept);
     reap::decide_history(&mut decision, &slots);
@@ -91,7 +93,35 @@ pub(crate) fn decide_service(ctx: &mut DecisionContext<'_>, service: &Service) -
     decision.finish(ctx.ids)
 }
 
-impl ServiceDecision<'_> {
+impl<'a> ServiceDecision<'a> {
+    pub(crate) fn new<'c: 'a>(
+        ctx: &DecisionContext<'c>,
+        service: &'a Service,
+        revision: &'a Revision,
+    ) -> Self {
+        Self {
+            view: ctx.view,
+            now: ctx.now,
+            silent: ctx.silent,
+            service,
+            revision,
+            history_limit: ctx.view.cluster().map_or(0, |c| c.spec.task_history_limit),
+            budget: TASKS_PER_PLAN_MAX,
+            create: BTreeMap::new(),
+            desire: BTreeMap::new(),
+            delete: BTreeSet::new(),
+            restart_histories: BTreeMap::new(),
+            update: None,
+            reason: None,
+            balance: None,
+            job_run: None,
+            overriding_change: None,
+            waits_for: None,
+            yields_to_command: false,
+            plan: Plan::default(),
+        }
+    }
+
     /// Takes one task from the plan's budget; `false` when it is used up.
     fn spend(&mut self) -> bool {
         if self.budget == 0 {
@@ -129,10 +159,18 @@ impl ServiceDecision<'_> {
         self.service.spec.task.networks.iter().any(|network| !network.addresses.is_empty())
     }
 
+    /// `true` if a task could return to its volume while the one that was stopped for sleep, or for
+    /// a pre-deploy command, is still exiting.
+    fn may_return_early(&self) -> bool {
+        let delivery = &self.service.delivery;
+        (delivery.scale.is_some() || delivery.was_ever_held())
+            && self.view.follows_volumes(self.service)
+    }
+
     pub(crate) fn create(&mut self, slot: SlotKey, desired: TaskState) -> bool {
         // There may be an older task in the slot, so `restart` decides when this one starts.
         let must_wait = self.is_fenced() || single_writer::is_blocked(self, slot, None);
-        let desired = if must_wait { TaskState::Ready } else { desired };
+        let desired = if must_wait || self.may_return_early() { TaskState::Ready } else { desired };
         let spent = self.spend();
         if spent {
             self.create.insert((desired, slot), ());
@@ -204,7 +242,7 @@ impl ServiceDecision<'_> {
         self.plan.note(code, Some(self.service.id), text);
     }
 
-    fn finish(mut self, ids: &mut IdGenerator) -> Plan {
+    pub(crate) fn finish(mut self, ids: &mut IdGenerator) -> Plan {
         if let Some(change) = self.overriding_change {
             self.plan.change_sets.push(ChangeSet::one(ChangeAuthor::Orchestrator, change));
             return self.plan;

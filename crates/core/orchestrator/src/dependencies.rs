@@ -5,12 +5,13 @@
 
 use base::{Millis, Timestamp};
 use state::Snapshot;
+use types::delivery::ScaleCause;
 use types::labels::{Dependency, StartCondition};
 use types::{Service, ServiceMode, Task, TaskState};
 
 use crate::decision::ServiceDecision;
 
-const POLL_PERIOD: Millis = Millis::from_secs(1);
+pub(crate) const POLL_PERIOD: Millis = Millis::from_secs(1);
 
 /// `true` if the first tasks of the service may be created now: its dependencies are ready.
 pub(crate) fn may_start(decision: &mut ServiceDecision<'_>) -> bool {
@@ -23,6 +24,16 @@ pub(crate) fn may_start(decision: &mut ServiceDecision<'_>) -> bool {
     decision.waits_for.is_none()
 }
 
+/// `true` if the service has run before, and only lacks tasks because it slept or made way for a
+/// pre-deploy command.
+pub(crate) fn is_resuming(service: &Service) -> bool {
+    let cause = service.delivery.scale.map(|scale| scale.cause);
+    let is_updating = service.update.as_ref().is_some_and(|update| update.state.is_in_progress());
+    matches!(cause, Some(ScaleCause::Request | ScaleCause::Backup))
+        || service.stable().is_some()
+        || service.delivery.was_ever_held() && is_updating
+}
+
 fn unmet(view: &Snapshot, spec: &types::ServiceSpec, wanted: &Dependency) -> Option<String> {
     let name = &wanted.service;
     let Some(service) =
@@ -31,12 +42,13 @@ fn unmet(view: &Snapshot, spec: &types::ServiceSpec, wanted: &Dependency) -> Opt
         return Some(format!("waiting for {name}, which does not exist"));
     };
     let is_ready = match wanted.on {
+        StartCondition::Started | StartCondition::Healthy if service.is_asleep() => true,
         StartCondition::Started => {
             has_started(view, service) || has_nothing_to_start(view, service)
         }
         StartCondition::Healthy => {
             let wanted = match service.spec.mode {
-                ServiceMode::Replicated(replicas) => replicas,
+                ServiceMode::Replicated(_) => service.wanted_replicas().unwrap_or(0),
                 _ => tasks(view, service).filter(|task| task.is_active()).count() as u64,
             };
             wanted > 0 && running(view, service) >= wanted
@@ -46,8 +58,10 @@ fn unmet(view: &Snapshot, spec: &types::ServiceSpec, wanted: &Dependency) -> Opt
     (!is_ready).then(|| format!("waiting for {name} to be {}", wanted.on.name()))
 }
 
-fn tasks<'a>(view: &'a Snapshot, service: &Service) -> impl Iterator<Item = &'a Task> {
-    view.tasks_of_service(service.id).map(|task| &**task)
+fn tasks<'a>(view: &'a Snapshot, service: &'a Service) -> impl Iterator<Item = &'a Task> {
+    view.tasks_of_service(service.id)
+        .map(|task| &**task)
+        .filter(move |task| view.is_replica(service, task))
 }
 
 fn running(view: &Snapshot, service: &Service) -> u64 {
@@ -67,7 +81,7 @@ fn has_started(view: &Snapshot, service: &Service) -> bool {
 
 fn has_nothing_to_start(view: &Snapshot, service: &Service) -> bool {
     let has_no_slot = match service.spec.mode {
-        ServiceMode::Replicated(replicas) => replicas == 0,
+        ServiceMode::Replicated(replicas) => replicas == 0 && service.wanted_replicas() == Some(0),
         ServiceMode::ReplicatedJob(job) => job.total_completions == 0,
         ServiceMode::Global | ServiceMode::GlobalJob => view
             .revision(service.id, service.revision)

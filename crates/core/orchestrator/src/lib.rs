@@ -3,7 +3,7 @@
 //! them.
 //!
 //! A slot never has two tasks that should be running, except during a start-first replacement or
-//! while a task on a lost node is being replaced.
+//! while a task on a lost node is being replaced. A held update has two sets of slots.
 //!
 //! It runs again at `Plan::wake_at`, and when the service, one of its tasks or one of their nodes
 //! changes.
@@ -12,6 +12,7 @@ mod decision;
 mod dependencies;
 mod drain_and_rebalance;
 mod fence;
+mod hold;
 mod job;
 mod lost_nodes;
 mod parallelism;

@@ -158,6 +158,19 @@ fn waits_for_node(decision: &ServiceDecision<'_>, slot: SlotKey) -> bool {
     decision.view.node(id).is_some_and(|node| node.is_lost())
 }
 
+/// `true` if a task of any service has failed, and its restart policy allows no further attempt.
+pub(crate) fn is_given_up(decision: &ServiceDecision<'_>, task: &Task) -> bool {
+    let view = decision.view;
+    let Some(revision) = view.revision(task.service, task.revision) else { return false };
+    let policy = &revision.spec.restart;
+
+    let history = task.slot_key().and_then(|key| view.restart_history(task.service, key));
+    let history = history.filter(|it| it.revision == task.revision && !task.was_interrupted());
+    task.status.has_failed()
+        && (!should_restart(policy, task)
+            || history.is_some_and(|it| is_exhausted(policy, it, decision.now)))
+}
+
 fn should_restart(policy: &RestartPolicy, ended: &Task) -> bool {
     match policy.condition {
         RestartCondition::None => false,

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use types::{Availability, NodeId, NodeState, Revision, ServiceMode, SlotKey, TaskState};
 
 use crate::decision::{KeptSlots, ServiceDecision, TASKS_PER_PLAN_MAX};
-use crate::dependencies::may_start;
+use crate::dependencies::{is_resuming, may_start};
 use crate::drain_and_rebalance::is_eligible;
 use crate::slots::SlotView;
 
@@ -18,7 +18,10 @@ pub(crate) fn decide_slots<'a>(
     slots: &'a BTreeMap<SlotKey, SlotView<'a>>,
 ) -> KeptSlots<'a> {
     let live: KeptSlots<'a> = slots.values().filter(|slot| slot.current().is_some()).collect();
-    if decision.service.spec.is_stopped() {
+    if decision.service.spec.is_stopped()
+        || decision.service.is_asleep()
+        || decision.yields_to_command
+    {
         for task in live.iter().flat_map(|slot| &slot.tasks) {
             decision.desire(task, TaskState::Shutdown);
         }
@@ -26,11 +29,14 @@ pub(crate) fn decide_slots<'a>(
         return KeptSlots::new();
     }
     // Dependencies only delay the first start. A running service doesn't need them.
-    if live.is_empty() && !may_start(decision) {
+    if live.is_empty() && !is_resuming(decision.service) && !may_start(decision) {
         return live;
     }
     match decision.service.spec.mode {
-        ServiceMode::Replicated(replicas) => decide_replicated(decision, live, replicas),
+        ServiceMode::Replicated(_) => {
+            let replicas = decision.service.wanted_replicas().unwrap_or(0);
+            decide_replicated(decision, live, replicas)
+        }
         ServiceMode::Global => decide_global(decision, live),
         // They have rules of their own: see `job`.
         ServiceMode::ReplicatedJob(_) | ServiceMode::GlobalJob => live,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use base::{Millis, Timestamp};
 use state::Snapshot;
-use types::{ServiceId, SlotKey, Task, TaskState};
+use types::{Service, SlotKey, Task, TaskState};
 
 /// How long a start-first replacement must run before its predecessor is stopped.
 pub(crate) const STEADY_TIME: Millis = Millis::from_secs(1);
@@ -76,10 +76,17 @@ fn may_run(task: &Task) -> bool {
         && (TaskState::Assigned..=TaskState::Running).contains(&task.status.state)
 }
 
-/// Groups the tasks of a service by slot.
-pub(crate) fn slots_of(view: &Snapshot, service: ServiceId) -> BTreeMap<SlotKey, SlotView<'_>> {
+/// Groups a service's tasks by slot, if they are in the set. Pre-deploy commands fill no slot.
+pub(crate) fn slots_of<'a>(
+    view: &'a Snapshot,
+    service: &Service,
+    is_in_set: impl Fn(&Task) -> bool,
+) -> BTreeMap<SlotKey, SlotView<'a>> {
+    let is_command = |task: &Task| service.delivery.was_ever_held() && view.is_pre_deploy(task);
     let mut slots: BTreeMap<SlotKey, SlotView<'_>> = BTreeMap::new();
-    for task in view.tasks_of_service(service) {
+    for task in
+        view.tasks_of_service(service.id).filter(|task| is_in_set(task) && !is_command(task))
+    {
         if let Some(key) = task.slot_key() {
             let slot = slots.entry(key).or_insert_with(|| SlotView { key, tasks: Vec::new() });
             slot.tasks.push(task);

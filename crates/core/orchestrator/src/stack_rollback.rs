@@ -85,7 +85,7 @@ fn is_same_deploy(version: &ServiceVersion, last: &ServiceVersion) -> bool {
 
 fn step(view: &Snapshot, service: &Service, deployed: &ServiceVersion) -> StackRollbackStep {
     let history = view.history(service);
-    match history.before(deployed.number) {
+    match view.live_version_before(service, deployed.number) {
         None => StackRollbackStep::Created,
         Some(before) if before.matches(&service.spec, &history.files()) => {
             StackRollbackStep::AlreadyAt { version: before.number }

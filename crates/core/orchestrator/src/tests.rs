@@ -2,6 +2,7 @@
 
 mod dependencies;
 mod drain_and_rebalance;
+mod holds;
 mod jobs;
 mod lost_nodes;
 mod secrets;

@@ -209,7 +209,11 @@ fn find_failures(
 }
 
 /// Explains why a task has not started, as far as that is known.
-fn why_not_running(decision: &ServiceDecision<'_>, slot: &SlotView<'_>, task: &Task) -> String {
+pub(crate) fn why_not_running(
+    decision: &ServiceDecision<'_>,
+    slot: &SlotView<'_>,
+    task: &Task,
+) -> String {
     let slot = format!("{}.{}", decision.service.spec.name, slot_text(decision, slot));
     let waits_for = decision.service.reasons.iter().find(|reason| reason.decider != "orchestrator");
     let cause = match (&task.status.error, waits_for) {

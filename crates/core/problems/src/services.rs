@@ -36,11 +36,14 @@ pub(crate) fn find(
     service: &Service,
     now: Timestamp,
 ) -> Vec<Problem> {
-    if service.spec.is_stopped() {
+    if service.spec.is_stopped() || service.is_asleep() {
         return Vec::new();
     }
     let mut slots = Slots::new();
     for task in view.tasks_of_service(service.id).filter(|task| task.desired < TaskState::Remove) {
+        if !view.is_replica(service, task) {
+            continue;
+        }
         slots.entry(task.slot_key().unwrap_or(SlotKey::Replica(0))).or_default().push(task);
     }
     slots.values_mut().for_each(|tasks| tasks.sort_by_key(|task| task.meta.spec_version));

@@ -157,7 +157,8 @@ fn decide_group(
     pairs: &mut Vec<(TaskId, NodeId)>,
 ) -> Option<(usize, FilterMisses)> {
     let allowed = filters.allowed_nodes(view, nodes, group.revision, pairs);
-    if group.service.spec.mode.is_global() {
+    // The pre-deploy command of a global service runs on any one node.
+    if group.service.spec.mode.is_global() && !group.revision.spec.is_pre_deploy() {
         return place::confirm_global(view, group, nodes, &allowed, taken, pairs);
     }
     if view.follows_volumes(group.service) {

@@ -6,6 +6,9 @@
 mod bind_sources;
 mod connection;
 pub(crate) mod encryption;
+mod hold;
+mod hold_revisions;
+mod hold_start;
 pub(crate) mod network;
 mod plugins;
 mod recovery;

@@ -320,6 +320,7 @@ impl ChangeAuthor {
             | Change::CreateSecretOrConfig { .. }
             | Change::UpdateSecretOrConfig { .. }
             | Change::SetImage(_)
+            | Change::Alert(AlertChange::Add(_) | AlertChange::Remove(_))
             | Change::RemoveSecretOrConfig(_) => self == Self::Api,
             Change::SetNodeNumber { .. }
             | Change::AdmitTasks(_)
@@ -332,9 +333,7 @@ impl ChangeAuthor {
             Change::RollBack { .. }
             | Change::StepHold { .. }
             | Change::SetRebalance { .. }
-            | Change::RunJob(_) => {
-                matches!(self, Self::Api | Self::Orchestrator)
-            }
+            | Change::RunJob(_) => matches!(self, Self::Api | Self::Orchestrator),
             Change::SetUpdateStatus { .. }
             | Change::SetJobRun { .. }
             | Change::SetScale { .. }
@@ -357,13 +356,10 @@ impl ChangeAuthor {
             Change::RaiseFormatLevel(_)
             | Change::FinishCaRotation { .. }
             | Change::SetFloatingIps(_)
+            | Change::Alert(AlertChange::Queue { .. } | AlertChange::Dequeue { .. })
             | Change::SetNodeRole { .. }
             | Change::SetNodeManager { .. }
             | Change::SetNodeCertificate { .. } => self == Self::Cluster,
-            Change::Alert(AlertChange::Add(_) | AlertChange::Remove(_)) => self == Self::Api,
-            Change::Alert(AlertChange::Queue { .. } | AlertChange::Dequeue { .. }) => {
-                self == Self::Cluster
-            }
             Change::SetRecord(_) | Change::RemoveRecord(_) => {
                 matches!(self, Self::Api | Self::Cluster)
             }

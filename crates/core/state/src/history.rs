@@ -157,8 +157,12 @@ impl Snapshot {
 
     /// Returns the spec that the service's tasks get, in which old contents have their own IDs.
     pub(crate) fn with_old_contents(&self, id: ServiceId, spec: &ServiceSpec) -> ServiceSpec {
-        let mut spec = spec.clone();
         let files = self.history.services.get(&id).map(|known| known.files()).unwrap_or_default();
+        self.with_contents(spec, &files)
+    }
+
+    pub(crate) fn with_contents(&self, spec: &ServiceSpec, files: &FileRevisions) -> ServiceSpec {
+        let mut spec = spec.clone();
         let container = &mut spec.task.container;
         for file in container.secrets.iter_mut().chain(&mut container.configs) {
             let key = files.get(&file.id).map(|revision| (file.id, *revision));
@@ -208,11 +212,21 @@ impl Snapshot {
             history.unversioned_deploy = Some(DeployMark { id: deploy.into(), time: stamp.time });
         }
         let surplus = history.versions.len().saturating_sub(limits::SERVICE_VERSIONS_MAX);
-        history.versions.drain(..surplus);
+        // The stable version of a hold stays, however many deploys follow it.
+        let stable = self.service(id).and_then(|service| service.stable()).map(|it| it.version);
+        let first =
+            usize::from(history.versions.first().is_some_and(|it| Some(it.number) == stable));
+        history.versions.drain(first..first + surplus);
         let kept: BTreeSet<ContentKey> = history.file_revisions().collect();
         self.history.services.insert(id, Arc::new(history));
         self.history.release(before.file_revisions().filter(|key| !kept.contains(key)));
         is_continued
+    }
+
+    pub(crate) fn set_previous_files(&mut self, id: ServiceId, files: &FileRevisions) {
+        let Some(history) = self.history.services.get_mut(&id) else { return };
+        let old = std::mem::replace(&mut Arc::make_mut(history).previous_files, files.clone());
+        self.history.release(old.into_iter());
     }
 
     /// Notes in the rest of a stack that a deploy is about to remove one of its services.

@@ -132,7 +132,9 @@ impl Snapshot {
 
     /// Drops a revision that nothing refers to any more.
     pub(crate) fn release_revision(&mut self, key: (types::ServiceId, u64)) {
-        let current = self.services.get(&key.0).is_some_and(|s| s.revision == key.1);
+        let current = self.services.get(&key.0).is_some_and(|s| {
+            s.revision == key.1 || s.stable().is_some_and(|stable| stable.revision == key.1)
+        });
         if !current && !self.revision_users.contains_key(&key) {
             self.revisions.remove(&key);
         }

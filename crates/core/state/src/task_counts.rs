@@ -12,13 +12,12 @@ use crate::Snapshot;
 pub fn task_counts(view: &Snapshot, service: &Service) -> (u64, u64) {
     let mut running = 0;
     let mut active = 0;
-    for task in view.tasks_of_service(service.id) {
+    for task in view.tasks_of_service(service.id).filter(|task| view.is_replica(service, task)) {
         active += u64::from(task.desired <= TaskState::Running && !task.status.state.is_terminal());
         running += u64::from(is_running(view, task));
     }
     let desired = match service.spec.mode {
-        ServiceMode::Replicated(_) if service.spec.is_stopped() => 0,
-        ServiceMode::Replicated(replicas) => replicas,
+        ServiceMode::Replicated(_) => service.wanted_replicas().unwrap_or(0),
         ServiceMode::ReplicatedJob(job) => job.max_concurrent.min(job.total_completions),
         ServiceMode::GlobalJob => active.max(completed(view, service)),
         ServiceMode::Global if service.spec.is_stopped() => active,

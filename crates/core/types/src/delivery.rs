@@ -26,12 +26,18 @@ pub use crate::cause::{HoldCause, ScaleCause};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeliveryState {
     pub hold: Option<Hold>,
-    /// The last decision about each held version in the service's history, oldest first.
+    /// The last decision about each recently held version, oldest first.
     pub decisions: Vec<HoldDecision>,
     pub scale: Option<ScaleState>,
 }
 
 impl DeliveryState {
+    /// `false` if all of the service's tasks are ordinary replicas.
+    #[must_use]
+    pub fn was_ever_held(&self) -> bool {
+        self.hold.is_some() || !self.decisions.is_empty()
+    }
+
     #[must_use]
     pub fn decision_about(&self, version: u64) -> Option<&HoldDecision> {
         self.decisions.iter().find(|decision| decision.version == version)

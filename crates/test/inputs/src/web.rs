@@ -5,12 +5,14 @@ use types::ServiceSpec;
 use types::web::{LabelDialect, ROUTES_PER_SERVICE_MAX, parse_host, parse_users};
 use webd::request::{Origin, check_head, normalize_path, prepare_headers};
 
-pub(crate) const SEEDS: [&str; 3] = [
+pub(crate) const SEEDS: [&str; 4] = [
     "shoal.http=a.test:80, *.b.test/api:9\nshoal.http-redirect=c.test\nshoal.http-headers=A: b",
     "traefik.enable=true\ntraefik.http.routers.a.rule=Host(`a.test`) && (PathPrefix(`/a`))\n\
      traefik.http.routers.a.middlewares=b\n\
      traefik.http.middlewares.b.basicauth.users=a:{SHA}VBPuJHI7uixaa6LQGWx4s+5GKNE=",
     "/a/%2e./b;c//d?e\nhost:A.test:80\nconnection:te, x\nx_forwarded_for:1\ncookie:a\ncookie:b",
+    "shoal.http=a.test\nshoal.canary=25% for 5m\nshoal.scale=2-9 requests=5\n\
+     shoal.sleep-after=1m\nshoal.pre-deploy=[\"a\"]\nshoal.blue-green=manual keep 1m",
 ];
 
 /// Each line is a label.
@@ -22,6 +24,9 @@ pub(crate) fn labels(bytes: &[u8]) {
     for value in spec.labels.values() {
         drop(parse_users(value));
     }
+    assert_eq!(spec.validate_delivery(types::limits::FORMAT_LEVEL, Some(&spec)), Ok(()));
+    assert!(spec.scale_policy().is_none_or(|it| (1..=it.max).contains(&it.min)));
+
     let Ok(web) = spec.web(LabelDialect::ShoalAndTraefik) else { return };
     assert!(web.routes.len() <= ROUTES_PER_SERVICE_MAX);
     assert!(web.routes.is_empty() || spec.uses_proxy(LabelDialect::ShoalAndTraefik));

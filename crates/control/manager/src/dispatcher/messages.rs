@@ -176,14 +176,16 @@ fn network(view: &Snapshot, task: &Task, node_level: u32) -> Option<AssignedNetw
         drain_min_ms: if named { limits::TASK_DNS_TTL.0 } else { 0 },
         drain_max_ms: limits::DRAIN_LIMIT_DEFAULT.0,
         listens: service
-            .map(|service| served_tcp_ports(view, service, node_level))
+            .filter(|_| !revision.spec.is_pre_deploy())
+            .map(|service| served_tcp_ports(view, service, task, node_level))
             .unwrap_or_default(),
     })
 }
 
 /// The TCP ports on which outside clients reach the service's tasks.
-fn served_tcp_ports(view: &Snapshot, service: &Service, node_level: u32) -> Vec<u32> {
-    let spec = &service.spec;
+fn served_tcp_ports(view: &Snapshot, service: &Service, task: &Task, node_level: u32) -> Vec<u32> {
+    let stable = view.stable_spec(service).filter(|_| !view.is_new_task(task));
+    let spec = stable.as_ref().unwrap_or(&service.spec);
     let tcp = spec.ports().iter().filter(|port| port.protocol == PortProtocol::Tcp);
     let mut ports: BTreeSet<u16> = tcp.map(|port| port.target).collect();
 

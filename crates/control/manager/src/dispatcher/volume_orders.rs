@@ -38,6 +38,12 @@ pub(super) fn orders(input: VolumeInput<'_>) -> BTreeMap<NodeId, v1::VolumeOrder
             {
                 let mut order = order(input.view, volume, node);
                 order.is_removed = input.is_abandoned(volume);
+                // The backup's command needs a running task.
+                if services(input.view, volume)
+                    .any(|it| input.view.backup_awaits_wake(it, input.now))
+                {
+                    order.volume = Some((&Volume { job: None, ..Volume::clone(volume) }).into());
+                }
                 // The lineage changes with each sync, so only nodes without a role get it.
                 if ![volume.primary, volume.standby].contains(&Some(node))
                     && let Some(primary) = input.replica(volume, volume.primary)

@@ -83,11 +83,12 @@ pub(super) fn peer(
 
 /// One part for each network that a service is known on.
 pub(super) fn services(
+    view: &Snapshot,
     service: &Service,
     ingress: Option<NetworkId>,
     dialect: LabelDialect,
 ) -> Vec<ServicePart> {
-    let spec = &service.spec;
+    let spec = view.serving_spec(service);
     let given = service.endpoint.as_deref();
     let mode = spec.endpoint_mode();
     let ports: Vec<PortPart> = given.map(|given| given.ports.clone()).unwrap_or_default();
@@ -114,8 +115,12 @@ pub(super) fn services(
     }
     let in_mesh = |port: &&PortPart| port.mode == PublishMode::Ingress && port.published != 0;
     let mut mesh: Vec<PortPart> = ports.iter().filter(in_mesh).cloned().collect();
-    if spec.uses_proxy(dialect) {
-        let targets = spec.web(dialect).unwrap_or_default().target_ports();
+    if spec.uses_proxy(dialect) || service.spec.uses_proxy(dialect) {
+        let mut targets = spec.web(dialect).unwrap_or_default().target_ports();
+        if service.hold().is_some() {
+            // The new tasks may listen on other ports.
+            targets.extend(service.spec.web(dialect).unwrap_or_default().target_ports());
+        }
         mesh.extend(targets.into_iter().map(|target| PortPart {
             name: String::new(),
             protocol: types::PortProtocol::Tcp,
@@ -182,7 +187,7 @@ pub(super) fn locate(view: &Snapshot, id: TaskId) -> Option<EndpointLocation> {
         number,
         service: Some(task.service),
         version: 0,
-        running: runs && number != 0,
+        running: runs && number != 0 && view.takes_traffic(task),
         is_abandoned: is_abandoned(view, task),
         networks: networks.collect(),
     })
@@ -246,5 +251,9 @@ fn dns_names(view: &Snapshot, task: &Task) -> Vec<String> {
         (slot, _) => format!("{}.{}", service.spec.name, slot.number()),
     };
     let container = types::container_id(task.id)[..SHORT_ID_CHARS].to_owned();
+    if view.is_pre_deploy(task) {
+        // The slot's name belongs to its replica.
+        return vec![format!("{name}.{id}"), container, short];
+    }
     vec![format!("{name}.{id}"), name, container, short]
 }

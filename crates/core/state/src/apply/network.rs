@@ -125,7 +125,12 @@ impl Snapshot {
     ) -> Result<(), ApplyError> {
         let network = Arc::clone(self.network(id).ok_or_else(|| missing("network", &id))?);
         let name = &network.spec.name;
-        if let Some(service) = self.services_on_network(id).next() {
+        let held = self.services().filter(|service| {
+            let stable = self.stable_version(service);
+            stable.is_some_and(|it| it.spec.networks().any(|(network, _)| network == id))
+        });
+        let user = self.services_on_network(id).chain(held).next();
+        if let Some(service) = user {
             let service = &service.spec.name;
             let message = match network.spec.ingress {
                 true => format!(

@@ -6,7 +6,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use types::{Attachment, NodeId, ServiceMode, ServiceSpec, Task, TaskSpec, TaskState, limits};
+use types::{
+    Attachment, ErrorCode, Fault, NodeId, Service, ServiceMode, ServiceSpec, Task, TaskSpec,
+    TaskState, limits,
+};
 
 use crate::apply::{ChangeOrigin, EntryStamp, missing, new_meta};
 use crate::history::NewVersion;
@@ -61,6 +64,7 @@ impl Snapshot {
         let id = task.service;
         let old = Arc::clone(self.service(id).ok_or_else(|| missing("service", &id))?);
         self.check_adoption(task)?;
+        check_hold(&old, task, template)?;
         let mut spec = ServiceSpec { task: template.clone(), ..(*old.spec).clone() };
         // Nodes do not store logins.
         spec.task.container.registry_auth.clone_from(&old.spec.task.container.registry_auth);
@@ -75,11 +79,10 @@ impl Snapshot {
         if task.revision <= old.revision {
             spec.task.clone_from(&old.spec.task);
         }
+        let wanted = self.tasks_of_service(id).filter(|task| task.desired <= TaskState::Running);
+        let slots = wanted.map(|task| task.slot).collect::<BTreeSet<_>>().len() as u64;
         if let ServiceMode::Replicated(replicas) = &mut spec.mode {
-            let wanted =
-                self.tasks_of_service(id).filter(|task| task.desired <= TaskState::Running);
-            *replicas =
-                (*replicas).max(wanted.map(|task| task.slot).collect::<BTreeSet<_>>().len() as u64);
+            *replicas = (*replicas).max(slots);
         }
         if spec.is_stopped() {
             spec.labels.remove(types::labels::STOPPED);
@@ -97,6 +100,10 @@ impl Snapshot {
         }
         self.with_service(stamp, id, events, |service| {
             service.spec = spec;
+            if let Some(scale) = &mut service.delivery.scale {
+                scale.is_asleep = false;
+                scale.replicas = scale.replicas.map(|replicas| replicas.max(slots));
+            }
             if task.revision > old.revision {
                 service.revision = task.revision;
                 service.update = None;
@@ -152,4 +159,16 @@ impl Snapshot {
                 .for_each(|restored| restored.awaited.retain(|node| *node != id));
         })
     }
+}
+
+/// Adopting a task must neither release a held version nor turn a command into the service's spec.
+fn check_hold(service: &Service, task: &Task, template: &TaskSpec) -> Result<(), ApplyError> {
+    let message = if template.is_pre_deploy() {
+        "it runs a pre-deploy command"
+    } else if service.hold().is_some_and(|hold| task.revision >= hold.first_revision) {
+        "its service's update is held: promote it or roll it back first"
+    } else {
+        return Ok(());
+    };
+    Err(ApplyError::Invalid(Fault::new(ErrorCode::FailedPrecondition, message)))
 }

@@ -34,9 +34,12 @@ impl Snapshot {
     ) -> Result<(Arc<ServiceSpec>, FileRevisions), ApplyError> {
         let name = &service.spec.name;
         let history = self.history(service);
+        let stable = service.stable().map(|stable| stable.version);
         let number = match target {
-            RollbackTarget::Previous => None,
-            RollbackTarget::BeforeFailure => self.version_before_scaled_update(service),
+            RollbackTarget::Previous => stable,
+            RollbackTarget::BeforeFailure => {
+                stable.or_else(|| self.version_before_scaled_update(service))
+            }
             RollbackTarget::Version(number) => Some(number),
         };
         let (spec, files) = match number {
@@ -46,7 +49,9 @@ impl Snapshot {
             }
             Some(number) => {
                 let version = history.version(number).ok_or_else(|| no_version(name, number))?;
-                (Arc::new(version.spec.restored_over(&service.spec)), &version.files)
+                let running = self.stable_spec(service).filter(|_| stable == Some(number));
+                let restored = || Arc::new(version.spec.restored_over(&service.spec));
+                (running.unwrap_or_else(restored), &version.files)
             }
         };
         if number.is_some() {
@@ -70,7 +75,7 @@ impl Snapshot {
         let current = history.current()?;
         let is_scaled = current.matches(service.previous.as_ref()?, &history.previous_files)
             && current.spec.task.force_update == service.spec.task.force_update;
-        let before = history.before(current.number)?;
+        let before = self.live_version_before(service, current.number)?;
         (is_scaled && current.cause == VersionCause::Update).then_some(before.number)
     }
 

@@ -143,6 +143,7 @@ impl Snapshot {
                 service.previous = Some(Arc::clone(&old.spec));
             }
         })?;
+        self.deliver_change(stamp, (old, history), new, events)?;
         self.release_revision((old.id, old.revision));
         Ok(())
     }
@@ -171,9 +172,10 @@ impl Snapshot {
     }
 
     fn services_using(&self, id: SecretOrConfigId) -> impl Iterator<Item = &Arc<Service>> {
-        self.services
-            .values()
-            .filter(move |service| service.spec.task.container.files().any(|file| file.id == id))
+        let uses = move |spec: &ServiceSpec| spec.task.container.files().any(|file| file.id == id);
+        self.services.values().filter(move |service| {
+            uses(&service.spec) || self.stable_version(service).is_some_and(|it| uses(&it.spec))
+        })
     }
 
     /// Rejects a service that refers to a missing secret or config.

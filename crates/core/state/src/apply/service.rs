@@ -47,6 +47,9 @@ impl Snapshot {
             Change::SetScale { id, expect, scale } => {
                 self.set_scale(stamp, (*id, *expect), *scale, events)
             }
+            Change::StepHold { id, expect, step } => {
+                self.step_hold(stamp, (*id, *expect), step, events)
+            }
             Change::RunJob(id) => self.run_job(stamp, *id, events),
             Change::SetJobRun { id, run } => self.set_job_run(stamp, *id, run, events),
             Change::SetRebalance { id, balance } => {
@@ -120,7 +123,7 @@ impl Snapshot {
         self.net.reindex_service(None, Some(&service));
         self.services.insert(id, Arc::new(service));
         events.push(StateEvent::Service(id));
-        Ok(())
+        self.deliver_first_version(stamp, id, events)
     }
 
     fn update_service(
@@ -202,6 +205,7 @@ impl Snapshot {
             change(s);
         })?;
         self.net.reindex_service(Some(old), self.services.get(&id).map(|new| &**new));
+        self.deliver_change(stamp, (old, &*history), new, events)?;
         self.release_revision((id, old.revision));
         Ok(())
     }
@@ -280,7 +284,11 @@ impl Snapshot {
 
     pub(crate) fn add_revision(&mut self, service: ServiceId, number: u64, spec: &ServiceSpec) {
         let spec = self.with_old_contents(service, spec);
-        let mut revision = Revision::from_service_spec(service, number, &spec);
+        self.insert_revision(service, number, &spec);
+    }
+
+    pub(super) fn insert_revision(&mut self, service: ServiceId, number: u64, spec: &ServiceSpec) {
+        let mut revision = Revision::from_service_spec(service, number, spec);
         revision.mesh |= spec.uses_proxy(self.label_dialect());
         if spec.task.log_driver.as_ref().is_none_or(|driver| *driver == types::LogDriver::default())
         {
@@ -318,6 +326,7 @@ impl Snapshot {
         let slots: Vec<SlotKey> = self.restart_histories_of(id).map(|(slot, _)| slot).collect();
         slots.iter().for_each(|slot| drop(self.tallies.remove(&(id, *slot))));
         self.release_revision((id, service.revision));
+        self.release_stable_revision(&service);
         self.remove_history(id);
         events.push(StateEvent::Service(id));
         Ok(())

@@ -2,7 +2,7 @@
 
 use base::Timestamp;
 
-use super::Verdict;
+use super::{HoldCause, Verdict};
 use crate::{Service, TaskId};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,6 +79,20 @@ impl HoldPhase {
         }
     }
 
+    #[must_use]
+    pub const fn description(self) -> &'static str {
+        match self {
+            Self::Waiting => "waiting for its prerequisites",
+            Self::PreDeploy => "running the pre-deploy command",
+            Self::Paused => "waiting for a user",
+            Self::CanaryStarting => "starting the canaries",
+            Self::Canary => "watching the canaries",
+            Self::PreviewStarting => "starting the new tasks without traffic",
+            Self::Preview => "waiting to be promoted",
+            Self::Switched => "serving from the new tasks and keeping the old ones",
+        }
+    }
+
     /// `true` if tasks of the new version run beside the stable ones.
     #[must_use]
     pub const fn has_new_tasks(self) -> bool {
@@ -129,6 +143,22 @@ impl Service {
     #[must_use]
     pub fn stable(&self) -> Option<&StableVersion> {
         self.hold()?.stable.as_ref()
+    }
+
+    /// How many new tasks should run beside the stable ones now.
+    #[must_use]
+    pub fn wanted_new_tasks(&self) -> u64 {
+        let is_on_trial = self.hold().is_some_and(|hold| hold.phase.has_new_tasks());
+        let replicas = self.wanted_replicas().filter(|_| is_on_trial).unwrap_or(0);
+        self.spec.canary().map_or(replicas, |canary| canary.tasks(replicas))
+    }
+
+    /// `true` if the update is paused because the outcome of its command is unknown.
+    #[must_use]
+    pub fn is_command_lost(&self) -> bool {
+        let cause = self.delivery.decisions.last().map(|decision| decision.verdict.cause);
+        self.hold().is_some_and(|hold| hold.phase == HoldPhase::Paused)
+            && cause == Some(HoldCause::CommandLost)
     }
 
     /// `true` if the new tasks are ready, and only `service promote` continues the update.

@@ -68,3 +68,19 @@ fn a_canary_needs_tasks_that_can_run_side_by_side() {
         assert_eq!(spec.canary(), None);
     }
 }
+
+#[test]
+fn generated_values_are_accepted_exactly_within_their_ranges() {
+    let mut random = base::IdGenerator::new(1);
+    for _ in 0..2_000 {
+        let [a, b, c] = [(); 3].map(|()| random.random_below(120));
+
+        let policy = ScalePolicy { min: a, max: b, target: ScaleTarget::Cpu(c) };
+        let wanted = ((1..=b).contains(&a) && c > 0).then_some(policy);
+        assert_eq!(ScalePolicy::parse(&format!(" {a}-{b}  cpu={c}%")).ok(), wanted);
+
+        let canary = Canary::parse(&format!("{a}% for {b}s")).ok();
+        assert_eq!(canary.is_some(), (1..=100).contains(&a) && b > 0);
+        assert!(canary.is_none_or(|canary| (c.min(1)..=c).contains(&canary.tasks(c))));
+    }
+}

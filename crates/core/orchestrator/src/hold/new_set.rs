@@ -1,0 +1,83 @@
+//! Runs the canaries, or the new set of a blue-green update. A new task is replaced only if its
+//! node is to blame. Any other exit fails the update.
+
+use std::collections::BTreeSet;
+
+use types::delivery::{Hold, HoldCause, HoldPhase, HoldStep, Verdict};
+use types::{SlotKey, Task, TaskState};
+
+use super::{has_come, is_overdue, missed_deadline};
+use crate::decision::{KeptSlots, ServiceDecision};
+use crate::job::Slots;
+use crate::slots::{SlotView, steady_from};
+use crate::{drain_and_rebalance, restart, update};
+
+pub(super) fn next_step(
+    decision: &mut ServiceDecision<'_>,
+    hold: &Hold,
+    slots: &Slots<'_>,
+) -> Option<HoldStep> {
+    let is_starting = matches!(hold.phase, HoldPhase::CanaryStarting | HoldPhase::PreviewStarting);
+    for slot in slots.values() {
+        if let Some(task) = slot.tasks.iter().find(|task| has_failed(task)) {
+            let detail = task.status.error.as_deref().unwrap_or("it exited").to_owned();
+            let failed = Verdict::new(HoldCause::TaskFailed);
+            return Some(HoldStep::Fail(Verdict { detail, task: Some(task.id), ..failed }));
+        }
+
+        if let Some(task) = slot.current().filter(|task| task.status.state < TaskState::Running)
+            && is_overdue(decision, if is_starting { hold.since } else { task.meta.created })
+        {
+            let late = missed_deadline(update::why_not_running(decision, slot, task));
+            return Some(HoldStep::Fail(Verdict { task: Some(task.id), ..late }));
+        }
+    }
+
+    let service = decision.service;
+    let is_automatic =
+        is_starting || hold.phase == HoldPhase::Preview && !service.awaits_promotion();
+    let mut tasks = slots.values().filter_map(SlotView::current);
+    let is_ready = is_automatic
+        && decision.view.are_new_tasks_ready(service)
+        && tasks.all(|task| steady_from(task).is_some_and(|from| has_come(decision, from)));
+    is_ready.then_some(HoldStep::Advance)
+}
+
+fn has_failed(task: &Task) -> bool {
+    let has_exited = task.status.has_failed() || task.status.state == TaskState::Complete;
+    has_exited && task.desired <= TaskState::Running && !task.was_interrupted()
+}
+
+pub(super) fn decide_tasks(
+    decision: &mut ServiceDecision<'_>,
+    new: &Slots<'_>,
+    stable: &Slots<'_>,
+) {
+    let wanted = usize::try_from(decision.service.wanted_new_tasks()).unwrap_or(usize::MAX);
+    let mut kept: KeptSlots<'_> = new.values().filter(|slot| slot.current().is_some()).collect();
+    kept.sort_by_key(|slot| !slot.is_running());
+    let surplus = kept.split_off(wanted.min(kept.len()));
+    for task in surplus.iter().flat_map(|slot| &slot.tasks) {
+        decision.desire(task, TaskState::Remove);
+    }
+
+    // A promoted task takes over the stable slot with its number.
+    let mut taken: BTreeSet<SlotKey> = kept.iter().map(|slot| slot.key).collect();
+    let paired = stable.values().filter(|slot| slot.current().is_some()).map(|slot| slot.key);
+    let free = paired.chain((1..=u32::MAX).map(SlotKey::Replica)).filter(|key| taken.insert(*key));
+    for key in free.take(wanted - kept.len()) {
+        if !decision.create(key, TaskState::Running) {
+            break;
+        }
+    }
+
+    for slot in &kept {
+        // The slot's restart history belongs to the stable task, so there is no back-off.
+        if let Some(lost) = slot.current().filter(|task| task.status.state.is_terminal()) {
+            decision.replace(slot.key, lost, TaskState::Running);
+        } else {
+            restart::decide_slot(decision, slot);
+        }
+    }
+    drain_and_rebalance::decide_drains(decision, &kept);
+}

@@ -1,0 +1,83 @@
+//! Holds an update until the jobs and pre-deploy commands that it depends on have succeeded.
+
+use base::Millis;
+use types::delivery::{Hold, HoldCause, HoldStep, Verdict};
+use types::{Service, TaskState};
+
+use super::{command, has_come, is_overdue, missed_deadline};
+use crate::decision::ServiceDecision;
+use crate::dependencies::{POLL_PERIOD, may_start};
+use crate::restart::is_given_up;
+
+/// A stack is deployed with one request for each secret, config and service, in any order. This
+/// gives the rest of them time to arrive.
+const DEPLOY_SETTLE_TIME: Millis = Millis::from_secs(2);
+
+pub(super) fn next_step(decision: &mut ServiceDecision<'_>, hold: &Hold) -> Option<HoldStep> {
+    let service = decision.service;
+    let spec = &service.spec;
+    let is_update = hold.stable.is_some();
+    let is_settling =
+        is_update && spec.stack().is_some() && !has_come(decision, hold.since + DEPLOY_SETTLE_TIME);
+    if spec.is_stopped() || is_settling {
+        return None;
+    }
+    if hold.is_prepared {
+        return Some(HoldStep::Advance);
+    }
+
+    let others = decision.view.update_prerequisites(spec);
+    // Like any other first start, a held one waits until its dependencies are repaired.
+    if is_update && let Some(verdict) = others.iter().find_map(|it| failure(decision, hold, it)) {
+        return Some(HoldStep::Fail(verdict));
+    }
+
+    decision.waits_for = match command::is_any_unfinished(decision) {
+        true => Some("waiting for an earlier pre-deploy command to finish".to_owned()),
+        false => others.iter().find_map(|other| unfinished(other)),
+    };
+    // The command needs its database as much as a first replica does.
+    if decision.waits_for.is_none() && (spec.pre_deploy().is_none() || may_start(decision)) {
+        return Some(HoldStep::Advance);
+    }
+
+    decision.plan.wake(decision.now + POLL_PERIOD);
+    let reason = decision.waits_for.clone()?;
+    (is_update && is_overdue(decision, hold.since)).then(|| HoldStep::Fail(missed_deadline(reason)))
+}
+
+fn unfinished(other: &Service) -> Option<String> {
+    let name = &other.spec.name;
+    if other.run.as_ref().is_some_and(|run| !run.has_ended()) {
+        return Some(format!("waiting for {name} to be completed"));
+    }
+
+    let is_preparing = other.hold().is_some_and(|hold| !hold.is_prepared);
+    is_preparing.then(|| format!("waiting for the pre-deploy steps of {name}"))
+}
+
+fn failure(decision: &ServiceDecision<'_>, hold: &Hold, other: &Service) -> Option<Verdict> {
+    let view = decision.view;
+    let name = &other.spec.name;
+    let failed =
+        |detail, task| Verdict { detail, task, ..Verdict::new(HoldCause::DependencyFailed) };
+    if let Some(run) = &other.run {
+        let task = view.tasks_of_service(other.id).find(|task| {
+            !run.has_ended()
+                && task.revision == run.revision
+                && task.desired <= TaskState::Running
+                && is_given_up(decision, task)
+        })?;
+        return Some(failed(format!("job {name} did not complete"), Some(task.id)));
+    }
+
+    // The other service has been rolled back by now, so only its last decision shows the failure.
+    let last = other.delivery.decisions.last().filter(|last| {
+        other.hold().is_none() && !last.verdict.cause.is_accepted() && !last.phase.has_new_tasks()
+    })?;
+    let deploy = view.history(other).version(last.version).map(|it| it.deploy.clone());
+    let own = view.history(decision.service).current().map(|it| it.deploy.clone());
+    let is_same_deploy = deploy == own && own.is_some_and(|id| !id.is_empty());
+    (is_same_deploy || last.at >= hold.started)
+        .then(|| failed(format!("{name}: {}", last.verdict), last.verdict.task))
+}

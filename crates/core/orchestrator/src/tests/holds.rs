@@ -1,0 +1,235 @@
+//! Tests for held updates, and for the replica count of services that scale or sleep.
+
+mod scene;
+
+use std::sync::Arc;
+
+use base::Millis;
+use state::{Change, ChangeAuthor};
+use testkit::service_id;
+use types::delivery::{
+    BLUE_GREEN, CANARY, HoldCause, HoldPhase, HoldStep, PRE_DEPLOY, SCALE, SLEEP_AFTER, ScaleState,
+    Verdict,
+};
+use types::{
+    FileReference, NodeState, SecretOrConfigId, SecretOrConfigKind, SecretOrConfigSpec,
+    SensitiveBytes, ServiceMode, TaskState, UpdateState, labels, limits,
+};
+
+use self::scene::Scene;
+
+const MIGRATION: (&str, &str) = (PRE_DEPLOY, "migrate");
+const ONE_CANARY: (&str, &str) = (CANARY, "1 manual");
+
+#[test]
+fn replicas_are_replaced_only_after_the_command_has_succeeded() {
+    let mut scene = Scene::new(&[MIGRATION]);
+    let old = scene.serving();
+    scene.deploy("v2");
+    assert_eq!((scene.serving(), scene.replicas("v2")), (old, vec![]));
+    assert_eq!(state::task_counts(&scene.view, &scene.web()), (2, 2));
+
+    scene.end(scene.commands()[0], TaskState::Complete);
+    assert_eq!((scene.replicas("v2").len(), scene.commands().len()), (2, 0));
+    assert_eq!(scene.web().update.as_ref().unwrap().state, UpdateState::Completed);
+}
+
+#[test]
+fn a_failed_command_restarts_nothing_even_in_a_forced_update() {
+    let mut scene = Scene::new(&[MIGRATION]);
+    let old = scene.serving();
+    scene.edit(|spec| {
+        spec.task.container.image = "v2".into();
+        spec.task.force_update += 1;
+    });
+
+    scene.end(scene.commands()[0], TaskState::Failed);
+    assert_eq!((scene.active(|_| true), scene.cause()), (old, HoldCause::CommandFailed));
+    assert_eq!(scene.web().update.as_ref().unwrap().state, UpdateState::RollbackCompleted);
+}
+
+#[test]
+fn a_slow_command_or_a_canary_without_room_fails_at_the_deadline() {
+    for label in [MIGRATION, ONE_CANARY] {
+        let mut scene = Scene::new(&[label]);
+        let old = scene.serving();
+        scene.is_full = label == ONE_CANARY;
+        scene.deploy("v2");
+
+        scene.now = scene.now + limits::UPDATE_DEADLINE_DEFAULT + Millis(1);
+        scene.settle();
+        assert_eq!((scene.active(|_| true), scene.cause()), (old, HoldCause::DeadlineExceeded));
+    }
+}
+
+#[test]
+fn a_lost_command_pauses_the_update_until_its_result_arrives() {
+    let mut scene = Scene::new(&[MIGRATION]);
+    scene.deploy("v2");
+    let command = scene.commands()[0];
+    scene.set_command_node(NodeState::Down);
+    scene.edit(|_| {});
+    assert_eq!((scene.phase(), scene.commands()), (Some(HoldPhase::Paused), vec![command]));
+
+    scene.set_command_node(NodeState::Ready);
+    scene.end(command, TaskState::Complete);
+    assert_eq!(scene.replicas("v2").len(), 2);
+}
+
+#[test]
+fn another_deploy_waits_for_the_running_command() {
+    let mut scene = Scene::new(&[MIGRATION]);
+    scene.deploy("v2");
+    let first = scene.commands()[0];
+    scene.deploy("v3");
+    assert_eq!(scene.commands(), [first]);
+
+    scene.end(first, TaskState::Complete);
+    assert_eq!(scene.replicas("v1").len(), 2);
+    scene.end(scene.commands()[0], TaskState::Complete);
+    assert_eq!(scene.replicas("v3").len(), 2);
+    assert_eq!(scene.web().previous.as_ref().unwrap().task.container.image, "v1");
+}
+
+#[test]
+fn fenced_replicas_make_way_for_the_command_and_return_if_it_fails() {
+    let mut scene = Scene::new(&[MIGRATION]);
+    scene.edit(|spec| {
+        spec.task.container.labels.insert(labels::ISOLATION_STOP.into(), "15s".into());
+    });
+    assert_eq!(scene.active(|_| true), scene.commands());
+
+    scene.end(scene.commands()[0], TaskState::Failed);
+    assert_eq!(scene.replicas("v1").len(), 2);
+}
+
+#[test]
+fn an_update_follows_the_result_of_its_migration_job() {
+    for (result, image) in [(TaskState::Failed, "v1"), (TaskState::Complete, "v2")] {
+        let mut scene = Scene::new(&[(labels::DEPENDS_ON, "migrate:completed")]);
+        scene.act(ChangeAuthor::Api, Change::RunJob(service_id("migrate")));
+        scene.deploy("v2");
+        assert_eq!(scene.replicas("v1").len(), 2);
+
+        let job = scene.view.tasks_of_service(service_id("migrate")).next().unwrap().id;
+        scene.end(job, result);
+        assert_eq!((scene.phase(), scene.replicas(image).len()), (None, 2));
+    }
+}
+
+#[test]
+fn stable_tasks_restart_and_scale_as_the_stable_version() {
+    let mut scene = Scene::new(&[ONE_CANARY]);
+    scene.deploy("v2");
+    let canary = scene.replicas("v2")[0];
+    for task in scene.replicas("v1") {
+        scene.end(task, TaskState::Failed);
+    }
+    scene.edit(|spec| spec.mode = ServiceMode::Replicated(3));
+    assert_eq!((scene.replicas("v1").len(), scene.serving().len()), (3, 4));
+
+    scene.promote();
+    assert_eq!(scene.replicas("v2"), scene.active(|_| true));
+    assert!(scene.serving().len() == 3 && scene.serving().contains(&canary));
+}
+
+#[test]
+fn a_failed_canary_returns_to_the_stable_version_after_many_deploys() {
+    let mut scene = Scene::new(&[ONE_CANARY]);
+    let old = scene.serving();
+    for number in 0..=limits::SERVICE_VERSIONS_MAX {
+        scene.deploy(&format!("try{number}"));
+    }
+    scene.deploy("bad");
+
+    scene.end(scene.replicas("bad")[0], TaskState::Failed);
+    assert_eq!((scene.active(|_| true), scene.cause()), (old, HoldCause::TaskFailed));
+}
+
+#[test]
+fn blue_green_switches_all_traffic_and_can_switch_back() {
+    let mut scene = Scene::new(&[(BLUE_GREEN, "manual keep 10m")]);
+    let old = scene.serving();
+    scene.deploy("v2");
+    assert!(scene.web().awaits_promotion() && scene.serving() == old);
+
+    scene.promote();
+    assert_eq!(scene.serving(), scene.replicas("v2"));
+    scene.step(HoldStep::Fail(Verdict::new(HoldCause::ErrorRate)));
+    assert_eq!(scene.active(|_| true), old);
+}
+
+#[test]
+fn a_deploy_after_the_switch_keeps_the_serving_set_as_stable() {
+    let mut scene = Scene::new(&[(BLUE_GREEN, "keep 10m")]);
+    scene.deploy("v2");
+    let second = scene.serving();
+    scene.deploy("v3");
+    assert_eq!((scene.replicas("v1"), scene.replicas("v2")), (vec![], second));
+
+    let third = scene.serving();
+    scene.promote();
+    assert_eq!((scene.phase(), scene.active(|_| true)), (None, third));
+}
+
+#[test]
+fn a_stable_replacement_gets_the_old_secret() {
+    let id = SecretOrConfigId::MAX;
+    let secret = |text: &str| {
+        let content = SensitiveBytes(text.into());
+        Arc::new(SecretOrConfigSpec { name: "key".into(), content, ..Default::default() })
+    };
+    let file = FileReference {
+        id,
+        name: "key".into(),
+        target: "key".into(),
+        uid: "0".into(),
+        gid: "0".into(),
+        mode: 0o444,
+        in_place: false,
+    };
+    let mut scene = Scene::new(&[ONE_CANARY]);
+    let kind = SecretOrConfigKind::Secret;
+    scene.act(ChangeAuthor::Api, Change::CreateSecretOrConfig { id, kind, spec: secret("old") });
+    scene.edit(|spec| spec.task.container.secrets.push(file));
+    scene.promote();
+
+    let old = scene.serving();
+    let expect = scene.view.data(id).unwrap().meta.spec_version;
+    scene.act(ChangeAuthor::Api, Change::UpdateSecretOrConfig { id, expect, spec: secret("new") });
+    scene.end(old[0], TaskState::Failed);
+
+    let view = &scene.view;
+    let stable = scene.active(|task| !view.is_new_task(task));
+    let replacement = view.task(*stable.iter().find(|id| !old.contains(id)).unwrap()).unwrap();
+    let revision = view.revision(replacement.service, replacement.revision).unwrap();
+    let given = view.content(revision.spec.container.secrets[0].id).unwrap();
+    assert_eq!(given.spec.content.0, b"old");
+
+    scene.step(HoldStep::Fail(Verdict::new(HoldCause::ErrorRate)));
+    assert_eq!(scene.active(|_| true), stable);
+}
+
+#[test]
+fn scaling_and_restarting_start_no_hold() {
+    let mut scene = Scene::new(&[MIGRATION, ONE_CANARY]);
+    scene.edit(|spec| spec.mode = ServiceMode::Replicated(3));
+    scene.edit(|spec| spec.task.force_update += 1);
+    assert!(!scene.web().delivery.was_ever_held());
+}
+
+#[test]
+fn a_deploy_keeps_the_autoscaled_count_and_wakes_a_sleeping_service() {
+    for (is_asleep, before, after) in [(false, 3, 3), (true, 0, 1)] {
+        let http = (types::web::HTTP, "shop.test");
+        let mut scene = Scene::new(&[http, (SCALE, "1-4 requests=5"), (SLEEP_AFTER, "1m")]);
+        let web = scene.web();
+        let scale = ScaleState { replicas: Some(3), is_asleep, ..ScaleState::default() };
+        let change = Change::SetScale { id: web.id, expect: web.meta.spec_version, scale };
+        scene.act(ChangeAuthor::Orchestrator, change);
+        assert_eq!(scene.serving().len(), before);
+
+        scene.deploy("v2");
+        assert_eq!(scene.replicas("v2").len(), after);
+    }
+}

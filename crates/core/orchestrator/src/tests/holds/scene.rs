@@ -1,0 +1,156 @@
+//! A cluster in which the orchestrator's plans are applied, and tasks start and stop at once.
+
+use std::sync::Arc;
+
+use base::{IdGenerator, Millis, Timestamp};
+use state::{Change, ChangeAuthor, ChangeSet, Decider, DecisionContext, EntryStamp, Snapshot};
+use testkit::{fixture, node_id, service_id};
+use types::delivery::{HoldCause, HoldPhase, HoldStep, Verdict};
+use types::{NodeState, NodeStatus, Service, ServiceSpec, Task, TaskId, TaskState, TaskStatus};
+
+use crate::Orchestrator;
+
+pub(super) struct Scene {
+    pub view: Snapshot,
+    pub now: Timestamp,
+    /// New tasks stay unplaced.
+    pub is_full: bool,
+    ids: IdGenerator,
+}
+
+impl Scene {
+    /// Runs two replicas of `web` with the image `v1`, beside a job called `migrate`.
+    pub(super) fn new(labels: &[(&str, &str)]) -> Self {
+        let fixture = fixture(
+            "now 12:00:00
+             node a ready
+             node b ready
+             service migrate job=1/1 restart=none
+             service web replicas=2 image=v1",
+        );
+        let ids = IdGenerator::new(7);
+        let mut scene = Self { view: fixture.view, now: fixture.now, is_full: false, ids };
+        scene.settle();
+
+        let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
+        scene.edit(|spec| spec.labels.extend(labels));
+        scene
+    }
+
+    pub(super) fn web(&self) -> Arc<Service> {
+        Arc::clone(self.view.service(service_id("web")).unwrap())
+    }
+
+    pub(super) fn phase(&self) -> Option<HoldPhase> {
+        self.web().hold().map(|hold| hold.phase)
+    }
+
+    pub(super) fn cause(&self) -> HoldCause {
+        self.web().delivery.decisions.last().unwrap().verdict.cause
+    }
+
+    /// The active tasks of `web` with this image, without its commands.
+    pub(super) fn replicas(&self, image: &str) -> Vec<TaskId> {
+        self.active(|task| {
+            let spec = &self.view.revision(task.service, task.revision).unwrap().spec;
+            spec.container.image == image && !spec.is_pre_deploy()
+        })
+    }
+
+    pub(super) fn commands(&self) -> Vec<TaskId> {
+        self.active(|task| self.view.is_pre_deploy(task))
+    }
+
+    pub(super) fn serving(&self) -> Vec<TaskId> {
+        self.active(|task| self.view.takes_traffic(task))
+    }
+
+    pub(super) fn active(&self, is_meant: impl Fn(&Task) -> bool) -> Vec<TaskId> {
+        let tasks = self.view.tasks_of_service(service_id("web"));
+        tasks.filter(|task| task.is_active() && is_meant(task)).map(|task| task.id).collect()
+    }
+
+    pub(super) fn edit(&mut self, change: impl FnOnce(&mut ServiceSpec)) {
+        let web = self.web();
+        let mut spec = ServiceSpec::clone(&web.spec);
+        change(&mut spec);
+        let expect = web.meta.spec_version;
+        self.act(
+            ChangeAuthor::Api,
+            Change::UpdateService { id: web.id, expect, spec: spec.into() },
+        );
+    }
+
+    pub(super) fn deploy(&mut self, image: &str) {
+        self.edit(|spec| spec.task.container.image = image.into());
+    }
+
+    pub(super) fn step(&mut self, step: HoldStep) {
+        let web = self.web();
+        let expect = web.hold().unwrap().index;
+        self.act(ChangeAuthor::Api, Change::StepHold { id: web.id, expect, step });
+    }
+
+    pub(super) fn promote(&mut self) {
+        self.step(HoldStep::Promote(Verdict::new(HoldCause::Promoted)));
+    }
+
+    pub(super) fn end(&mut self, task: TaskId, state: TaskState) {
+        self.report(task, state);
+        self.settle();
+    }
+
+    /// Commands run on node `b`, and everything else on node `a`.
+    pub(super) fn set_command_node(&mut self, state: NodeState) {
+        let id = node_id("b");
+        let status = NodeStatus { state, ..self.view.node(id).unwrap().status.clone() };
+        self.act(ChangeAuthor::Dispatch, Change::SetNodeStatus { id, status });
+    }
+
+    pub(super) fn act(&mut self, author: ChangeAuthor, change: Change) {
+        self.apply(&ChangeSet::one(author, change));
+        self.settle();
+    }
+
+    /// Lets half a minute pass.
+    pub(super) fn settle(&mut self) {
+        for _ in 0..30 {
+            self.now = self.now + Millis::from_secs(1);
+            for name in ["migrate", "web"] {
+                let silent = &std::collections::BTreeMap::new();
+                let mut ctx =
+                    DecisionContext { view: &self.view, now: self.now, silent, ids: &mut self.ids };
+                let plan = Orchestrator::decide(&mut ctx, service_id(name));
+                plan.change_sets.iter().for_each(|change_set| self.apply(change_set));
+            }
+
+            let view = self.view.clone();
+            view.tasks().for_each(|task| self.run(task));
+        }
+        assert_eq!(state::verify(&self.view), Ok(()));
+    }
+
+    fn run(&mut self, task: &Task) {
+        if task.node.is_none() && task.is_active() && !self.is_full {
+            let node = node_id(if self.view.is_pre_deploy(task) { "b" } else { "a" });
+            self.apply(&ChangeSet::one(ChangeAuthor::Allocator, Change::AdmitTasks(vec![task.id])));
+            let assign = Change::AssignTasks(vec![(task.id, node)]);
+            self.apply(&ChangeSet::one(ChangeAuthor::Scheduler, assign));
+        } else if task.holds_resources() && task.status.state < task.desired {
+            self.report(task.id, task.desired.min(TaskState::Shutdown));
+        }
+    }
+
+    fn report(&mut self, task: TaskId, state: TaskState) {
+        let status = TaskStatus { state, at: self.now, ..TaskStatus::default() };
+        self.apply(&ChangeSet::one(
+            ChangeAuthor::Dispatch,
+            Change::ReportTasks(vec![(task, status)]),
+        ));
+    }
+
+    fn apply(&mut self, change_set: &ChangeSet) {
+        let stamp = EntryStamp { index: self.view.index() + 1, time: self.now };
+        assert_eq!(self.view.apply(stamp, change_set, &mut Vec::new()), Ok(()), "{change_set:?}");
+    }
+}

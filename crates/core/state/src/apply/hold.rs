@@ -1,0 +1,298 @@
+//! Moves a held update through its phases.
+//!
+//! The entry that ends a hold also stops the tasks that lose. Afterwards, the orchestrator sees
+//! ordinary slots, and can't mistake a rejected task for the replacement of a stable one.
+
+use std::sync::Arc;
+
+use types::delivery::{HoldCause, HoldDecision, HoldPhase, HoldStep, Verdict};
+use types::{
+    ErrorCode, Fault, Service, ServiceId, Task, TaskId, TaskState, UpdateCause, UpdateState,
+    UpdateStatus, limits,
+};
+
+use crate::apply::{ChangeOrigin, EntryStamp, missing};
+use crate::{ApplyError, RollbackTarget, Snapshot, StateEvent};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum TaskSet {
+    Stable,
+    New,
+}
+
+/// A working copy of a service whose hold is being changed. `view` still has the earlier hold.
+pub(super) struct HoldEdit<'a> {
+    pub view: &'a Snapshot,
+    pub stamp: EntryStamp,
+    pub service: Service,
+    stopped: Vec<TaskId>,
+}
+
+impl Snapshot {
+    pub(super) fn step_hold(
+        &mut self,
+        stamp: EntryStamp,
+        (id, expect): (ServiceId, u64),
+        step: &HoldStep,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        let service = Arc::clone(self.service(id).ok_or_else(|| missing("service", &id))?);
+        let hold = service.hold().filter(|hold| hold.index == expect);
+        let phase = hold.ok_or_else(|| out_of_date(&service))?.phase;
+
+        match step {
+            HoldStep::Check => Ok(()),
+            HoldStep::PinStable => self.pin_stable(stamp, &service, events),
+            HoldStep::RunCommand(task) => self.run_command(stamp, &service, *task, events),
+            HoldStep::Advance => self.edit_hold(stamp, id, events, |edit| edit.advance(phase)),
+            HoldStep::Promote(verdict) => {
+                self.edit_hold(stamp, id, events, |edit| edit.promote(phase, verdict))
+            }
+            HoldStep::Fail(verdict) if self.can_return_to_stable(&service) => {
+                self.fail_hold(stamp, &service, verdict, events)
+            }
+            HoldStep::Fail(verdict) | HoldStep::Pause(verdict) => {
+                self.edit_hold(stamp, id, events, |edit| {
+                    edit.pause(verdict);
+                    Ok(())
+                })
+            }
+        }
+    }
+
+    fn can_return_to_stable(&self, service: &Service) -> bool {
+        service.stable().is_some()
+            && self.resolve_rollback(service, RollbackTarget::BeforeFailure).is_ok()
+    }
+
+    fn fail_hold(
+        &mut self,
+        stamp: EntryStamp,
+        service: &Service,
+        verdict: &Verdict,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        let message = format!("update rolled back: {verdict}");
+        let state = UpdateState::RollbackStarted;
+        let status = UpdateStatus::new(state, stamp.time, UpdateCause::TasksFailed, message);
+        let entry = (stamp, ChangeOrigin::default());
+        let expect = (service.id, service.meta.spec_version);
+        self.roll_back(entry, expect, RollbackTarget::BeforeFailure, &status, events)?;
+
+        // The rollback has ended the hold, and recorded it as cancelled.
+        self.with_service(stamp, service.id, events, |service| {
+            if let Some(decision) = service.delivery.decisions.last_mut() {
+                decision.verdict.clone_from(verdict);
+            }
+        })
+    }
+
+    /// Stores the result of `change`, unless it has changed nothing.
+    pub(super) fn edit_hold(
+        &mut self,
+        stamp: EntryStamp,
+        id: ServiceId,
+        events: &mut Vec<StateEvent>,
+        change: impl FnOnce(&mut HoldEdit<'_>) -> Result<(), ApplyError>,
+    ) -> Result<(), ApplyError> {
+        let old = Arc::clone(self.service(id).ok_or_else(|| missing("service", &id))?);
+        let mut edit =
+            HoldEdit { view: &*self, stamp, service: Service::clone(&old), stopped: Vec::new() };
+        change(&mut edit)?;
+        let HoldEdit { mut service, stopped, .. } = edit;
+        if service.delivery == old.delivery && service.update == old.update {
+            return Ok(());
+        }
+
+        // A later rollback skips the deploys and the scaling that happened during the hold.
+        let is_released = service.hold().is_none() && service.meta.spec_version != stamp.index;
+        let stable = self.stable_version(&service);
+        if let Some(stable) = stable.or_else(|| self.stable_version(&old).filter(|_| is_released)) {
+            service.previous = self.stable_spec(&service).or_else(|| self.stable_spec(&old));
+            self.set_previous_files(id, &stable.files);
+        }
+
+        // The network map derives from task events which tasks get traffic.
+        let is_switched =
+            |it: &Service| it.hold().is_some_and(|it| it.phase == HoldPhase::Switched);
+        if is_switched(&old) != is_switched(&service) {
+            let tasks = self.tasks_of_service(id).filter(|task| task.is_active());
+            events.extend(tasks.map(|it| StateEvent::Task {
+                task: it.id,
+                service: id,
+                node: it.node,
+            }));
+        }
+
+        self.with_service(stamp, id, events, |stored| *stored = service)?;
+        for task in stopped {
+            self.with_task(stamp, task, events, |task| task.desired = TaskState::Shutdown)?;
+        }
+        self.release_stable_revision(&old);
+        Ok(())
+    }
+
+    pub(super) fn release_stable_revision(&mut self, old: &Service) {
+        if let Some(stable) = old.stable() {
+            self.release_revision((old.id, stable.revision));
+        }
+    }
+}
+
+impl HoldEdit<'_> {
+    /// The number of the service's current version.
+    pub(super) fn version(&self) -> u64 {
+        self.view.history(&self.service).current().map_or(0, |version| version.number)
+    }
+
+    pub(super) fn enter(&mut self, phase: HoldPhase) {
+        let Some(hold) = &mut self.service.delivery.hold else { return };
+        hold.phase = phase;
+        hold.since = self.stamp.time;
+        hold.index = self.stamp.index;
+
+        let message = format!("update in progress: {}", phase.description());
+        self.service.update = Some(UpdateStatus::new(
+            UpdateState::Updating,
+            hold.started,
+            UpdateCause::Other,
+            message,
+        ));
+    }
+
+    pub(super) fn record(&mut self, version: u64, verdict: Verdict) {
+        let Some(phase) = self.service.hold().map(|hold| hold.phase) else { return };
+        let decisions = &mut self.service.delivery.decisions;
+        decisions.retain(|decision| decision.version != version);
+        decisions.push(HoldDecision { version, at: self.stamp.time, phase, verdict });
+
+        let surplus = decisions.len().saturating_sub(limits::SERVICE_VERSIONS_MAX);
+        decisions.drain(..surplus);
+    }
+
+    pub(super) fn stop(&mut self, set: TaskSet) {
+        self.stop_if(set, |_| true);
+    }
+
+    fn stop_if(&mut self, set: TaskSet, is_meant: impl Fn(&Task) -> bool) {
+        let view = self.view;
+        let tasks = view.tasks_of_service(self.service.id).filter(|task| {
+            task.desired <= TaskState::Running
+                && !view.is_pre_deploy(task)
+                && view.is_new_task(task) == (set == TaskSet::New)
+                && is_meant(task)
+        });
+        self.stopped.extend(tasks.map(|task| task.id));
+    }
+
+    fn advance(&mut self, phase: HoldPhase) -> Result<(), ApplyError> {
+        let needs_command = self.service.spec.pre_deploy().is_some()
+            && self.service.hold().is_some_and(|hold| !hold.is_prepared);
+        let is_manual = self.service.spec.blue_green().is_some_and(|it| it.is_manual);
+        self.check_new_tasks()?;
+
+        match phase {
+            HoldPhase::Waiting if needs_command => self.enter(HoldPhase::PreDeploy),
+            HoldPhase::Waiting | HoldPhase::PreDeploy | HoldPhase::Paused => {
+                self.finish_preparation(&Verdict::new(HoldCause::Ready));
+            }
+            HoldPhase::CanaryStarting => self.enter(HoldPhase::Canary),
+            HoldPhase::PreviewStarting if is_manual => self.enter(HoldPhase::Preview),
+            HoldPhase::PreviewStarting | HoldPhase::Preview if !is_manual => {
+                self.enter(HoldPhase::Switched);
+            }
+            _ => return Err(out_of_date(&self.service)),
+        }
+        Ok(())
+    }
+
+    fn finish_preparation(&mut self, verdict: &Verdict) {
+        if let Some(hold) = &mut self.service.delivery.hold {
+            hold.is_prepared = true;
+        }
+
+        let has_stable_tasks =
+            self.service.stable().is_some() && self.service.wanted_replicas() != Some(0);
+        if has_stable_tasks && self.service.spec.canary().is_some() {
+            self.enter(HoldPhase::CanaryStarting);
+        } else if has_stable_tasks && self.service.spec.blue_green().is_some() {
+            self.enter(HoldPhase::PreviewStarting);
+        } else {
+            self.release(verdict);
+        }
+    }
+
+    fn promote(&mut self, phase: HoldPhase, verdict: &Verdict) -> Result<(), ApplyError> {
+        self.check_new_tasks()?;
+        match phase {
+            HoldPhase::Waiting | HoldPhase::PreDeploy => {
+                return Err(self.not_ready(&format!("it is {}", phase.description())));
+            }
+            HoldPhase::Paused => self.finish_preparation(verdict),
+            HoldPhase::PreviewStarting | HoldPhase::Preview => self.enter(HoldPhase::Switched),
+            HoldPhase::CanaryStarting | HoldPhase::Canary => {
+                // Each canary takes over its slot, and the rolling update replaces the rest.
+                let taken = self.view.ready_new_slots(&self.service);
+                self.stop_if(TaskSet::Stable, |task| taken.contains(&task.slot));
+                self.stop_if(TaskSet::New, |task| !taken.contains(&task.slot));
+                self.release(verdict);
+            }
+            HoldPhase::Switched => {
+                self.stop(TaskSet::Stable);
+                self.release(verdict);
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the hold, and leaves the rest to an ordinary rolling update.
+    fn release(&mut self, verdict: &Verdict) {
+        self.record(self.version(), verdict.clone());
+
+        // A rollback must not start an earlier attempt whose command never succeeded.
+        let earlier = self.service.delivery.decision_about(self.version().saturating_sub(1));
+        if earlier.is_some_and(|decision| !decision.verdict.cause.is_accepted()) {
+            self.service.previous = None;
+        }
+
+        let message = "update in progress";
+        let status =
+            UpdateStatus::new(UpdateState::Updating, self.stamp.time, UpdateCause::Other, message);
+        self.service.update = self.service.stable().is_some().then_some(status);
+        self.service.delivery.hold = None;
+    }
+
+    fn pause(&mut self, verdict: &Verdict) {
+        self.record(self.version(), verdict.clone());
+        self.stop(TaskSet::New);
+        self.enter(HoldPhase::Paused);
+
+        let started = self.service.hold().map_or(self.stamp.time, |hold| hold.started);
+        let message = format!("update paused: {verdict}");
+        self.service.update = Some(UpdateStatus::new(
+            UpdateState::Paused,
+            started,
+            UpdateCause::TasksFailed,
+            message,
+        ));
+    }
+
+    /// A new task may have failed since the step was decided.
+    fn check_new_tasks(&self) -> Result<(), ApplyError> {
+        match self.view.are_new_tasks_ready(&self.service) {
+            true => Ok(()),
+            false => Err(self.not_ready("some of its new tasks are not running")),
+        }
+    }
+
+    fn not_ready(&self, reason: &str) -> ApplyError {
+        let name = &self.service.spec.name;
+        let message = format!("the update of service {name} cannot be promoted yet: {reason}");
+        let hint = format!("try again later, or cancel it with `shoal service rollback {name}`");
+        ApplyError::Invalid(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint))
+    }
+}
+
+pub(super) fn out_of_date(service: &Service) -> ApplyError {
+    ApplyError::OutOfDate { what: format!("the update of service {}", service.spec.name) }
+}

@@ -1,0 +1,78 @@
+//! Creates the extra revisions of a hold: one for the pre-deploy command, and one for stable tasks
+//! that need old secrets. A revision's number is a Raft index, so each needs an entry of its own.
+
+use types::delivery::{HoldPhase, PRE_DEPLOY_TASK};
+use types::{Healthcheck, RestartCondition, Service, ServiceSpec, Slot, TaskId, TaskState};
+
+use super::hold::out_of_date;
+use super::{EntryStamp, TaskBatch};
+use crate::{ApplyError, Snapshot, StateEvent};
+
+impl Snapshot {
+    pub(super) fn pin_stable(
+        &mut self,
+        stamp: EntryStamp,
+        service: &Service,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        let is_free = self.revision(service.id, stamp.index).is_none();
+        let spec = self.pinned_spec(service).filter(|_| is_free);
+        self.insert_revision(service.id, stamp.index, &spec.ok_or_else(|| out_of_date(service))?);
+
+        self.with_service(stamp, service.id, events, |service| {
+            if let Some(stable) = service.delivery.hold.as_mut().and_then(|it| it.stable.as_mut()) {
+                stable.revision = stamp.index;
+                stable.pinned.push(stamp.index);
+            }
+        })?;
+        self.release_stable_revision(service);
+        Ok(())
+    }
+
+    /// The hold records the task in the entry that creates it, so no leader can start another.
+    pub(super) fn run_command(
+        &mut self,
+        stamp: EntryStamp,
+        service: &Service,
+        task: TaskId,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        let id = service.id;
+        let is_due = self.revision(id, stamp.index).is_none()
+            && service
+                .hold()
+                .is_some_and(|it| it.phase == HoldPhase::PreDeploy && it.command.is_none());
+        let spec = command_spec(&service.spec).filter(|_| is_due);
+        self.add_revision(id, stamp.index, &spec.ok_or_else(|| out_of_date(service))?);
+
+        // The first slot gives the command the first replica's volumes.
+        let batch = TaskBatch { service: id, revision: stamp.index, desired: TaskState::Running };
+        self.create_task(stamp, batch, task.0, (Slot::Replica(1), None), events)?;
+        self.with_service(stamp, id, events, |service| {
+            if let Some(hold) = &mut service.delivery.hold {
+                hold.command = Some(task);
+            }
+        })
+    }
+}
+
+/// The new template without its ports and health check, and without anything for which the command
+/// would have to compete with a replica.
+fn command_spec(spec: &ServiceSpec) -> Option<ServiceSpec> {
+    let command = spec.pre_deploy()?;
+    let (program, args) = command.split_first()?;
+
+    let mut task = spec.task.clone();
+    task.container.command = vec![program.clone()];
+    task.container.args = args.to_vec();
+    task.container.healthcheck =
+        Some(Healthcheck { test: vec!["NONE".to_owned()], ..Healthcheck::default() });
+    task.container.labels.insert(PRE_DEPLOY_TASK.to_owned(), "true".to_owned());
+    // Other containers can resolve a host name, and would connect to the command.
+    task.container.hostname.clear();
+
+    task.restart.condition = RestartCondition::None;
+    task.placement.max_replicas = 0;
+    task.networks.iter_mut().for_each(|network| network.addresses.clear());
+    Some(ServiceSpec { task, ..ServiceSpec::default() })
+}

@@ -1,0 +1,204 @@
+//! Starts, restarts or cancels a hold when a service's spec or files change. This happens in the
+//! same Raft entry as the change, so the orchestrator never sees a new version without its hold.
+
+use std::sync::Arc;
+
+use types::delivery::{Hold, HoldCause, HoldPhase, StableVersion, Verdict};
+use types::{
+    Service, ServiceHistory, ServiceId, ServiceSpec, ServiceVersion, TaskSpec, TaskState,
+    UpdateState, VersionCause, limits,
+};
+
+use super::hold::{HoldEdit, TaskSet};
+use crate::apply::EntryStamp;
+use crate::history::NewVersion;
+use crate::{ApplyError, Snapshot, StateEvent};
+
+/// A change to a service, which has already been stored.
+struct SpecChange<'a> {
+    old: &'a Service,
+    /// The version that `old` was at.
+    before: &'a ServiceVersion,
+    new: &'a NewVersion<'a>,
+}
+
+impl SpecChange<'_> {
+    fn is_restart(&self) -> bool {
+        self.old.spec.task.force_update != self.new.spec.task.force_update
+    }
+
+    /// `true` if tasks of `version` have to be replaced, for another reason than a restart.
+    fn replaces(&self, version: &ServiceVersion) -> bool {
+        let spec = &self.new.spec;
+        let task = TaskSpec { force_update: spec.task.force_update, ..version.spec.task.clone() };
+        version.files != self.new.files
+            || !task.satisfies(&spec.task)
+            || !version.spec.host_ports().eq(spec.host_ports())
+    }
+
+    /// `true` if the new tasks can't continue their trial.
+    fn interrupts_trial(&self) -> bool {
+        let kind = |spec: &ServiceSpec| {
+            (spec.is_stopped(), spec.canary().is_some(), spec.blue_green().is_some())
+        };
+        self.is_restart() || kind(&self.old.spec) != kind(&self.new.spec)
+    }
+}
+
+impl Snapshot {
+    pub(super) fn deliver_first_version(
+        &mut self,
+        stamp: EntryStamp,
+        id: ServiceId,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        if self.format_level() < limits::DELIVERY_LEVEL {
+            return Ok(());
+        }
+
+        self.edit_hold(stamp, id, events, |edit| {
+            edit.service.delivery.scale = edit.service.scale_after_deploy(stamp.time);
+            if edit.service.spec.pre_deploy().is_some() {
+                edit.begin(None, stamp.index);
+            }
+            Ok(())
+        })
+    }
+
+    /// `old` and `history` are from before the change.
+    pub(super) fn deliver_change(
+        &mut self,
+        stamp: EntryStamp,
+        (old, history): (&Service, &ServiceHistory),
+        new: &NewVersion<'_>,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        let Some(before) = history.current() else { return Ok(()) };
+        if self.format_level() < limits::DELIVERY_LEVEL || new.spec.mode.is_job() {
+            return Ok(());
+        }
+
+        let change = SpecChange { old, before, new };
+        self.edit_hold(stamp, old.id, events, |edit| {
+            edit.service.delivery.scale = edit.service.scale_after_deploy(stamp.time);
+            match old.hold() {
+                Some(hold) => edit.change_held(hold, &change),
+                None => edit.hold_if_needed(&change),
+            }
+            Ok(())
+        })
+    }
+}
+
+impl HoldEdit<'_> {
+    fn begin(&mut self, stable: Option<StableVersion>, first_revision: u64) {
+        self.service.delivery.hold = Some(Hold {
+            phase: HoldPhase::Waiting,
+            since: self.stamp.time,
+            index: self.stamp.index,
+            started: self.stamp.time,
+            first_revision,
+            stable,
+            command: None,
+            is_prepared: false,
+        });
+        self.enter(HoldPhase::Waiting);
+    }
+
+    fn hold_if_needed(&mut self, change: &SpecChange<'_>) {
+        let spec = &change.new.spec;
+        let has_command = spec.pre_deploy().is_some();
+        let is_wanted = has_command
+            || spec.canary().is_some()
+            || spec.blue_green().is_some()
+            || !self.view.update_prerequisites(spec).is_empty();
+        if !is_wanted
+            || change.new.cause != VersionCause::Update
+            || self.service.revision == change.old.revision
+            || !change.replaces(change.before)
+        {
+            return;
+        }
+
+        match self.running_version(change) {
+            Some(running) if change.replaces(&running) => {
+                let revision = change.old.revision;
+                let stable =
+                    StableVersion { version: running.number, revision, pinned: Vec::new() };
+                self.begin(Some(stable), self.service.revision);
+            }
+            None if has_command => self.begin(None, self.service.revision),
+            _ => {}
+        }
+    }
+
+    /// The version to keep running, or `None` if the service is not running.
+    fn running_version(&self, change: &SpecChange<'_>) -> Option<Arc<ServiceVersion>> {
+        let old = change.old;
+        let state = old.update.as_ref().map(|update| update.state);
+        let is_running = old.is_asleep()
+            || state.is_some_and(UpdateState::is_in_progress)
+            || self.view.tasks_of_service(old.id).any(|task| task.desired <= TaskState::Running);
+        if !is_running {
+            return None;
+        }
+
+        let last = self.view.live_version_before(&self.service, self.version())?;
+        // A version whose rolling update has failed must not spread any further.
+        let has_failed = state == Some(UpdateState::Paused) && last.number == change.before.number;
+        let earlier = self.view.live_version_before(&self.service, last.number);
+        Some(earlier.filter(|_| has_failed).unwrap_or(last))
+    }
+
+    fn change_held(&mut self, hold: &Hold, change: &SpecChange<'_>) {
+        let held = change.before.number;
+        let is_other = change.replaces(change.before);
+        let is_rollback = change.new.cause != VersionCause::Update;
+        let is_switched = hold.phase == HoldPhase::Switched;
+        let is_cancelled = self.view.stable_version(change.old).is_some_and(|stable| {
+            !change.replaces(&stable) || is_rollback && is_other && !is_switched
+        });
+
+        if is_cancelled {
+            self.record(held, Verdict::new(HoldCause::Cancelled));
+            self.stop(TaskSet::New);
+            self.service.delivery.hold = None;
+            // A second rollback would release the held version without its checks.
+            self.service.previous = None;
+        } else if is_switched && (is_other || change.interrupts_trial()) {
+            // The set that has the traffic becomes the stable one.
+            self.record(held, Verdict::new(HoldCause::Ready));
+            self.stop(TaskSet::Stable);
+            self.service.delivery.hold = None;
+            self.hold_if_needed(change);
+        } else {
+            self.continue_held(hold, change, is_other);
+        }
+    }
+
+    fn continue_held(&mut self, hold: &Hold, change: &SpecChange<'_>, is_other: bool) {
+        let old = &change.old.spec;
+        let new = &change.new.spec;
+        let has_other_command = !hold.is_prepared && old.pre_deploy() != new.pre_deploy();
+        // A command that may have succeeded only runs again if the user insists.
+        let is_retry = hold.phase == HoldPhase::Paused
+            && (change.is_restart() || old == new && !change.old.is_command_lost());
+        let is_new_attempt = is_other || has_other_command || is_retry;
+
+        let held = change.before.number;
+        if held != self.version() && hold.phase != HoldPhase::Paused {
+            self.record(held, Verdict::new(HoldCause::Superseded));
+        }
+
+        let can_wait_again = hold.phase.has_new_tasks() || hold.phase == HoldPhase::Waiting;
+        if is_new_attempt {
+            self.stop(TaskSet::New);
+            self.begin(hold.stable.clone(), hold.first_revision);
+        } else if can_wait_again && change.interrupts_trial() {
+            self.stop(TaskSet::New);
+            self.enter(HoldPhase::Waiting);
+        } else {
+            self.service.update.clone_from(&change.old.update);
+        }
+    }
+}

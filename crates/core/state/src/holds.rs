@@ -1,0 +1,145 @@
+//! Answers questions about held updates: which set a task belongs to, and which version serves.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use types::delivery::{HoldPhase, HoldStep};
+use types::labels::{Dependency, StartCondition};
+use types::{Service, ServiceSpec, ServiceVersion, Slot, Task, TaskState};
+
+use crate::{Change, ChangeSet, Snapshot};
+
+impl Snapshot {
+    /// `true` if the change set must be committed before anything is decided from its result. A
+    /// working copy only guesses its Raft index. If a deploy takes that index instead, the later
+    /// decisions would apply to the deployed version and bypass its hold.
+    #[must_use]
+    pub fn moves_hold(&self, change_set: &ChangeSet) -> bool {
+        change_set.changes.iter().any(|change| match change {
+            Change::StepHold { step, .. } => *step != HoldStep::Check,
+            Change::RollBack { id, .. } => {
+                self.service(*id).is_some_and(|service| service.delivery.was_ever_held())
+            }
+            _ => false,
+        })
+    }
+
+    /// `true` if the task runs a pre-deploy command.
+    #[must_use]
+    pub fn is_pre_deploy(&self, task: &Task) -> bool {
+        self.revision(task.service, task.revision).is_some_and(|it| it.spec.is_pre_deploy())
+    }
+
+    /// `true` for a canary, or a task in the new set of a blue-green update.
+    #[must_use]
+    pub fn is_new_task(&self, task: &Task) -> bool {
+        let hold = self.service(task.service).and_then(|service| service.hold());
+        hold.is_some_and(|hold| !hold.is_stable(task.revision)) && !self.is_pre_deploy(task)
+    }
+
+    /// `true` if the task gets its service's traffic while it is running.
+    #[must_use]
+    pub fn takes_traffic(&self, task: &Task) -> bool {
+        let Some(service) = self.service(task.service) else { return true };
+        let serves_new = service.hold().is_some_and(|hold| hold.phase.serves_new_tasks());
+        self.is_replica(service, task) || serves_new && self.is_new_task(task)
+    }
+
+    /// `false` for a pre-deploy command, a canary, and the idle set of a blue-green update.
+    #[must_use]
+    pub fn is_replica(&self, service: &Service, task: &Task) -> bool {
+        if !service.delivery.was_ever_held() {
+            return true;
+        }
+        let is_live = service.hold().is_none_or(|hold| {
+            hold.is_stable(task.revision) != (hold.phase == HoldPhase::Switched)
+        });
+        is_live && !self.is_pre_deploy(task)
+    }
+
+    /// The slots in which a new task is running on a reachable node.
+    #[must_use]
+    pub fn ready_new_slots(&self, service: &Service) -> BTreeSet<Slot> {
+        let ready = self.tasks_of_service(service.id).filter(|task| {
+            task.is_active()
+                && task.status.state == TaskState::Running
+                && self.is_new_task(task)
+                && self.node_of(task).is_some_and(|node| !node.is_lost())
+        });
+        ready.map(|task| task.slot).collect()
+    }
+
+    /// `true` if the held update has all the new tasks that it needs.
+    #[must_use]
+    pub fn are_new_tasks_ready(&self, service: &Service) -> bool {
+        self.ready_new_slots(service).len() as u64 >= service.wanted_new_tasks()
+    }
+
+    pub(crate) fn stable_version(&self, service: &Service) -> Option<Arc<ServiceVersion>> {
+        let number = service.stable()?.version;
+        self.history(service).version(number).cloned()
+    }
+
+    /// The spec of a held update's stable tasks, at the service's current scale.
+    #[must_use]
+    pub fn stable_spec(&self, service: &Service) -> Option<Arc<ServiceSpec>> {
+        let revision = self.revision(service.id, service.stable()?.revision)?;
+        let mut spec = self.stable_version(service)?.spec.restored_over(&service.spec);
+        // A forced update that fails must not restart the stable tasks.
+        spec.task.force_update = revision.spec.force_update;
+        Some(Arc::new(spec))
+    }
+
+    /// The spec whose ports and networks clients use. A held update changes them when it goes live.
+    #[must_use]
+    pub fn serving_spec(&self, service: &Service) -> Arc<ServiceSpec> {
+        let held = service.hold().filter(|hold| hold.phase != HoldPhase::Switched);
+        held.and_then(|_| self.stable_spec(service)).unwrap_or_else(|| Arc::clone(&service.spec))
+    }
+
+    /// The stable spec, with the IDs of the secret and config contents that belong to it.
+    pub(crate) fn pinned_spec(&self, service: &Service) -> Option<ServiceSpec> {
+        let spec = self.stable_spec(service)?;
+        Some(self.with_contents(&spec, &self.stable_version(service)?.files))
+    }
+
+    /// `true` if a task from the stable revision would differ from the stable version, as it does
+    /// when a secret has new content.
+    #[must_use]
+    pub fn needs_pinning(&self, service: &Service) -> bool {
+        let revision = service.stable().and_then(|it| self.revision(service.id, it.revision));
+        let both = revision.zip(self.pinned_spec(service));
+        both.is_some_and(|(revision, spec)| !revision.spec.satisfies(&spec.task))
+    }
+
+    /// The newest version before `number`, skipping those that were held and never went live.
+    #[must_use]
+    pub fn live_version_before(
+        &self,
+        service: &Service,
+        number: u64,
+    ) -> Option<Arc<ServiceVersion>> {
+        let went_live = |number: u64| {
+            service.delivery.decision_about(number).is_none_or(|it| it.verdict.cause.is_accepted())
+        };
+        let history = self.history(service);
+        history.versions.iter().rfind(|it| it.number < number && went_live(it.number)).cloned()
+    }
+
+    /// The dependencies that hold an update of this spec: jobs that have to complete, and services
+    /// with a pre-deploy command.
+    #[must_use]
+    pub fn update_prerequisites(&self, spec: &ServiceSpec) -> Vec<&Arc<Service>> {
+        let prerequisite = |wanted: &Dependency| {
+            let other =
+                spec.dependency_candidates(wanted).find_map(|name| self.service_by_name(&name))?;
+            let holds = match other.spec.mode.is_job() {
+                true => wanted.on == StartCondition::Completed && !other.spec.is_scheduled(),
+                // A rollback may have removed the command that has just failed.
+                false => other.spec.pre_deploy().is_some() || other.delivery.was_ever_held(),
+            };
+            (holds && !other.spec.is_stopped() && other.spec.name != spec.name).then_some(other)
+        };
+        spec.dependencies().iter().filter_map(prerequisite).collect()
+    }
+}
