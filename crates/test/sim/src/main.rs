@@ -28,6 +28,9 @@ struct Args {
     /// Simulate a database with replicated volumes
     #[arg(long)]
     volumes: bool,
+    /// Simulate pre-deploy commands, canaries and blue-green updates
+    #[arg(long, conflicts_with = "volumes")]
+    holds: bool,
     /// Start no more seeds once one has failed
     #[arg(long)]
     fail_fast: bool,
@@ -69,6 +72,7 @@ fn main() -> ExitCode {
                     let plan =
                         SimPlan { chaos: Millis::from_secs(args.chaos), ..SimPlan::new(seed) };
                     let plan = if args.volumes { SimPlan::for_volumes(seed) } else { plan };
+                    let plan = if args.holds { SimPlan::for_holds(seed) } else { plan };
                     failed.fetch_add(u64::from(!run_seed(plan)), Ordering::Relaxed);
                 }
             });

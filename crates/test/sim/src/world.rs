@@ -3,6 +3,7 @@
 //!
 //! Every choice comes from the seed. The `users` module simulates what users do meanwhile.
 
+mod holds;
 mod maintenance;
 mod records;
 pub mod scenes;
@@ -29,8 +30,8 @@ use types::{
 };
 
 use crate::invariants::{
-    AtMostOnceCheck, AvailabilityCheck, MonotonicCheck, check_converged, check_jobs, check_running,
-    check_services, check_slots, check_updates,
+    AtMostOnceCheck, AvailabilityCheck, HoldCheck, MonotonicCheck, check_converged, check_jobs,
+    check_running, check_services, check_slots, check_updates,
 };
 use crate::link::{Dialer, SimNetwork};
 use crate::raft_group::{RaftGroup, SimStore, address};
@@ -58,6 +59,8 @@ pub enum Scenario {
     Maintenance,
     /// A database with replicated volumes, on hosts that fail and whose clocks differ by 5%.
     Volumes,
+    /// Held updates of good and bad versions, while every component fails occasionally.
+    Holds,
 }
 
 impl SimPlan {
@@ -66,6 +69,11 @@ impl SimPlan {
         let kind = if seed.is_multiple_of(4) { Scenario::Maintenance } else { Scenario::Faults };
         let chaos = Millis::from_secs(60);
         Self { seed, managers: 3, hosts: 5, kind, chaos, leader_lost_at: None }
+    }
+
+    #[must_use]
+    pub fn for_holds(seed: u64) -> Self {
+        Self { kind: Scenario::Holds, chaos: Millis::from_secs(120), ..Self::new(seed) }
     }
 
     #[must_use]
@@ -106,6 +114,7 @@ pub fn run(plan: SimPlan) -> SimOutcome {
         let violation = match plan.kind {
             Scenario::Faults => world.play().await.err(),
             Scenario::Maintenance => world.maintain().await.err(),
+            Scenario::Holds => world.play_holds().await.err(),
             Scenario::Volumes => world.play_volumes().await.err(),
         };
         SimOutcome {
@@ -164,6 +173,7 @@ struct World {
     backwards: MonotonicCheck,
     floors: AvailabilityCheck,
     twice: AtMostOnceCheck,
+    holds: HoldCheck,
     disks: crate::disks::Disks,
     names: u64,
     faults: u64,
@@ -182,11 +192,11 @@ impl World {
         let clock = SimClock::default();
         let rate = |host: usize| match plan.kind {
             Scenario::Volumes => 1_000 + 50 * (plan.seed >> host & 1),
-            Scenario::Faults | Scenario::Maintenance => 1_000,
+            Scenario::Faults | Scenario::Maintenance | Scenario::Holds => 1_000,
         };
         let hosts = gates.iter().enumerate().map(|(number, gate)| HostState {
             host: match plan.kind {
-                Scenario::Faults | Scenario::Volumes => {
+                Scenario::Faults | Scenario::Volumes | Scenario::Holds => {
                     FakeHost::flaky(split(), gate.clone()).with_rate(rate(number))
                 }
                 Scenario::Maintenance => FakeHost::reliable(split()),
@@ -215,6 +225,7 @@ impl World {
             backwards: MonotonicCheck::default(),
             floors: AvailabilityCheck::default(),
             twice: AtMostOnceCheck::default(),
+            holds: HoldCheck::default(),
             disks: crate::disks::Disks::default(),
             names: 0,
             faults: 0,
@@ -430,6 +441,12 @@ impl World {
     fn check(&mut self, calm: bool) -> Result<(), String> {
         let view: Snapshot = self.group.committed();
         state::verify(&view)?;
+        if self.plan.kind == Scenario::Holds {
+            // The other checks expect one set of tasks in a service's slots.
+            self.backwards.check(&view)?;
+            return self.holds.check(&view, &self.seen().0);
+        }
+
         check_slots(&view)?;
         check_jobs(&view)?;
         check_services(&view, &self.known)?;
@@ -453,6 +470,7 @@ impl World {
         let until = Some(Millis(self.clock.monotonic().0 + span.0));
         self.faults += 1;
         match self.random.random_below(20) {
+            0..=7 if self.plan.kind == Scenario::Holds => self.act_as_deployer().await,
             0..=7 => self.act_as_user().await,
             8..=10 => self.hosts[host].host.exit_nth(span.0, (span.0 % 3) as i32),
             11..=12 if self.hosts[host].down_until.is_none() => {

@@ -79,3 +79,11 @@ fn an_early_rollback_and_a_repeated_empty_start_lose_nothing() {
 fn a_user_may_accept_a_loss_above_the_limit() {
     assert_eq!(run(SimPlan::for_volumes(703)).violation, None);
 }
+
+#[test]
+fn held_updates_keep_their_promises() {
+    for seed in 1..=12 {
+        let outcome = run(SimPlan::for_holds(seed));
+        assert_eq!(outcome.violation, None, "sim --holds --seed {seed}\n{}", outcome.state);
+    }
+}

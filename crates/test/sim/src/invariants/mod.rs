@@ -4,6 +4,7 @@
 mod at_most_once;
 mod availability;
 mod converged;
+mod holds;
 mod jobs;
 mod lost_service;
 mod monotonic;
@@ -12,6 +13,7 @@ mod slots;
 pub(crate) use at_most_once::AtMostOnceCheck;
 pub(crate) use availability::AvailabilityCheck;
 pub(crate) use converged::{check_converged, check_updates};
+pub(crate) use holds::HoldCheck;
 pub(crate) use jobs::check_jobs;
 pub(crate) use lost_service::check_services;
 pub(crate) use monotonic::MonotonicCheck;

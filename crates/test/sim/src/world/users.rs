@@ -119,7 +119,7 @@ impl World {
         self.update(id, service.meta.spec_version, spec).await;
     }
 
-    async fn update(&self, id: ServiceId, expect: u64, spec: ServiceSpec) -> bool {
+    pub(super) async fn update(&self, id: ServiceId, expect: u64, spec: ServiceSpec) -> bool {
         self.write(Change::UpdateService { id, expect, spec: Arc::new(spec) }).await
     }
 
