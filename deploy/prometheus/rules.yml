@@ -78,6 +78,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No node holds the floating IP {{ $labels.object }}"
+      - alert: ShoalOverloaded
+        expr: max by (job, object) (shoal_problem{kind="overloaded"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "Service {{ $labels.object }} is overloaded at its maximum number of replicas"
       - alert: ShoalRequestsFailing
         expr: max by (job, object) (shoal_problem{kind="requests-failing"}) > 0
         for: 30s

@@ -4,6 +4,7 @@
 //! metrics and the alerts all use it. Only `shoal status` also uses [`find_disconnected`].
 
 mod certificates;
+mod delivery;
 mod floating_ips;
 mod imports;
 mod maintenance;
@@ -26,6 +27,7 @@ use state::{Snapshot, StoredObject};
 use types::floating_ip::FloatingOutage;
 use types::{NodeId, ServiceId, ServiceReason, VolumeCondition, VolumeId};
 
+pub use delivery::{hold_failure, paused_hold_hint};
 pub use nodes::find_disconnected;
 pub use notify::ProblemTimeline;
 
@@ -52,6 +54,7 @@ pub enum ProblemKind {
     PortNotListening,
     ServiceUnreachable,
     RequestsFailing,
+    Overloaded,
     DiskNearlyFull,
     NodeUnhealthy,
     StandbyStale,
@@ -67,7 +70,7 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 30] = [
         Self::NoLeader,
         Self::Rehearsal,
         Self::NodeDown,
@@ -85,6 +88,7 @@ impl ProblemKind {
         Self::PortNotListening,
         Self::ServiceUnreachable,
         Self::RequestsFailing,
+        Self::Overloaded,
         Self::DiskNearlyFull,
         Self::NodeUnhealthy,
         Self::StandbyStale,
@@ -120,6 +124,7 @@ impl ProblemKind {
             Self::PortNotListening => "port-not-listening",
             Self::ServiceUnreachable => "service-unreachable",
             Self::RequestsFailing => "requests-failing",
+            Self::Overloaded => "overloaded",
             Self::DiskNearlyFull => "disk-nearly-full",
             Self::NodeUnhealthy => "node-unhealthy",
             Self::StandbyStale => "standby-stale",
@@ -238,11 +243,13 @@ pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<
 }
 
 fn add_services(view: &Snapshot, facts: &LiveFacts, now: Timestamp, found: &mut Vec<Problem>) {
-    for service in view.services() {
+    // The user who runs a one-off command sees its result.
+    for service in view.services().filter(|service| !service.spec.is_one_off()) {
         view.isolate("problems", service.id, || {
             let of_service = services::find(view, facts, service, now);
             found.extend(requests::failing(facts, service, &of_service));
             found.extend(of_service);
+            found.extend(delivery::overloaded(service, now));
         });
     }
     found.extend(services::failed_tag_checks(view));

@@ -81,8 +81,11 @@ impl ServiceCheck<'_> {
         let name = self.name;
         let update = self.service.update.as_ref()?;
         if update.state.is_paused() {
-            let hint =
-                format!("{}, then fix it or run `shoal service rollback {name}`", self.explain());
+            let explain = self.explain();
+            let hint = match self.service.hold() {
+                Some(_) => crate::paused_hold_hint(self.service),
+                None => format!("{explain}, then fix it or run `shoal service rollback {name}`"),
+            };
             let message = format!("service {name}: {}", update.message);
             return Some(
                 self.problem(ProblemKind::UpdatePaused, message, hint).about(AVAILABILITY),
@@ -91,6 +94,11 @@ impl ServiceCheck<'_> {
         let is_recent = self.now.since(update.started) < ROLLBACK_NOTICE;
         (update.is_automatic_rollback() && is_recent).then(|| {
             let message = format!("the last update of service {name} failed and was rolled back");
+            if let Some(verdict) = crate::hold_failure(self.service) {
+                let message = format!("{message}: {verdict}");
+                return self.problem(ProblemKind::UpdateRolledBack, message, self.explain());
+            }
+
             let hint = format!("find the error with `shoal service ps {name}`, and deploy a fix");
             self.problem(ProblemKind::UpdateRolledBack, message, hint)
         })

@@ -95,6 +95,9 @@ pub(crate) fn healthy() -> Scene {
          service stopped replicas=2 label.shoal.stopped=true
          service once replicas=1 restart=on-failure
          task once.1 @a complete
+         service command job=1 label.shoal.one-off=web
+         run command since=11:00:00
+         task command.1 @a failed
          service retried job=1
          run retried since=11:00:00
          task retried.1 @a failed desired=shutdown
@@ -145,6 +148,7 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
         ProblemKind::PortNotListening => not_listening(),
         ProblemKind::ServiceUnreachable => with_reason("port-taken", "port 80 is in use on b"),
         ProblemKind::RequestsFailing => with_reason("requests-failing", "HTTP requests fail"),
+        ProblemKind::Overloaded => overloaded(now),
         ProblemKind::DiskNearlyFull => healthy().with_condition(ConditionCode::DiskLow),
         ProblemKind::NodeUnhealthy => healthy().with_condition(ConditionCode::Cloned),
         ProblemKind::StandbyStale => healthy()
@@ -169,23 +173,8 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
         ProblemKind::ImportUnfinished => unfinished_import(),
         ProblemKind::MaintenanceUnfinished => failed_upgrade(),
         ProblemKind::AlertUndelivered => undelivered(now),
-        ProblemKind::CertificateFailed => {
-            let failed = types::WebCertificate {
-                name: "a.example.com".into(),
-                error: "denied".into(),
-                ..Default::default()
-            };
-            with_record("shoal.http=a.example.com", types::Record::Certificate(failed))
-        }
-        ProblemKind::TagCheckFailed => {
-            let failed = types::FollowedTag {
-                service: service_id("web"),
-                digest: String::new(),
-                rejected: Vec::new(),
-                error: "denied".into(),
-            };
-            with_record("shoal.follow-tag=5m", types::Record::FollowedTag(failed))
-        }
+        ProblemKind::CertificateFailed => failed_certificate(),
+        ProblemKind::TagCheckFailed => failed_tag_check(),
     }
 }
 
@@ -229,9 +218,37 @@ pub(crate) fn with_token(created: Timestamp, expires: Timestamp) -> Scene {
     healthy().with(ChangeAuthor::Cluster, Change::SetRecord(Arc::new(token)))
 }
 
+fn failed_certificate() -> Scene {
+    let failed = types::WebCertificate {
+        name: "a.example.com".into(),
+        error: "denied".into(),
+        ..Default::default()
+    };
+    with_record("shoal.http=a.example.com", types::Record::Certificate(failed))
+}
+
+fn failed_tag_check() -> Scene {
+    let failed = types::FollowedTag {
+        service: service_id("web"),
+        digest: String::new(),
+        rejected: Vec::new(),
+        error: "denied".into(),
+    };
+    with_record("shoal.follow-tag=5m", types::Record::FollowedTag(failed))
+}
+
 fn with_record(label: &str, record: types::Record) -> Scene {
     let scene = Scene::of(&format!("{NODES}service web label.{label}\ntask web.1 @a running"));
     scene.with(ChangeAuthor::Cluster, Change::SetRecord(Arc::new(record)))
+}
+
+fn overloaded(now: Timestamp) -> Scene {
+    let scene = healthy();
+    let id = service_id("web");
+    let expect = scene.view.service(id).unwrap().meta.spec_version;
+    let overloaded_since = Some(now - Millis::from_secs(600));
+    let scale = types::delivery::ScaleState { overloaded_since, ..Default::default() };
+    scene.with(ChangeAuthor::Orchestrator, Change::SetScale { id, expect, scale })
 }
 
 fn unfinished_import() -> Scene {

@@ -1,0 +1,68 @@
+//! The problems of held updates and autoscaled services.
+
+use base::{Millis, Timestamp};
+use types::Service;
+use types::delivery::{SCALE, Verdict};
+
+use crate::{Problem, ProblemKind, Subject};
+
+/// A shorter peak is over before anyone could react.
+const OVERLOAD_PATIENCE: Millis = Millis::from_secs(600);
+
+/// The verdict that has paused or rolled back the service's last update, if that was held.
+#[must_use]
+pub fn hold_failure(service: &Service) -> Option<&Verdict> {
+    let update = service.update.as_ref()?;
+    let decision = service.delivery.decisions.last()?;
+    let has_failed = update.state.is_paused() || update.is_automatic_rollback();
+    let is_cause = decision.verdict.cause.is_failure() && decision.at >= update.started;
+    (has_failed && is_cause).then_some(&decision.verdict)
+}
+
+/// Says how to continue a held update that has paused.
+#[must_use]
+pub fn paused_hold_hint(service: &Service) -> String {
+    let name = &service.spec.name;
+    let retry = format!("`shoal service update --force {name}` to try again");
+    if service.is_command_lost() {
+        format!(
+            "check whether the command has finished, then run `shoal service promote {name}` to \
+             continue without it, or {retry}"
+        )
+    } else {
+        format!("read `shoal service logs {name}`, then deploy a fix or run {retry}")
+    }
+}
+
+pub(crate) fn overloaded(service: &Service, now: Timestamp) -> Option<Problem> {
+    let since = service.delivery.scale?.overloaded_since?;
+    let max = service.wanted_replicas().filter(|count| *count > 0)?;
+    let name = &service.spec.name;
+    (now.since(since) >= OVERLOAD_PATIENCE).then(|| {
+        let limit = format!("its maximum of {max} replicas");
+        Problem::new(
+            ProblemKind::Overloaded,
+            Subject { kind: "service", name: name.clone(), id: service.id.to_string() },
+            format!("service {name} has been overloaded at {limit} since {since}"),
+            format!("raise the maximum in {SCALE}, or see `shoal service stats {name}`"),
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use types::delivery::ScaleState;
+
+    use super::*;
+
+    #[test]
+    fn overload_becomes_a_problem_after_ten_minutes() {
+        let view = testkit::fixture("service web replicas=2").view;
+        let mut service = Service::clone(view.service_by_name("web").unwrap());
+        let overloaded_since = Some(Timestamp(1_000));
+        service.delivery.scale = Some(ScaleState { overloaded_since, ..ScaleState::default() });
+
+        assert!(overloaded(&service, Timestamp(600_999)).is_none());
+        assert!(overloaded(&service, Timestamp(601_000)).is_some());
+    }
+}
