@@ -185,6 +185,7 @@ fn operations_routes(table: RouteTable) -> RouteTable {
         .on(DELETE, "/shoal/alerts/{}", Write, Admin, alerts::remove)
         .on(GET, "/shoal/services/{}/history", Read, View, history::list)
         .on(POST, "/shoal/services/{}/rollback", Write, Deploy, history::restore)
+        .on(POST, "/shoal/services/{}/promote", Write, Deploy, services::promote)
         .on(POST, "/shoal/services/{}/run", Write, Deploy, services::run)
         .on(POST, "/shoal/stacks/{}/rollback", Write, Deploy, history::roll_back_stack)
         .on(GET, "/shoal/explain/any/{}", Leader, View, explain::any)

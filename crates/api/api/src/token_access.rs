@@ -76,6 +76,7 @@ fn rule(route: &Route) -> Option<Rule> {
         | "/services/{}/update"
         | "/shoal/services/{}/history"
         | "/shoal/services/{}/rollback"
+        | "/shoal/services/{}/promote"
         | "/shoal/services/{}/run"
         | "/shoal/services/{}/one-off"
         | "/shoal/services/{}/rebalance"
@@ -257,7 +258,7 @@ mod tests {
         deploy GET /containers/{}/json /containers/{}/archive /exec/{}/json
         deploy GET /shoal/services/{}/one-off
         deploy POST /shoal/services/{}/one-off /shoal/containers/{}/run /containers/{}/resize
-        deploy POST /shoal/containers/{}/port-forward
+        deploy POST /shoal/containers/{}/port-forward /shoal/services/{}/promote
         deploy PUT /containers/{}/archive
         deploy POST /containers/{}/exec /exec/{}/start /exec/{}/resize
         deploy POST /services/create /services/{}/update /networks/create /shoal/stacks/{}/rollback

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use types::ServiceSpec;
-use types::delivery::SECRET_ENV_PREFIX;
+use types::delivery::{SCALE, SECRET_ENV_PREFIX};
 
 const PREFIX: &str = "shoal.";
 /// Every label that Shoal reads or sets, without the prefix.
@@ -34,6 +34,17 @@ pub fn service_label_warnings(spec: &ServiceSpec) -> Vec<String> {
     let container = &spec.task.container;
     let volumes = container.mounts.iter().flat_map(|mount| mount.volume_labels().keys());
     label_warnings(spec.labels.keys().chain(container.labels.keys()).chain(volumes))
+}
+
+/// The warning for a user who sets the replica count of an autoscaled service.
+#[must_use]
+pub fn autoscaling_warning(spec: &ServiceSpec) -> String {
+    let name = &spec.name;
+    let policy = spec.labels.get(SCALE).map_or("", String::as_str);
+    format!(
+        "service {name} is scaled by {SCALE}={policy}, so its replica count has no effect: change \
+         or remove that label"
+    )
 }
 
 fn warning(key: &str) -> Option<String> {

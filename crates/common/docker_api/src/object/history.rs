@@ -3,7 +3,7 @@
 use base::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::time;
+use super::{Decision, is_default, time};
 
 /// The header with which a client marks its requests as one deploy.
 pub const DEPLOY_HEADER: &str = "shoal-deploy";
@@ -30,6 +30,11 @@ pub struct ServiceVersion {
     pub changes: String,
     /// Its update failed, and was rolled back automatically.
     pub failed: bool,
+    /// For a version that was held: its current phase, or the reason for the decision.
+    #[serde(skip_serializing_if = "is_default")]
+    pub outcome: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub decision: Option<Decision>,
 }
 
 /// A secret or config of a version.

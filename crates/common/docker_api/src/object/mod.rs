@@ -4,6 +4,7 @@
 
 mod container;
 pub mod create;
+mod delivery;
 mod event;
 mod history;
 mod image;
@@ -28,6 +29,7 @@ use base::Timestamp;
 use serde::{Deserialize, Serialize};
 
 pub use container::{ContainerState, ContainerSummary, HostSummary, add_settings};
+pub use delivery::{Decision, Delivery, HoldStatus, JudgedTraffic, ScaleStatus};
 pub use event::{Actor, Event};
 pub use history::{DEPLOY_HEADER, FileRevision, ServiceHistory, ServiceVersion, StackRollback};
 pub use image::{

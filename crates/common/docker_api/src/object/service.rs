@@ -11,7 +11,7 @@ use types::{
     DnsConfig, EndpointSpec, NetworkAttachment, PortSpec, ServiceSpec, UpdateConfig, limits,
 };
 
-use super::{ObjectVersion, is_default, time};
+use super::{Delivery, ObjectVersion, is_default, time};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
@@ -45,6 +45,8 @@ pub struct Service {
     /// The bind sources that were missing where a stack's service first ran, and were created.
     #[serde(skip_serializing_if = "is_default")]
     pub created_bind_sources: Vec<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub delivery: Delivery,
 }
 
 /// The last run of a job.

@@ -43,6 +43,9 @@ pub struct Task {
     /// The generic resources that it was assigned.
     #[serde(skip_serializing_if = "is_default")]
     pub generic_resources: Vec<GenericResource>,
+    /// Its part in a held update, such as `canary`. It is empty for an ordinary replica.
+    #[serde(skip_serializing_if = "is_default")]
+    pub role: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -82,7 +82,14 @@ pub fn by_any_name<'a>(view: &'a Snapshot, text: &str) -> Result<&'a Arc<Task>, 
         return Ok(found);
     }
     if let Some(service) = view.service_by_name(text) {
-        let running = |task: &&Arc<Task>| task.status.state == TaskState::Running;
+        if service.is_asleep() {
+            return Err(Fault::new(ErrorCode::Conflict, format!("service {text} is asleep"))
+                .hint("to wake it, send it a request through the HTTP proxy"));
+        }
+
+        let running = |task: &&Arc<Task>| {
+            task.status.state == TaskState::Running && view.is_replica(service, task)
+        };
         let mut tasks = view.tasks_of_service(service.id).filter(running);
         return match (tasks.next(), tasks.next()) {
             (Some(task), None) => Ok(task),
@@ -114,7 +121,9 @@ fn by_slot_name<'a>(view: &'a Snapshot, text: &str) -> Option<&'a Arc<Task>> {
         Slot::Node => task.node.is_some() && task.node == node,
     };
     let tasks = view.tasks_of_service(service.id).filter(is_meant);
-    tasks.max_by_key(|task| (task.status.state == TaskState::Running, task.meta.created))
+    tasks.max_by_key(|task| {
+        (task.status.state == TaskState::Running, view.is_replica(service, task), task.meta.created)
+    })
 }
 
 /// Digits of an id as lists show it.

@@ -15,8 +15,9 @@ use types::{
     TaskState, UpdateState,
 };
 
+use super::explain_delivery::{hold_lines, scale_lines};
 use super::logs::{LogItem, LogRequest};
-use super::tasks::pending_reason;
+use super::tasks::{pending_reason, role};
 use super::{ClusterRequest, find, task_counts};
 
 /// Tasks that are named one by one; of more a number is enough.
@@ -27,6 +28,9 @@ impl ClusterRequest {
     pub async fn explain_service(&self, service: &Service) -> Vec<String> {
         let reasons = self.reachability_problems().reasons(service);
         let mut lines = service_lines(&self.view, service, reasons, self.api.now());
+        let live = self.api.live_load(service.id);
+        lines.extend(hold_lines(&self.view, service, &live));
+        lines.extend(scale_lines(service, &live));
         let set_aside = SetAsideReasons::all(&self.view).of(service.id);
         let set_aside = set_aside.filter(|line| !lines.contains(line));
         lines.extend(set_aside);
@@ -45,8 +49,8 @@ impl ClusterRequest {
         }
         lines.extend(failed_health_check(&self.view, service));
         lines.extend(shared_host(&self.view, service));
-        if service.reasons.iter().any(|reason| reason.code == "task-failing") {
-            lines.extend(self.last_log_lines(service).await);
+        if let Some(task) = task_to_blame(&self.view, service) {
+            lines.extend(self.last_log_lines(task).await);
         }
         lines
     }
@@ -79,10 +83,7 @@ impl ClusterRequest {
         lines
     }
 
-    /// Reads the last log lines of the service's newest failed task.
-    async fn last_log_lines(&self, service: &Service) -> Vec<String> {
-        let failed = self.view.tasks_of_service(service.id).filter(|task| task.status.has_failed());
-        let Some(task) = failed.max_by_key(|task| task.status.at) else { return Vec::new() };
+    async fn last_log_lines(&self, task: &Task) -> Vec<String> {
         let targets = vec![task.id.to_string()];
         let tail = Some(LOG_LINES_MAX);
         let request = LogRequest { targets, tail, ..LogRequest::default() };
@@ -108,6 +109,15 @@ impl ClusterRequest {
 /// Lines of a failed task that are shown, and how long its node may take to send them.
 const LOG_LINES_MAX: u64 = 5;
 const LOG_WAIT: Millis = Millis::from_secs(3);
+
+/// The task whose logs explain why the service is failing, or why its update was rejected.
+fn task_to_blame<'a>(view: &'a Snapshot, service: &Service) -> Option<&'a Task> {
+    if service.reasons.iter().any(|reason| reason.code == "task-failing") {
+        let failed = view.tasks_of_service(service.id).filter(|task| task.status.has_failed());
+        return failed.max_by_key(|task| task.status.at).map(|task| &**task);
+    }
+    view.task(problems::hold_failure(service)?.task?).map(|task| &**task)
+}
 
 /// The output of the health check that ended the last failed task, while that still matters.
 fn failed_health_check(view: &Snapshot, service: &Service) -> Option<String> {
@@ -191,14 +201,14 @@ fn service_lines(
         if !known {
             lines.push(format!("{}{since}", update.message));
         }
-        if update.state.is_paused() {
+        if update.state.is_paused() && service.hold().is_none() {
             let undo = match service.previous {
                 Some(_) => format!("`shoal service rollback {name}` to roll back"),
                 None => format!("`shoal service history {name}` to find a version to roll back to"),
             };
             lines.push(format!("run `shoal service update {name}` to resume, or {undo}"));
         }
-        if update.state == UpdateState::Updating {
+        if update.state == UpdateState::Updating && service.hold().is_none() {
             let old = view
                 .tasks_of_service(service.id)
                 .filter(|task| task.is_active() && task.revision != service.revision);
@@ -255,6 +265,7 @@ fn task_lines(view: &Snapshot, task: &Task) -> Vec<String> {
         lines[0] += &format!(": {message}");
     }
     lines.extend(task.status.failed_health_check().map(str::to_owned));
+    lines.extend(role(view, task).map(|role| format!("it is a {role} task")));
     if task.desired == TaskState::Ready && task.status.state >= TaskState::Assigned {
         lines.push(
             "it is ready, and will start once its delay has passed and the previous task has \
@@ -262,7 +273,7 @@ fn task_lines(view: &Snapshot, task: &Task) -> Vec<String> {
                 .into(),
         );
     }
-    if task.desired > TaskState::Running {
+    if task.desired > TaskState::Running && !view.is_pre_deploy(task) {
         lines.push(why_stopped(view, task, node.map(|node| &**node)));
     }
     lines
@@ -283,6 +294,7 @@ fn why_stopped(view: &Snapshot, task: &Task, node: Option<&Node>) -> String {
         Some(node) if node.is_drained() => "its node is drained".to_owned(),
         Some(node) if node.is_lost() => "its node is unreachable".to_owned(),
         Some(_) if service.spec.is_stopped() => "the service is stopped".to_owned(),
+        Some(_) if service.is_asleep() => "the service is asleep".to_owned(),
         Some(_) if matches!(service.spec.mode, ServiceMode::Replicated(_)) => {
             "the service was scaled down, or the task was moved to a more suitable node".to_owned()
         }

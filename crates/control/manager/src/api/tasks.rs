@@ -1,6 +1,7 @@
 //! Derived task information for API responses: why a task is waiting, and whether it is up to date.
 
 use state::{ChangeAuthor, Snapshot};
+use types::delivery::HoldPhase;
 use types::{Task, TaskState};
 
 /// Why a task is waiting: the allocator's reason while it is New, and the scheduler's after that.
@@ -19,6 +20,10 @@ pub fn pending_reason(view: &Snapshot, task: &Task) -> String {
 #[must_use]
 pub fn is_up_to_date(view: &Snapshot, task: &Task) -> bool {
     let Some(service) = view.service(task.service) else { return false };
+    // Docker's CLI reports success once enough of these run, so a task on trial must not count.
+    if !view.is_replica(service, task) {
+        return false;
+    }
     if task.revision == service.revision {
         return true;
     }
@@ -27,5 +32,21 @@ pub fn is_up_to_date(view: &Snapshot, task: &Task) -> bool {
     match (revision(task.revision), revision(service.revision)) {
         (Some(old), Some(new)) => old.satisfies(new, node.map(|node| &**node)),
         _ => false,
+    }
+}
+
+/// The task's part in a held update, or `None` for an ordinary replica.
+#[must_use]
+pub fn role(view: &Snapshot, task: &Task) -> Option<&'static str> {
+    let service = view.service(task.service).filter(|service| !view.is_replica(service, task))?;
+    if view.is_pre_deploy(task) {
+        return Some("pre-deploy");
+    }
+
+    match service.hold().filter(|_| task.is_active())?.phase {
+        HoldPhase::CanaryStarting | HoldPhase::Canary => Some("canary"),
+        HoldPhase::PreviewStarting | HoldPhase::Preview => Some("preview"),
+        HoldPhase::Switched => Some("standby"),
+        HoldPhase::Waiting | HoldPhase::PreDeploy | HoldPhase::Paused => None,
     }
 }

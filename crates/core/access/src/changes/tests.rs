@@ -64,6 +64,31 @@ fn cluster_with(other: Value) -> Snapshot {
 }
 
 #[test]
+fn a_deployer_uses_the_delivery_labels_and_promotes_only_in_its_stack() {
+    for (label, value) in [
+        ("shoal.pre-deploy", "migrate"),
+        ("shoal.canary", "1 manual"),
+        ("shoal.blue-green", "keep 1m"),
+        ("shoal.http-preview", "next.shop.test"),
+        ("shoal.scale", "1-3 requests=5"),
+        ("shoal.sleep-after", "1m"),
+    ] {
+        let mut wanted = service("shop");
+        wanted["Labels"]["shoal.http"] = json!("shop.test");
+        wanted["Labels"][label] = json!(value);
+        let create = Change::CreateService { id: service_id("new"), spec: spec(wanted) };
+        authorize_changes(&cluster_with(service("bank")), &deployer(), &[create]).unwrap();
+    }
+
+    for stack in ["shop", "bank"] {
+        let step = types::delivery::HoldStep::Promote(Default::default());
+        let promote = Change::StepHold { id: service_id("other"), expect: 1, step };
+        let result = authorize_changes(&cluster_with(service(stack)), &deployer(), &[promote]);
+        assert_eq!(result.is_ok(), stack == "shop");
+    }
+}
+
+#[test]
 fn a_new_service_may_only_use_what_stays_inside_its_stack() {
     let mut other = service("shop_eu");
     other["Labels"]["shoal.http"] = json!("eu.test");

@@ -1,9 +1,10 @@
 //! A service's version history, and rollbacks of services and stacks to versions in it.
 
-use docker_api::object::{FileRevision, ServiceHistory, ServiceVersion, StackRollback};
+use docker_api::object::{Decision, FileRevision, ServiceHistory, ServiceVersion, StackRollback};
 use docker_api::{ApiRequest, ApiResult};
 use manager::ClusterRequest;
 use manager::api::{StackRollbackStep, find, version_changes};
+use types::delivery::HoldPhase;
 use types::{Fault, VersionCause};
 
 use crate::server::set_object_name;
@@ -13,6 +14,12 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
     let history = cluster.view.history(service);
     let versions = history.versions.iter().map(|version| {
         let next = history.version(version.number + 1);
+        let is_current = history.current().is_some_and(|it| it.number == version.number);
+        let hold = service.hold().filter(|hold| is_current && hold.phase != HoldPhase::Paused);
+        // A version that is being retried still has the decision about its last attempt.
+        let decision = service.delivery.decision_about(version.number).filter(|_| hold.is_none());
+        let phase = hold.map(|hold| hold.phase.description().to_owned());
+
         ServiceVersion {
             number: version.number,
             created_at: version.created,
@@ -20,7 +27,10 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
             image: version.spec.task.container.image.clone(),
             files: files(version),
             changes: version_changes(&history, version),
-            failed: next.is_some_and(|next| next.cause == VersionCause::AutomaticRollback),
+            failed: next.is_some_and(|next| next.cause == VersionCause::AutomaticRollback)
+                || decision.is_some_and(|it| it.verdict.cause.is_failure()),
+            outcome: decision.map(|it| it.verdict.to_string()).or(phase).unwrap_or_default(),
+            decision: decision.map(Decision::from),
         }
     });
     let undoes = cluster.preview_rollback(service).map(|preview| preview.undoes);

@@ -13,7 +13,7 @@ use types::{
     Task, TaskState, UpdateState,
 };
 
-use manager::api::tasks::pending_reason;
+use manager::api::tasks::{pending_reason, role};
 use manager::api::{NodeFacts, with_prefix};
 
 /// Includes the deciders' reasons, and those derived from node reports.
@@ -42,6 +42,7 @@ pub(super) fn service(
         reasons: service.reasons.iter().chain(&more).map(reason).collect(),
         revision: service.revision,
         job_status: job_status(service),
+        delivery: super::delivery::status(view, service),
         created_bind_sources: service
             .bind_sources
             .iter()
@@ -130,6 +131,7 @@ pub(crate) fn task(view: &Snapshot, task: &Task) -> object::Task {
             None => Vec::new(),
         },
         networks_attachments: attachments(view, task),
+        role: role(view, task).unwrap_or_default().to_owned(),
         revision: task.revision,
         service_name: view
             .service(task.service)

@@ -70,7 +70,7 @@ fn service(cluster: &ClusterRequest, service: &Service, more: &[ServiceReason]) 
     }
     let files = container.secrets.iter().chain(&container.configs);
     let replicas = match spec.mode {
-        ServiceMode::Replicated(replicas) => Some(replicas),
+        ServiceMode::Replicated(replicas) if spec.scale_policy().is_none() => Some(replicas),
         _ => None,
     };
     let schedule = spec.schedule().filter(|_| !spec.is_stopped());
@@ -89,6 +89,10 @@ fn service(cluster: &ClusterRequest, service: &Service, more: &[ServiceReason]) 
         "NextRun": next_run.map(|at| at.0),
         "Stopped": spec.is_stopped(),
         "Update": service.update.as_ref().map_or("", |update| update.state.name()),
+        "Phase": service.hold().map_or("", |hold| hold.phase.name()),
+        "AwaitsPromotion": service.awaits_promotion(),
+        "Asleep": service.is_asleep(),
+        "HasDelivery": service.delivery.was_ever_held() || service.delivery.scale.is_some(),
         "HasPrevious": service.previous.is_some(),
         "TemplateChanged": service.previous.as_ref().is_some_and(|old| old.task != spec.task),
         "HasFailedRun": view

@@ -14,7 +14,7 @@ use types::{
     random_name,
 };
 
-use super::{imports, objects, unsupported};
+use super::{delivery, imports, objects, unsupported};
 use crate::server::set_object_name;
 use crate::token_access;
 
@@ -70,6 +70,9 @@ pub(crate) async fn get(cluster: ClusterRequest, request: ApiRequest) -> ApiResu
     let service = find::service(&cluster.view, &request.parameter)?;
     let problems = cluster.reachability_problems();
     let mut shown = for_caller(&cluster, service, problems.reasons(service));
+    if shown.update_status.is_none() && !request.is_from_own_cli() {
+        shown.update_status = delivery::settled_status(&cluster.view, service);
+    }
     if request.query.strict_flag("insertDefaults")? {
         shown.spec = Arc::new(with_defaults(&shown.spec));
     }
@@ -149,6 +152,7 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     notes.extend(route_warnings(&cluster, Some(service.id), &spec));
     notes.extend(manager::api::writer_warnings(&cluster.view, &spec));
     notes.extend(secret_env_warning(&cluster.view, &spec));
+    notes.extend(delivery::scale_warning(&service, &spec));
     let mut warnings = warnings(&spec, kept, notes);
     if spec.is_scheduled() && spec.task.force_update != service.spec.task.force_update {
         let name = &spec.name;
@@ -176,6 +180,14 @@ pub(crate) async fn rebalance(cluster: ClusterRequest, request: ApiRequest) -> A
     let service = find::service(&cluster.view, &request.parameter)?;
     let moves = cluster.rebalance_service(service).await?;
     Ok(docker_api::json(&json!({ "Moves": moves })))
+}
+
+pub(crate) async fn promote(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let service = find::service(&cluster.view, &request.parameter)?;
+    set_object_name(&request, &service.spec.name);
+    let expect = request.query.number("version")?.unwrap_or(service.meta.spec_version);
+    cluster.promote_service(service, expect).await?;
+    Ok(docker_api::no_content())
 }
 
 pub(crate) async fn run(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
