@@ -6,6 +6,10 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use docker_api::object;
+use types::delivery::{
+    DeliveryState, Hold, HoldCause, HoldDecision, HoldPhase, RequestCounts, ScaleState,
+    StableVersion, TrafficComparison, Verdict,
+};
 use types::{
     HostPort, JobRun, ObjectMeta, Service, ServiceEndpoint, ServiceReason, Slot, Task, TaskCause,
     TaskSpec, TaskState, TaskStatus, UpdateCause, UpdateDetail, UpdateState, UpdateStatus,
@@ -66,8 +70,51 @@ pub(crate) fn service(shown: object::Service) -> Result<Service, CliError> {
         }),
         rebalance: None,
         bind_sources: types::BindSources::new(),
-        delivery: types::delivery::DeliveryState::default(),
+        delivery: delivery(shown.delivery)?,
     })
+}
+
+fn phase(name: &str) -> Result<HoldPhase, CliError> {
+    state(HoldPhase::ALL.into_iter().find(|phase| phase.name() == name), name)
+}
+
+/// The API doesn't show a hold's revisions. Clients tell its tasks apart by their roles.
+fn delivery(shown: object::Delivery) -> Result<DeliveryState, CliError> {
+    let stable = |version| StableVersion { version, revision: 0, pinned: Vec::new() };
+    let hold = |hold: object::HoldStatus| {
+        phase(&hold.phase).map(|phase| Hold {
+            phase,
+            since: hold.since,
+            index: 0,
+            started: hold.started_at,
+            first_revision: 0,
+            stable: hold.stable_version.map(stable),
+            command: None,
+            is_prepared: phase.has_new_tasks(),
+        })
+    };
+    Ok(DeliveryState {
+        hold: shown.hold.map(hold).transpose()?,
+        decisions: Vec::from_iter(shown.last_decision.map(decision).transpose()?),
+        scale: shown.scale.map(|scale| ScaleState {
+            replicas: scale.replicas,
+            is_asleep: scale.asleep,
+            ..ScaleState::default()
+        }),
+    })
+}
+
+fn decision(shown: object::Decision) -> Result<HoldDecision, CliError> {
+    let verdict = Verdict {
+        cause: HoldCause::from_name(&shown.cause).unwrap_or_default(),
+        detail: shown.detail,
+        task: shown.task_id.parse().ok(),
+        traffic: shown.traffic.map(|it| TrafficComparison {
+            new: RequestCounts { attempts: it.new_requests, errors: it.new_errors },
+            stable: RequestCounts { attempts: it.stable_requests, errors: it.stable_errors },
+        }),
+    };
+    Ok(HoldDecision { version: shown.version, at: shown.at, phase: phase(&shown.phase)?, verdict })
 }
 
 /// Returns the task with the template it was created from.

@@ -13,7 +13,7 @@ use types::{Service, Slot, SlotKey, TaskState};
 use crate::args::service_options::Waiting;
 use crate::client::{Daemon, ListFilters};
 use crate::commands::task::{PsOptions, TaskRow};
-use crate::commands::{now, print_line};
+use crate::commands::{now, print_line, service_logs};
 use crate::error::CliError;
 use crate::output::status::one_line;
 use crate::records;
@@ -47,13 +47,22 @@ pub(crate) async fn wait_with(
             Outcome::Converged => {
                 screen.end();
                 if !waiting.quiet {
+                    if let Some(decision) = judge.decision(&service) {
+                        print_line(format!("{name}: {}", decision.verdict))?;
+                    }
                     print_line(format!("verify: Service {name} converged"))?;
                 }
                 return Ok(());
             }
+            Outcome::Held(note) => {
+                screen.end();
+                eprintln!("{note}");
+                return Ok(());
+            }
             Outcome::Failed(reason) => {
                 screen.end();
-                return Err(failed(name, &reason, judge.is_login_missing(&service, &tasks)));
+                let error = failed(name, &reason, judge.is_login_missing(&service, &tasks));
+                return Err(with_hold_details(error, daemon, &judge, &service).await);
             }
             Outcome::Wait => {}
         }
@@ -86,6 +95,22 @@ pub(crate) fn failed(name: &str, reason: &str, is_login_missing: bool) -> CliErr
     CliError::failed(format!("service {name}: {reason}")).hint(hint)
 }
 
+/// Adds the last log lines of the task that made a held update fail.
+pub(crate) async fn with_hold_details(
+    mut error: CliError,
+    daemon: &mut Daemon,
+    judge: &ConvergenceTracker,
+    service: &Service,
+) -> CliError {
+    if let Some(task) = judge.decision(service).and_then(|decision| decision.verdict.task) {
+        error.message += &service_logs::excerpt(daemon, task).await;
+    }
+    if service.hold().is_some() {
+        error.hint = format!("to see how to continue, run `shoal explain {}`", service.spec.name);
+    }
+    error
+}
+
 pub(crate) fn timed_out(name: &str, limit: Millis, reason: &str) -> CliError {
     let waited = crate::output::human::format_go_duration(limit);
     CliError::timed_out(format!("service {name} did not converge within {waited}: {reason}")).hint(
@@ -105,11 +130,13 @@ pub(crate) async fn observe(
     let path = wanted.append_to("/tasks") + "&storedState=1";
     let list: Vec<object::Task> = daemon.get(&path).await?;
     let mut tasks = Vec::new();
-    for task in list {
+    // A pre-deploy command is no replica, and the hold reports its result.
+    for task in list.into_iter().filter(|task| !task.spec.is_pre_deploy()) {
+        let is_replica = task.role.is_empty();
         let shown = TaskRow::new(task)?;
         let name = shown.name(PsOptions::default());
         let error = shown.error().to_owned();
-        tasks.push(TaskView { task: shown.task, spec: shown.spec, name, error });
+        tasks.push(TaskView { task: shown.task, spec: shown.spec, name, error, is_replica });
     }
     let service = records::service(shown)?;
     if service.spec.mode.is_global() {
@@ -172,7 +199,7 @@ impl Screen {
             countdown = Some(format!(
                 "verify: Waiting {seconds} seconds to verify that tasks are stable..."
             ));
-        } else if !service.reasons.is_empty() {
+        } else if !service.reasons.is_empty() || service.hold().is_some() {
             text = format!("{text}: {}", verdict.waits_for);
         }
         match (&self.overall, countdown) {

@@ -3,11 +3,14 @@
 //! The wait succeeds once its tasks run stably or have completed. It fails when the update is
 //! paused, or tasks can't be placed or keep failing, since that won't resolve by itself.
 
+mod hold;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Millis, Timestamp};
+use types::delivery::{HoldDecision, HoldPhase};
 use types::{
     JobRun, RestartCondition, Service, ServiceMode, ServiceReason, SlotKey, Task, TaskCause,
     TaskSpec, TaskState, UpdateState,
@@ -21,6 +24,8 @@ pub(crate) struct TaskView {
     pub(crate) name: String,
     /// Error of the task, or the reason why it waits.
     pub(crate) error: String,
+    /// `false` for a canary, or a task in the idle set of a blue-green update.
+    pub(crate) is_replica: bool,
 }
 
 impl TaskView {
@@ -45,6 +50,8 @@ impl TaskView {
 pub(crate) enum Outcome {
     Wait,
     Converged,
+    /// The update is still held, but there is nothing more to wait for. The text says what is next.
+    Held(String),
     Failed(String),
 }
 
@@ -73,6 +80,9 @@ pub(crate) struct ConvergenceTracker {
     best: u64,
     /// The job has just been told to run, so its schedule is no reason to stop waiting.
     expects_run: bool,
+    /// The decisions that had been made when the wait first saw a held update.
+    earlier_decisions: Option<Vec<HoldDecision>>,
+    phase: Option<HoldPhase>,
 }
 
 impl ConvergenceTracker {
@@ -86,6 +96,8 @@ impl ConvergenceTracker {
             set_aside_from: None,
             best: 0,
             expects_run,
+            earlier_decisions: None,
+            phase: None,
         }
     }
 
@@ -96,6 +108,20 @@ impl ConvergenceTracker {
 
     /// Evaluates one poll, made `elapsed` after the wait began.
     pub(crate) fn evaluate(
+        &mut self,
+        service: &Service,
+        tasks: &[TaskView],
+        elapsed: Duration,
+    ) -> Verdict {
+        self.follow_hold(service);
+        let mut verdict = self.evaluate_tasks(service, tasks, elapsed);
+        if let Some(reason) = self.why_rejected(service, &verdict.outcome) {
+            verdict.outcome = Outcome::Failed(reason);
+        }
+        verdict
+    }
+
+    fn evaluate_tasks(
         &mut self,
         service: &Service,
         tasks: &[TaskView],
@@ -128,6 +154,10 @@ impl ConvergenceTracker {
             return verdict;
         }
         self.set_aside_from = None;
+
+        if let Some(phase) = self.phase {
+            return self.evaluate_hold(service, phase, tasks, elapsed);
+        }
 
         let is_running = self.expects_run && !service.run.as_ref().is_some_and(JobRun::has_ended);
         if is_running && service.spec.is_stopped() {
@@ -249,11 +279,7 @@ impl TaskCounts {
         if let Some(status) = Self::of_job(service, finished, there) {
             return status;
         }
-        let desired = match spec.mode {
-            ServiceMode::Replicated(_) if spec.is_stopped() => 0,
-            ServiceMode::Replicated(replicas) => replicas,
-            _ => there,
-        };
+        let desired = service.wanted_replicas().unwrap_or(there);
         let updates = service.update.as_ref().is_some_and(|u| u.state.is_in_progress());
         let moves = service.rebalance.is_some_and(|balance| balance.moves > 0);
         let monitor = spec.update.clone().unwrap_or_default().monitor.as_millis().as_duration();

@@ -95,7 +95,7 @@ async fn open(host: &Host, args: &PortForward) -> Result<HijackedStream, CliErro
     daemon.into_stream(&format!("/shoal/containers/{container}/port-forward?port={port}")).await
 }
 
-/// Picks the oldest running task, so that connections stay on one task and avoid a canary.
+/// Picks the oldest running replica, so that connections stay on one task.
 async fn find_container(daemon: &mut Daemon, name: &str) -> Result<String, CliError> {
     let running = TaskState::Running.name();
     let mut wanted = ListFilters::default();
@@ -105,10 +105,16 @@ async fn find_container(daemon: &mut Daemon, name: &str) -> Result<String, CliEr
     let started = Instant::now();
     while started.elapsed() < TASK_TIMEOUT {
         let tasks: Vec<Task> = daemon.list("/tasks", &wanted).await?;
-        let tasks = tasks.into_iter().filter(|task| task.status.state == running);
+        let tasks =
+            tasks.into_iter().filter(|task| task.status.state == running && task.role.is_empty());
         let oldest = tasks.min_by_key(|task| (task.revision, task.created_at, task.slot));
         if let Some(container) = oldest.and_then(|task| task.status.container_status) {
             return Ok(container.container_id);
+        }
+
+        if service::find(daemon, name).await?.delivery.scale.is_some_and(|scale| scale.asleep) {
+            return Err(CliError::failed(format!("service {name} is asleep"))
+                .hint("to wake it, send it a request through the HTTP proxy"));
         }
         sleep(RETRY_PAUSE).await;
     }

@@ -49,6 +49,8 @@ pub(crate) enum Command {
     Update(Box<Update>),
     /// List the last versions of a service
     History(service_history::History),
+    /// Continue a canary or blue-green update, or one whose pre-deploy command has paused it
+    Promote(service_history::Promote),
     /// Undo the last change to a service, or return to an earlier version
     Rollback(service_history::Rollback),
     /// Run a job now, or run a one-off command with a service's image and settings
@@ -154,6 +156,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Scale(args) => scale(daemon, &args).await,
         Command::Update(mut args) => update(daemon, &mut args).await,
         Command::History(args) => service_history::history(daemon, &args).await,
+        Command::Promote(args) => service_history::promote(daemon, &args).await,
         Command::Rollback(args) => {
             service_history::roll_back(daemon, &args.service, args.to, &args.waiting).await
         }
@@ -232,6 +235,13 @@ impl ServiceRow {
         };
         if let Some(total) = total {
             text = format!("{text} ({}/{total} completed)", status.completed_tasks);
+        }
+        if let Some(hold) = self.service.hold() {
+            text = format!("{text} ({})", hold.phase.name());
+        } else if self.service.is_asleep() {
+            text = format!("{text} (asleep)");
+        } else if let Some(policy) = self.service.delivery.scale.and(spec.scale_policy()) {
+            text = format!("{text} (autoscaled {}-{})", policy.min, policy.max);
         }
         match spec.task.placement.max_replicas {
             0 => text,
@@ -518,6 +528,12 @@ async fn scale(daemon: &mut Daemon, args: &Scale) -> Result<(), CliError> {
     let mut failures = Failures::default();
     let mut scaled = Vec::new();
     for (name, replicas) in &args.scales {
+        let Some(known) = failures.collect(find(daemon, name).await) else { continue };
+        if known.delivery.scale.is_some_and(|scale| scale.replicas.is_some()) {
+            eprintln!("{}", docker_api::autoscaling_warning(&known.spec));
+            continue;
+        }
+
         let edit = |spec: &mut ServiceSpec| {
             match &mut spec.mode {
                 ServiceMode::Replicated(count) => *count = *replicas,

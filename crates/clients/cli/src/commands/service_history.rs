@@ -1,4 +1,4 @@
-//! `service history` and `service rollback`.
+//! `service history`, `service promote` and `service rollback`.
 
 use docker_api::object::{Created, FileRevision, ServiceHistory, ServiceVersion};
 use http::Method;
@@ -34,6 +34,15 @@ pub(crate) struct Rollback {
     /// Service name or ID
     #[arg(value_name = "SERVICE")]
     pub(crate) service: String,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Promote {
+    #[command(flatten)]
+    waiting: Waiting,
+    /// Service name or ID
+    #[arg(value_name = "SERVICE")]
+    service: String,
 }
 
 const VERSIONS: ListLayout = ListLayout {
@@ -79,7 +88,12 @@ fn row(version: &ServiceVersion, is_current: bool, in_full: bool) -> Row {
         None => format!("{}:latest", file.name),
     };
     let known = Some(version.created_at).filter(|at| *at > base::Timestamp::ZERO);
-    let outcome = if version.failed { " (failed)" } else { "" };
+    let outcome = match (version.failed, version.outcome.replace(['\n', '\t'], " ").as_str()) {
+        (false, "") => String::new(),
+        (true, "") => " (failed)".to_owned(),
+        (false, outcome) => format!(" ({outcome})"),
+        (true, outcome) => format!(" (failed: {outcome})"),
+    };
     row_of(json!({
         "Version": version.number,
         "Current": is_current,
@@ -90,6 +104,15 @@ fn row(version: &ServiceVersion, is_current: bool, in_full: bool) -> Row {
         "Files": version.files.iter().map(file).collect::<Vec<_>>().join(", "),
         "Changes": format!("{}{outcome}", version.changes),
     }))
+}
+
+pub(super) async fn promote(daemon: &mut Daemon, args: &Promote) -> Result<(), CliError> {
+    let service = find(daemon, &args.service).await?;
+    let path = format!("/shoal/services/{}/promote?version={}", service.id, service.version.index);
+    daemon.execute(Method::POST, &path).await?;
+
+    print_line(&args.service)?;
+    wait(daemon, &service.id, &args.service, &args.waiting).await
 }
 
 /// Returns to version `to`, or undoes the last change as Docker does.

@@ -46,14 +46,16 @@ pub(crate) struct TaskRow {
     pub(crate) spec: Arc<TaskSpec>,
     service_name: String,
     node_name: String,
+    role: String,
 }
 
 impl TaskRow {
     pub(crate) fn new(mut shown: object::Task) -> Result<Self, CliError> {
         let service_name = std::mem::take(&mut shown.service_name);
         let node_name = std::mem::take(&mut shown.node_name);
+        let role = std::mem::take(&mut shown.role);
         let (task, spec) = records::task(shown)?;
-        Ok(Self { task, spec, service_name, node_name })
+        Ok(Self { task, spec, service_name, node_name, role })
     }
 
     /// `web.3`, or with the node's id on global services.
@@ -63,11 +65,12 @@ impl TaskRow {
         } else {
             self.service_name.clone()
         };
-        match (self.task.slot, self.task.node) {
+        let name = match (self.task.slot, self.task.node) {
             (Slot::Replica(number), _) => format!("{service}.{number}"),
             (Slot::Node, Some(node)) => format!("{service}.{node}"),
             (Slot::Node, None) => service,
-        }
+        };
+        if self.role.is_empty() { name } else { format!("{name} ({})", self.role) }
     }
 
     /// Returns the error of the task, or the reason why it waits.
@@ -213,6 +216,7 @@ pub(crate) mod tests {
             spec: Arc::new(TaskSpec { container, ..TaskSpec::default() }),
             service_name: "web".into(),
             node_name: "node1".into(),
+            role: String::new(),
         }
     }
 
@@ -233,6 +237,15 @@ pub(crate) mod tests {
         assert_eq!(column("CurrentState")[0], "Running 7 seconds ago");
         assert_eq!(column("Image")[0], "nginx:1");
         assert_eq!(column("ID")[0], "000000000000");
+    }
+
+    #[test]
+    fn a_canary_does_not_make_the_stable_task_look_replaced() {
+        let canary = TaskRow { role: "canary".into(), ..shown(2, 1, 2, TaskState::Running, "") };
+        let tasks = vec![canary, shown(1, 1, 1, TaskState::Running, "")];
+        let rows = rows(tasks, PsOptions::default(), false, Timestamp(7_000));
+        assert_eq!(rows[0]["Name"], "web.1");
+        assert_eq!(rows[1]["Name"], "web.1 (canary)");
     }
 
     #[test]

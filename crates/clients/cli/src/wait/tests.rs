@@ -1,6 +1,7 @@
 //! Tests when the wait for a service ends.
 
 use base::Id;
+use types::delivery::{self, BLUE_GREEN, CANARY, Hold, HoldCause, ScaleState};
 use types::{
     Labels, NodeId, ObjectMeta, Placement, RestartPolicy, ServiceId, ServiceReason, ServiceSpec,
     Slot, TaskId, TaskStatus, UpdateCause, UpdateConfig, UpdateStatus,
@@ -62,7 +63,13 @@ pub(crate) fn seen(id: u128, slot: u32, state: TaskState, error: &str) -> TaskVi
         network: None,
         claims: None,
     };
-    TaskView { task, spec: Arc::default(), name: format!("web.{slot}"), error: error.into() }
+    TaskView {
+        task,
+        spec: Arc::default(),
+        name: format!("web.{slot}"),
+        error: error.into(),
+        is_replica: true,
+    }
 }
 
 fn look(
@@ -74,7 +81,7 @@ fn look(
     match judge.evaluate(service, tasks, Duration::from_secs(secs)).outcome {
         Outcome::Wait => "wait".into(),
         Outcome::Converged => "converged".into(),
-        Outcome::Failed(reason) => reason,
+        Outcome::Failed(text) | Outcome::Held(text) => text,
     }
 }
 
@@ -240,4 +247,73 @@ fn a_service_that_stays_set_aside_fails_although_its_tasks_look_as_wanted() {
     assert_eq!(look(&mut judge, &service(0, &[]), &[], 1), "wait");
     assert_eq!(look(&mut judge, &set_aside, &[], 10), "wait");
     assert_eq!(look(&mut judge, &set_aside, &[], 12), "web is set aside");
+}
+
+fn held(label: &str, value: &str, phase: HoldPhase) -> (Service, [TaskView; 2]) {
+    let mut service = service(1, &[]);
+    Arc::make_mut(&mut service.spec).labels.insert(label.into(), value.into());
+    service.delivery.hold = Some(Hold {
+        phase,
+        since: Timestamp(0),
+        index: 0,
+        started: Timestamp(0),
+        first_revision: 0,
+        stable: None,
+        command: None,
+        is_prepared: true,
+    });
+    let extra = TaskView { is_replica: false, ..seen(2, 1, TaskState::Running, "") };
+    (service, [seen(1, 1, TaskState::Running, ""), extra])
+}
+
+#[test]
+fn a_hold_ends_the_wait_only_at_a_manual_step_or_after_the_switch() {
+    for (label, value, phase, expected) in [
+        (CANARY, "1 manual", HoldPhase::PreDeploy, "wait"),
+        (CANARY, "1 for 5m", HoldPhase::Canary, "wait"),
+        (CANARY, "1 manual", HoldPhase::Canary, "service web is waiting to be promoted"),
+        (BLUE_GREEN, "keep 1h", HoldPhase::PreviewStarting, "wait"),
+        (BLUE_GREEN, "keep 1h", HoldPhase::Switched, "service web has switched"),
+    ] {
+        let (service, tasks) = held(label, value, phase);
+        let mut judge = ConvergenceTracker::new(Timestamp(0));
+        assert_eq!(look(&mut judge, &service, &tasks, 0), "wait");
+        assert!(look(&mut judge, &service, &tasks, 60).starts_with(expected), "{phase:?}");
+    }
+}
+
+#[test]
+fn a_held_version_that_never_goes_live_fails_the_wait() {
+    for (cause, expected) in [
+        (HoldCause::Passed, "converged"),
+        (HoldCause::ErrorRate, "update rolled back"),
+        (HoldCause::Cancelled, "update withdrawn"),
+    ] {
+        let phase = HoldPhase::Canary;
+        let (mut service, tasks) = held(CANARY, "1 for 5m", phase);
+        let mut judge = ConvergenceTracker::new(Timestamp(0));
+        look(&mut judge, &service, &tasks, 0);
+
+        let verdict = delivery::Verdict::new(cause);
+        service.delivery.hold = None;
+        service.delivery.decisions =
+            vec![HoldDecision { version: 2, at: Timestamp(1), phase, verdict }];
+        look(&mut judge, &service, &tasks[..1], 1);
+        assert!(look(&mut judge, &service, &tasks[..1], 6).starts_with(expected), "{cause:?}");
+    }
+}
+
+#[test]
+fn autoscaled_and_sleeping_services_converge_at_their_own_count() {
+    let tasks = [seen(1, 1, TaskState::Running, ""), seen(2, 2, TaskState::Running, "")];
+    for (is_asleep, count, expected) in
+        [(false, 1, "wait"), (false, 2, "converged"), (true, 0, "converged")]
+    {
+        let mut service = service(1, &[]);
+        service.delivery.scale =
+            Some(ScaleState { replicas: Some(2), is_asleep, ..ScaleState::default() });
+        let mut judge = ConvergenceTracker::new(Timestamp(0));
+        look(&mut judge, &service, &tasks[..count], 0);
+        assert_eq!(look(&mut judge, &service, &tasks[..count], 5), expected);
+    }
 }

@@ -7,6 +7,7 @@ use compose::Project;
 use docker_api::object::Created;
 use http::Method;
 use serde_json::Value as Json;
+use types::delivery::HoldPhase;
 use types::labels::STACK_RULES;
 
 use super::bind_sources::NewBindSources;
@@ -17,7 +18,7 @@ use crate::client::{Daemon, Host, connect};
 use crate::commands::{now, print_line, terminal};
 use crate::error::CliError;
 use crate::output::board::{Progress, ProgressBoard};
-use crate::service_progress;
+use crate::service_progress::{self, with_hold_details};
 use crate::wait::{ConvergenceTracker, Outcome};
 
 #[derive(clap::Args, Debug)]
@@ -204,7 +205,10 @@ async fn apply(
                 id.ok_or_else(|| CliError::invalid_response(&format!("{} has no ID", file.name)))?;
         }
     }
+    // Deploying the same spec again retries a pre-deploy command that has failed.
+    let hold = old.as_ref().and_then(|old| old.delivery.hold.as_ref());
     let is_same = differences.is_empty()
+        && hold.is_none_or(|hold| hold.phase != HoldPhase::Paused.name())
         && !old.as_ref().is_some_and(|old| starts_creating_sources(old, &spec));
     // Deploying the good spec again clears the status, which scripts read as a failed deploy.
     let status = old.as_ref().and_then(|old| old.update_status.as_ref());
@@ -264,12 +268,20 @@ pub(super) async fn wait(
             let limit =
                 waiting.wait_timeout.filter(|limit| started.elapsed() >= limit.as_duration());
             match (verdict.outcome, limit) {
-                (Outcome::Converged, _) => board.done(&line, &count),
+                (Outcome::Converged, _) => match judge.decision(&service) {
+                    Some(decision) => board.done(&line, &format!("{count}: {}", decision.verdict)),
+                    None => board.done(&line, &count),
+                },
+                (Outcome::Held(note), _) => {
+                    board.done(&line, &format!("{count}: {}", verdict.waits_for));
+                    board.warn(&note);
+                }
                 // Services come in their start order, and one may be stuck behind an earlier one.
                 (Outcome::Failed(reason), _) if open.is_empty() => {
                     board.failed(&line, &reason);
                     let is_login_missing = judge.is_login_missing(&service, &tasks);
-                    return Err(service_progress::failed(&name, &reason, is_login_missing));
+                    let error = service_progress::failed(&name, &reason, is_login_missing);
+                    return Err(with_hold_details(error, daemon, &judge, &service).await);
                 }
                 (_, Some(limit)) => {
                     return Err(service_progress::timed_out(&name, limit, &verdict.waits_for));

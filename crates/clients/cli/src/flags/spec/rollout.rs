@@ -1,7 +1,7 @@
 //! Applies the update and rollback options, and those that map to Shoal's labels. An empty value
 //! unsets an option.
 
-use types::{Labels, ServiceSpec, UpdateConfig, labels};
+use types::{Labels, ServiceSpec, UpdateConfig, delivery, labels};
 
 use super::set;
 use crate::args::service_options::Change;
@@ -33,6 +33,12 @@ pub(super) fn apply(spec: &mut ServiceSpec, change: &Change) {
         (labels::REBALANCE, &change.rebalance),
         (types::web::HTTP, &change.http),
         (labels::FOLLOW_TAG, &change.follow_tag),
+        (delivery::PRE_DEPLOY, &change.pre_deploy),
+        (delivery::CANARY, &change.canary),
+        (delivery::BLUE_GREEN, &change.blue_green),
+        (types::web::HTTP_PREVIEW, &change.http_preview),
+        (delivery::SCALE, &change.scale),
+        (delivery::SLEEP_AFTER, &change.sleep_after),
     ] {
         set_label(&mut spec.labels, label, value.as_ref());
     }
