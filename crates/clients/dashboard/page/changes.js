@@ -68,6 +68,10 @@ export const restore = ({ Name }, { Number, Image, Files }) => ({
 });
 
 /** @param {Service} service */
+export const promote = ({ Name }) =>
+  simple('Promote', Name, ['service', 'promote', Name], 'The new version will take over all traffic.', 'was promoted');
+
+/** @param {Service} service */
 export const runJob = ({ Name }) =>
   simple('Run', Name, ['service', 'run', Name], 'The job will run now. Its schedule stays the same.', 'has completed');
 

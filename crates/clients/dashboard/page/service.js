@@ -1,6 +1,6 @@
 // One service.
 
-import { changeButton, remove, restart, rollBack, runJob, scale, start } from './changes.js';
+import { changeButton, promote, remove, restart, rollBack, runJob, scale, start } from './changes.js';
 import { charts, loadUsage } from './charts.js';
 import { h } from './dom.js';
 import { eventTable } from './events.js';
@@ -22,7 +22,7 @@ export function serviceScreen(cluster, name, tab = 'tasks', task = '') {
     Actor.ID === service.ID || (Type === 'task' && Actor.Attributes.name.startsWith(`${name}.`));
   /** @type {[string, string, () => Child][]} */
   const tabs = [
-    ['tasks', 'Tasks', () => [!isPlain && explanation('service', service), taskPanel(cluster, scope), charts(loadUsage(scope))]],
+    ['tasks', 'Tasks', () => [(!isPlain || service.HasDelivery) && explanation('service', service), taskPanel(cluster, scope), charts(loadUsage(scope))]],
     ['logs', 'Logs', () => logs(service, task)],
     ['shell', 'Shell', () => shell(service, task)],
     ['events', 'Events', () => panel('Events', command(['events', '--filter', `service=${name}`]), eventTable(isOwn))],
@@ -35,6 +35,7 @@ export function serviceScreen(cluster, name, tab = 'tasks', task = '') {
     heading(name, [serviceState(service), ' ', school(service), ` ${service.Mode} · ${service.Image}`],
       service.Replicas !== null && changeButton(scale(service)),
       changeButton(service.Stopped ? start(service) : service.Completed === null ? restart(service) : runJob(service)),
+      service.AwaitsPromotion && changeButton(promote(service)),
       service.HasPrevious && changeButton(rollBack(service)),
       changeButton(remove('service', name, 'Its tasks will stop, and their logs and its version history will be deleted. Named volumes are kept.', '#/'), 'danger')),
     h('nav.tabs', { 'aria-label': 'Service' }, tabs.map(([id, label]) =>

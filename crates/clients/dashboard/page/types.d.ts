@@ -9,6 +9,7 @@ interface Service extends Named {
   Stack: string; Image: string; Mode: string; Update: string;
   Replicas: number | null; Running: number; Desired: number; Completed: number | null;
   Stopped: boolean; HasPrevious: boolean; TemplateChanged: boolean; HasFailedRun: boolean; HasProblem?: boolean;
+  Phase?: string; AwaitsPromotion?: boolean; Asleep?: boolean; HasDelivery?: boolean;
   LastRun: number | null; NextRun: number | null;
   Reasons: Reason[]; Ports: number[]; Volumes: string[]; Files: string[];
 }
@@ -25,7 +26,7 @@ interface Network extends Named { Driver: string; Ingress: boolean; Encrypted: b
 interface DataFile extends Named { Kind: string; Updated: number }
 interface Task extends Named { Node: string | null; State: string; Active: boolean; AwaitsNode?: boolean; Since: number; Why: string; IsHistory?: boolean }
 interface Version {
-  Number: number; CreatedAt: string; Caller: string; Image: string; Changes: string; Failed: boolean;
+  Number: number; CreatedAt: string; Caller: string; Image: string; Changes: string; Failed: boolean; Outcome?: string;
   Files: { Kind: string; Name: string; Revision: number | null }[];
 }
 interface Volumes { Nodes: Record<string, { Name: string; Created: number; InUse: boolean }[]>; Missing: string[] }

@@ -27,7 +27,7 @@ export function versions(cluster, service) {
       { head: 'Created', class: 'narrow soft wide', cell: created },
       { head: 'By', class: 'narrow wide', cell: ({ Caller }) => Caller },
       { head: 'Image', class: 'soft wide', cell: ({ Image }) => shortImage(Image) },
-      { head: 'Changes', class: 'text', cell: ({ Changes }) => Changes },
+      { head: 'Changes', class: 'text', cell: ({ Changes, Outcome }) => (Outcome ? `${Changes} (${Outcome})` : Changes) },
       { head: 'Action', class: 'narrow', cell: (version) => (version.Number === current ? tag('current') : changeButton(restore(service, version))) },
     ];
     return table('Versions', columns, Versions.map((version) => ({ ...version, ID: String(version.Number) })).reverse(), 'No versions.');

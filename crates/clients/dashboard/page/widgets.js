@@ -82,10 +82,12 @@ export function school({ Running, Desired, Completed, Reasons, LastRun, NextRun 
 }
 
 /** @param {Service} service */
-export function serviceState({ Stopped, Reasons, Update, Running, Desired, Completed, HasProblem }) {
+export function serviceState({ Stopped, Reasons, Update, Running, Desired, Completed, HasProblem, Phase, Asleep }) {
   if (Stopped) return tag('stopped', 'idle');
+  if (Asleep) return tag('asleep', 'idle');
   if (Reasons.some((reason) => reason.Code === 'task-failing')) return tag('failing', 'bad');
   if (Update.endsWith('paused')) return tag('paused', 'bad');
+  if (Phase) return tag(Phase, 'warn');
   if (Reasons.length) return tag(Running < Desired ? 'waiting' : 'impaired', 'warn');
   if (Update === 'updating') return tag('updating', 'warn');
   if (Update === 'rollback_started') return tag('rolling back', 'warn');

@@ -49,6 +49,7 @@ const ALLOWED: &[&str] = &[
     "service restart _",
     "service rollback _",
     "service rollback --to _ _",
+    "service promote _",
     "service run _",
     "service start _",
     "service rm _",
