@@ -172,13 +172,22 @@ fn a_deploy_after_the_switch_keeps_the_serving_set_as_stable() {
     assert_eq!((scene.phase(), scene.active(|_| true)), (None, third));
 }
 
-#[test]
-fn a_stable_replacement_gets_the_old_secret() {
-    let id = SecretOrConfigId::MAX;
-    let secret = |text: &str| {
-        let content = SensitiveBytes(text.into());
-        Arc::new(SecretOrConfigSpec { name: "key".into(), content, ..Default::default() })
-    };
+const SECRET: SecretOrConfigId = SecretOrConfigId::MAX;
+
+fn secret(text: &str) -> Arc<SecretOrConfigSpec> {
+    let content = SensitiveBytes(text.into());
+    Arc::new(SecretOrConfigSpec { name: "key".into(), content, ..Default::default() })
+}
+
+fn rotate_secret(scene: &mut Scene, text: &str) {
+    let expect = scene.view.data(SECRET).unwrap().meta.spec_version;
+    let change = Change::UpdateSecretOrConfig { id: SECRET, expect, spec: secret(text) };
+    scene.act(ChangeAuthor::Api, change);
+}
+
+/// `web` uses canaries, and a secret with the content `old`.
+fn scene_with_secret() -> Scene {
+    let id = SECRET;
     let file = FileReference {
         id,
         name: "key".into(),
@@ -193,10 +202,50 @@ fn a_stable_replacement_gets_the_old_secret() {
     scene.act(ChangeAuthor::Api, Change::CreateSecretOrConfig { id, kind, spec: secret("old") });
     scene.edit(|spec| spec.task.container.secrets.push(file));
     scene.promote();
+    scene
+}
 
+fn create_one_off(scene: &mut Scene) -> types::ServiceId {
+    let mut spec = types::ServiceSpec::clone(&scene.web().spec);
+    spec.name = "command".into();
+    spec.mode = scene.view.service(service_id("migrate")).unwrap().spec.mode;
+    spec.labels.remove(CANARY);
+    spec.labels.insert(types::one_off::LABEL.into(), "web".into());
+
+    let id = types::ServiceId::MAX;
+    scene.act(ChangeAuthor::Api, Change::CreateService { id, spec: spec.into() });
+    id
+}
+
+#[test]
+fn a_one_off_command_gets_the_stable_secret_and_outlasts_a_rotation() {
+    let mut scene = scene_with_secret();
+    rotate_secret(&mut scene, "new");
+    let job = create_one_off(&mut scene);
+    let revision = scene.view.service(job).unwrap().revision;
+    rotate_secret(&mut scene, "newer");
+
+    let view = &scene.view;
+    assert_eq!(view.service(job).unwrap().revision, revision);
+    let file = view.revision(job, revision).unwrap().spec.container.secrets[0].id;
+    assert_eq!(view.content(file).unwrap().spec.content.0, b"old");
+}
+
+#[test]
+fn a_stack_rollback_ignores_one_off_commands() {
+    let mut scene = Scene::new(&[(labels::STACK, "shop")]);
+    scene.deploy("v2");
+    create_one_off(&mut scene);
+
+    let steps = crate::stack_rollback::plan_stack_rollback(&scene.view, "shop").unwrap();
+    assert_eq!(steps.iter().map(|(it, _)| it.id).collect::<Vec<_>>(), [service_id("web")]);
+}
+
+#[test]
+fn a_stable_replacement_gets_the_old_secret() {
+    let mut scene = scene_with_secret();
     let old = scene.serving();
-    let expect = scene.view.data(id).unwrap().meta.spec_version;
-    scene.act(ChangeAuthor::Api, Change::UpdateSecretOrConfig { id, expect, spec: secret("new") });
+    rotate_secret(&mut scene, "new");
     scene.end(old[0], TaskState::Failed);
 
     let view = &scene.view;
