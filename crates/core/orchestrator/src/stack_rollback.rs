@@ -45,6 +45,7 @@ pub fn plan_stack_rollback<'a>(
 ) -> Result<Vec<(&'a Arc<Service>, StackRollbackStep)>, StackRollbackError> {
     let is_member = |service: &&Arc<Service>| {
         service.spec.labels.get(labels::STACK).is_some_and(|s| s == stack)
+            && !service.spec.is_one_off()
     };
     let members = || view.services().filter(is_member);
     let deployed: Vec<(&Arc<Service>, Arc<ServiceVersion>)> =

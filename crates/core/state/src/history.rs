@@ -144,6 +144,7 @@ impl Snapshot {
         let mut current = self.history.services.values().filter_map(|history| history.current());
         current.any(|version| {
             version.files.get(&object.id).is_some_and(|revision| *revision != object.revision())
+                && !self.treats_as_one_off(&version.spec)
         })
     }
 

@@ -23,6 +23,7 @@ mod member;
 mod network_index;
 mod networks;
 mod nodes;
+mod one_off;
 mod records;
 mod restore;
 mod set_aside_reasons;

@@ -2,7 +2,7 @@
 //! ports, addresses or routes, so it gets none of its traffic.
 
 use state::Snapshot;
-use types::delivery::{HoldPhase, SECRET_ENV_PREFIX};
+use types::delivery::SECRET_ENV_PREFIX;
 use types::one_off::{self, OneOffRequest};
 use types::{
     ContainerSpec, ErrorCode, Fault, Healthcheck, Labels, Mount, MountKind, ReplicatedJob,
@@ -16,7 +16,7 @@ pub(super) fn job_spec(
     request: OneOffRequest,
     number: u32,
 ) -> Result<ServiceSpec, Fault> {
-    let source = stable_spec(view, service)?;
+    let source = view.serving_spec(service);
     let mut task = source.task.clone();
     if request.no_volumes {
         task.container.mounts.retain(|mount| !is_named_volume(mount));
@@ -57,30 +57,6 @@ pub(super) fn job_spec(
         mode: ServiceMode::ReplicatedJob(ReplicatedJob { max_concurrent: 1, total_completions: 1 }),
         ..ServiceSpec::default()
     })
-}
-
-/// Returns the version that takes the service's traffic.
-fn stable_spec(view: &Snapshot, service: &Service) -> Result<ServiceSpec, Fault> {
-    let history = view.history(service);
-    let has_switched = service.hold().is_some_and(|hold| hold.phase == HoldPhase::Switched);
-    let (spec, files) = match service.stable().filter(|_| !has_switched) {
-        None => (&service.spec, history.files()),
-        Some(stable) => {
-            let missing = || Fault::new(ErrorCode::Internal, "the stable version is missing");
-            let version = history.versions.iter().find(|it| it.number == stable.version);
-            version.map(|it| (&it.spec, it.files.clone())).ok_or_else(missing)?
-        }
-    };
-
-    // A new service always gets the newest contents, which this version has not run with.
-    let outdated =
-        files.iter().find_map(|(id, used)| view.data(*id).filter(|it| it.revision() != *used));
-    if let Some(file) = outdated {
-        let message = format!("{} uses an earlier content of {}", spec.name, file.spec.name);
-        return Err(Fault::new(ErrorCode::FailedPrecondition, message)
-            .hint("deploy the newest content first, or use `shoal exec`"));
-    }
-    Ok(ServiceSpec::clone(spec))
 }
 
 fn apply_request(container: &mut ContainerSpec, request: OneOffRequest) -> Result<(), Fault> {

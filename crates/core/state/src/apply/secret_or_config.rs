@@ -117,10 +117,13 @@ impl Snapshot {
         Ok(())
     }
 
-    /// The services whose tasks can't receive new content in place.
+    /// The services whose tasks can't receive new content in place. One-off commands are left to
+    /// finish, because they can't be restarted.
     fn versioned_users(&self, id: SecretOrConfigId) -> Vec<(Arc<Service>, Arc<ServiceHistory>)> {
         let restarts = |file: &FileReference| file.id == id && !file.in_place;
-        let users = self.services().filter(|user| user.spec.task.container.files().any(restarts));
+        let users = self.services().filter(|user| {
+            user.spec.task.container.files().any(restarts) && !self.treats_as_one_off(&user.spec)
+        });
         users.map(|user| (Arc::clone(user), self.history(user))).collect()
     }
 

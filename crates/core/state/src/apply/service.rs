@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use types::{
-    ErrorCode, Fault, FileRevisions, JobRun, Rebalance, RestartHistory, Revision, Service,
-    ServiceHistory, ServiceId, ServiceReason, ServiceSpec, SlotKey, UpdateCause, UpdateState,
-    UpdateStatus, VersionCause, limits,
+    ErrorCode, Fault, JobRun, Rebalance, RestartHistory, Revision, Service, ServiceHistory,
+    ServiceId, ServiceReason, ServiceSpec, SlotKey, UpdateCause, UpdateState, UpdateStatus,
+    VersionCause, limits,
 };
 
 use crate::apply::{ChangeOrigin, EntryStamp, check_version, missing, new_meta, touch};
@@ -102,7 +102,7 @@ impl Snapshot {
             return Err(ApplyError::NameTaken { name: spec.name.clone() });
         }
         self.names.insert(name, id);
-        let files = self.resolve_files(spec, &FileRevisions::new());
+        let files = self.resolve_files(spec, &self.inherited_files(spec).unwrap_or_default());
         let new = NewVersion { spec: Arc::clone(spec), files, cause: VersionCause::Create, origin };
         self.record_version(stamp, id, &ServiceHistory::default(), &new);
         self.add_revision(id, stamp.index, spec);
