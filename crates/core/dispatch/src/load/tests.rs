@@ -6,8 +6,8 @@ use state::SnapshotBuilder;
 use testkit::{fixture, node_id, service_id};
 use types::TaskId;
 use types::delivery::{
-    BLUE_GREEN, CANARY, Hold, HoldPhase, HoldStep, RequestCounts, SCALE, SLEEP_AFTER, ScaleCause,
-    ScaleState,
+    BLUE_GREEN, CANARY, Hold, HoldCause, HoldDecision, HoldPhase, HoldStep, RequestCounts, SCALE,
+    SLEEP_AFTER, ScaleCause, ScaleState, Verdict,
 };
 use types::web::{HTTP, HTTP_PREVIEW, RouteTarget};
 
@@ -20,6 +20,8 @@ struct Scene {
     wall: Timestamp,
     now: Millis,
     monitor: LoadMonitor,
+    /// Node `b` sends no reports, not even empty ones.
+    is_b_dead: bool,
 }
 
 impl Scene {
@@ -37,7 +39,13 @@ impl Scene {
              {more}"
         ));
         let monitor = LoadMonitor::default();
-        let mut scene = Self { view: built.view, wall: built.now, now: Millis::ZERO, monitor };
+        let mut scene = Self {
+            view: built.view,
+            wall: built.now,
+            now: Millis::ZERO,
+            monitor,
+            is_b_dead: false,
+        };
         scene.edit(|service| {
             let labels = &mut Arc::make_mut(&mut service.spec).labels;
             labels.insert(HTTP.into(), "web.test".into());
@@ -109,6 +117,9 @@ impl Scene {
             }
             self.now.0 += 1_000;
             self.monitor.record_load(&self.view, node_id("a"), report.clone(), self.now);
+            if !self.is_b_dead {
+                self.monitor.record_load(&self.view, node_id("b"), LoadReport::default(), self.now);
+            }
         }
         None
     }
@@ -144,6 +155,49 @@ fn a_failing_canary_is_rejected_after_ten_seconds_or_at_the_end_of_a_shorter_per
         scene.hold(HoldPhase::Canary);
         let step = scene.next_step(scene.requests(&[("a", 0), ("b", 10)]));
         assert!(matches!(step, Some((delay, HoldStep::Fail(_))) if delay == expected), "{value}");
+    }
+}
+
+#[test]
+fn a_canary_neither_fails_nor_passes_while_its_node_is_gone() {
+    let mut scene = Scene::new(CANARY, "1 for 1m", "");
+    scene.hold(HoldPhase::Canary);
+    scene.is_b_dead = true;
+    let failing = scene.requests(&[("a", 0), ("b", 10)]);
+    assert!(scene.run(15, failing.clone()).is_none(), "the leader hasn't noticed yet");
+    scene.monitor.set_silent_nodes([node_id("b")].into());
+    assert!(scene.run(100, failing).is_none());
+    assert!(scene.run(1, LoadReport::default()).is_none());
+
+    scene.is_b_dead = false;
+    scene.monitor.set_silent_nodes(BTreeSet::new());
+    assert!(matches!(scene.next_step(LoadReport::default()), Some((45, HoldStep::Promote(_)))));
+}
+
+#[test]
+fn a_failing_canary_is_rejected_even_if_its_node_only_sends_heartbeats() {
+    let mut scene = Scene::new(CANARY, "1 for 4s", "");
+    scene.hold(HoldPhase::Canary);
+    scene.is_b_dead = true;
+    let step = scene.next_step(scene.requests(&[("a", 0), ("b", 10)]));
+    assert!(matches!(step, Some((_, HoldStep::Fail(_)))));
+}
+
+#[test]
+fn a_moved_tag_does_not_repeat_a_command_whose_outcome_is_unknown() {
+    for (cause, is_updated) in [(HoldCause::CommandLost, false), (HoldCause::CommandFailed, true)] {
+        let mut scene = Scene::new("other", "", "");
+        let phase = HoldPhase::Paused;
+        scene.hold(phase);
+        scene.edit(|service| {
+            Arc::make_mut(&mut service.spec).task.container.image = "web:1@sha256:a".into();
+            let verdict = Verdict::new(cause);
+            let decision = HoldDecision { version: 1, at: Timestamp::ZERO, phase, verdict };
+            service.delivery.decisions.push(decision);
+        });
+
+        let changes = web::follow_tag::decide(&scene.view, scene.service(), Ok("sha256:b"));
+        assert_eq!(matches!(changes.first(), Some(Change::UpdateService { .. })), is_updated);
     }
 }
 
