@@ -41,6 +41,8 @@ pub fn decide(view: &Snapshot, service: &Service, found: Result<&str, &str>) -> 
         }
         // A new image would hide whether the current update works.
         Ok(_) if service.update.as_ref().is_some_and(|it| it.state.is_in_progress()) => {}
+        // Only a user may repeat a pre-deploy command that could have been half done.
+        Ok(_) if service.is_command_lost() => {}
         Ok(digest) => {
             // Tasks without a digest have pulled whatever the tag was when it was first checked.
             let before = running.or(Some(&*record.digest).filter(|it| !it.is_empty()));
