@@ -82,7 +82,12 @@ impl LoadMonitor {
                 && let Some(service) = view.service(task.service)
                 && let Some(monitored) = self.services.get_mut(&service.id)
             {
-                monitored.trial.record(service, task, counts);
+                monitored.trial.record(service, task, counts, now);
+            }
+        }
+        if !self.silent.contains(&node) {
+            for monitored in self.services.values_mut() {
+                monitored.trial.confirm(view, |task, _| task.node == Some(node));
             }
         }
 
@@ -151,7 +156,7 @@ impl LoadMonitor {
     ) -> Option<Change> {
         let context = Context { view, service, now, wall };
         let monitored = self.services.entry(service.id).or_default();
-        if let Some(step) = monitored.trial.decide(context) {
+        if let Some(step) = monitored.trial.decide(context, &self.silent) {
             return Some(step);
         }
 

@@ -38,7 +38,8 @@ pub(crate) async fn report_load(node: Arc<Node>) {
         let times = read_cpu_times(&node.runtime, &orders).await;
         let report = LoadReport { cpu_nanos: cpu_use(&before, &times), ..web.take_load().await };
         before = times;
-        if report != LoadReport::default() {
+        // Even an empty report tells the judge that errors aren't due to this node's death.
+        if report != LoadReport::default() || orders.values().any(|order| order.is_judged) {
             node.network.send_load_report(report);
         }
     }

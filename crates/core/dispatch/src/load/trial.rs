@@ -1,9 +1,11 @@
 //! Adds up the requests of a held update's two sets of tasks, and ends its period with a verdict.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use base::{Millis, Timestamp};
 use state::{Change, Snapshot};
 use types::delivery::{HoldCause, HoldPhase, HoldStep, RequestCounts, TrafficComparison, Verdict};
-use types::{Service, Task, TaskState};
+use types::{NodeId, Service, Task, TaskId, TaskState};
 
 use super::Context;
 use super::judgement::has_failed;
@@ -11,22 +13,34 @@ use super::judgement::has_failed;
 /// Each judgement is another chance to reject a good version, so they aren't more frequent.
 const JUDGEMENT_PERIOD: Millis = Millis::from_secs(10);
 const BASELINE_PERIOD: Millis = Millis::from_secs(300);
+/// A node that sends no load reports is taken to be alive if it isn't silent after this long.
+const CONFIRMATION_WAIT_MAX: Millis = Millis::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(super) struct Trial {
     /// Identifies the deploy that `counts` belong to.
     started: Option<Timestamp>,
     counts: TrafficComparison,
+    /// Requests to a dead node fail before the leader notices its death. A task's requests wait
+    /// here, with the time of the first one, until the task's own node has reported again.
+    unconfirmed: BTreeMap<TaskId, (Millis, RequestCounts)>,
     /// The stable tasks' requests while they served alone, in this period and the one before.
     baseline: [RequestCounts; 2],
     baseline_since: Millis,
     /// The index of the hold's phase, and when this leader first saw it.
     phase: Option<(u64, Millis)>,
     judged_at: Millis,
+    decided_at: Millis,
 }
 
 impl Trial {
-    pub(super) fn record(&mut self, service: &Service, task: &Task, counts: RequestCounts) {
+    pub(super) fn record(
+        &mut self,
+        service: &Service,
+        task: &Task,
+        counts: RequestCounts,
+        now: Millis,
+    ) {
         // Late reports about a version that was withdrawn must not count for another one.
         if !task.is_active() {
             return;
@@ -35,19 +49,69 @@ impl Trial {
         let hold = service.hold();
         let is_stable = hold.is_none_or(|hold| hold.is_stable(task.revision));
         match (hold.is_some_and(|hold| hold.phase.serves_new_tasks()), is_stable) {
-            (true, true) => self.counts.stable += counts,
-            (true, false) => self.counts.new += counts,
+            (true, _) => {
+                let empty = (now, RequestCounts::default());
+                self.unconfirmed.entry(task.id).or_insert(empty).1 += counts;
+            }
             (false, true) => self.baseline[0] += counts,
             (false, false) => {}
         }
     }
 
-    pub(super) fn decide(&mut self, context: Context<'_>) -> Option<Change> {
+    /// Counts the waiting requests of tasks whose node has been alive since the given time.
+    pub(super) fn confirm(&mut self, view: &Snapshot, is_alive: impl Fn(&Task, Millis) -> bool) {
+        self.unconfirmed.retain(|id, (since, counts)| {
+            let Some(task) = view.task(*id).filter(|task| task.is_active()) else { return false };
+            let is_confirmed = is_alive(task, *since);
+            if is_confirmed {
+                *set_of(&mut self.counts, view, task) += *counts;
+            }
+            !is_confirmed
+        });
+    }
+
+    /// Drops the waiting requests of tasks on unreachable nodes. If a new task is among those
+    /// tasks, this pauses the period and returns `true`.
+    fn excuse_lost_nodes(&mut self, context: Context<'_>, silent: &BTreeSet<NodeId>) -> bool {
+        let Context { view, service, now, .. } = context;
+        let mut is_paused = false;
+        for task in view.tasks_of_service(service.id) {
+            if view.node_of(task).is_some_and(|it| it.is_lost() || silent.contains(&it.id)) {
+                self.unconfirmed.remove(&task.id);
+                is_paused |= task.is_active() && view.is_new_task(task);
+            }
+        }
+
+        let before = std::mem::replace(&mut self.decided_at, now);
+        if is_paused && let Some((_, since)) = &mut self.phase {
+            since.0 = (since.0 + now.0.saturating_sub(before.0)).min(now.0);
+        }
+        is_paused
+    }
+
+    /// `true` if the update would fail once the waiting requests are confirmed.
+    fn may_still_fail(&self, view: &Snapshot, mut traffic: TrafficComparison) -> bool {
+        for (id, (_, counts)) in &self.unconfirmed {
+            if let Some(task) = view.task(*id) {
+                *set_of(&mut traffic, view, task) += *counts;
+            }
+        }
+        has_failed(traffic.new, traffic.stable)
+    }
+
+    pub(super) fn decide(
+        &mut self,
+        context: Context<'_>,
+        silent: &BTreeSet<NodeId>,
+    ) -> Option<Change> {
         let Context { view, service, now, .. } = context;
         self.follow(service, now);
         let hold = service.hold().filter(|hold| hold.phase.serves_new_tasks())?;
+        let is_paused = self.excuse_lost_nodes(context, silent);
+        self.confirm(view, |_, since| since.0 + CONFIRMATION_WAIT_MAX.0 <= now.0);
 
-        let is_over = self.remaining(service, now) == Some(Millis::ZERO)
+        let is_over = !is_paused
+            && self.remaining(service, now) == Some(Millis::ZERO)
             && view
                 .tasks_of_service(service.id)
                 .filter(|task| task.desired <= TaskState::Running && view.is_new_task(task))
@@ -60,7 +124,7 @@ impl Trial {
         let verdict = |cause| Verdict { traffic, ..Verdict::new(cause) };
         let step = if traffic.is_some_and(|it| has_failed(it.new, it.stable)) {
             HoldStep::Fail(verdict(HoldCause::ErrorRate))
-        } else if is_over {
+        } else if is_over && traffic.is_none_or(|it| !self.may_still_fail(view, it)) {
             HoldStep::Promote(verdict(HoldCause::Passed))
         } else {
             self.judged_at = now;
@@ -75,6 +139,7 @@ impl Trial {
         let started = hold.map(|hold| hold.started);
         if std::mem::replace(&mut self.started, started) != started {
             self.counts = TrafficComparison::default();
+            self.unconfirmed.clear();
         }
         if self.phase.map(|(index, _)| index) != hold.map(|hold| hold.index) {
             self.phase = hold.map(|hold| (hold.index, now));
@@ -107,4 +172,12 @@ impl Trial {
         };
         Some(Millis((since.0 + period.0).saturating_sub(now.0)))
     }
+}
+
+fn set_of<'a>(
+    traffic: &'a mut TrafficComparison,
+    view: &Snapshot,
+    task: &Task,
+) -> &'a mut RequestCounts {
+    if view.is_new_task(task) { &mut traffic.new } else { &mut traffic.stable }
 }
