@@ -51,9 +51,13 @@ impl SentSecrets {
     }
 }
 
-/// A service's registry credentials use the service's ID, and change with its spec.
+/// A service's registry credentials use the service's ID, and change with its spec. A stable task
+/// that needs other credentials has them under its own ID.
 fn version(view: &Snapshot, id: SecretOrConfigId) -> Option<u64> {
-    let login = || Some(view.service(ServiceId(id.0))?.meta.spec_version);
+    let login = || {
+        let service = view.task(TaskId(id.0)).map_or(ServiceId(id.0), |task| task.service);
+        Some(view.service(service)?.meta.spec_version)
+    };
     view.content(id).map(|data| data.meta.version).or_else(login)
 }
 
@@ -65,8 +69,13 @@ fn needed<'a>(
         let state = task.status.state;
         state >= TaskState::Assigned && !state.is_terminal() && task.desired <= TaskState::Running
     });
-    let revisions: BTreeSet<_> = may_run.map(|task| (task.service, task.revision)).collect();
+    let mut revisions = BTreeSet::new();
     let mut needed = BTreeSet::new();
+    for task in may_run {
+        revisions.insert((task.service, task.revision));
+        needed.extend(view.stable_login(task).map(|_| SecretOrConfigId(task.id.0)));
+    }
+
     for (service, number) in revisions {
         let Some(revision) = view.revision(service, number) else { continue };
         needed.extend(revision.spec.container.files().map(|file| file.id));
@@ -86,6 +95,24 @@ mod tests {
     use types::{FileReference, SecretOrConfigKind, SecretOrConfigSpec, SensitiveBytes};
 
     use super::*;
+
+    #[test]
+    fn a_stable_task_does_not_pull_with_the_login_for_another_registry() {
+        let mut view = fixture("node a ready\nservice web replicas=1\ntask web.1 @a assigned").view;
+        let web = Arc::clone(view.service(service_id("web")).unwrap());
+        let mut spec = (*web.spec).clone();
+        spec.labels.insert(types::delivery::CANARY.into(), "1 manual".into());
+        spec.task.container.image = "other.example/web".into();
+        spec.task.container.registry_auth.0 = "held".into();
+        let expect = web.meta.spec_version;
+        let change = Change::UpdateService { id: web.id, expect, spec: spec.into() };
+        apply(&mut view, ChangeAuthor::Api, change);
+
+        let task = view.tasks().next().unwrap();
+        let sent = SentSecrets::default().update(&view, node_id("a")).added;
+        assert!(sent.contains(&SecretOrConfigId(task.id.0)));
+        assert_eq!(view.stable_login(task).unwrap().0, "");
+    }
 
     #[test]
     fn a_secret_is_sent_only_to_nodes_that_use_it() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use types::delivery::{HoldPhase, HoldStep};
 use types::labels::{Dependency, StartCondition};
-use types::{Service, ServiceSpec, ServiceVersion, Slot, Task, TaskState};
+use types::{RedactedString, Service, ServiceSpec, ServiceVersion, Slot, Task, TaskState};
 
 use crate::{Change, ChangeSet, Snapshot};
 
@@ -88,6 +88,19 @@ impl Snapshot {
         // A forced update that fails must not restart the stable tasks.
         spec.task.force_update = revision.spec.force_update;
         Some(Arc::new(spec))
+    }
+
+    /// The registry login of a stable task that has yet to start, if it differs from the held
+    /// version's. An empty login means that the task pulls without one.
+    #[must_use]
+    pub fn stable_login(&self, task: &Task) -> Option<RedactedString> {
+        let service = self.service(task.service)?;
+        if task.status.state >= TaskState::Running || !service.hold()?.is_stable(task.revision) {
+            return None;
+        }
+
+        let login = self.stable_spec(service)?.task.container.registry_auth.clone();
+        (login != service.spec.task.container.registry_auth).then_some(login)
     }
 
     /// The spec whose ports and networks clients use. A held update changes them when it goes live.

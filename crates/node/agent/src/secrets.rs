@@ -10,7 +10,7 @@ use template::{TemplateContext, TemplateSources};
 use tokio::sync::watch;
 use types::{
     ContainerSpec, Fault, FileReference, SecretOrConfigId, SecretOrConfigKind, SensitiveBytes,
-    ServiceId,
+    ServiceId, TaskId,
 };
 use wire::v1;
 
@@ -48,10 +48,16 @@ pub(crate) fn apply_update(known: &watch::Sender<SecretsAndConfigs>, message: v1
     known.send_replace(Arc::new(data_files));
 }
 
-/// Returns the registry login for a service. `None` if it needs none or none has arrived yet.
-pub(crate) fn login(service: ServiceId, data_files: &SecretsAndConfigs) -> Option<RegistryAuth> {
+/// Returns the registry login for a task. `None` if it needs none or none has arrived yet.
+/// During a held update, a stable task may have its own login in place of its service's.
+pub(crate) fn login(
+    task: TaskId,
+    service: ServiceId,
+    data_files: &SecretsAndConfigs,
+) -> Option<RegistryAuth> {
     let found = data_files
-        .get(&SecretOrConfigId(service.0))
+        .get(&SecretOrConfigId(task.0))
+        .or_else(|| data_files.get(&SecretOrConfigId(service.0)))
         .filter(|found| found.kind == wire::REGISTRY_LOGIN_KIND)?;
     RegistryAuth::from_header(&found.content.0)
 }

@@ -360,7 +360,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     /// Fetches the image unless this node has it, and returns its reference on this node.
     async fn image(&self) -> Result<String, RuntimeError> {
         let reference = self.spec.container.image.clone();
-        let login = secrets::login(self.identity.service, &self.secrets.borrow());
+        let login = secrets::login(self.identity.id, self.identity.service, &self.secrets.borrow());
         match &self.node.images {
             Some(links) => (links.provider)(reference, login).await,
             None if self.node.runtime.find_image(&reference).await?.is_some() => Ok(reference),

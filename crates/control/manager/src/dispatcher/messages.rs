@@ -213,8 +213,13 @@ fn content(view: &Snapshot, id: SecretOrConfigId) -> Option<DataFileItem> {
             template: object.spec.template.clone(),
         });
     }
-    let service = view.service(ServiceId(id.0))?;
-    let login = service.spec.task.container.registry_auth.0.clone();
+
+    let task = view.task(TaskId(id.0));
+    let service = view.service(task.map_or(ServiceId(id.0), |task| task.service))?;
+    let login = match task {
+        Some(task) => view.stable_login(task)?.0,
+        None => service.spec.task.container.registry_auth.0.clone(),
+    };
     Some(DataFileItem {
         id: id_bytes(id.0),
         version: service.meta.spec_version,
