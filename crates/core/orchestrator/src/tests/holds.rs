@@ -13,7 +13,8 @@ use types::delivery::{
 };
 use types::{
     FileReference, NodeState, SecretOrConfigId, SecretOrConfigKind, SecretOrConfigSpec,
-    SensitiveBytes, ServiceMode, TaskState, UpdateState, labels, limits,
+    SensitiveBytes, ServiceMode, TaskState, UpdateState, Volume, VolumeAction, VolumeJob, labels,
+    limits,
 };
 
 use self::scene::Scene;
@@ -281,4 +282,71 @@ fn a_deploy_keeps_the_autoscaled_count_and_wakes_a_sleeping_service() {
         scene.deploy("v2");
         assert_eq!(scene.replicas("v2").len(), after);
     }
+}
+
+#[test]
+fn a_global_service_runs_its_command_once() {
+    let mut scene = Scene::with("global", &[MIGRATION]);
+    scene.deploy("v2");
+    assert_eq!((scene.commands().len(), scene.replicas("v1").len()), (1, 2));
+
+    scene.end(scene.commands()[0], TaskState::Complete);
+    assert_eq!((scene.commands().len(), scene.replicas("v2").len()), (0, 2));
+}
+
+#[test]
+fn a_restore_pauses_a_command_but_not_a_canary() {
+    for (label, phase) in [(MIGRATION, HoldPhase::Paused), (ONE_CANARY, HoldPhase::Canary)] {
+        let mut scene = Scene::new(&[label]);
+        scene.deploy("v2");
+        let before = scene.active(|_| true);
+
+        scene.view = scene.view.restored(1, scene.now);
+        scene.now = scene.now + limits::RESTORE_SETTLE_TIME;
+        scene.settle();
+        assert_eq!((scene.phase(), scene.active(|_| true)), (Some(phase), before));
+
+        scene.promote();
+        assert_eq!(scene.replicas("v2").len(), 2);
+    }
+}
+
+#[test]
+fn only_a_backup_with_a_command_wakes_a_sleeping_service() {
+    for (label, wakes) in [("", false), ("shoal.backup-before=dump", true)] {
+        let rest = format!("replicas=1 mount=data\nvolume data @a for=web {label}");
+        let mut scene = Scene::with(&rest, &[(types::web::HTTP, "shop.test"), (SLEEP_AFTER, "1m")]);
+        let web = scene.web();
+        let scale = ScaleState { is_asleep: true, ..ScaleState::default() };
+        let sleep = Change::SetScale { id: web.id, expect: web.meta.spec_version, scale };
+        scene.act(ChangeAuthor::Orchestrator, sleep);
+        assert!(scene.serving().is_empty());
+
+        let mut volume = Volume::clone(scene.view.volume("data").unwrap());
+        volume.job = Some(VolumeJob {
+            number: 1,
+            node: testkit::node_id("a"),
+            action: VolumeAction::Backup,
+            group: Vec::new(),
+            is_scheduled: true,
+            accepts_repository: false,
+            is_rescue: false,
+        });
+        testkit::apply(&mut scene.view, ChangeAuthor::Api, Change::SetVolume(volume.into()));
+        assert_eq!(scene.view.backup_awaits_wake(&scene.web(), scene.now), wakes);
+
+        scene.settle();
+        assert_eq!(scene.serving().len(), usize::from(wakes));
+    }
+}
+
+#[test]
+fn a_stable_task_is_not_replaced_while_the_held_version_drops_its_volume() {
+    let mut scene = Scene::with("replicas=1 mount=data", &[MIGRATION]);
+    scene.edit(|spec| spec.task.container.mounts.clear());
+    scene.end(scene.serving()[0], TaskState::Failed);
+    assert!(scene.serving().is_empty());
+
+    scene.end(scene.commands()[0], TaskState::Failed);
+    assert_eq!(scene.serving().len(), 1);
 }

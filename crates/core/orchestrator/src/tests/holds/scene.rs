@@ -21,13 +21,18 @@ pub(super) struct Scene {
 impl Scene {
     /// Runs two replicas of `web` with the image `v1`, beside a job called `migrate`.
     pub(super) fn new(labels: &[(&str, &str)]) -> Self {
-        let fixture = fixture(
+        Self::with("replicas=2", labels)
+    }
+
+    /// `rest` continues the fixture from the line of `web`.
+    pub(super) fn with(rest: &str, labels: &[(&str, &str)]) -> Self {
+        let fixture = fixture(&format!(
             "now 12:00:00
              node a ready
              node b ready
              service migrate job=1/1 restart=none
-             service web replicas=2 image=v1",
-        );
+             service web image=v1 {rest}"
+        ));
         let ids = IdGenerator::new(7);
         let mut scene = Self { view: fixture.view, now: fixture.now, is_full: false, ids };
         scene.settle();
@@ -131,10 +136,10 @@ impl Scene {
     }
 
     fn run(&mut self, task: &Task) {
-        if task.node.is_none() && task.is_active() && !self.is_full {
+        if !task.holds_resources() && task.is_active() && !self.is_full {
             let node = node_id(if self.view.is_pre_deploy(task) { "b" } else { "a" });
             self.apply(&ChangeSet::one(ChangeAuthor::Allocator, Change::AdmitTasks(vec![task.id])));
-            let assign = Change::AssignTasks(vec![(task.id, node)]);
+            let assign = Change::AssignTasks(vec![(task.id, task.node.unwrap_or(node))]);
             self.apply(&ChangeSet::one(ChangeAuthor::Scheduler, assign));
         } else if task.holds_resources() && task.status.state < task.desired {
             self.report(task.id, task.desired.min(TaskState::Shutdown));
