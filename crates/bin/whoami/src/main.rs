@@ -23,6 +23,8 @@ Serves HTTP and UDP on PORT (environment PORT, default 80):
   /health     200, or 503 after /unhealthy             /unhealthy, /healthy
   /exit?code=N     ends with that code                 /alloc?mb=N      keeps so much memory
   /log?lines=N&text=TEXT   writes lines to standard output
+  /wait?ms=N       responds after that time            /spin?ms=N       uses that much CPU time
+With WHOAMI_FAIL=1 in the environment, every HTTP request gets status 500.
 `whoami image` writes a `docker save` archive of this (static) binary to FILE.
 ";
 

@@ -4,6 +4,7 @@
 //! [`Effect`] for the server to perform.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 /// Host name, task and node of the server that answers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +65,9 @@ pub(crate) enum Effect {
     SetHealthy(bool),
     /// Keep so many bytes of memory until the end.
     Allocate(usize),
+    Wait(Duration),
+    /// Use this much CPU time.
+    Spin(Duration),
     Log {
         lines: u32,
         text: String,
@@ -92,6 +96,8 @@ pub(crate) fn decide(
             let effect = Effect::Allocate(megabytes as usize * 1024 * 1024);
             respond(format!("{megabytes} MB more\n"), effect)
         }),
+        "/wait" => duration(&parameters).map(|it| respond(identity.text(client), Effect::Wait(it))),
+        "/spin" => duration(&parameters).map(|it| respond(identity.text(client), Effect::Spin(it))),
         "/log" => number(&parameters, "lines", 1, LINES_MAX).map(|lines| {
             let text = parameter(&parameters, "text").unwrap_or("a line").to_owned();
             respond(format!("{lines} lines\n"), Effect::Log { lines, text })
@@ -99,6 +105,11 @@ pub(crate) fn decide(
         _ => Err((404, format!("no {path} here\n"))),
     };
     decided.unwrap_or_else(|(status, body)| Response { status, ..respond(body, Effect::None) })
+}
+
+/// The response of a server that plays a broken version.
+pub(crate) fn failure(identity: &Identity, client: SocketAddr) -> Response {
+    Response { status: 500, ..respond(identity.text(client), Effect::None) }
 }
 
 fn respond(body: impl Into<String>, effect: Effect) -> Response {
@@ -123,6 +134,10 @@ fn number(
         Ok(number) if (least..=most).contains(&number) => Ok(number),
         _ => Err((400, format!("{name}: {text:?} is not a number from {least} to {most}\n"))),
     }
+}
+
+fn duration(parameters: &Parameters) -> Result<Duration, (u16, String)> {
+    number(parameters, "ms", 1, MILLIS_MAX).map(|millis| Duration::from_millis(millis.into()))
 }
 
 fn parse_query(query: &str) -> Parameters {
@@ -172,6 +187,7 @@ fn escaped(text: &str) -> String {
 const MEGABYTES_MAX: u32 = 1024 * 1024;
 
 const LINES_MAX: u32 = 10_000_000;
+const MILLIS_MAX: u32 = 5_000;
 
 #[cfg(test)]
 mod tests {

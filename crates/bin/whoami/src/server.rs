@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::response::{Effect, Identity, Response, decide};
+use nix::time::{ClockId, clock_gettime};
+
+use crate::response::{Effect, Identity, Response, decide, failure};
 
 /// Both sockets on one port.
 pub(crate) struct Server {
@@ -21,6 +23,7 @@ pub(crate) struct Server {
 struct Shared {
     identity: Identity,
     healthy: AtomicBool,
+    is_broken: bool,
     connections: AtomicUsize,
     memory: Mutex<Vec<Vec<u8>>>,
 }
@@ -35,6 +38,7 @@ impl Server {
         let shared = Shared {
             identity,
             healthy: AtomicBool::new(true),
+            is_broken: std::env::var("WHOAMI_FAIL").is_ok_and(|value| value == "1"),
             connections: AtomicUsize::new(0),
             memory: Mutex::default(),
         };
@@ -109,6 +113,9 @@ fn serve_connection(mut stream: TcpStream, client: SocketAddr, shared: &Shared) 
         .and_then(|()| read_head(&mut stream));
     let Ok(head) = request else { return };
     let (method, target, answer) = match parse_head(&head) {
+        Some((method, target)) if shared.is_broken => {
+            (method, target, failure(&shared.identity, client))
+        }
         Some((method, target)) => {
             let healthy = shared.healthy.load(Ordering::SeqCst);
             (method, target, decide(target, &shared.identity, client, healthy))
@@ -137,6 +144,14 @@ fn perform_before(effect: &Effect, shared: &Shared) {
             // Ones, because pages of zeros would not be there.
             let memory = vec![1; *bytes];
             shared.memory.lock().unwrap_or_else(PoisonError::into_inner).push(memory);
+        }
+        Effect::Wait(time) => std::thread::sleep(*time),
+        Effect::Spin(time) => {
+            // Each request has a new thread, whose clock starts at zero.
+            let used = || clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map(Duration::from);
+            while used().is_ok_and(|used| used < *time) {
+                std::hint::spin_loop();
+            }
         }
         Effect::Log { lines, text } => {
             let mut out = io::BufWriter::new(io::stdout().lock());
@@ -191,6 +206,7 @@ fn send(stream: &mut TcpStream, answer: &Response, head_only: bool) -> io::Resul
         200 => "OK",
         400 => "Bad Request",
         404 => "Not Found",
+        500 => "Internal Server Error",
         _ => "Service Unavailable",
     };
     let kind = if answer.json { "application/json" } else { "text/plain; charset=utf-8" };
