@@ -7,6 +7,7 @@ pub mod backups;
 pub mod busybox;
 pub mod cli;
 pub mod compose;
+pub mod delivery;
 pub mod faults;
 pub mod floating_ip;
 pub mod images;

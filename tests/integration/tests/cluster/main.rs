@@ -19,6 +19,7 @@ mod compose;
 mod conditions;
 mod daemon_guards;
 mod damaged_files;
+mod delivery;
 mod deploy_cycles;
 mod disk_full;
 mod dns;
