@@ -44,6 +44,10 @@ pub(crate) enum Violation {
     NoSoleOwner,
     #[error("the web tier failed through {0}, although that host was not rebooting")]
     WebInterrupted(String),
+    #[error("two migrations ran at once: {0} and {1}")]
+    TwoMigrations(String, String),
+    #[error("a version that failed has replaced the stable task {0}")]
+    StableTaskReplaced(String),
     #[error("a problem stays after the recovery")]
     ProblemStays,
     #[error("a command reported success, but {0}")]
@@ -88,6 +92,16 @@ pub(crate) fn watch(world: &World) {
             world.report(violation);
         }
     }
+}
+
+/// Checks that no pre-deploy command was still running when another one started.
+pub(crate) fn check_migrations(world: &World) -> Result<()> {
+    let text = fs::read_to_string(world.path("witness/migrations"))?;
+    let lines = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
+    if let Some(Violation::TwoWriters(first, second)) = find_overlap(lines) {
+        bail!(Violation::TwoMigrations(first, second));
+    }
+    Ok(())
 }
 
 /// Finds a task that was still alive after its successor had started.

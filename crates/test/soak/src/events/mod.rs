@@ -4,6 +4,7 @@
 //! function leaves every host on and every fault repaired. `checks` does the rest.
 
 mod bugs;
+mod delivery;
 mod disasters;
 mod failures;
 pub(crate) mod floating_ip;
@@ -69,6 +70,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Event> {
         floating_ip::EVENTS,
         bugs::EVENTS,
         stacks::EVENTS,
+        delivery::EVENTS,
         disasters::EVENTS,
     ]
     .into_iter()
