@@ -139,16 +139,8 @@ fn deploy_bad(world: &World, site: &Website, version: &str) -> Result<()> {
 
 fn deploy_good(world: &World, site: &Website, options: &[&str]) -> Result<()> {
     update(world, "good", options)?;
-    let lost = inject_fault(world)?;
-    if !wait_for_outcome(world)? {
-        // Failed connections to a new task count against it, even if its host has lost power.
-        let errors = field(world, "/Delivery/LastDecision/Traffic/NewErrors")?;
-        ensure!(lost.is_some() && errors.as_u64() > Some(0), "a good version was rolled back");
-
-        world.manual_steps.lock().push("deploy again".to_owned());
-        update(world, "good", options)?;
-        ensure!(wait_for_outcome(world)?, "a good version was rolled back without a fault");
-    }
+    inject_fault(world)?;
+    ensure!(wait_for_outcome(world)?, "a good version was rolled back");
     world.retry(60, || site.check_version("good"))
 }
 
