@@ -98,3 +98,28 @@ fn has_completed(view: &Snapshot, service: &Service) -> bool {
         tasks(view, service).filter(|task| task.desired <= TaskState::Running).peekable();
     wanted.peek().is_some() && wanted.all(|task| task.status.state == TaskState::Complete)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use types::delivery::{SLEEP_AFTER, ScaleCause};
+    use types::{Service, labels};
+
+    use super::is_resuming;
+
+    #[test]
+    fn a_woken_service_waits_for_its_dependencies_after_a_stop() {
+        let view = testkit::fixture("service web replicas=1 label.shoal.http=a.example.com").view;
+        let mut web = Service::clone(view.service_by_name("web").unwrap());
+        let now = base::Timestamp(1);
+        Arc::make_mut(&mut web.spec).labels.insert(SLEEP_AFTER.into(), "1m".into());
+        web.delivery.scale = Some(web.woken(ScaleCause::Request, now));
+        web.delivery.scale = web.scale_after_deploy(now);
+        assert!(is_resuming(&web));
+
+        Arc::make_mut(&mut web.spec).labels.insert(labels::STOPPED.into(), "true".into());
+        web.delivery.scale = web.scale_after_deploy(now);
+        assert!(!is_resuming(&web));
+    }
+}
