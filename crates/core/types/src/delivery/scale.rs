@@ -65,7 +65,10 @@ impl Service {
         let known = self.delivery.scale;
         let previous = known.and_then(|scale| scale.replicas).unwrap_or(requested);
         let replicas = policy.map(|policy| previous.clamp(policy.min, policy.max));
-        let Some(mut kept) = known.filter(|scale| scale.replicas == replicas) else {
+
+        // Waking skips the dependencies, so its cause must not outlast a stop.
+        let is_off = self.wanted_replicas() == Some(0);
+        let Some(mut kept) = known.filter(|scale| scale.replicas == replicas && !is_off) else {
             return Some(ScaleState { replicas, previous, ..woken });
         };
         if replicas != policy.map(|policy| policy.max) {
