@@ -11,7 +11,7 @@ mod prerequisites;
 use base::Timestamp;
 use state::{Change, ChangeAuthor, ChangeSet, DecisionContext, Plan};
 use types::delivery::{Hold, HoldCause, HoldPhase, HoldStep, Verdict};
-use types::{Revision, Service, ServiceSpec, Slot, TaskState};
+use types::{Revision, Service, TaskState};
 
 use crate::decision::{KeptSlots, ServiceDecision};
 use crate::job::Slots;
@@ -92,7 +92,7 @@ fn decide_stable(
     // The scheduler only follows the held spec's volumes, so it could start a replacement on
     // another node with an empty volume.
     let is_stopping = held.yields_to_command || service.wanted_replicas() == Some(0);
-    if !is_stopping && drops_volume(&service.spec, &held.service.spec) {
+    if !is_stopping && held.view.dropped_volume(held.service).is_some() {
         return None;
     }
 
@@ -119,14 +119,6 @@ fn decide_stable(
     reap::decide_history(&mut decision, slots);
     reason::decide_reason(&mut decision, &kept);
     Some(decision.finish(ctx.ids))
-}
-
-/// `true` if the stable version follows a volume that the held version doesn't.
-fn drops_volume(stable: &ServiceSpec, held: &ServiceSpec) -> bool {
-    let slot = Slot::Replica(1);
-    stable
-        .followed_volumes(slot)
-        .any(|(name, _)| held.followed_volumes(slot).all(|(kept, _)| kept != name))
 }
 
 /// `true` once `due` has come. Until then, the plan asks to be woken at that time.

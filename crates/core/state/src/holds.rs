@@ -90,6 +90,15 @@ impl Snapshot {
         Some(Arc::new(spec))
     }
 
+    /// Names a volume that the stable version follows and the held version doesn't.
+    #[must_use]
+    pub fn dropped_volume(&self, service: &Service) -> Option<String> {
+        let slot = Slot::Replica(1);
+        let stable = self.stable_spec(service)?;
+        let mut names = stable.followed_volumes(slot).map(|(name, _)| name);
+        names.find(|name| service.spec.followed_volumes(slot).all(|(kept, _)| kept != *name))
+    }
+
     /// The registry login of a stable task that has yet to start, if it differs from the held
     /// version's. An empty login means that the task pulls without one.
     #[must_use]

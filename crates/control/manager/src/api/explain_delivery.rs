@@ -25,6 +25,12 @@ pub(super) fn hold_lines(view: &Snapshot, service: &Service, live: &LiveLoad) ->
         ));
     }
     lines.extend(live.remaining.map(|left| format!("this phase ends in {} s", left.0 / 1_000)));
+    if let Some(volume) = view.dropped_volume(service) {
+        lines.push(format!(
+            "the old tasks are not restarted or moved while the update is held, because the new \
+             version no longer follows volume {volume}"
+        ));
+    }
 
     let name = &service.spec.name;
     let promote = format!("`shoal service promote {name}`");
