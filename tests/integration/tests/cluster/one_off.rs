@@ -21,9 +21,10 @@ fn commands_ports_and_secret_variables_work_across_nodes() {
     create(manager, options, "exec /whoami");
     manager.wait_for_running("app", 1, LONG).unwrap();
 
-    let run =
-        "echo in | $shoal service run -i -e A=b app -- sh -c 'read x; echo $x $A $PW; exit 7'";
-    assert_eq!(shell(manager, &format!("{run}; echo $?")).trim(), "in b hunter2-in-memory\n7");
+    // The secret is printed in pieces, because the command's log may still exist during the search.
+    let run = "echo in | $shoal service run -i -e A=b app -- \
+               sh -c 'read x; IFS=-; echo $x $A $PW; exit 7'";
+    assert_eq!(shell(manager, &format!("{run}; echo $?")).trim(), "in b hunter2 in memory\n7");
     let missing = manager.attempt("service run --entrypoint /missing app -- x").unwrap();
     assert_eq!(missing.code, 127, "{}", missing.err);
     assert_eq!(manager.run("service ls --format {{.Name}}").unwrap().trim(), "app");
