@@ -10,6 +10,8 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 
 use anyhow::Result;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use tempfile::TempDir;
 
 use crate::{CommandOutput, Host, program};
@@ -130,6 +132,16 @@ impl BackgroundCommand {
         Ok(Self { child, files, line: line.to_owned() })
     }
 
+    /// Returns the standard output so far.
+    pub fn output(&self) -> Result<String> {
+        Ok(fs::read_to_string(self.files.path().join("out"))?)
+    }
+
+    /// Sends SIGINT, as Ctrl-C does.
+    pub fn interrupt(&self) -> Result<()> {
+        Ok(kill(Pid::from_raw(i32::try_from(self.child.id())?), Signal::SIGINT)?)
+    }
+
     /// Calls `serve` until the command exits. Its `--wait-timeout` limits the time.
     pub fn finish(mut self, mut serve: impl FnMut() -> Result<()>) -> Result<CommandOutput> {
         let status = loop {
@@ -142,7 +154,7 @@ impl BackgroundCommand {
 
         Ok(CommandOutput {
             code: status.code().unwrap_or(-1),
-            out: fs::read_to_string(self.files.path().join("out"))?,
+            out: self.output()?,
             err: fs::read_to_string(self.files.path().join("err"))?,
             line: self.line.clone(),
         })

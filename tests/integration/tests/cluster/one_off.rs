@@ -1,7 +1,14 @@
 //! Tests one-off commands, forwarded ports and secrets in variables, for a task on another node.
 
+use std::io::{Write, read_to_string};
+use std::net::{Shutdown, TcpStream};
+use std::time::Instant;
+
+use anyhow::ensure;
 use integration::steps::busybox::{create, script};
-use integration::{Host, LONG, joined, program};
+use integration::{BackgroundCommand, Host, IMAGE, LONG, Lab, SHORT, joined, program, wait_until};
+
+const APP: &str = "--name app --constraint node.role==worker --stop-signal KILL";
 
 /// Runs a shell script on the host, in which `$shoal` is the CLI.
 fn shell(host: &Host, text: &str) -> String {
@@ -40,4 +47,95 @@ fn commands_ports_and_secret_variables_work_across_nodes() {
             http://127.0.0.1:8099/health
         kill $!";
     assert_eq!(shell(manager, forward).trim(), "200");
+}
+
+/// Returns a cluster whose worker runs the service `app`, and a one-off command that never exits.
+fn start_endless_command() -> (Lab, BackgroundCommand) {
+    let lab = joined(1, 1).unwrap();
+    let manager = lab.host(1);
+    create(manager, APP, "exec /whoami");
+    manager.wait_for_running("app", 1, LONG).unwrap();
+
+    let line = "service run --entrypoint /whoami app -- --port 81";
+    let command = BackgroundCommand::start(manager, line, "").unwrap();
+    wait_until("the command", LONG, || Ok(command.output()?.contains("listening"))).unwrap();
+    wait_for_containers(lab.host(2), 2);
+    (lab, command)
+}
+
+fn wait_for_containers(host: &Host, count: usize) {
+    let has_count = || Ok(host.run("ps -aq")?.lines().count() == count);
+    wait_until(&format!("{count} containers"), LONG, has_count).unwrap();
+}
+
+#[test]
+fn ctrl_c_stops_a_command_and_removes_its_job() {
+    let (lab, command) = start_endless_command();
+    command.interrupt().unwrap();
+
+    let started = Instant::now();
+    let output = command.finish(|| {
+        ensure!(started.elapsed() < LONG, "the CLI ignores SIGINT");
+        Ok(())
+    });
+    let output = output.unwrap();
+    assert_eq!(output.code, 130, "{output:?}");
+    assert_eq!(lab.host(1).run("service ls --format {{.Name}}").unwrap(), "app\n");
+    wait_for_containers(lab.host(2), 1);
+}
+
+#[test]
+fn the_leader_removes_the_job_of_a_killed_cli() {
+    if !testkit::is_long_run() {
+        return testkit::skip("it waits for the lease to expire: set SHOAL_LONG_TESTS=1");
+    }
+
+    let (lab, command) = start_endless_command();
+    drop(command);
+
+    wait_for_containers(lab.host(2), 1);
+    assert_eq!(lab.host(1).run("service ls --format {{.Name}}").unwrap(), "app\n");
+}
+
+#[test]
+fn a_forwarded_port_passes_on_a_half_close_and_follows_a_replaced_task() {
+    let lab = joined(1, 1).unwrap();
+    let manager = lab.host(1);
+    // The server responds only after the end of its input.
+    let server = "exec /bin/busybox nc -ll -p 81 -e /bin/busybox sh -c 'read x; echo $x $V'";
+    create(manager, &format!("{APP} --update-monitor 1ms -e V=1"), server);
+    manager.wait_for_running("app", 1, LONG).unwrap();
+
+    let forward = BackgroundCommand::start(manager, "port-forward app 0:81", "").unwrap();
+    wait_until("the local port", LONG, || Ok(forward.output()?.ends_with('\n'))).unwrap();
+    let output = forward.output().unwrap();
+    let address = output.split(' ').nth(1).unwrap();
+
+    let responds = |expected: &str| -> anyhow::Result<bool> {
+        let mut stream = TcpStream::connect(address)?;
+        stream.set_read_timeout(Some(SHORT))?;
+        stream.write_all(b"ping")?;
+        stream.shutdown(Shutdown::Write)?;
+
+        let response = read_to_string(stream)?;
+        ensure!(response == expected, "the response is {response:?}");
+        Ok(true)
+    };
+    wait_until("the first task", LONG, || responds("ping 1\n")).unwrap();
+
+    manager.run("service update -q --env-add V=2 app").unwrap();
+    wait_until("the second task", LONG, || responds("ping 2\n")).unwrap();
+}
+
+#[test]
+fn a_health_check_reads_a_secret_variable() {
+    let lab = joined(1, 0).unwrap();
+    let host = lab.host(1);
+    shell(host, "printf hunter2 | $shoal secret create pw -");
+
+    let options = "--name app --secret source=pw,env=PW --health-cmd 'test x$PW = xhunter2' \
+                   --health-interval 200ms \
+                   --mount type=bind,source=/bin/busybox,target=/bin/sh,readonly";
+    shell(host, &format!("$shoal service create -d {options} {IMAGE}"));
+    wait_until("a healthy container", LONG, || Ok(host.run("ps")?.contains("(healthy)"))).unwrap();
 }
