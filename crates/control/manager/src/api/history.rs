@@ -2,6 +2,7 @@
 
 use orchestrator::{StackRollbackError, StackRollbackStep, plan_stack_rollback};
 use state::{Change, RollbackTarget};
+use types::delivery::HoldPhase;
 use types::{
     ErrorCode, Fault, Service, ServiceHistory, ServiceId, ServiceVersion, UpdateCause, UpdateState,
     UpdateStatus, VersionCause, describe_runtime_changes, describe_version_changes, labels, limits,
@@ -22,7 +23,8 @@ impl ClusterRequest {
     /// Returns a service to its spec before the last change by a user.
     pub async fn roll_back_service(&self, id: ServiceId, expect: u64) -> Result<(), Fault> {
         let status = self.rollback_status();
-        self.write(vec![Change::RollBack { id, expect, status, forget: false }]).await.map(drop)
+        self.write(vec![Change::RollBack { id, expect, status, forget: false }]).await?;
+        self.confirm_switch(id, HoldPhase::Switched).await
     }
 
     /// Returns `None` if the service has no previous spec.
@@ -67,7 +69,8 @@ impl ClusterRequest {
         }
         let status = self.rollback_status();
         let change = Change::RestoreVersion { id: service.id, expect, number, status };
-        self.write(vec![change]).await.map(drop)
+        self.write(vec![change]).await?;
+        self.confirm_switch(service.id, HoldPhase::Switched).await
     }
 
     /// Undoes a stack's last deploy in all of its services or in none. Returns each affected
@@ -115,6 +118,9 @@ impl ClusterRequest {
         }
         if !changes.is_empty() {
             self.write(changes).await?;
+        }
+        for (service, _) in &plan {
+            self.confirm_switch(service.id, HoldPhase::Switched).await?;
         }
         Ok(plan.into_iter().map(|(it, step)| (it.id, it.spec.name.clone(), step)).collect())
     }

@@ -67,13 +67,14 @@ impl ClusterApi {
         Ok(applied.index)
     }
 
-    /// Waits until all nodes have applied the network map up to `index`, or the time is up.
-    pub async fn wait_for_nodes(&self, index: u64, limit: Duration) {
+    /// Waits until all nodes have applied the network map up to `index`. Returns `false` if the
+    /// time runs out first.
+    pub async fn wait_for_nodes(&self, index: u64, limit: Duration) -> bool {
         let all = async {
             while !self.dispatcher.has_reached(index).await {
                 tokio::time::sleep(PROGRESS_POLL).await;
             }
         };
-        let _ = tokio::time::timeout(limit, all).await;
+        tokio::time::timeout(limit, all).await.is_ok()
     }
 }

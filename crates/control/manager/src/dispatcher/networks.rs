@@ -28,6 +28,8 @@ pub(super) struct NetworkSync {
     /// The snapshot that the network map was derived from.
     pub(super) view: Snapshot,
     network_map: NetworkMap,
+    /// The index of `view` at the last flush.
+    pub(super) sent_index: u64,
     pub(super) draining: DrainingTasks,
     /// A node has fallen silent or responded since the suspects were last determined.
     suspects_are_stale: bool,
@@ -51,6 +53,7 @@ impl NetworkSync {
 
     /// Returns the nodes whose network map may have changed since the last call.
     pub(super) fn take_dirty(&mut self) -> BTreeSet<NodeId> {
+        self.sent_index = self.view.index();
         self.network_map.refresh_routes(&self.view);
         self.network_map.take_dirty()
     }
@@ -217,8 +220,16 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     /// Returns `true` if every node that isn't down has applied the network map up to `index`.
     /// That includes the nodes that have yet to connect to a new leader.
     pub(super) fn has_reached(&self, index: u64) -> bool {
-        let mut live = self.view.nodes().filter(|node| !node.is_lost());
-        live.all(|node| self.sessions.get(&node.id).is_some_and(|it| it.programmed >= index))
+        let networks = &self.networks;
+        let is_sent =
+            networks.sent_index >= index || networks.view.index() >= index && !networks.is_dirty();
+
+        self.view.nodes().filter(|node| !node.is_lost()).all(|node| {
+            let Some(session) = self.sessions.get(&node.id) else { return false };
+            // A node that the change doesn't affect gets no update to confirm.
+            session.programmed >= index
+                || is_sent && !self.dirty.contains(&node.id) && session.has_applied_all()
+        })
     }
 
     /// Each verdict depends on all nodes, so a burst of changes is judged once, at the next flush.

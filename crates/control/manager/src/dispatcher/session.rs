@@ -113,6 +113,11 @@ impl Session {
         }
     }
 
+    /// `true` if the node has a network map, and has applied every update that it was sent.
+    pub(crate) fn has_applied_all(&self) -> bool {
+        self.programmed > 0 && self.pending_update.is_none()
+    }
+
     /// `true` if the node takes too long to apply updates. `None` until it has applied the first.
     pub(crate) fn is_behind(&self, now: Millis) -> Option<bool> {
         let late = self.pending_update.is_some_and(|(_, since)| since.0 + BEHIND_AFTER.0 <= now.0);

@@ -164,3 +164,19 @@ async fn a_task_is_never_sent_without_its_revision() {
     let sent = scene.flush().await.unwrap();
     assert_eq!((sent.revisions.len(), sent.tasks.len()), (1, 1));
 }
+
+#[tokio::test]
+async fn a_node_confirms_only_the_network_changes_that_it_was_sent() {
+    let mut scene = Scene::failing_once("no step");
+    let index = scene.dispatcher.view.index() + 1;
+    scene.flush().await;
+    scene.dispatcher.networks.sent_index = index;
+    assert!(!scene.dispatcher.has_reached(index));
+
+    let session = scene.dispatcher.sessions.get_mut(&node_id("a")).unwrap();
+    session.set_programmed(index, base::Millis::ZERO);
+    assert!(!scene.dispatcher.has_reached(index + 1));
+
+    scene.dispatcher.networks.sent_index = index + 1;
+    assert!(scene.dispatcher.has_reached(index + 1));
+}
