@@ -18,6 +18,7 @@ mod output;
 mod records;
 pub mod reference;
 mod service_progress;
+mod trial_progress;
 mod wait;
 
 use std::ffi::OsString;

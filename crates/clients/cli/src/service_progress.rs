@@ -17,6 +17,7 @@ use crate::commands::{now, print_line, service_logs};
 use crate::error::CliError;
 use crate::output::status::one_line;
 use crate::records;
+use crate::trial_progress::TrialProgress;
 use crate::wait::{ConvergenceTracker, Outcome, TaskView, Verdict};
 
 /// Waits for the service `id`, called `name` in the texts.
@@ -37,11 +38,13 @@ pub(crate) async fn wait_with(
     waiting: &Waiting,
 ) -> Result<(), CliError> {
     let started = Instant::now();
+    let mut trials = TrialProgress::default();
     let mut screen = Screen::new(waiting.quiet);
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
     loop {
         let (service, tasks) = observe(daemon, id).await?;
-        let verdict = judge.evaluate(&service, &tasks, started.elapsed());
+        let mut verdict = judge.evaluate(&service, &tasks, started.elapsed());
+        trials.add_to(&mut verdict, daemon, &service).await;
         screen.show(&verdict, &tasks, &service);
         match verdict.outcome {
             Outcome::Converged => {

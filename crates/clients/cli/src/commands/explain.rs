@@ -20,8 +20,8 @@ pub(crate) struct Explain {
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct Explanation {
-    lines: Vec<String>,
+pub(crate) struct Explanation {
+    pub(crate) lines: Vec<String>,
 }
 
 pub(super) async fn run(daemon: &mut Daemon, args: &Explain) -> Result<(), CliError> {

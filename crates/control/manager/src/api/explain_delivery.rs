@@ -18,13 +18,7 @@ pub(super) fn hold_lines(view: &Snapshot, service: &Service, live: &LiveLoad) ->
         let running = view.ready_new_slots(service).len();
         lines.push(format!("{running} of {} new tasks running", service.wanted_new_tasks()));
     }
-    if let Some(TrafficComparison { new, stable }) = live.traffic {
-        lines.push(format!(
-            "so far, {} of {} requests failed, against {} of {} on the old tasks",
-            new.errors, new.attempts, stable.errors, stable.attempts
-        ));
-    }
-    lines.extend(live.remaining.map(|left| format!("this phase ends in {} s", left.0 / 1_000)));
+    lines.extend(trial_lines(live));
     if let Some(volume) = view.dropped_volume(service) {
         lines.push(format!(
             "the old tasks are not restarted or moved while the update is held, because the new \
@@ -46,6 +40,20 @@ pub(super) fn hold_lines(view: &Snapshot, service: &Service, live: &LiveLoad) ->
         }
         _ => {}
     }
+    lines
+}
+
+/// Describes the requests that a held update is being judged by, and the time that is left.
+#[must_use]
+pub fn trial_lines(live: &LiveLoad) -> Vec<String> {
+    let mut lines = Vec::new();
+    if let Some(TrafficComparison { new, stable }) = live.traffic {
+        lines.push(format!(
+            "so far, {} of {} requests failed, against {} of {} on the old tasks",
+            new.errors, new.attempts, stable.errors, stable.attempts
+        ));
+    }
+    lines.extend(live.remaining.map(|left| format!("this phase ends in {} s", left.0 / 1_000)));
     lines
 }
 

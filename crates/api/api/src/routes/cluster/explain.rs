@@ -2,7 +2,7 @@
 
 use docker_api::{ApiRequest, ApiResult};
 use manager::ClusterRequest;
-use manager::api::find;
+use manager::api::{find, trial_lines};
 use serde_json::json;
 use types::{ErrorCode, Fault};
 
@@ -34,6 +34,9 @@ pub(crate) async fn any(cluster: ClusterRequest, request: ApiRequest) -> ApiResu
 
 pub(crate) async fn service(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let service = find::service(&cluster.view, &request.parameter)?;
+    if request.query.flag("trial") {
+        return lines(&trial_lines(&cluster.api.live_load(service.id)));
+    }
     lines(&cluster.explain_service(service).await)
 }
 

@@ -19,6 +19,7 @@ use crate::commands::{now, print_line, terminal};
 use crate::error::CliError;
 use crate::output::board::{Progress, ProgressBoard};
 use crate::service_progress::{self, with_hold_details};
+use crate::trial_progress::TrialProgress;
 use crate::wait::{ConvergenceTracker, Outcome};
 
 #[derive(clap::Args, Debug)]
@@ -258,10 +259,12 @@ pub(super) async fn wait(
     let started = Instant::now();
     let mut open: Vec<_> =
         results.into_iter().map(|result| (result, ConvergenceTracker::new(since))).collect();
+    let mut trials = TrialProgress::default();
     while !open.is_empty() {
         for ((name, result), mut judge) in std::mem::take(&mut open) {
             let (service, tasks) = service_progress::observe(daemon, &name).await?;
-            let verdict = judge.evaluate(&service, &tasks, started.elapsed());
+            let mut verdict = judge.evaluate(&service, &tasks, started.elapsed());
+            trials.add_to(&mut verdict, daemon, &service).await;
             let state = if service.spec.mode.is_job() { "completed" } else { "running" };
             let count = format!("{result}, {}/{} {state}", verdict.done, verdict.desired);
             let line = format!("service {name}");
