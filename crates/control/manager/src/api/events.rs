@@ -121,7 +121,8 @@ impl ClusterEventLog {
     }
 
     fn publish(&self, window: &mut Window, batches: &[EntryEvents]) {
-        let (before, now) = (&window.before, &window.now);
+        let before = &window.before;
+        let now = &window.now;
         let has_subscribers = self.tx.receiver_count() > 0;
         // The last caller who changed each object. Changes by deciders have no caller.
         let mut touched: BTreeMap<state::StateEvent, &str> = BTreeMap::new();
