@@ -317,3 +317,14 @@ fn autoscaled_and_sleeping_services_converge_at_their_own_count() {
         assert_eq!(look(&mut judge, &service, &tasks[..count], 5), expected);
     }
 }
+
+#[test]
+fn an_automatic_switch_behind_the_proxy_waits_for_a_judgement() {
+    let (mut service, tasks) = held(BLUE_GREEN, "keep 1h", HoldPhase::Switched);
+    Arc::make_mut(&mut service.spec).labels.insert(types::web::HTTP.into(), "shop.test".into());
+
+    let mut judge = ConvergenceTracker::new(Timestamp(0));
+    look(&mut judge, &service, &tasks, 0);
+    assert_eq!(look(&mut judge, &service, &tasks, 20), "wait");
+    assert!(look(&mut judge, &service, &tasks, 60).starts_with("service web has switched"));
+}

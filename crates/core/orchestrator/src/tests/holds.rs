@@ -161,12 +161,12 @@ fn blue_green_switches_all_traffic_and_can_switch_back() {
 }
 
 #[test]
-fn a_deploy_after_the_switch_keeps_the_serving_set_as_stable() {
+fn a_deploy_after_the_switch_keeps_the_proven_set_as_stable() {
     let mut scene = Scene::new(&[(BLUE_GREEN, "keep 10m")]);
+    let proven = scene.serving();
     scene.deploy("v2");
-    let second = scene.serving();
     scene.deploy("v3");
-    assert_eq!((scene.replicas("v1"), scene.replicas("v2")), (vec![], second));
+    assert_eq!((scene.replicas("v1"), scene.replicas("v2")), (proven, vec![]));
 
     let third = scene.serving();
     scene.promote();
@@ -349,4 +349,101 @@ fn a_stable_task_is_not_replaced_while_the_held_version_drops_its_volume() {
 
     scene.end(scene.commands()[0], TaskState::Failed);
     assert_eq!(scene.serving().len(), 1);
+}
+
+#[test]
+fn a_restart_or_stop_after_the_switch_keeps_the_fallback() {
+    let mut scene = Scene::new(&[(BLUE_GREEN, "keep 10m")]);
+    scene.deploy("v2");
+    scene.edit(|spec| spec.task.force_update += 1);
+    assert_eq!(scene.phase(), Some(HoldPhase::Switched));
+
+    scene.edit(|spec| drop(spec.labels.insert(labels::STOPPED.into(), "true".into())));
+    assert!(scene.active(|_| true).is_empty());
+    scene.edit(|spec| drop(spec.labels.remove(labels::STOPPED)));
+
+    scene.step(HoldStep::Fail(Verdict::new(HoldCause::ErrorRate)));
+    assert_eq!((scene.replicas("v1").len(), scene.replicas("v2").len()), (2, 0));
+}
+
+#[test]
+fn only_an_awaited_job_waits_for_its_earlier_run() {
+    let job = service_id("migrate");
+    let active = |scene: &Scene| -> Vec<types::TaskId> {
+        scene.view.tasks_of_service(job).filter(|it| it.is_active()).map(|it| it.id).collect()
+    };
+    for (dependency, started) in [("migrate:completed", 0), ("migrate:started", 1)] {
+        let mut scene = Scene::new(&[(labels::DEPENDS_ON, dependency)]);
+        scene.act(ChangeAuthor::Api, Change::RunJob(job));
+        scene.stalled = active(&scene);
+        scene.act(ChangeAuthor::Api, Change::RunJob(job));
+        assert_eq!(active(&scene).len(), started);
+
+        scene.end(scene.stalled[0], TaskState::Shutdown);
+        assert_eq!(active(&scene).len(), 1);
+    }
+}
+
+#[test]
+fn a_recreated_service_waits_for_the_removed_services_command() {
+    let mut scene = Scene::new(&[MIGRATION]);
+    scene.deploy("v2");
+    scene.stalled = scene.commands();
+
+    let web = scene.web();
+    let id = Scene::RECREATED;
+    scene.act(ChangeAuthor::Api, Change::RemoveService(web.id));
+    scene.act(ChangeAuthor::Api, Change::CreateService { id, spec: Arc::clone(&web.spec) });
+    assert_eq!(scene.view.tasks_of_service(id).count(), 0);
+
+    scene.end(scene.stalled[0], TaskState::Shutdown);
+    assert_eq!(scene.view.tasks_of_service(id).count(), 1);
+}
+
+#[test]
+fn stopping_or_removing_a_running_job_fails_the_update_that_waits_for_it() {
+    let id = service_id("migrate");
+    for is_removed in [false, true] {
+        let mut scene = Scene::new(&[(labels::DEPENDS_ON, "migrate:completed")]);
+        let old = scene.serving();
+        scene.act(ChangeAuthor::Api, Change::RunJob(id));
+        scene.deploy("v2");
+
+        let job = scene.view.service(id).unwrap();
+        let mut spec = Arc::clone(&job.spec);
+        Arc::make_mut(&mut spec).labels.insert(labels::STOPPED.into(), "true".into());
+        let stop = Change::UpdateService { id, expect: job.meta.spec_version, spec };
+        scene.act(ChangeAuthor::Api, if is_removed { Change::RemoveService(id) } else { stop });
+        assert_eq!((scene.serving(), scene.cause()), (old, HoldCause::DependencyFailed));
+    }
+}
+
+#[test]
+fn a_rollback_cannot_restore_a_version_that_never_passed() {
+    for (result, is_allowed) in [(TaskState::Failed, false), (TaskState::Complete, true)] {
+        let mut scene = Scene::new(&[MIGRATION]);
+        scene.deploy("v2");
+        let number = scene.view.history(&scene.web()).current().unwrap().number;
+        scene.edit(|spec| drop(spec.labels.insert("team".into(), "shop".into())));
+        scene.end(scene.commands()[0], result);
+
+        let target = state::RollbackTarget::Version(number);
+        assert_eq!(scene.view.resolve_rollback(&scene.web(), target).is_ok(), is_allowed);
+    }
+}
+
+#[test]
+fn a_lost_command_cannot_start_after_fenced_replicas_have_returned() {
+    let mut scene = Scene::new(&[MIGRATION]);
+    scene.is_full = true;
+    scene.edit(|spec| {
+        spec.task.container.labels.insert(labels::ISOLATION_STOP.into(), "15s".into());
+    });
+    scene.stalled = scene.commands();
+    scene.is_full = false;
+    scene.settle();
+
+    scene.set_command_node(NodeState::Down);
+    scene.settle();
+    assert_eq!((scene.replicas("v1").len(), scene.commands()), (2, vec![]));
 }

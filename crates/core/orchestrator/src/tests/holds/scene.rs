@@ -6,7 +6,9 @@ use base::{IdGenerator, Millis, Timestamp};
 use state::{Change, ChangeAuthor, ChangeSet, Decider, DecisionContext, EntryStamp, Snapshot};
 use testkit::{fixture, node_id, service_id};
 use types::delivery::{HoldCause, HoldPhase, HoldStep, Verdict};
-use types::{NodeState, NodeStatus, Service, ServiceSpec, Task, TaskId, TaskState, TaskStatus};
+use types::{
+    NodeState, NodeStatus, Service, ServiceId, ServiceSpec, Task, TaskId, TaskState, TaskStatus,
+};
 
 use crate::Orchestrator;
 
@@ -15,10 +17,15 @@ pub(super) struct Scene {
     pub now: Timestamp,
     /// New tasks stay unplaced.
     pub is_full: bool,
+    /// These tasks are placed, but neither start nor stop by themselves.
+    pub stalled: Vec<TaskId>,
     ids: IdGenerator,
 }
 
 impl Scene {
+    /// The ID for a service that is created after its namesake was removed.
+    pub(super) const RECREATED: ServiceId = ServiceId::MIN;
+
     /// Runs two replicas of `web` with the image `v1`, beside a job called `migrate`.
     pub(super) fn new(labels: &[(&str, &str)]) -> Self {
         Self::with("replicas=2", labels)
@@ -34,7 +41,8 @@ impl Scene {
              service web image=v1 {rest}"
         ));
         let ids = IdGenerator::new(7);
-        let mut scene = Self { view: fixture.view, now: fixture.now, is_full: false, ids };
+        let mut scene =
+            Self { view: fixture.view, now: fixture.now, is_full: false, stalled: Vec::new(), ids };
         scene.settle();
 
         let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
@@ -121,11 +129,11 @@ impl Scene {
     pub(super) fn settle(&mut self) {
         for _ in 0..30 {
             self.now = self.now + Millis::from_secs(1);
-            for name in ["migrate", "web"] {
+            for id in [service_id("migrate"), service_id("web"), Self::RECREATED] {
                 let silent = &std::collections::BTreeMap::new();
                 let mut ctx =
                     DecisionContext { view: &self.view, now: self.now, silent, ids: &mut self.ids };
-                let plan = Orchestrator::decide(&mut ctx, service_id(name));
+                let plan = Orchestrator::decide(&mut ctx, id);
                 plan.change_sets.iter().for_each(|change_set| self.apply(change_set));
             }
 
@@ -141,7 +149,10 @@ impl Scene {
             self.apply(&ChangeSet::one(ChangeAuthor::Allocator, Change::AdmitTasks(vec![task.id])));
             let assign = Change::AssignTasks(vec![(task.id, task.node.unwrap_or(node))]);
             self.apply(&ChangeSet::one(ChangeAuthor::Scheduler, assign));
-        } else if task.holds_resources() && task.status.state < task.desired {
+        } else if task.holds_resources()
+            && task.status.state < task.desired
+            && !self.stalled.contains(&task.id)
+        {
             self.report(task.id, task.desired.min(TaskState::Shutdown));
         }
     }
