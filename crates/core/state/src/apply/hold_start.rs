@@ -154,10 +154,10 @@ impl HoldEdit<'_> {
         let held = change.before.number;
         let is_other = change.replaces(change.before);
         let is_rollback = change.new.cause != VersionCause::Update;
-        let is_switched = hold.phase == HoldPhase::Switched;
-        let is_cancelled = self.view.stable_version(change.old).is_some_and(|stable| {
-            !change.replaces(&stable) || is_rollback && is_other && !is_switched
-        });
+        let is_cancelled = self
+            .view
+            .stable_version(change.old)
+            .is_some_and(|stable| !change.replaces(&stable) || is_rollback && is_other);
 
         if is_cancelled {
             self.record(held, Verdict::new(HoldCause::Cancelled));
@@ -165,12 +165,6 @@ impl HoldEdit<'_> {
             self.service.delivery.hold = None;
             // A second rollback would release the held version without its checks.
             self.service.previous = None;
-        } else if is_switched && (is_other || change.interrupts_trial()) {
-            // The set that has the traffic becomes the stable one.
-            self.record(held, Verdict::new(HoldCause::Ready));
-            self.stop(TaskSet::Stable);
-            self.service.delivery.hold = None;
-            self.hold_if_needed(change);
         } else {
             self.continue_held(hold, change, is_other);
         }
