@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use types::delivery::{HoldPhase, HoldStep};
 use types::labels::{Dependency, StartCondition};
-use types::{RedactedString, Service, ServiceSpec, ServiceVersion, Slot, Task, TaskState};
+use types::{
+    RedactedString, Service, ServiceId, ServiceSpec, ServiceVersion, Slot, Task, TaskState,
+};
 
 use crate::{Change, ChangeSet, Snapshot};
 
@@ -146,6 +148,12 @@ impl Snapshot {
         };
         let history = self.history(service);
         history.versions.iter().rfind(|it| it.number < number && went_live(it.number)).cloned()
+    }
+
+    /// `true` if updates of `dependant` wait for the service `id`.
+    #[must_use]
+    pub fn is_prerequisite(&self, id: ServiceId, dependant: &Service) -> bool {
+        self.update_prerequisites(&dependant.spec).iter().any(|other| other.id == id)
     }
 
     /// The dependencies that hold an update of this spec: jobs that have to complete, and services

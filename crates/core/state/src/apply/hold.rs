@@ -60,6 +60,39 @@ impl Snapshot {
         }
     }
 
+    /// Fails the updates that wait for a service which is about to be stopped or removed.
+    /// Afterwards, nothing would show that its migration was cut short.
+    pub(super) fn fail_dependants(
+        &mut self,
+        stamp: EntryStamp,
+        id: ServiceId,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        let Some(service) = self.service(id) else { return Ok(()) };
+        let is_unfinished = service.run.as_ref().is_some_and(|run| !run.has_ended())
+            || service.hold().is_some_and(|hold| !hold.is_prepared);
+        if !is_unfinished {
+            return Ok(());
+        }
+
+        let detail = format!("{} was stopped or removed before it finished", service.spec.name);
+        let step = HoldStep::Fail(Verdict { detail, ..Verdict::new(HoldCause::DependencyFailed) });
+        let waiting: Vec<(ServiceId, u64)> = self
+            .services()
+            .filter_map(|other| {
+                let hold = other.hold().filter(|hold| hold.phase == HoldPhase::Waiting)?;
+                let is_waiting =
+                    hold.stable.is_some() && !hold.is_prepared && self.is_prerequisite(id, other);
+                is_waiting.then_some((other.id, hold.index))
+            })
+            .collect();
+
+        for held in waiting {
+            self.step_hold(stamp, held, &step, events)?;
+        }
+        Ok(())
+    }
+
     fn can_return_to_stable(&self, service: &Service) -> bool {
         service.stable().is_some()
             && self.resolve_rollback(service, RollbackTarget::BeforeFailure).is_ok()

@@ -181,6 +181,10 @@ impl Snapshot {
     ) -> Result<(), ApplyError> {
         let id = old.id;
         let spec = &new.spec;
+        if spec.is_stopped() && !old.spec.is_stopped() {
+            self.fail_dependants(stamp, id, events)?;
+        }
+
         let history = self.history(old);
         let is_continued = self.record_version(stamp, id, &history, new);
         // A further port of the mesh changes nothing for tasks that have an address there already.
@@ -319,6 +323,8 @@ impl Snapshot {
         id: ServiceId,
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
+        self.fail_dependants(stamp, id, events)?;
+
         let service = self.services.remove(&id).ok_or_else(|| missing("service", &id))?;
         self.net.reindex_service(Some(&service), None);
         self.net.quarantine_freed_by_service(stamp.time, &service, None);
