@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use types::{
-    ErrorCode, Fault, FileRevisions, Service, ServiceId, ServiceSpec, UpdateStatus, VersionCause,
-    limits,
+    ErrorCode, Fault, FileRevisions, Service, ServiceId, ServiceSpec, ServiceVersion, UpdateStatus,
+    VersionCause, limits,
 };
 
 use super::service::first_run;
@@ -49,6 +49,10 @@ impl Snapshot {
             }
             Some(number) => {
                 let version = history.version(number).ok_or_else(|| no_version(name, number))?;
+                if stable != Some(number) && self.never_went_live(service, version) {
+                    return Err(unproven_version(name, number));
+                }
+
                 let running = self.stable_spec(service).filter(|_| stable == Some(number));
                 let restored = || Arc::new(version.spec.restored_over(&service.spec));
                 (running.unwrap_or_else(restored), &version.files)
@@ -63,6 +67,20 @@ impl Snapshot {
         self.check_file_references(&spec)?;
         let files = self.resolve_files(&spec, files);
         Ok((spec, files))
+    }
+
+    /// `true` if the version was held, and no version with the same tasks was accepted.
+    fn never_went_live(&self, service: &Service, version: &ServiceVersion) -> bool {
+        let history = self.history(service);
+        let is_accepted = |number: u64| {
+            service.delivery.decision_about(number).map(|it| it.verdict.cause.is_accepted())
+        };
+        let has_accepted_twin = history.versions.iter().any(|other| {
+            is_accepted(other.number) == Some(true)
+                && other.files == version.files
+                && other.spec.task.satisfies(&version.spec.task)
+        });
+        is_accepted(version.number) == Some(false) && !has_accepted_twin
     }
 
     /// If the service was scaled during an update, its previous spec is the failing one too.
@@ -111,4 +129,10 @@ fn no_version(service: &str, number: u64) -> ApplyError {
     let message = format!("service {service} has no version {number}");
     let hint = format!("`shoal service history {service}` lists the versions that are kept");
     ApplyError::Invalid(Fault::new(ErrorCode::Invalid, message).hint(hint))
+}
+
+fn unproven_version(service: &str, number: u64) -> ApplyError {
+    let message = format!("version {number} of service {service} never passed its update's checks");
+    let hint = format!("deploy it again, or choose another from `shoal service history {service}`");
+    ApplyError::Invalid(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint))
 }
