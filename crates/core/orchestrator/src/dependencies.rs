@@ -34,6 +34,19 @@ pub(crate) fn is_resuming(service: &Service) -> bool {
         || service.delivery.was_ever_held() && is_updating
 }
 
+/// Describes a wait for a task to end, with the way out if its node is down.
+pub(crate) fn waiting_for_task(view: &Snapshot, what: &str, task: &Task) -> String {
+    let Some(node) = view.node_of(task).filter(|node| node.is_lost()) else {
+        return format!("waiting for {what} to finish");
+    };
+
+    let name = node.hostname();
+    format!(
+        "waiting for {what} on node {name}, which is down: bring the node back, or make sure that \
+         it is off and run `shoal node rm {name}`"
+    )
+}
+
 fn unmet(view: &Snapshot, spec: &types::ServiceSpec, wanted: &Dependency) -> Option<String> {
     let name = &wanted.service;
     let Some(service) =

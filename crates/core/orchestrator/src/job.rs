@@ -9,7 +9,7 @@ use base::Timestamp;
 use types::{JobRun, Revision, ServiceMode, SlotKey, Task, TaskState};
 
 use crate::decision::{ServiceDecision, TASKS_PER_PLAN_MAX};
-use crate::dependencies::may_start;
+use crate::dependencies::{POLL_PERIOD, may_start, waiting_for_task};
 use crate::drain_and_rebalance::{drain_deadline, is_eligible};
 use crate::slots::SlotView;
 use crate::{fence, restart};
@@ -64,7 +64,7 @@ pub(crate) fn decide_job(decision: &mut ServiceDecision<'_>, slots: &Slots<'_>) 
     }
     let has_begun =
         slots.values().any(|slot| slot.tasks.iter().any(|t| t.revision == run.revision));
-    if !has_begun && !may_start(decision) {
+    if waits_for_earlier_run(decision, &run) || !has_begun && !may_start(decision) {
         return;
     }
     match decision.service.spec.mode {
@@ -83,6 +83,23 @@ pub(crate) fn decide_job(decision: &mut ServiceDecision<'_>, slots: &Slots<'_>) 
         }
         _ => {}
     }
+}
+
+/// A job that others wait for is usually a migration, so its run neither starts nor completes while
+/// a task of an earlier run may still write.
+fn waits_for_earlier_run(decision: &mut ServiceDecision<'_>, run: &JobRun) -> bool {
+    let view = decision.view;
+    let id = decision.service.id;
+    let earlier =
+        view.tasks_of_service(id).find(|it| it.revision != run.revision && it.holds_resources());
+    let Some(task) = earlier else { return false };
+    if run.has_ended() || !view.services().any(|other| view.is_prerequisite(id, other)) {
+        return false;
+    }
+
+    decision.waits_for = Some(waiting_for_task(view, "an earlier run", task));
+    decision.plan.wake(decision.now + POLL_PERIOD);
+    true
 }
 
 fn is_slot_eligible(decision: &ServiceDecision<'_>, key: SlotKey) -> bool {

@@ -5,7 +5,7 @@
 //! one.
 
 use base::IdGenerator;
-use types::delivery::{Hold, HoldCause, HoldPhase, HoldStep, Verdict};
+use types::delivery::{Hold, HoldCause, HoldPhase, HoldStep, PRE_DEPLOY_TASK, Verdict};
 use types::{Task, TaskId, TaskState};
 
 use super::{has_come, is_overdue, missed_deadline};
@@ -80,9 +80,18 @@ pub(super) fn predates_restore(decision: &ServiceDecision<'_>, hold: &Hold) -> b
         && decision.service.spec.pre_deploy().is_some()
 }
 
-/// A command on a lost node counts, because it may still be running.
-pub(super) fn is_any_unfinished(decision: &ServiceDecision<'_>) -> bool {
-    commands(decision).iter().any(|task| task.is_active() || task.holds_resources())
+/// Finds a command that may still be running, even on a lost node or for a removed service of the
+/// same name.
+pub(super) fn unfinished<'a>(decision: &ServiceDecision<'a>) -> Option<&'a Task> {
+    let view = decision.view;
+    let namesakes = view.revisions().filter(|revision| {
+        let owner = revision.spec.container.labels.get(PRE_DEPLOY_TASK);
+        owner.is_some_and(|name| name.eq_ignore_ascii_case(&decision.service.spec.name))
+    });
+    namesakes
+        .flat_map(|revision| view.tasks_of_service(revision.service))
+        .map(|task| &**task)
+        .find(|task| view.is_pre_deploy(task) && (task.is_active() || task.holds_resources()))
 }
 
 /// Stops and deletes commands, and decides whether the replicas have to make way for one.

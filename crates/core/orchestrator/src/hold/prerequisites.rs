@@ -6,7 +6,7 @@ use types::{Service, TaskState};
 
 use super::{command, has_come, is_overdue, missed_deadline};
 use crate::decision::ServiceDecision;
-use crate::dependencies::{POLL_PERIOD, may_start};
+use crate::dependencies::{POLL_PERIOD, may_start, waiting_for_task};
 use crate::restart::is_given_up;
 
 /// A stack is deployed with one request for each secret, config and service, in any order. This
@@ -32,10 +32,9 @@ pub(super) fn next_step(decision: &mut ServiceDecision<'_>, hold: &Hold) -> Opti
         return Some(HoldStep::Fail(verdict));
     }
 
-    decision.waits_for = match command::is_any_unfinished(decision) {
-        true => Some("waiting for an earlier pre-deploy command to finish".to_owned()),
-        false => others.iter().find_map(|other| unfinished(other)),
-    };
+    decision.waits_for = command::unfinished(decision)
+        .map(|task| waiting_for_task(decision.view, "an earlier pre-deploy command", task))
+        .or_else(|| others.iter().find_map(|other| unfinished(other)));
     // The command needs its database as much as a first replica does.
     if decision.waits_for.is_none() && (spec.pre_deploy().is_none() || may_start(decision)) {
         return Some(HoldStep::Advance);

@@ -67,7 +67,8 @@ fn command_spec(spec: &ServiceSpec) -> Option<ServiceSpec> {
     task.container.args = args.to_vec();
     task.container.healthcheck =
         Some(Healthcheck { test: vec!["NONE".to_owned()], ..Healthcheck::default() });
-    task.container.labels.insert(PRE_DEPLOY_TASK.to_owned(), "true".to_owned());
+    // The name identifies the command even after its service has been removed.
+    task.container.labels.insert(PRE_DEPLOY_TASK.to_owned(), spec.name.clone());
     // Other containers can resolve a host name, and would connect to the command.
     task.container.hostname.clear();
 
