@@ -130,7 +130,11 @@ fn must_stop(decision: &mut ServiceDecision<'_>, task: &Task, is_current: bool) 
     };
 
     let awaits_result = is_current && service.is_command_lost();
+    // The replicas return once the fence expires, so a returning node must not start the command.
+    let is_too_late = task.status.state < TaskState::Running
+        && fence::stopped_by(decision, task).is_some_and(|until| has_come(decision, until));
     service.spec.is_stopped()
+        || is_too_late
         || view.must_stop_for_volume(task)
         || drain_deadline(view, node).is_some_and(|due| has_come(decision, due))
         || !awaits_result && is_overdue(decision, task.meta.created)
