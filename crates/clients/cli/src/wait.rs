@@ -67,6 +67,16 @@ pub(crate) struct Verdict {
     pub(crate) waits_for: String,
 }
 
+/// What the user has asked for, which decides whether a failed update fails the wait.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Intent {
+    Update,
+    /// An automatic rollback has the same result.
+    Rollback,
+    /// This succeeds even if it leaves a held update paused.
+    StopOrStart,
+}
+
 /// Evaluates successive polls of a service, and remembers how long it has been stable or stuck.
 pub(crate) struct ConvergenceTracker {
     /// Failures before that belong to an earlier change.
@@ -83,6 +93,7 @@ pub(crate) struct ConvergenceTracker {
     /// The decisions that had been made when the wait first saw a held update.
     earlier_decisions: Option<Vec<HoldDecision>>,
     phase: Option<HoldPhase>,
+    intent: Intent,
 }
 
 impl ConvergenceTracker {
@@ -98,7 +109,12 @@ impl ConvergenceTracker {
             expects_run,
             earlier_decisions: None,
             phase: None,
+            intent: Intent::Update,
         }
+    }
+
+    pub(crate) fn with_intent(since: Timestamp, intent: Intent) -> Self {
+        Self { intent, ..Self::new(since) }
     }
 
     /// Waits for the run of a job that `service run` has started.
@@ -114,6 +130,10 @@ impl ConvergenceTracker {
         elapsed: Duration,
     ) -> Verdict {
         self.follow_hold(service);
+        if let Some(verdict) = self.evaluate_stop_or_start(service, tasks, elapsed) {
+            return verdict;
+        }
+
         let mut verdict = self.evaluate_tasks(service, tasks, elapsed);
         if let Some(reason) = self.why_rejected(service, &verdict.outcome) {
             verdict.outcome = Outcome::Failed(reason);
@@ -169,7 +189,8 @@ impl ConvergenceTracker {
             let left = watch.saturating_sub(elapsed.saturating_sub(from));
             verdict.verify_secs = Some(left.as_secs_f64().ceil() as u64);
             if left.is_zero() {
-                verdict.outcome = match rolled_back(service, self.since) {
+                let cause = rolled_back(service, self.since);
+                verdict.outcome = match cause.filter(|_| self.intent != Intent::Rollback) {
                     Some(cause) => Outcome::Failed(with_failure(cause, tasks, self.since)),
                     None => Outcome::Converged,
                 };

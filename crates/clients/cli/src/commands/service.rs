@@ -29,7 +29,7 @@ use crate::flags::spec;
 use crate::flags::values::parse_scale;
 use crate::output::ports::published_ports;
 use crate::output::{ListLayout, Row, human, pretty, row_of};
-use crate::wait::ConvergenceTracker;
+use crate::wait::{ConvergenceTracker, Intent};
 use crate::{records, service_progress};
 
 #[derive(Subcommand, Debug)]
@@ -164,15 +164,13 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Run(args) => super::one_off::run(daemon, &args).await,
         Command::Stop(args) => {
             let stop = |spec: &mut ServiceSpec| set_stopped(spec, true);
-            switch(daemon, &args, stop).await
+            switch(daemon, &args, Intent::StopOrStart, stop).await
         }
         Command::Start(args) => {
             let start = |spec: &mut ServiceSpec| set_stopped(spec, false);
-            switch(daemon, &args, start).await
+            switch(daemon, &args, Intent::StopOrStart, start).await
         }
-        Command::Restart(args) => {
-            switch(daemon, &args, |spec: &mut ServiceSpec| spec.task.force_update += 1).await
-        }
+        Command::Restart(args) => restart(daemon, &args).await,
         Command::Rebalance(args) => rebalance(daemon, &args).await,
         Command::Adopt(args) => super::swarm::backup::adopt(daemon, &args).await,
         Command::Rm(args) => rm(daemon, &args).await,
@@ -477,10 +475,24 @@ fn set_stopped(spec: &mut ServiceSpec, stopped: bool) {
     spec::set_label(&mut spec.labels, types::labels::STOPPED, Some(&value));
 }
 
+async fn restart(daemon: &mut Daemon, args: &Switch) -> Result<(), CliError> {
+    for name in &args.services {
+        let hold = find(daemon, name).await.ok().and_then(|service| service.delivery.hold);
+        if hold.is_some_and(|hold| hold.stable_version.is_some()) {
+            eprintln!(
+                "service {name} has a held update, so only its new tasks restart, and the old \
+                 version serves meanwhile"
+            );
+        }
+    }
+    switch(daemon, args, Intent::Update, |spec: &mut ServiceSpec| spec.task.force_update += 1).await
+}
+
 /// Changes each service, then waits for all.
 async fn switch(
     daemon: &mut Daemon,
     args: &Switch,
+    intent: Intent,
     edit: impl Fn(&mut ServiceSpec),
 ) -> Result<(), CliError> {
     let mut failures = Failures::default();
@@ -495,8 +507,10 @@ async fn switch(
             changed.push((id, name));
         }
     }
-    for (id, name) in changed {
-        failures.collect(wait(daemon, &id, name, &args.waiting).await);
+    for (id, name) in changed.into_iter().filter(|_| !args.waiting.detach) {
+        let tracker = ConvergenceTracker::with_intent(super::now(), intent);
+        let waited = service_progress::wait_with(tracker, daemon, &id, name, &args.waiting).await;
+        failures.collect(waited);
     }
     failures.finish()
 }

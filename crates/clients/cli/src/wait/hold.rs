@@ -3,11 +3,17 @@
 use std::time::Duration;
 
 use types::delivery::{HoldDecision, HoldPhase};
+use types::web::LabelDialect;
 use types::{Service, TaskState};
 
 use super::{
-    CLOCK_SKEW, ConvergenceTracker, DECISION_MAX, Outcome, STUCK_AFTER, TaskView, Verdict,
+    CLOCK_SKEW, ConvergenceTracker, DECISION_MAX, Intent, Outcome, STUCK_AFTER, TaskView, Verdict,
 };
+
+/// How long it takes at most until the first requests are reported, confirmed and judged.
+const FIRST_JUDGEMENT: Duration = Duration::from_secs(32);
+/// If the stable tasks take longer to start, the wait reports the paused update.
+const STABLE_START_MAX: Duration = Duration::from_secs(120);
 
 impl ConvergenceTracker {
     pub(super) fn follow_hold(&mut self, service: &Service) {
@@ -29,7 +35,8 @@ impl ConvergenceTracker {
             Some(earlier) => !earlier.contains(last) || self.phase == Some(HoldPhase::Paused),
             // An update can fail before the first poll.
             None => {
-                last.verdict.cause.is_failure()
+                self.intent != Intent::Rollback
+                    && last.verdict.cause.is_failure()
                     && last.at + CLOCK_SKEW >= self.since
                     && service.update.as_ref().is_some_and(|it| it.is_automatic_rollback())
             }
@@ -48,6 +55,42 @@ impl ConvergenceTracker {
             _ => "rolled back",
         };
         Some(format!("update {result}: {verdict}"))
+    }
+
+    /// Waits for the stable tasks to stop or start while the update stays paused.
+    pub(super) fn evaluate_stop_or_start(
+        &mut self,
+        service: &Service,
+        tasks: &[TaskView],
+        elapsed: Duration,
+    ) -> Option<Verdict> {
+        let is_stopped = service.spec.is_stopped();
+        let can_succeed = is_stopped || service.stable().is_some();
+        let is_paused = self.phase == Some(HoldPhase::Paused);
+        if self.intent != Intent::StopOrStart || !is_paused || !can_succeed {
+            return None;
+        }
+
+        let done = running(tasks, true);
+        let active = tasks.iter().filter(|seen| seen.task.is_active()).count() as u64;
+        let desired =
+            service.wanted_replicas().unwrap_or_else(|| active.max(u64::from(!is_stopped)));
+        let is_done = match is_stopped {
+            true => active == 0 && !self.is_shutting_down(tasks, elapsed),
+            false => done >= desired,
+        };
+
+        let name = &service.spec.name;
+        let note = format!("the update of service {name} is paused: see `shoal explain {name}`");
+        let outcome = if is_done {
+            Outcome::Held(note)
+        } else if is_stopped || elapsed < STABLE_START_MAX {
+            Outcome::Wait
+        } else {
+            return None;
+        };
+        let waits_for = format!("{done} of {desired} tasks running");
+        Some(Verdict { outcome, done, desired, verify_secs: None, waits_for })
     }
 
     pub(super) fn evaluate_hold(
@@ -111,7 +154,10 @@ fn next_step(
             "service {name} has switched to the new tasks: while the old ones are kept, `shoal \
              service rollback {name}` switches back at once"
         );
-        return Some((monitor.as_millis().as_duration().max(DECISION_MAX), note));
+        let awaits_judgement = service.spec.uses_proxy(LabelDialect::ShoalAndTraefik)
+            && service.spec.blue_green().is_some_and(|it| !it.is_manual);
+        let least = if awaits_judgement { FIRST_JUDGEMENT } else { DECISION_MAX };
+        return Some((monitor.as_millis().as_duration().max(least), note));
     }
 
     // The stable tasks may be scaling, but they may also be what this update is meant to repair.

@@ -328,3 +328,25 @@ fn an_automatic_switch_behind_the_proxy_waits_for_a_judgement() {
     assert_eq!(look(&mut judge, &service, &tasks, 20), "wait");
     assert!(look(&mut judge, &service, &tasks, 60).starts_with("service web has switched"));
 }
+
+#[test]
+fn a_rollback_succeeds_if_the_managers_have_just_rolled_back() {
+    let state = UpdateState::RollbackCompleted;
+    let update = UpdateStatus::new(state, Timestamp(0), UpdateCause::TasksFailed, "rolled back");
+    let mut service = Service { update: Some(update), ..service(0, &[]) };
+    let verdict = delivery::Verdict::new(HoldCause::DependencyFailed);
+    service.delivery.decisions =
+        vec![HoldDecision { version: 2, at: Timestamp(0), phase: HoldPhase::Waiting, verdict }];
+
+    let mut judge = ConvergenceTracker::with_intent(Timestamp(0), Intent::Rollback);
+    look(&mut judge, &service, &[], 0);
+    assert_eq!(look(&mut judge, &service, &[], 5), "converged");
+}
+
+#[test]
+fn a_stop_succeeds_although_it_pauses_the_update() {
+    let (service, tasks) = held(types::labels::STOPPED, "true", HoldPhase::Paused);
+    let mut judge = ConvergenceTracker::with_intent(Timestamp(0), Intent::StopOrStart);
+    assert_eq!(look(&mut judge, &service, &tasks, 0), "wait");
+    assert!(look(&mut judge, &service, &[], 1).starts_with("the update of service web is paused"));
+}

@@ -20,7 +20,7 @@ use crate::error::CliError;
 use crate::output::board::{Progress, ProgressBoard};
 use crate::service_progress::{self, with_hold_details};
 use crate::trial_progress::TrialProgress;
-use crate::wait::{ConvergenceTracker, Outcome};
+use crate::wait::{ConvergenceTracker, Intent, Outcome};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Deploy {
@@ -173,7 +173,7 @@ pub(super) async fn deploy(host: &Host, args: &Deploy) -> Result<(), CliError> {
         return Ok(());
     }
 
-    let outcome = wait(daemon, &board, results, (since, &args.waiting)).await;
+    let outcome = wait(daemon, &board, results, (since, &args.waiting), Intent::Update).await;
     bind_sources.warn_of_created(daemon, &board, outcome.is_ok()).await;
     outcome
 }
@@ -255,10 +255,13 @@ pub(super) async fn wait(
     board: &ProgressBoard,
     results: Vec<(String, String)>,
     (since, waiting): (Timestamp, &Waiting),
+    intent: Intent,
 ) -> Result<(), CliError> {
     let started = Instant::now();
-    let mut open: Vec<_> =
-        results.into_iter().map(|result| (result, ConvergenceTracker::new(since))).collect();
+    let mut open: Vec<_> = results
+        .into_iter()
+        .map(|result| (result, ConvergenceTracker::with_intent(since, intent)))
+        .collect();
     let mut trials = TrialProgress::default();
     while !open.is_empty() {
         for ((name, result), mut judge) in std::mem::take(&mut open) {

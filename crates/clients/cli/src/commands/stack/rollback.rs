@@ -8,6 +8,7 @@ use crate::client::Daemon;
 use crate::commands::now;
 use crate::error::CliError;
 use crate::output::board::{Progress, ProgressBoard};
+use crate::wait::Intent;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Rollback {
@@ -40,5 +41,5 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Rollback) -> Result<(), CliE
     if args.waiting.detach {
         return Ok(());
     }
-    super::deploy::wait(daemon, &board, results, (since, &args.waiting)).await
+    super::deploy::wait(daemon, &board, results, (since, &args.waiting), Intent::Rollback).await
 }
