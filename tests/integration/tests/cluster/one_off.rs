@@ -34,6 +34,8 @@ fn commands_ports_and_secret_variables_work_across_nodes() {
     assert_eq!(shell(manager, &format!("{run}; echo $?")).trim(), "in b hunter2 in memory\n7");
     let missing = manager.attempt("service run --entrypoint /missing app -- x").unwrap();
     assert_eq!(missing.code, 127, "{}", missing.err);
+    let unread = "($shoal service run app -- yes; echo $? >code) | true; cat code";
+    assert_eq!(shell(manager, unread).trim(), "141");
     assert_eq!(manager.run("service ls --format {{.Name}}").unwrap().trim(), "app");
 
     assert_eq!(script(manager, "app", "echo $PW").unwrap().trim(), "hunter2-in-memory");
@@ -95,6 +97,52 @@ fn the_leader_removes_the_job_of_a_killed_cli() {
 
     wait_for_containers(lab.host(2), 1);
     assert_eq!(lab.host(1).run("service ls --format {{.Name}}").unwrap(), "app\n");
+}
+
+#[test]
+fn a_command_fails_when_its_node_is_lost() {
+    if !testkit::is_long_run() {
+        return testkit::skip("it waits for a node to be down: set SHOAL_LONG_TESTS=1");
+    }
+
+    let (lab, command) = start_endless_command();
+    lab.host(2).cut().unwrap();
+    lab.host(2).kill().unwrap();
+
+    expect_failure(command, "its node was lost");
+    assert_eq!(lab.host(1).run("service ls --format {{.Name}}").unwrap(), "app\n");
+}
+
+#[test]
+fn a_command_is_stopped_when_its_input_is_cut_off() {
+    if !testkit::is_long_run() {
+        return testkit::skip("it waits for 30 s: set SHOAL_LONG_TESTS=1");
+    }
+
+    let lab = joined(1, 1).unwrap();
+    let manager = lab.host(1);
+    create(manager, APP, "exec /whoami");
+    manager.wait_for_running("app", 1, LONG).unwrap();
+
+    // The command never reads, so most of the input is still unsent when the daemon dies.
+    let line = "service run -i --entrypoint /whoami app -- --port 81";
+    let command = BackgroundCommand::start(manager, line, &"x".repeat(32 << 20)).unwrap();
+    wait_until("the command", LONG, || Ok(command.output()?.contains("listening"))).unwrap();
+    manager.kill().unwrap();
+    manager.start().unwrap();
+
+    expect_failure(command, "its input may be incomplete");
+    wait_for_containers(lab.host(2), 1);
+}
+
+fn expect_failure(command: BackgroundCommand, message: &str) {
+    let started = Instant::now();
+    let output = command.finish(|| {
+        ensure!(started.elapsed() < LONG * 2, "the CLI hangs");
+        Ok(())
+    });
+    let output = output.unwrap();
+    assert!(output.code == 1 && output.err.contains(message), "{output:?}");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use base::Millis;
 use super::*;
 use crate::limits::DELIVERY_LEVEL;
 use crate::web::{HTTP, HTTP_PREVIEW};
-use crate::{ServiceMode, ServiceSpec};
+use crate::{Mount, MountKind, ServiceMode, ServiceSpec};
 
 fn with(labels: &[(&str, &str)]) -> ServiceSpec {
     let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
@@ -66,6 +66,26 @@ fn a_canary_needs_tasks_that_can_run_side_by_side() {
     for spec in [global, fenced, with(&[(CANARY, "1 manual"), (BLUE_GREEN, "keep 1m")])] {
         assert!(spec.validate_delivery(DELIVERY_LEVEL, Some(&plain)).is_err());
         assert_eq!(spec.canary(), None);
+    }
+}
+
+#[test]
+fn a_local_volume_is_rejected_with_any_replica_count() {
+    for label in [(SCALE, "1-3 requests=5"), (CANARY, "1 manual"), (BLUE_GREEN, "keep 1m")] {
+        for replicas in 0..=2 {
+            let mut spec = with(&[(HTTP, "shop.test"), label]);
+            spec.mode = ServiceMode::Replicated(replicas);
+            spec.task.container.mounts.push(Mount {
+                kind: MountKind::Volume,
+                source: "data".into(),
+                target: "/data".into(),
+                ..Mount::default()
+            });
+            assert_eq!(spec.validate_delivery(DELIVERY_LEVEL, None).unwrap_err().field, label.0);
+
+            spec.labels.insert("shoal.follow-volume".into(), "off".into());
+            assert_eq!(spec.validate_delivery(DELIVERY_LEVEL, None), Ok(()));
+        }
     }
 }
 
