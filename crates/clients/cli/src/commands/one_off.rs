@@ -1,5 +1,6 @@
 //! `shoal service run SERVICE -- COMMAND`: runs a command in a temporary job, and removes the job.
 
+use std::io::Write;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use docker_api::object::Created;
 use docker_api::percent_encode;
 use http::Method;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use types::one_off::{LEASE, OneOffPhase, OneOffRequest, OneOffStatus};
 
@@ -14,7 +16,7 @@ use super::service::Run;
 use super::terminal::{Session, check_terminal, exit_with};
 use crate::client::{Daemon, Host, connect};
 use crate::detach_keys::DetachKeys;
-use crate::error::CliError;
+use crate::error::{CliError, ExitKind};
 use crate::flags::create::Streams;
 use crate::flags::spec::environment;
 
@@ -24,6 +26,8 @@ const RENEWAL_PERIOD: Duration = Duration::from_secs(3);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// This leaves time to pull a large image.
 const START_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a command may take to exit after its input was cut off.
+const CUT_OFF_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct OneOff {
@@ -81,14 +85,15 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Run) -> Result<(), CliError>
 
     let job: Created = daemon.post(&path_of(&args.service), &args.one_off.request()).await?;
     let path = path_of(&job.id);
-    let _lease = keep_lease(daemon.host().clone(), path.clone())?;
+    let (reports, statuses) = watch::channel(OneOffStatus::default());
+    let _lease = keep_lease(daemon.host().clone(), path.clone(), reports)?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let result = tokio::select! {
         biased;
         _ = interrupt.recv() => exit_with(130),
         _ = terminate.recv() => exit_with(143),
-        result = execute(daemon, &path, args) => result,
+        result = execute(daemon, &path, args, statuses) => result,
     };
 
     // A signal may have interrupted a request, or ended ssh, so this needs a new connection.
@@ -107,10 +112,43 @@ fn path_of(service: &str) -> String {
     format!("/shoal/services/{}/one-off", percent_encode(service))
 }
 
-async fn execute(daemon: &mut Daemon, path: &str, args: &Run) -> Result<(), CliError> {
+async fn execute(
+    daemon: &mut Daemon,
+    path: &str,
+    args: &Run,
+    statuses: watch::Receiver<OneOffStatus>,
+) -> Result<(), CliError> {
     let id = wait_until_ready(daemon, path, args).await?;
-    let streams = args.one_off.streams();
+    tokio::select! {
+        biased;
+        result = attach(daemon, path, &id, args.one_off.streams()) => result,
+        () = wait_for_loss(statuses, &id) => Err(task_lost()),
+    }
+}
 
+/// Returns when the managers have given up on the task. A dead node never closes its stream.
+async fn wait_for_loss(mut statuses: watch::Receiver<OneOffStatus>, id: &str) {
+    statuses.mark_unchanged();
+    let mut was_lost = false;
+    while statuses.changed().await.is_ok() {
+        let status = statuses.borrow_and_update().clone();
+        let is_lost = status.container != id
+            || (status.phase == OneOffPhase::Ended && status.exit_code.is_none());
+        // A single status may have been requested before the task existed.
+        if is_lost && was_lost {
+            return;
+        }
+        was_lost = is_lost;
+    }
+    std::future::pending::<()>().await;
+}
+
+async fn attach(
+    daemon: &mut Daemon,
+    path: &str,
+    id: &str,
+    streams: Streams,
+) -> Result<(), CliError> {
     // This request starts the command, so it is never repeated.
     let start = format!("/shoal/containers/{id}/run?stdin={}", streams.stdin);
     let taken = match daemon.hijack(&start, None).await {
@@ -118,7 +156,7 @@ async fn execute(daemon: &mut Daemon, path: &str, args: &Run) -> Result<(), CliE
         Err(error) if error.code == Some(types::ErrorCode::PermissionDenied) => return Err(error),
         Err(error) => {
             // The task has the reason, such as a missing program.
-            let ended = timeout(REQUEST_TIMEOUT, wait_for_end(daemon, path, &id)).await;
+            let ended = timeout(REQUEST_TIMEOUT, wait_for_end(daemon, path, id)).await;
             return Err(ended.ok().and_then(Result::ok).map_or(error, |it| start_failure(&it)));
         }
     };
@@ -126,13 +164,40 @@ async fn execute(daemon: &mut Daemon, path: &str, args: &Run) -> Result<(), CliE
     let container = format!("/containers/{id}");
     let keys = DetachKeys::DEFAULT.parse::<DetachKeys>().map_err(CliError::failed)?;
     let session = Session::new(&container, streams, &keys, &[]);
-    let (_, is_marked) = session.run_to_end(daemon, taken, async { Ok(0) }).await?;
+    let (_, is_marked) = match session.run_to_end(daemon, taken, async { Ok(0) }).await {
+        // A closed pipe is harmless for a listing, but here it interrupts the command's work.
+        Err(error) if error.exit == ExitKind::Success => {
+            // Standard error may be the same pipe.
+            let _ =
+                writeln!(std::io::stderr(), "shoal: the output was closed; stopping the command");
+            return exit_with(141);
+        }
+        result => result?,
+    };
+
     let is_complete = is_marked || streams.tty;
     if !is_complete {
         eprintln!("WARNING: lost the connection to the command; waiting for it to exit");
     }
 
-    outcome(&wait_for_end(daemon, path, &id).await?, is_complete)
+    let end = wait_for_end(daemon, path, id);
+    // Closing the input instead would make the command treat a part of it as the whole.
+    let status = if streams.stdin && !is_marked {
+        timeout(CUT_OFF_TIMEOUT, end)
+            .await
+            .map_err(|_| interrupted("stopping the command, because its input may be incomplete"))?
+    } else {
+        end.await
+    };
+    outcome(&status?, is_complete)
+}
+
+fn task_lost() -> CliError {
+    interrupted("the command's task was stopped, or its node was lost")
+}
+
+fn interrupted(message: &str) -> CliError {
+    CliError::failed(message).hint("check what the command has done before you run it again")
 }
 
 fn outcome(status: &OneOffStatus, is_output_complete: bool) -> Result<(), CliError> {
@@ -141,8 +206,7 @@ fn outcome(status: &OneOffStatus, is_output_complete: bool) -> Result<(), CliErr
             "the command exited with code 0, but some of its input or output may have been lost",
         )),
         Some(code) => exit_with(code),
-        None => Err(CliError::failed("the command's task was stopped, or its node was lost")
-            .hint("check what the command has done before you run it again")),
+        None => Err(task_lost()),
     }
 }
 
@@ -213,33 +277,41 @@ async fn poll(daemon: &mut Daemon, path: &str) -> Result<OneOffStatus, CliError>
 
 /// Renews the job's lease until the result is dropped. It uses a thread, because a slow reader of
 /// the output, such as a pager, blocks the main one.
-fn keep_lease(host: Host, path: String) -> Result<SyncSender<()>, CliError> {
+fn keep_lease(
+    host: Host,
+    path: String,
+    reports: watch::Sender<OneOffStatus>,
+) -> Result<SyncSender<()>, CliError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (guard, dropped) = sync_channel::<()>(0);
     std::thread::spawn(move || {
         let mut connection = None;
         while dropped.recv_timeout(RENEWAL_PERIOD) == Err(RecvTimeoutError::Timeout) {
-            let renewal = renew(connection.take(), &host, &path);
+            let renewal = renew(connection.take(), &host, &path, &reports);
             connection = runtime.block_on(async { timeout(REQUEST_TIMEOUT, renewal).await.ok()? });
         }
     });
     Ok(guard)
 }
 
-/// Returns the connection if it can be used again.
-async fn renew(connection: Option<Daemon>, host: &Host, path: &str) -> Option<Daemon> {
+/// Reports the job's status, and returns the connection if it can be used again.
+async fn renew(
+    connection: Option<Daemon>,
+    host: &Host,
+    path: &str,
+    reports: &watch::Sender<OneOffStatus>,
+) -> Option<Daemon> {
     let mut daemon = match connection {
         Some(daemon) => daemon,
         None => connect(host).await.ok()?,
     };
-    daemon.execute(Method::GET, path).await.ok()?;
+    reports.send_replace(daemon.get::<OneOffStatus>(path).await.ok()?);
     Some(daemon)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::error::ExitKind;
 
     #[test]
     fn success_needs_exit_code_zero_and_all_output() {

@@ -21,7 +21,7 @@ pub(super) fn job_spec(
     if request.no_volumes {
         task.container.mounts.retain(|mount| !is_named_volume(mount));
     } else {
-        check_volumes(view, &source)?;
+        check_volumes(view, service, &source)?;
     }
 
     task.restart.condition = RestartCondition::None;
@@ -92,7 +92,7 @@ fn is_named_volume(mount: &Mount) -> bool {
 
 /// Rejects a volume that belongs to one task. On that task's node the command would be a second
 /// writer, and on any other it would get an empty volume.
-fn check_volumes(view: &Snapshot, spec: &ServiceSpec) -> Result<(), Fault> {
+fn check_volumes(view: &Snapshot, service: &Service, spec: &ServiceSpec) -> Result<(), Fault> {
     let container = &spec.task.container;
     let is_exclusive = |mount: &&Mount| {
         view.volume(&mount.source).is_some()
@@ -104,8 +104,14 @@ fn check_volumes(view: &Snapshot, spec: &ServiceSpec) -> Result<(), Fault> {
     let Some(mount) = named.find(is_exclusive) else { return Ok(()) };
 
     let message = format!("volume {} can be used by only one task at a time", mount.source);
-    Err(Fault::new(ErrorCode::FailedPrecondition, message)
-        .hint("add --no-volumes, or use `shoal exec` to run the command in the service's task"))
+    let hint = if service.is_asleep() {
+        "add --no-volumes, or wake the service with a request and then use `shoal exec`"
+    } else if service.wanted_replicas() == Some(0) {
+        "add --no-volumes, or start a replica and then use `shoal exec`"
+    } else {
+        "add --no-volumes, or use `shoal exec` to run the command in the service's task"
+    };
+    Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint))
 }
 
 #[cfg(test)]
