@@ -54,6 +54,12 @@ impl ServiceSpec {
         self.followed_volumes(Slot::Replica(1)).next().is_some()
     }
 
+    /// `true` if the service would follow a volume when scaled to one replica.
+    pub(crate) fn may_follow_volumes(&self) -> bool {
+        let mut mounts = self.task.container.mounts.iter();
+        mounts.any(|mount| self.validate_followed_mount_for(mount, 1).is_ok())
+    }
+
     /// Names of the volumes that a single replica would follow, and that several replicas would
     /// each have on their own node.
     pub fn unslotted_volumes(&self) -> impl Iterator<Item = String> {

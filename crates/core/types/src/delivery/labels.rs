@@ -24,7 +24,7 @@ pub const SLEEP_AFTER: &str = "shoal.sleep-after";
 /// Shoal sets this on the container of a pre-deploy command.
 pub const PRE_DEPLOY_TASK: &str = "shoal.pre-deploy-task";
 
-const FOLLOWED_VOLUME: &str = "cannot be used with a volume that the task follows, which has only \
+const FOLLOWED_VOLUME: &str = "cannot be used with a local named volume, which should have only \
                                one writer: remove the label, or set shoal.follow-volume=off";
 const NEEDS_PROXY: &str = "requires the HTTP proxy: name the service's route in shoal.http";
 
@@ -138,8 +138,8 @@ impl ServiceSpec {
     fn read_scale(&self, text: &str) -> Result<ScalePolicy, String> {
         let policy = ScalePolicy::parse(text)?;
         self.check_replicated()?;
-        // With one replica, a task follows its volumes unless that is turned off.
-        reject_if(self.follows_volumes(), FOLLOWED_VOLUME)?;
+        // The label overrides the spec's replica count, so that count must not matter here.
+        reject_if(self.may_follow_volumes(), FOLLOWED_VOLUME)?;
 
         match policy.target {
             ScaleTarget::Cpu(_) => reject_if(
@@ -191,7 +191,7 @@ impl ServiceSpec {
             self.task.networks.iter().any(|network| !network.addresses.is_empty()),
             "old and new tasks cannot share fixed addresses: use a fixed virtual IP instead",
         )?;
-        reject_if(self.follows_volumes(), FOLLOWED_VOLUME)?;
+        reject_if(self.may_follow_volumes(), FOLLOWED_VOLUME)?;
         reject_if(
             self.task.container.isolation_stop().is_some(),
             "runs two versions at once, which --isolation-stop forbids: remove one of them",
