@@ -1,4 +1,4 @@
-//! Warns about `shoal.*` labels that Shoal doesn't know, and suggests the nearest known name.
+//! Warns about `shoal.*` labels that are unknown, or are set where they have no effect.
 
 use std::collections::BTreeSet;
 
@@ -6,26 +6,58 @@ use types::ServiceSpec;
 use types::delivery::{SCALE, SECRET_ENV_PREFIX};
 
 const PREFIX: &str = "shoal.";
-/// Every label that Shoal reads or sets, without the prefix.
-const KNOWN: &str = "
-    acme-email acme-url api-name backup backup-before backup-keep backup-schedule backup-secret
-    backup-verify-command backup-verify-schedule blue-green builder canary copies depends-on
-    drain-deadline floating-ip floating-ips follow-tag follow-volume http http-auth http-cert
-    http-clients http-headers http-preview http-protocol http-redirect http-sticky http-strip
-    import import-phase import-ports import-run isolation-stop keep-finished keep-finished-for
-    keep-follow-volume maintenance maintenance-expires max-loss one-off pre-deploy pre-deploy-task
-    rebalance rebooting relay remove-down-nodes request-alerts scale schedule secret-env.NAME
-    shared site sleep-after stack-rules stopped timezone traefik-constraint traefik-labels
-    update-deadline web worker-images
+// Together, these lists have every label that Shoal reads or sets, without the prefix.
+const ON_SERVICES: &str = "
+    blue-green canary depends-on follow-tag follow-volume http http-auth http-cert http-clients
+    http-headers http-preview http-protocol http-redirect http-sticky http-strip keep-finished
+    keep-finished-for pre-deploy rebalance request-alerts scale schedule sleep-after stack-rules
+    stopped timezone update-deadline
 ";
+const ON_TASKS: &str = "isolation-stop secret-env.NAME";
+const ON_VOLUMES: &str = "
+    backup backup-before backup-keep backup-schedule backup-secret backup-verify-command
+    backup-verify-schedule copies follow-volume max-loss timezone
+";
+const ON_NODES: &str = "builder drain-deadline floating-ip relay site web";
+const ON_CLUSTERS: &str = "
+    acme-email acme-url api-name floating-ips remove-down-nodes traefik-constraint traefik-labels
+    worker-images
+";
+const SET_BY_SHOAL: &str = "
+    import import-phase import-ports import-run keep-follow-volume maintenance maintenance-expires
+    one-off pre-deploy-task rebooting
+";
+/// The labels that users set, and where they belong.
+const HOMES: [(&str, &str); 6] = [
+    (ON_SERVICES, "a service, with --label or `deploy.labels`"),
+    (ON_TASKS, "a service's containers, with --container-label or `labels` outside `deploy`"),
+    (ON_VOLUMES, "a volume, with volume-label= in --mount or `labels` under `volumes`"),
+    (ON_NODES, "a node"),
+    (ON_CLUSTERS, "the cluster"),
+    ("shared", "a network, secret or config"),
+];
 /// These limit the work that one request can cause.
 const WARNINGS_MAX: usize = 20;
 const KEY_CHARS_MAX: usize = 64;
 
-/// Returns a warning for each unknown label.
-pub fn label_warnings<'a>(keys: impl Iterator<Item = &'a String>) -> Vec<String> {
+/// The kind of object that a label was set on.
+#[derive(Clone, Copy, Debug)]
+pub enum LabelPlace {
+    Service,
+    TaskContainer,
+    StandaloneContainer,
+    Volume,
+}
+
+/// Returns a warning for each unknown or misplaced label.
+#[must_use]
+pub fn label_warnings<'a>(
+    place: LabelPlace,
+    keys: impl Iterator<Item = &'a String>,
+) -> Vec<String> {
     let keys: BTreeSet<&str> = keys.map(String::as_str).collect();
-    keys.into_iter().filter_map(warning).take(WARNINGS_MAX).collect()
+    let check = |key: &str| unknown(key).or_else(|| misplaced(place, key));
+    keys.into_iter().filter_map(check).take(WARNINGS_MAX).collect()
 }
 
 /// Checks the labels of a service, its containers and its volumes.
@@ -33,7 +65,10 @@ pub fn label_warnings<'a>(keys: impl Iterator<Item = &'a String>) -> Vec<String>
 pub fn service_label_warnings(spec: &ServiceSpec) -> Vec<String> {
     let container = &spec.task.container;
     let volumes = container.mounts.iter().flat_map(|mount| mount.volume_labels().keys());
-    label_warnings(spec.labels.keys().chain(container.labels.keys()).chain(volumes))
+    let mut warnings = label_warnings(LabelPlace::Service, spec.labels.keys());
+    warnings.extend(label_warnings(LabelPlace::TaskContainer, container.labels.keys()));
+    warnings.extend(label_warnings(LabelPlace::Volume, volumes));
+    warnings
 }
 
 /// The warning for a user who sets the replica count of an autoscaled service.
@@ -47,7 +82,30 @@ pub fn autoscaling_warning(spec: &ServiceSpec) -> String {
     )
 }
 
-fn warning(key: &str) -> Option<String> {
+fn known_names() -> impl Iterator<Item = &'static str> {
+    HOMES.into_iter().map(|(names, _)| names).chain([SET_BY_SHOAL]).flat_map(str::split_whitespace)
+}
+
+fn misplaced(place: LabelPlace, key: &str) -> Option<String> {
+    let (effective, object) = match place {
+        LabelPlace::Service => (ON_SERVICES, "service"),
+        LabelPlace::TaskContainer => (ON_TASKS, "container"),
+        LabelPlace::StandaloneContainer => ("", "standalone container"),
+        LabelPlace::Volume => (ON_VOLUMES, "volume"),
+    };
+    let name = if key.starts_with(SECRET_ENV_PREFIX) {
+        "secret-env.NAME"
+    } else {
+        key.strip_prefix(PREFIX)?
+    };
+    let is_in = |names: &str| names.split_whitespace().any(|known| known == name);
+
+    let (_, home) = HOMES.into_iter().find(|&(names, _)| is_in(names))?;
+    (!is_in(effective))
+        .then(|| format!("the label {PREFIX}{name} has no effect on a {object}: set it on {home}"))
+}
+
+fn unknown(key: &str) -> Option<String> {
     if key.starts_with(SECRET_ENV_PREFIX) {
         return None;
     }
@@ -55,7 +113,7 @@ fn warning(key: &str) -> Option<String> {
     let key: String = key.chars().take(KEY_CHARS_MAX).collect();
     let lower = key.to_ascii_lowercase();
     let name = lower.strip_prefix(PREFIX)?;
-    let nearest = KNOWN.split_whitespace().min_by_key(|known| strsim::osa_distance(name, known))?;
+    let nearest = known_names().min_by_key(|known| strsim::osa_distance(name, known))?;
 
     let nearest = format!("{PREFIX}{nearest}");
     (key != nearest).then(|| format!("ignoring the unknown label {key:?}: did you mean {nearest}?"))
@@ -72,10 +130,29 @@ mod tests {
             ("shoal.depends_on", "shoal.depends-on?"),
             ("Shoal.HTTP", "shoal.http?"),
         ] {
-            assert!(warning(key).unwrap().ends_with(nearest), "{key}");
+            assert!(unknown(key).unwrap().ends_with(nearest), "{key}");
         }
         for key in ["shoal.http", "shoal.secret-env.PW", "shoal", "com.example.shoal.tier", ""] {
-            assert_eq!(warning(key), None);
+            assert_eq!(unknown(key), None);
+        }
+    }
+
+    #[test]
+    fn a_misplaced_label_gets_its_proper_place() {
+        for (place, key, advice) in [
+            (LabelPlace::TaskContainer, "shoal.canary", "deploy.labels"),
+            (LabelPlace::Service, "shoal.backup", "volume-label"),
+            (LabelPlace::StandaloneContainer, "shoal.secret-env.PW", "--container-label"),
+        ] {
+            assert!(label_warnings(place, [key.to_owned()].iter())[0].contains(advice), "{key}");
+        }
+        for (place, key) in [
+            (LabelPlace::Service, "shoal.follow-volume"),
+            (LabelPlace::Volume, "shoal.timezone"),
+            (LabelPlace::TaskContainer, "shoal.one-off"),
+            (LabelPlace::TaskContainer, "shoal.secret-env.PW"),
+        ] {
+            assert_eq!(misplaced(place, key), None);
         }
     }
 
@@ -85,6 +162,6 @@ mod tests {
         let first_cells = page.lines().filter_map(|line| line.split('|').nth(1));
         let words = first_cells.flat_map(|cell| cell.split('`'));
         let documented: BTreeSet<&str> = words.filter_map(|it| it.strip_prefix(PREFIX)).collect();
-        assert_eq!(documented, KNOWN.split_whitespace().collect::<BTreeSet<_>>());
+        assert_eq!(documented, known_names().collect::<BTreeSet<_>>());
     }
 }

@@ -112,7 +112,7 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResul
         types::validate_plugin_name("--driver", plugin)?;
     }
     check_policy(&node, &wanted)?;
-    let unknown = docker_api::label_warnings(wanted.labels.keys());
+    let unknown = docker_api::label_warnings(docker_api::LabelPlace::Volume, wanted.labels.keys());
     let warning = (!unknown.is_empty()).then(|| format!("WARNING: {}", unknown.join(" ")));
 
     let VolumeRequest { name, driver, driver_opts: options, labels, .. } = wanted;

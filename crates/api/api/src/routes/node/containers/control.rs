@@ -55,11 +55,12 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResul
         variant = node.runtime.images().find(&image).or_fault(FaultStyle::Node)?;
     }
     let source = node.image_sharing.worker_image_warning(&wanted.config.image).await;
-    let unknown_labels = docker_api::label_warnings(wanted.config.labels.keys());
+    let place = docker_api::LabelPlace::StandaloneContainer;
+    let ignored_labels = docker_api::label_warnings(place, wanted.config.labels.keys());
     let (id, mut warnings) =
         run_to_completion(async move { node.containers.create_from(&name, wanted, variant).await })
             .await?;
-    warnings.extend(source.into_iter().chain(mismatch).chain(unknown_labels));
+    warnings.extend(source.into_iter().chain(mismatch).chain(ignored_labels));
     set_object_name(&request, &id);
     Ok(docker_api::created(&json!({ "Id": id, "Warnings": warnings })))
 }
