@@ -70,10 +70,17 @@ fn history_path(id: &str) -> String {
 
 pub(super) async fn history(daemon: &mut Daemon, args: &History) -> Result<(), CliError> {
     let id = find(daemon, &args.service).await?.id;
-    let ServiceHistory { versions, .. } = daemon.get(&history_path(&id)).await?;
+    let ServiceHistory { versions, last_scaling, .. } = daemon.get(&history_path(&id)).await?;
     let newest_first = versions.iter().rev().enumerate();
     let rows: Vec<Row> = newest_first.map(|(age, it)| row(it, age == 0, args.no_trunc)).collect();
-    VERSIONS.print(&args.format, &rows)
+    VERSIONS.print(&args.format, &rows)?;
+
+    if let Some(decision) =
+        last_scaling.filter(|_| args.format.format.is_none() && !args.format.quiet)
+    {
+        print_line(format!("\nLast scaling decision: {decision}"))?;
+    }
+    Ok(())
 }
 
 fn row(version: &ServiceVersion, is_current: bool, in_full: bool) -> Row {

@@ -15,6 +15,9 @@ pub struct ServiceHistory {
     pub versions: Vec<ServiceVersion>,
     /// The changes that a rollback without a version would undo.
     pub rollback_undoes: Vec<String>,
+    /// The latest decision to scale, sleep or wake.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_scaling: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -69,10 +69,7 @@ pub(super) fn scale_lines(service: &Service, live: &LiveLoad) -> Vec<String> {
     }
 
     let policy = service.spec.scale_policy();
-    let load = |value: u64| match policy.map(|policy| policy.target) {
-        Some(ScaleTarget::Cpu(_)) => format!("{value}% CPU per task"),
-        _ => format!("{value} requests in progress per task"),
-    };
+    let load = |value: u64| describe_load(service, value);
     if let Some(policy) = policy {
         let (ScaleTarget::Cpu(target) | ScaleTarget::Requests(target)) = policy.target;
         let range = format!("between {} and {} replicas", policy.min, policy.max);
@@ -81,23 +78,38 @@ pub(super) fn scale_lines(service: &Service, live: &LiveLoad) -> Vec<String> {
         lines.extend(current.map(|value| format!("the load is {}", load(value))));
     }
 
+    lines.extend(last_scaling(service));
+    if let Some(since) = scale.overloaded_since {
+        lines.push(format!("it has been overloaded at its maximum since {since}"));
+    }
+    lines
+}
+
+/// Describes the latest decision to scale, sleep or wake.
+#[must_use]
+pub fn last_scaling(service: &Service) -> Option<String> {
+    let scale = service.delivery.scale.filter(|_| !service.spec.is_stopped())?;
+    let count = service.wanted_replicas().filter(|count| *count != scale.previous)?;
+
     let reason = match scale.cause {
-        ScaleCause::HighLoad | ScaleCause::LowLoad => format!("the load was {}", load(scale.load)),
+        ScaleCause::HighLoad | ScaleCause::LowLoad => {
+            format!("the load was {}", describe_load(service, scale.load))
+        }
         ScaleCause::Idle => "it had no requests".to_owned(),
         ScaleCause::Request => "a request arrived".to_owned(),
         ScaleCause::Backup => "a backup needed a task".to_owned(),
         ScaleCause::Deploy => "it was deployed".to_owned(),
         ScaleCause::Other => "the reason is unknown".to_owned(),
     };
-    if let Some(count) = service.wanted_replicas().filter(|count| *count != scale.previous) {
-        let change = format!("from {} to {count} replicas", scale.previous);
-        lines.push(format!("it went {change} at {}: {reason}", scale.since));
-    }
+    let change = format!("from {} to {count} replicas", scale.previous);
+    Some(format!("it went {change} at {}: {reason}", scale.since))
+}
 
-    if let Some(since) = scale.overloaded_since {
-        lines.push(format!("it has been overloaded at its maximum since {since}"));
+fn describe_load(service: &Service, value: u64) -> String {
+    match service.spec.scale_policy().map(|policy| policy.target) {
+        Some(ScaleTarget::Cpu(_)) => format!("{value}% CPU per task"),
+        _ => format!("{value} requests in progress per task"),
     }
-    lines
 }
 
 #[cfg(test)]

@@ -58,7 +58,7 @@ pub use ::web::{KeyPolicy, WebPlan};
 pub use cluster::{sole_images, sole_volumes};
 pub use dispatch::LiveLoad;
 pub use events::{ClusterEvent, ClusterEventLog, EventStream};
-pub use explain_delivery::trial_lines;
+pub use explain_delivery::{last_scaling, trial_lines};
 pub use history::{RollbackPreview, version_changes};
 pub use logs::{LogBroker, LogItem, LogRequest, LogStream, TaskLine};
 pub use network_check::{CheckItem, CheckStream, CheckedPath};

@@ -3,7 +3,7 @@
 use docker_api::object::{Decision, FileRevision, ServiceHistory, ServiceVersion, StackRollback};
 use docker_api::{ApiRequest, ApiResult};
 use manager::ClusterRequest;
-use manager::api::{StackRollbackStep, find, version_changes};
+use manager::api::{StackRollbackStep, find, last_scaling, version_changes};
 use types::delivery::HoldPhase;
 use types::{Fault, VersionCause};
 
@@ -36,6 +36,7 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
     let undoes = cluster.preview_rollback(service).map(|preview| preview.undoes);
     let shown = ServiceHistory {
         versions: versions.collect(),
+        last_scaling: last_scaling(service),
         rollback_undoes: undoes.unwrap_or_default(),
     };
     Ok(docker_api::json(&shown))
