@@ -186,7 +186,7 @@ async fn handshake(
     tcp: TcpStream,
     addr: SocketAddr,
 ) -> Option<TlsConn> {
-    if let Err(error) = tcp.set_nodelay(true) {
+    if let Err(error) = crate::connect::configure_socket(&tcp) {
         tracing::debug!(%addr, %error, "cannot set a socket option");
     }
     let shake = async {

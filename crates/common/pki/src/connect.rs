@@ -220,14 +220,19 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
     let tcp = timeout(CONNECT_TIMEOUT, TcpStream::connect(address))
         .await
         .map_err(|_| late("no connection to", address))??;
+    configure_socket(&tcp)?;
+    Ok(tcp)
+}
+
+/// Both ends need these options, because either node may die.
+pub(crate) fn configure_socket(tcp: &TcpStream) -> io::Result<()> {
     tcp.set_nodelay(true)?;
     // A followed log or a shell sends nothing while it waits, and would never notice a dead peer.
     let probes = TcpKeepalive::new()
         .with_time(KEEP_ALIVE_PERIOD * 2)
         .with_interval(KEEP_ALIVE_PERIOD)
         .with_retries(KEEP_ALIVE_PROBES);
-    SockRef::from(&tcp).set_tcp_keepalive(&probes)?;
-    Ok(tcp)
+    SockRef::from(tcp).set_tcp_keepalive(&probes)
 }
 
 async fn handshake<S: Transport>(
