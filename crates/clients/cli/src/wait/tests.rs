@@ -350,3 +350,14 @@ fn a_stop_succeeds_although_it_pauses_the_update() {
     assert_eq!(look(&mut judge, &service, &tasks, 0), "wait");
     assert!(look(&mut judge, &service, &[], 1).starts_with("the update of service web is paused"));
 }
+
+#[test]
+fn a_job_counts_only_the_completions_of_its_current_run() {
+    let mut job = service(1, &[]);
+    Arc::make_mut(&mut job.spec).mode = ServiceMode::GlobalJob;
+    let tasks = [seen(1, 1, TaskState::Complete, "")];
+    for (revision, done) in [(1, 1), (2, 0)] {
+        job.run = Some(JobRun { revision, ..JobRun::default() });
+        assert_eq!(TaskCounts::of(&job, &tasks, Timestamp(0)).done, done);
+    }
+}
