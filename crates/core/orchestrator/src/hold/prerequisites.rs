@@ -1,8 +1,11 @@
 //! Holds an update until the jobs and pre-deploy commands that it depends on have succeeded.
 
+use std::collections::BTreeSet;
+
 use base::Millis;
+use state::Snapshot;
 use types::delivery::{Hold, HoldCause, HoldStep, Verdict};
-use types::{Service, TaskState};
+use types::{Service, Task, TaskState, VersionCause};
 
 use super::{command, has_come, is_overdue, missed_deadline};
 use crate::decision::ServiceDecision;
@@ -34,7 +37,7 @@ pub(super) fn next_step(decision: &mut ServiceDecision<'_>, hold: &Hold) -> Opti
 
     decision.waits_for = command::unfinished(decision)
         .map(|task| waiting_for_task(decision.view, "an earlier pre-deploy command", task))
-        .or_else(|| others.iter().find_map(|other| unfinished(other)));
+        .or_else(|| others.iter().find_map(|other| unfinished(decision.view, hold, other)));
     // The command needs its database as much as a first replica does.
     if decision.waits_for.is_none() && (spec.pre_deploy().is_none() || may_start(decision)) {
         return Some(HoldStep::Advance);
@@ -45,10 +48,26 @@ pub(super) fn next_step(decision: &mut ServiceDecision<'_>, hold: &Hold) -> Opti
     (is_update && is_overdue(decision, hold.since)).then(|| HoldStep::Fail(missed_deadline(reason)))
 }
 
-fn unfinished(other: &Service) -> Option<String> {
+/// A global job's run ends without the nodes that it has lost. Returns a task that such a run left
+/// incomplete during the hold, preferring one that may still succeed.
+fn left_behind<'a>(view: &'a Snapshot, hold: &Hold, job: &Service) -> Option<&'a Task> {
+    let run =
+        job.run.as_ref().filter(|run| job.spec.mode.is_global() && run.ended >= hold.started)?;
+    let tasks = || view.tasks_of_service(job.id).filter(|task| task.revision == run.revision);
+    let done: BTreeSet<_> =
+        tasks().filter(|task| task.status.state == TaskState::Complete).map(|it| it.node).collect();
+    let incomplete = tasks().filter(|task| !done.contains(&task.node));
+    incomplete.map(|task| &**task).max_by_key(|task| task.is_active())
+}
+
+fn unfinished(view: &Snapshot, hold: &Hold, other: &Service) -> Option<String> {
     let name = &other.spec.name;
     if other.run.as_ref().is_some_and(|run| !run.has_ended()) {
         return Some(format!("waiting for {name} to be completed"));
+    }
+
+    if let Some(task) = left_behind(view, hold, other).filter(|task| task.is_active()) {
+        return Some(waiting_for_task(view, name, task));
     }
 
     let is_preparing = other.hold().is_some_and(|hold| !hold.is_prepared);
@@ -61,6 +80,19 @@ fn failure(decision: &ServiceDecision<'_>, hold: &Hold, other: &Service) -> Opti
     let failed =
         |detail, task| Verdict { detail, task, ..Verdict::new(HoldCause::DependencyFailed) };
     if let Some(run) = &other.run {
+        let is_rolled_back = view.history(other).current().is_some_and(|version| {
+            version.cause == VersionCause::Rollback && version.created > hold.started
+        });
+        if is_rolled_back {
+            return Some(failed(format!("job {name} was rolled back"), None));
+        }
+        if let Some(task) = left_behind(view, hold, other).filter(|task| !task.is_active()) {
+            return Some(failed(
+                format!("job {name} did not complete on every node"),
+                Some(task.id),
+            ));
+        }
+
         let task = view.tasks_of_service(other.id).find(|task| {
             !run.has_ended()
                 && task.revision == run.revision

@@ -60,12 +60,13 @@ impl Snapshot {
         }
     }
 
-    /// Fails the updates that wait for a service which is about to be stopped or removed.
+    /// Fails the updates that wait for a service which is about to be interrupted by `action`.
     /// Afterwards, nothing would show that its migration was cut short.
     pub(super) fn fail_dependants(
         &mut self,
         stamp: EntryStamp,
         id: ServiceId,
+        action: &str,
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
         let Some(service) = self.service(id) else { return Ok(()) };
@@ -75,7 +76,7 @@ impl Snapshot {
             return Ok(());
         }
 
-        let detail = format!("{} was stopped or removed before it finished", service.spec.name);
+        let detail = format!("{} was {action} before it finished", service.spec.name);
         let step = HoldStep::Fail(Verdict { detail, ..Verdict::new(HoldCause::DependencyFailed) });
         let waiting: Vec<(ServiceId, u64)> = self
             .services()

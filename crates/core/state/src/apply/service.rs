@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use types::{
     ErrorCode, Fault, JobRun, Rebalance, RestartHistory, Revision, Service, ServiceHistory,
-    ServiceId, ServiceReason, ServiceSpec, SlotKey, UpdateCause, UpdateState, UpdateStatus,
-    VersionCause, limits,
+    ServiceId, ServiceMode, ServiceReason, ServiceSpec, SlotKey, UpdateCause, UpdateState,
+    UpdateStatus, VersionCause, limits,
 };
 
 use crate::apply::{ChangeOrigin, EntryStamp, check_version, missing, new_meta, touch};
@@ -181,8 +181,8 @@ impl Snapshot {
     ) -> Result<(), ApplyError> {
         let id = old.id;
         let spec = &new.spec;
-        if spec.is_stopped() && !old.spec.is_stopped() {
-            self.fail_dependants(stamp, id, events)?;
+        if let Some(action) = interruption(&old.spec, new) {
+            self.fail_dependants(stamp, id, action, events)?;
         }
 
         let history = self.history(old);
@@ -323,7 +323,7 @@ impl Snapshot {
         id: ServiceId,
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
-        self.fail_dependants(stamp, id, events)?;
+        self.fail_dependants(stamp, id, "removed", events)?;
 
         let service = self.services.remove(&id).ok_or_else(|| missing("service", &id))?;
         self.net.reindex_service(Some(&service), None);
@@ -367,6 +367,20 @@ impl Snapshot {
                 self.tallies.remove(&(service, slot));
             }
         }
+    }
+}
+
+/// Describes a change after which the service would no longer do the work that others wait for.
+/// The orchestrator judges a job's rollback, because a stack's rollback changes the dependants too.
+fn interruption(old: &ServiceSpec, new: &NewVersion<'_>) -> Option<&'static str> {
+    match (old.mode, new.spec.mode) {
+        _ if new.spec.is_stopped() && !old.is_stopped() => Some("stopped"),
+        _ if new.spec.is_scheduled() && !old.is_scheduled() => Some("given a schedule"),
+        (ServiceMode::ReplicatedJob(before), ServiceMode::ReplicatedJob(after)) => {
+            let has_fewer = after.total_completions < before.total_completions;
+            (has_fewer && new.cause == VersionCause::Update).then_some("scaled down")
+        }
+        _ => None,
     }
 }
 
