@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use base::Timestamp;
-use types::{JobRun, Revision, ServiceMode, SlotKey, Task, TaskState};
+use types::{JobRun, Revision, ServiceMode, SlotKey, Task, TaskState, labels, limits};
 
 use crate::decision::{ServiceDecision, TASKS_PER_PLAN_MAX};
 use crate::dependencies::{POLL_PERIOD, may_start, waiting_for_task};
@@ -64,7 +64,9 @@ pub(crate) fn decide_job(decision: &mut ServiceDecision<'_>, slots: &Slots<'_>) 
     }
     let has_begun =
         slots.values().any(|slot| slot.tasks.iter().any(|t| t.revision == run.revision));
-    if waits_for_earlier_run(decision, &run) || !has_begun && !may_start(decision) {
+    if waits_for_earlier_run(decision, &run)
+        || !has_begun && (waits_for_removed_tasks(decision) || !may_start(decision))
+    {
         return;
     }
     match decision.service.spec.mode {
@@ -98,6 +100,36 @@ fn waits_for_earlier_run(decision: &mut ServiceDecision<'_>, run: &JobRun) -> bo
     }
 
     decision.waits_for = Some(waiting_for_task(view, "an earlier run", task));
+    decision.plan.wake(decision.now + POLL_PERIOD);
+    true
+}
+
+/// A stack's job may replace a removed one that is still exiting. Such a task only shows its stack,
+/// and the job's dependants may not exist yet, so this covers every service that predates the job.
+/// Lost nodes are skipped, because an unrelated task there would block the job for a day.
+fn waits_for_removed_tasks(decision: &mut ServiceDecision<'_>) -> bool {
+    let view = decision.view;
+    let job = decision.service;
+    let Some(stack) = job.spec.stack() else { return false };
+    if view.format_level() < limits::DELIVERY_LEVEL
+        || job.spec.is_scheduled()
+        || job.spec.is_one_off()
+    {
+        return false;
+    }
+
+    let removed = view.revisions().filter(|revision| {
+        view.service(revision.service).is_none()
+            && revision.spec.container.labels.get(labels::STACK).is_some_and(|it| it == stack)
+    });
+    let exiting = removed.flat_map(|it| view.tasks_of_service(it.service)).find(|task| {
+        task.holds_resources()
+            && task.meta.created <= job.meta.created
+            && view.node_of(task).is_some_and(|node| !node.is_lost())
+    });
+    let Some(task) = exiting else { return false };
+
+    decision.waits_for = Some(waiting_for_task(view, "a task of a removed service", task));
     decision.plan.wake(decision.now + POLL_PERIOD);
     true
 }
