@@ -223,9 +223,17 @@ impl HoldEdit<'_> {
         let needs_command = self.service.spec.pre_deploy().is_some()
             && self.service.hold().is_some_and(|hold| !hold.is_prepared);
         let is_manual = self.service.spec.blue_green().is_some_and(|it| it.is_manual);
+        // A prepared hold only waits again if its trial was interrupted.
+        let is_trial_dropped = self.service.hold().is_some_and(|hold| hold.is_prepared)
+            && self.service.spec.canary().is_none()
+            && self.service.spec.blue_green().is_none();
         self.check_new_tasks()?;
 
         match phase {
+            HoldPhase::Waiting if is_trial_dropped => {
+                let detail = "its canary or blue-green label was removed".to_owned();
+                self.release(&Verdict { detail, ..Verdict::new(HoldCause::Promoted) });
+            }
             HoldPhase::Waiting if needs_command => self.enter(HoldPhase::PreDeploy),
             HoldPhase::Waiting | HoldPhase::PreDeploy | HoldPhase::Paused => {
                 self.finish_preparation(&Verdict::new(HoldCause::Ready));

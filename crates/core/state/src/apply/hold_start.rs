@@ -184,6 +184,15 @@ impl HoldEdit<'_> {
             self.record(held, Verdict::new(HoldCause::Superseded));
         }
 
+        // The new version has the same tasks, so it is paused for the same reason.
+        let stays_paused = hold.phase == HoldPhase::Paused && !is_new_attempt;
+        if stays_paused
+            && held != self.version()
+            && let Some(pause) = change.old.delivery.decision_about(held)
+        {
+            self.record(self.version(), pause.verdict.clone());
+        }
+
         let can_wait_again = hold.phase.has_new_tasks() || hold.phase == HoldPhase::Waiting;
         if is_new_attempt {
             self.stop(TaskSet::New);
