@@ -282,7 +282,10 @@ struct TaskCounts {
 impl TaskCounts {
     fn of(service: &Service, tasks: &[TaskView], since: Timestamp) -> Self {
         let spec = &service.spec;
-        let is_current = |seen: &&TaskView| seen.is_up_to_date(service);
+        let is_current = |seen: &&TaskView| {
+            seen.is_up_to_date(service)
+                && service.run.as_ref().is_none_or(|run| run.revision == seen.task.revision)
+        };
         let active: Vec<&TaskView> = tasks.iter().filter(|seen| seen.task.is_active()).collect();
         let is_job = spec.mode.is_job();
         let restarts_all = !is_job && spec.task.restart.condition == RestartCondition::Any;
