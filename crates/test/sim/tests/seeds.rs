@@ -82,7 +82,8 @@ fn a_user_may_accept_a_loss_above_the_limit() {
 
 #[test]
 fn held_updates_keep_their_promises() {
-    for seed in 1..=12 {
+    // In seed 154, a node returns with a command that it hasn't started yet.
+    for seed in (1..=8).chain([154]) {
         let outcome = run(SimPlan::for_holds(seed));
         assert_eq!(outcome.violation, None, "sim --holds --seed {seed}\n{}", outcome.state);
     }
