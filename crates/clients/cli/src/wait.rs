@@ -251,7 +251,8 @@ impl ConvergenceTracker {
         });
         let moved = done > self.best;
         self.best = self.best.max(done);
-        if moved || on_the_way {
+        let awaits_exit = service.reasons.iter().any(|it| it.code == ServiceReason::WAITS_FOR_EXIT);
+        if moved || on_the_way || awaits_exit {
             self.stuck_from = None;
             return None;
         }

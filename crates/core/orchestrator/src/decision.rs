@@ -41,6 +41,8 @@ pub(crate) struct ServiceDecision<'a> {
     overriding_change: Option<Change>,
     /// Description of the dependency that must be ready before the service's first task.
     pub waits_for: Option<String>,
+    /// The reason code that goes with `waits_for`.
+    pub wait_code: &'static str,
     /// No replica may run, because a pre-deploy command needs exclusive access.
     pub yields_to_command: bool,
     pub plan: Plan,
@@ -117,6 +119,7 @@ impl<'a> ServiceDecision<'a> {
             job_run: None,
             overriding_change: None,
             waits_for: None,
+            wait_code: "waits-for-service",
             yields_to_command: false,
             plan: Plan::default(),
         }

@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 
 use base::Timestamp;
-use types::{JobRun, Revision, ServiceMode, SlotKey, Task, TaskState, labels, limits};
+use types::{
+    JobRun, Revision, ServiceMode, ServiceReason, SlotKey, Task, TaskState, labels, limits,
+};
 
 use crate::decision::{ServiceDecision, TASKS_PER_PLAN_MAX};
 use crate::dependencies::{POLL_PERIOD, may_start, waiting_for_task};
@@ -130,6 +132,7 @@ fn waits_for_removed_tasks(decision: &mut ServiceDecision<'_>) -> bool {
     let Some(task) = exiting else { return false };
 
     decision.waits_for = Some(waiting_for_task(view, "a task of a removed service", task));
+    decision.wait_code = ServiceReason::WAITS_FOR_EXIT;
     decision.plan.wake(decision.now + POLL_PERIOD);
     true
 }

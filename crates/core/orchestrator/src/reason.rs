@@ -54,7 +54,7 @@ fn failing(decision: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) -> Option<S
 fn waiting(decision: &ServiceDecision<'_>) -> Option<ServiceReason> {
     decision.waits_for.as_ref().map(|message| ServiceReason {
         decider: ChangeAuthor::Orchestrator.name().to_owned(),
-        code: "waits-for-service".into(),
+        code: decision.wait_code.into(),
         message: message.clone(),
         count: 1,
         since: decision.now,

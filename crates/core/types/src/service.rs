@@ -309,4 +309,6 @@ pub struct ServiceReason {
 impl ServiceReason {
     /// The code for an internal error that keeps changes to the service from taking effect.
     pub const SET_ASIDE: &'static str = "set-aside";
+    /// The code for a wait that ends when a removed service's task has exited or its node is lost.
+    pub const WAITS_FOR_EXIT: &'static str = "waits-for-exit";
 }

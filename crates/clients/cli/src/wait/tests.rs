@@ -249,6 +249,16 @@ fn a_service_that_stays_set_aside_fails_although_its_tasks_look_as_wanted() {
     assert_eq!(look(&mut judge, &set_aside, &[], 12), "web is set aside");
 }
 
+#[test]
+fn the_wait_outlasts_the_grace_period_of_a_removed_service() {
+    let mut judge = ConvergenceTracker::new(Timestamp(0));
+    let mut waiting = service(1, &["waiting for a task of a removed service"]);
+    waiting.reasons[0].code = ServiceReason::WAITS_FOR_EXIT.into();
+
+    assert_eq!(look(&mut judge, &waiting, &[], 0), "wait");
+    assert_eq!(look(&mut judge, &waiting, &[], 120), "wait");
+}
+
 fn held(label: &str, value: &str, phase: HoldPhase) -> (Service, [TaskView; 2]) {
     let mut service = service(1, &[]);
     Arc::make_mut(&mut service.spec).labels.insert(label.into(), value.into());

@@ -243,7 +243,9 @@ fn remedy(code: &str) -> Option<&'static str> {
         }
         "task-failing" => "run `shoal service logs` to see the task's output before it exited",
         ServiceReason::SET_ASIDE => "this is a bug in Shoal: run `shoal status` to see what to do",
-        "waits-for-service" => "it will start automatically when that condition is met",
+        "waits-for-service" | ServiceReason::WAITS_FOR_EXIT => {
+            "it will start automatically when that condition is met"
+        }
         _ => return None,
     })
 }
