@@ -186,3 +186,43 @@ fn an_idle_service_sleeps_until_a_request_reaches_any_node() {
         assert_eq!(Website::new(&lab, host.address(), "shop.test").get("/").unwrap(), "1");
     }
 }
+
+#[test]
+fn a_stack_waits_for_jobs_named_by_label_and_keeps_its_switched_tasks() {
+    if !testkit::is_long_run() {
+        return testkit::skip("it waits for a slow migration: set SHOAL_LONG_TESTS=1");
+    }
+
+    let lab = joined(1, 0).unwrap();
+    let host = lab.host(1);
+    let deploy = |job: &str, script: &str| {
+        let file = lab.folder().join("stack.yml");
+        let text = format!(
+            "services:
+  app:
+    image: {IMAGE}
+    environment: [JOB={job}]
+    deploy: {{labels: {{shoal.depends-on: '{job}:completed'}}}}
+  {job}:
+    image: {IMAGE}
+    entrypoint: [/bin/busybox, {script}]
+    volumes: ['/bin/busybox:/bin/busybox:ro']
+    deploy: {{mode: replicated-job, restart_policy: {{condition: none}}}}"
+        );
+        std::fs::write(&file, text).unwrap();
+        let line = format!("stack deploy --resolve-image never -c {} shop", file.display());
+        host.attempt(&line).unwrap()
+    };
+
+    deploy("slow", "sleep, '25'").ok().unwrap();
+    let first = task_ids(host, "shop_app", 1);
+    assert_fails(deploy("broken", "'false'"), &["shop_broken"]);
+    wait_for_field(host, "shop_app", "/UpdateStatus/State", "rollback_completed");
+    assert_eq!(task_ids(host, "shop_app", 1), first);
+
+    update(host, "shop_app", 2, "--blue-green 'keep 1h'").ok().unwrap();
+    wait_for_field(host, "shop_app", PHASE, "switched");
+    let both = task_ids(host, "shop_app", 2);
+    host.run("service update -q --label-rm shoal.blue-green shop_app").unwrap();
+    assert_eq!(task_ids(host, "shop_app", 1), &both - &first);
+}

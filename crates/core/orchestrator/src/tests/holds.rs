@@ -548,3 +548,22 @@ fn a_label_edit_during_a_pause_creates_no_rollback_target() {
     let target = state::RollbackTarget::Version(number);
     assert!(scene.view.resolve_rollback(&scene.web(), target).is_err());
 }
+
+#[test]
+fn removing_the_label_after_the_switch_keeps_the_serving_tasks() {
+    let mut scene = Scene::new(&[(BLUE_GREEN, "keep 10m")]);
+    scene.deploy("v2");
+    let new = scene.serving();
+
+    scene.edit(|spec| drop(spec.labels.remove(BLUE_GREEN)));
+    assert_eq!((scene.phase(), scene.active(|_| true)), (None, new));
+    assert_eq!(scene.web().delivery.decisions.last().unwrap().phase, HoldPhase::Switched);
+    assert_eq!(scene.web().previous.as_ref().unwrap().task.container.image, "v1");
+}
+
+#[test]
+fn a_missing_job_holds_a_stack_update_only_briefly() {
+    let mut scene = Scene::new(&[(labels::STACK, "shop"), (labels::DEPENDS_ON, "gone:completed")]);
+    scene.deploy("v2");
+    assert_eq!((scene.cause(), scene.replicas("v2").len()), (HoldCause::Ready, 2));
+}

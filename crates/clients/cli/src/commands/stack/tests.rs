@@ -100,3 +100,14 @@ fn any_escaped_word_survives_swarm_rules() {
         assert_eq!(specs(&project).unwrap()[0].1.task.container.args, [word]);
     }
 }
+
+#[test]
+fn the_dependency_label_orders_a_deploy() {
+    for (needed, expected) in [("missing", ["mig", "app"]), ("app", ["app", "mig"])] {
+        let service = |on| format!("{{image: a, deploy: {{labels: {{shoal.depends-on: {on}}}}}}}");
+        let text = format!("services: {{app: {}, mig: {}}}", service("mig"), service(needed));
+        let project = by_swarm_rules(&text);
+        let order: Vec<&str> = specs(&project).unwrap().into_iter().map(|it| it.0).collect();
+        assert_eq!(order, expected);
+    }
+}
