@@ -122,6 +122,11 @@ impl ConvergenceTracker {
         Self { expects_run: true, ..Self::new(since) }
     }
 
+    /// Discounts the time so far, which the service has spent waiting for others.
+    pub(crate) fn reset_stuck_timer(&mut self) {
+        self.stuck_from = None;
+    }
+
     /// Evaluates one poll, made `elapsed` after the wait began.
     pub(crate) fn evaluate(
         &mut self,

@@ -371,3 +371,14 @@ fn a_job_counts_only_the_completions_of_its_current_run() {
         assert_eq!(TaskCounts::of(&job, &tasks, Timestamp(0)).done, done);
     }
 }
+
+#[test]
+fn time_spent_behind_another_service_does_not_count_as_stuck() {
+    let mut judge = ConvergenceTracker::new(Timestamp(0));
+    let service = service(1, &["waiting for mig"]);
+    assert_eq!(look(&mut judge, &service, &[], 0), "wait");
+
+    judge.reset_stuck_timer();
+    assert_eq!(look(&mut judge, &service, &[], 30), "wait");
+    assert_eq!(look(&mut judge, &service, &[], 50), "waiting for mig");
+}

@@ -266,6 +266,11 @@ pub(super) async fn wait(
     while !open.is_empty() {
         for ((name, result), mut judge) in std::mem::take(&mut open) {
             let (service, tasks) = service_progress::observe(daemon, &name).await?;
+            // The first open service gets no extra time, so a cycle still ends the wait.
+            if !open.is_empty() && !service.spec.dependencies().is_empty() {
+                judge.reset_stuck_timer();
+            }
+
             let mut verdict = judge.evaluate(&service, &tasks, started.elapsed());
             trials.add_to(&mut verdict, daemon, &service).await;
             let state = if service.spec.mode.is_job() { "completed" } else { "running" };

@@ -90,7 +90,20 @@ pub(super) fn specs(project: &Project) -> Result<Vec<(&str, ServiceSpec)>, CliEr
             Err(fault) => faults.push(fault),
         }
     }
-    reject_unsupported(project, DeployTarget::Stack, faults).map(|()| specs)
+    reject_unsupported(project, DeployTarget::Stack, faults).map(|()| in_label_order(specs))
+}
+
+/// Moves each service behind those in its `shoal.depends-on` label, unless they form a cycle.
+fn in_label_order(mut rest: Vec<(&str, ServiceSpec)>) -> Vec<(&str, ServiceSpec)> {
+    let mut ordered = Vec::new();
+    while !rest.is_empty() {
+        let is_pending = |name: String| rest.iter().any(|(_, other)| other.name == name);
+        let next = rest.iter().position(|(_, spec)| {
+            !spec.dependencies().iter().any(|it| spec.dependency_candidates(it).any(is_pending))
+        });
+        ordered.push(rest.remove(next.unwrap_or(0)));
+    }
+    ordered
 }
 
 impl DeployPlan {
