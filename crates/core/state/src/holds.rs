@@ -156,6 +156,15 @@ impl Snapshot {
         self.update_prerequisites(&dependant.spec).iter().any(|other| other.id == id)
     }
 
+    /// `true` if the spec waits for a job that the rest of a stack deploy may be about to create.
+    pub(crate) fn awaits_missing_job(&self, spec: &ServiceSpec) -> bool {
+        let is_missing = |wanted: &Dependency| {
+            wanted.on == StartCondition::Completed
+                && spec.dependency_candidates(wanted).all(|it| self.service_by_name(&it).is_none())
+        };
+        spec.stack().is_some() && spec.dependencies().iter().any(is_missing)
+    }
+
     /// The dependencies that hold an update of this spec: jobs that have to complete, and services
     /// with a pre-deploy command.
     #[must_use]

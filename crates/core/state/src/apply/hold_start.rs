@@ -111,6 +111,7 @@ impl HoldEdit<'_> {
         let is_wanted = has_command
             || spec.canary().is_some()
             || spec.blue_green().is_some()
+            || self.view.awaits_missing_job(spec)
             || !self.view.update_prerequisites(spec).is_empty();
         if !is_wanted
             || change.new.cause != VersionCause::Update
