@@ -139,7 +139,13 @@ impl Snapshot {
         }
 
         // A later rollback skips the deploys and the scaling that happened during the hold.
-        let is_released = service.hold().is_none() && service.meta.spec_version != stamp.index;
+        let is_promoted = service
+            .delivery
+            .decisions
+            .last()
+            .is_some_and(|it| it.verdict.cause == HoldCause::Promoted);
+        let is_released =
+            service.hold().is_none() && (is_promoted || service.meta.spec_version != stamp.index);
         let stable = self.stable_version(&service);
         if let Some(stable) = stable.or_else(|| self.stable_version(&old).filter(|_| is_released)) {
             service.previous = self.stable_spec(&service).or_else(|| self.stable_spec(&old));
@@ -288,7 +294,7 @@ impl HoldEdit<'_> {
     }
 
     /// Ends the hold, and leaves the rest to an ordinary rolling update.
-    fn release(&mut self, verdict: &Verdict) {
+    pub(super) fn release(&mut self, verdict: &Verdict) {
         self.record(self.version(), verdict.clone());
 
         // A rollback must not start an earlier attempt whose command never succeeded.

@@ -36,6 +36,15 @@ impl SpecChange<'_> {
             || !version.spec.host_ports().eq(spec.host_ports())
     }
 
+    /// `true` if the new spec asks for no trial, and leaves the tasks running.
+    fn drops_trial(&self) -> bool {
+        let spec = &self.new.spec;
+        spec.blue_green().is_none()
+            && spec.canary().is_none()
+            && !spec.is_stopped()
+            && !self.is_restart()
+    }
+
     /// `true` if the new tasks can't continue their trial.
     fn interrupts_trial(&self) -> bool {
         let kind = |spec: &ServiceSpec| {
@@ -198,6 +207,13 @@ impl HoldEdit<'_> {
         if is_new_attempt {
             self.stop(TaskSet::New);
             self.begin(hold.stable.clone(), hold.first_revision);
+        } else if hold.phase == HoldPhase::Switched
+            && change.drops_trial()
+            && self.view.are_new_tasks_ready(change.old)
+        {
+            let detail = "its blue-green label was removed".to_owned();
+            self.stop(TaskSet::Stable);
+            self.release(&Verdict { detail, ..Verdict::new(HoldCause::Promoted) });
         } else if can_wait_again && change.interrupts_trial() {
             self.stop(TaskSet::New);
             self.enter(HoldPhase::Waiting);
