@@ -87,6 +87,13 @@ fn known_names() -> impl Iterator<Item = &'static str> {
 }
 
 fn misplaced(place: LabelPlace, key: &str) -> Option<String> {
+    if matches!(place, LabelPlace::StandaloneContainer) && key == types::labels::ISOLATION_STOP {
+        return Some(format!(
+            "the label {key} is only for services, and keeps a standalone container from \
+             starting: create the container without it"
+        ));
+    }
+
     let (effective, object) = match place {
         LabelPlace::Service => (ON_SERVICES, "service"),
         LabelPlace::TaskContainer => (ON_TASKS, "container"),
@@ -142,6 +149,7 @@ mod tests {
         for (place, key, advice) in [
             (LabelPlace::TaskContainer, "shoal.canary", "deploy.labels"),
             (LabelPlace::Service, "shoal.backup", "volume-label"),
+            (LabelPlace::StandaloneContainer, "shoal.isolation-stop", "from starting"),
             (LabelPlace::StandaloneContainer, "shoal.secret-env.PW", "--container-label"),
         ] {
             assert!(label_warnings(place, [key.to_owned()].iter())[0].contains(advice), "{key}");
