@@ -62,13 +62,22 @@ impl Snapshot {
     /// The slots in which a new task is running on a reachable node.
     #[must_use]
     pub fn ready_new_slots(&self, service: &Service) -> BTreeSet<Slot> {
-        let ready = self.tasks_of_service(service.id).filter(|task| {
+        let ready = self.ready_tasks(service.id).filter(|task| self.is_new_task(task));
+        ready.map(|task| task.slot).collect()
+    }
+
+    /// `true` if some new tasks are running, and no stable task could take over their traffic.
+    pub(crate) fn runs_only_new_tasks(&self, service: &Service) -> bool {
+        let mut ready = self.ready_tasks(service.id).peekable();
+        ready.peek().is_some() && ready.all(|task| self.is_new_task(task))
+    }
+
+    fn ready_tasks(&self, id: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
+        self.tasks_of_service(id).filter(|task| {
             task.is_active()
                 && task.status.state == TaskState::Running
-                && self.is_new_task(task)
                 && self.node_of(task).is_some_and(|node| !node.is_lost())
-        });
-        ready.map(|task| task.slot).collect()
+        })
     }
 
     /// `true` if the held update has all the new tasks that it needs.

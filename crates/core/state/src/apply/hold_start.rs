@@ -175,6 +175,15 @@ impl HoldEdit<'_> {
             self.service.delivery.hold = None;
             // A second rollback would release the held version without its checks.
             self.service.previous = None;
+        } else if hold.phase == HoldPhase::Switched
+            && (is_other || change.interrupts_trial())
+            && self.view.runs_only_new_tasks(change.old)
+        {
+            // The traffic has nowhere to return to, so the serving set becomes the stable one.
+            self.record(held, Verdict::new(HoldCause::Ready));
+            self.stop(TaskSet::Stable);
+            self.service.delivery.hold = None;
+            self.hold_if_needed(change);
         } else {
             self.continue_held(hold, change, is_other);
         }
