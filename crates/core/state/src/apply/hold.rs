@@ -67,6 +67,7 @@ impl Snapshot {
         stamp: EntryStamp,
         id: ServiceId,
         action: &str,
+        deploy: &str,
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
         let Some(service) = self.service(id) else { return Ok(()) };
@@ -78,13 +79,18 @@ impl Snapshot {
 
         let detail = format!("{} was {action} before it finished", service.spec.name);
         let step = HoldStep::Fail(Verdict { detail, ..Verdict::new(HoldCause::DependencyFailed) });
+        // A rollback would undo this deploy's earlier requests, and its later ones would hide that.
+        let is_same_deploy = |other: &Service| {
+            !deploy.is_empty()
+                && self.history(other).current().is_some_and(|it| it.deploy == deploy)
+        };
         let waiting: Vec<(ServiceId, u64)> = self
             .services()
             .filter_map(|other| {
                 let hold = other.hold().filter(|hold| hold.phase == HoldPhase::Waiting)?;
                 let is_waiting =
                     hold.stable.is_some() && !hold.is_prepared && self.is_prerequisite(id, other);
-                is_waiting.then_some((other.id, hold.index))
+                (is_waiting && !is_same_deploy(other)).then_some((other.id, hold.index))
             })
             .collect();
 

@@ -182,7 +182,7 @@ impl Snapshot {
         let id = old.id;
         let spec = &new.spec;
         if let Some(action) = interruption(&old.spec, new) {
-            self.fail_dependants(stamp, id, action, events)?;
+            self.fail_dependants(stamp, id, action, new.origin.deploy, events)?;
         }
 
         let history = self.history(old);
@@ -323,7 +323,7 @@ impl Snapshot {
         id: ServiceId,
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
-        self.fail_dependants(stamp, id, "removed", events)?;
+        self.fail_dependants(stamp, id, "removed", "", events)?;
 
         let service = self.services.remove(&id).ok_or_else(|| missing("service", &id))?;
         self.net.reindex_service(Some(&service), None);
