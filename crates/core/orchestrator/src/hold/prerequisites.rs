@@ -56,7 +56,8 @@ fn left_behind<'a>(view: &'a Snapshot, hold: &Hold, job: &Service) -> Option<&'a
     let tasks = || view.tasks_of_service(job.id).filter(|task| task.revision == run.revision);
     let done: BTreeSet<_> =
         tasks().filter(|task| task.status.state == TaskState::Complete).map(|it| it.node).collect();
-    let incomplete = tasks().filter(|task| !done.contains(&task.node));
+    let incomplete =
+        tasks().filter(|task| !done.contains(&task.node) && view.node_of(task).is_some());
     incomplete.map(|task| &**task).max_by_key(|task| task.is_active())
 }
 
