@@ -97,7 +97,10 @@ fn waits_for_earlier_run(decision: &mut ServiceDecision<'_>, run: &JobRun) -> bo
     let earlier =
         view.tasks_of_service(id).find(|it| it.revision != run.revision && it.holds_resources());
     let Some(task) = earlier else { return false };
-    if run.has_ended() || !view.services().any(|other| view.is_prerequisite(id, other)) {
+    if run.has_ended()
+        || view.format_level() < limits::DELIVERY_LEVEL
+        || !view.services().any(|other| view.is_prerequisite(id, other))
+    {
         return false;
     }
 
