@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use base::{IdGenerator, Millis, Timestamp};
-use state::{Change, ChangeAuthor, ChangeSet, Decider, DecisionContext, EntryStamp, Snapshot};
+use state::{Change, ChangeAuthor, ChangeSet, Decider, DecisionContext, Proposal, Snapshot};
 use testkit::{fixture, node_id, service_id};
 use types::delivery::{HoldCause, HoldPhase, HoldStep, Verdict};
 use types::{
@@ -19,6 +19,8 @@ pub(super) struct Scene {
     pub is_full: bool,
     /// These tasks are placed, but neither start nor stop by themselves.
     pub stalled: Vec<TaskId>,
+    /// The `stack deploy` that the API's changes belong to, if any.
+    pub deploy_id: String,
     ids: IdGenerator,
 }
 
@@ -41,8 +43,14 @@ impl Scene {
              service web image=v1 {rest}"
         ));
         let ids = IdGenerator::new(7);
-        let mut scene =
-            Self { view: fixture.view, now: fixture.now, is_full: false, stalled: Vec::new(), ids };
+        let mut scene = Self {
+            view: fixture.view,
+            now: fixture.now,
+            is_full: false,
+            stalled: Vec::new(),
+            deploy_id: String::new(),
+            ids,
+        };
         scene.settle();
 
         let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
@@ -166,7 +174,12 @@ impl Scene {
     }
 
     fn apply(&mut self, change_set: &ChangeSet) {
-        let stamp = EntryStamp { index: self.view.index() + 1, time: self.now };
-        assert_eq!(self.view.apply(stamp, change_set, &mut Vec::new()), Ok(()), "{change_set:?}");
+        let mut proposal = Proposal::new(self.now, vec![change_set.clone()]);
+        if change_set.author == ChangeAuthor::Api {
+            proposal.deploy.clone_from(&self.deploy_id);
+        }
+
+        let results = self.view.apply_proposal(self.view.index() + 1, &proposal, &mut Vec::new());
+        assert_eq!(results, [Ok(())], "{change_set:?}");
     }
 }
