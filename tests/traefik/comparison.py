@@ -1,0 +1,75 @@
+"""Runs the comparison inside a sandbox: comparison.py SANDBOX OPTIONS_AS_JSON."""
+
+import json
+import os
+import shutil
+import sys
+from pathlib import Path
+from typing import TextIO
+
+import lab
+import sandbox
+import traffic
+from configuration import BATCH, Configuration
+from engine import Refused
+from proxies import Proxies
+from report import Report
+from verdict import Exchange
+
+
+def exercise(proxies: Proxies, configuration: Configuration, report: Report, trace: TextIO) -> None:
+    for request in traffic.generate(configuration):
+        traefik, shoal = proxies.traefik.send(request), proxies.shoal.send(request)
+        report.add(Exchange(configuration, request, traefik, shoal))
+        record = dict(seed=configuration.seed, request=request, traefik=traefik, shoal=shoal)
+        print(json.dumps(record, default=vars), file=trace)
+
+        # Once only Traefik has counted a request, the two rate limits are out of step.
+        may_differ = traefik.status != shoal.status or shoal.status == 308
+        if "rateLimit" in configuration.kinds and traefik.status != 404 and may_differ:
+            break
+
+    proxies.traefik.close()
+    proxies.shoal.close()
+
+
+def compare(proxies: Proxies, seeds: range, report: Report, trace: TextIO) -> None:
+    for start in range(0, len(seeds), BATCH):
+        batch = [Configuration(seed) for seed in seeds[start : start + BATCH]]
+        try:
+            proxies.deploy(batch)
+        except (Refused, TimeoutError) as error:
+            report.fail("deploying", f"--seed {seeds[start]} --count {len(batch)}: {error}")
+            return
+        for configuration in batch:
+            if error := proxies.rejected.get(configuration.seed):
+                report.add_rejection(configuration, error)
+            else:
+                exercise(proxies, configuration, report, trace)
+
+    if proxies.file_error:
+        report.fail("Shoal refuses the file of middlewares", proxies.file_error)
+    if len(seeds) >= BATCH and report.served < report.requests / 4:
+        report.fail("too few requests reach a task", "both proxies must serve at least a quarter")
+
+
+def main(directory: str, seed: int, count: int, trace: str | None, traefik: str) -> int:
+    if count == 1:
+        print(*Configuration(seed).describe(), sep="\n")
+
+    report = Report()
+    box = sandbox.Sandbox(Path(directory))
+    try:
+        with open(trace or os.devnull, "w") as file:
+            compare(Proxies(box, traefik), range(seed, seed + count), report, file)
+    finally:
+        box.stop()
+        for log in box.directory.glob("share/traefik.log"):
+            shutil.copy(log, lab.LOGS)
+
+    report.show()
+    return int(bool(report.failures))
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1], **json.loads(sys.argv[2])))
