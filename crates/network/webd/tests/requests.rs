@@ -173,3 +173,58 @@ fn a_websocket_carries_bytes_in_both_directions() {
     stream.get_mut().write_all(b"ping\n\n").unwrap();
     assert_eq!(read_head(&mut stream), "ping\n");
 }
+
+fn exchange(port: u16, request: &str) -> String {
+    let mut response = Vec::new();
+    // Some of these connections end with a reset.
+    let _ = send(port, request).read_to_end(&mut response);
+    String::from_utf8(response).unwrap()
+}
+
+/// Starts a task that sends the same bytes on every connection, and closes it.
+fn start_fixed_task(response: &str) -> u16 {
+    let (listener, port) = listen();
+    let response = response.replace('|', "\r\n");
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().map_while(Result::ok) {
+            read_head(&mut BufReader::new(&stream));
+            stream.write_all(response.as_bytes()).unwrap();
+        }
+    });
+    port
+}
+
+#[test]
+fn the_body_of_a_chunked_get_reaches_the_task() {
+    let (task, task_port) = listen();
+    let (_runtime, port) = start_proxy(task_port);
+    let _client = send(port, "GET / HTTP/1.1|Host: a.test|Transfer-Encoding: chunked||2|ab|0||");
+
+    let mut received = BufReader::new(task.accept().unwrap().0);
+    assert!(read_head(&mut received).contains("transfer-encoding: chunked"));
+    assert_eq!(read_head(&mut received), "2\nab\n0\n");
+}
+
+#[test]
+fn unusual_requests_are_passed_on() {
+    let (_runtime, port) = start_proxy(start_task());
+    let many = "A: b|".repeat(300);
+    let request = format!("POST /?q=\"<a>\" HTTP/1.1|Host: a.test|{many}Connection: close||");
+    let response = exchange(port, &request);
+    for text in ["POST /?q=%22%3Ca%3E%22 ", "content-length: 0\n", "x-forwarded-port: 80\n"] {
+        assert!(response.contains(text), "{text}: {response}");
+    }
+}
+
+#[test]
+fn unusual_responses_are_passed_on() {
+    let many = "A: b|".repeat(300);
+    let (_runtime, port) = start_proxy(start_fixed_task(&format!(
+        "HTTP/1.1 103 Early Hints||HTTP/1.1 200 OK|{many}Folded: a| b|Spaced : c|\
+         Content-Length: 1|Transfer-Encoding: chunked||5|whole|0||"
+    )));
+    let response = exchange(port, "GET / HTTP/1.1|Host: a.test|Connection: close||");
+    for text in ["200 OK", "folded: a b\r", "spaced: c\r", "whole"] {
+        assert!(response.contains(text), "{text}: {response}");
+    }
+}
