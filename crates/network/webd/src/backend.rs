@@ -15,10 +15,11 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpSocket, UnixStream};
+use tokio::task::AbortHandle;
 use types::delivery::LoadOrder;
 
 use crate::body::RequestBody;
-use crate::connection::{HEAD_BYTES_MAX, configure_socket};
+use crate::connection::{HEAD_BYTES_MAX, HEADERS_MAX, configure_socket};
 use crate::failures::FailureTracker;
 use crate::h2c;
 use crate::meter::{Meter, MeteredRequest, Reading};
@@ -148,14 +149,14 @@ struct IdleConnection {
 }
 
 pub(crate) enum Sender {
-    Http1(http1::SendRequest<RequestBody>),
+    Http1(http1::SendRequest<RequestBody>, AbortHandle),
     Http2(h2c::Connection),
 }
 
 impl Sender {
     fn is_ready_for(&self, dial: Dial) -> bool {
         match self {
-            Self::Http1(sender) => !dial.is_h2c && sender.is_ready(),
+            Self::Http1(sender, _) => !dial.is_h2c && sender.is_ready(),
             Self::Http2(connection) => dial.is_h2c && connection.is_open(),
         }
     }
@@ -165,18 +166,36 @@ impl Sender {
         request: Request<RequestBody>,
     ) -> Result<Response<TaskBody>, SendError> {
         match self {
-            Self::Http1(sender) => match sender.try_send_request(request).await {
-                Ok(response) => Ok(response.map(TaskBody::Http1)),
-                Err(mut error) => Err(match error.take_message() {
-                    Some(request) => SendError::Unsent(Box::new(request)),
-                    None if error.error().is_user() => SendError::Client,
-                    None => SendError::Task,
-                }),
-            },
+            Self::Http1(sender, connection) => {
+                let mut guard = CloseOnDrop(Some(&*connection));
+                let sent = sender.try_send_request(request).await;
+                guard.0.take();
+
+                match sent {
+                    Ok(response) => Ok(response.map(TaskBody::Http1)),
+                    Err(mut error) => Err(match error.take_message() {
+                        Some(request) => SendError::Unsent(Box::new(request)),
+                        None if error.error().is_user() => SendError::Client,
+                        None => SendError::Task,
+                    }),
+                }
+            }
             Self::Http2(connection) => {
                 let response = Box::pin(connection.send(request)).await?;
                 Ok(response.map(|call| TaskBody::H2c(Box::new(call))))
             }
+        }
+    }
+}
+
+/// Closes the connection of an abandoned request. hyper would first wait for the task to read the
+/// data that is queued, which a task that hangs never does.
+struct CloseOnDrop<'a>(Option<&'a AbortHandle>);
+
+impl Drop for CloseOnDrop<'_> {
+    fn drop(&mut self) {
+        if let Some(connection) = self.0 {
+            connection.abort();
         }
     }
 }
@@ -228,7 +247,7 @@ impl Drop for Lease {
         let Some(sender) = self.sender.take() else { return };
         let is_reusable = match &sender {
             // hyper closes the connection if an exchange is abandoned.
-            Sender::Http1(sender) => !sender.is_closed(),
+            Sender::Http1(sender, _) => !sender.is_closed(),
             Sender::Http2(connection) => self.is_reusable && connection.is_open(),
         };
         let mut pool = self.backend.pool.lock();
@@ -321,8 +340,13 @@ where
         return h2c::Connection::open(stream).await.map(Sender::Http2);
     }
     let stream = TokioIo::new(stream);
-    let opened = http1::Builder::new().max_buf_size(HEAD_BYTES_MAX * 2).handshake(stream).await;
+    let opened = http1::Builder::new()
+        .max_headers(HEADERS_MAX)
+        .allow_spaces_after_header_name_in_responses(true)
+        .allow_obsolete_multiline_headers_in_responses(true)
+        .max_buf_size(HEAD_BYTES_MAX * 2)
+        .handshake(stream)
+        .await;
     let (sender, connection) = opened.map_err(io::Error::other)?;
-    tokio::spawn(connection.with_upgrades());
-    Ok(Sender::Http1(sender))
+    Ok(Sender::Http1(sender, tokio::spawn(connection.with_upgrades()).abort_handle()))
 }

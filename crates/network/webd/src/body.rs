@@ -15,6 +15,7 @@ use tokio::time::Sleep;
 use crate::backend::Lease;
 use crate::connection::RequestSlot;
 use crate::h2c::Download;
+use crate::request::remove_forged;
 
 pub(crate) type BodyError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -77,7 +78,10 @@ impl Body for RequestBody {
         }
         let Some(inner) = &mut self.inner else { return Poll::Ready(None) };
         match Pin::new(&mut *inner).poll_frame(cx) {
-            Poll::Ready(Some(frame)) => {
+            Poll::Ready(Some(mut frame)) => {
+                if let Some(trailers) = frame.as_mut().ok().and_then(Frame::trailers_mut) {
+                    remove_forged(trailers, false);
+                }
                 if frame.as_ref().is_ok_and(|it| it.is_trailers() || inner.is_end_stream()) {
                     self.complete();
                 }

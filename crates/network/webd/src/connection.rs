@@ -27,9 +27,11 @@ use crate::head_scanner::{ClientStream, HeadFacts};
 use crate::limits::{ClientShare, ConnectionSlot};
 use crate::request::Origin;
 use crate::table::TlsEnd;
+use crate::target_escaper::EscapedStream;
 use crate::{Proxy, tls};
 
 pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;
+pub(crate) const HEADERS_MAX: usize = 1_024;
 const STREAMS_MAX: u32 = 250;
 /// How much of a gRPC call a client may send ahead of the task.
 const GRPC_STREAM_WINDOW_BYTES: u32 = 64 << 10;
@@ -42,7 +44,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A little longer than the minute for which load balancers keep idle connections.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(65);
-/// How long a peer may leave data unread or unacknowledged.
+/// How long a client may leave data unread or unacknowledged.
+const UNREAD_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a peer may be silent before it counts as vanished or stalled.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// A client that quickly cancels more requests than this, and most of them, is disconnected.
 const CANCELLED_MAX: usize = 500;
@@ -130,13 +134,13 @@ impl Drop for RequestSlot {
     }
 }
 
-/// Makes the kernel give up on a peer that has vanished or stopped reading.
+/// Makes the kernel give up on a peer that has vanished. This sets no `TCP_USER_TIMEOUT`, which
+/// would also end an upload to a task that is alive, but too busy to read.
 pub(crate) fn configure_socket(stream: &TcpStream) -> io::Result<()> {
     let socket = SockRef::from(stream);
     let probes = TcpKeepalive::new().with_time(STALL_TIMEOUT / 2).with_interval(STALL_TIMEOUT / 6);
     socket.set_tcp_nodelay(true)?;
-    socket.set_tcp_keepalive(&probes)?;
-    socket.set_tcp_user_timeout(Some(STALL_TIMEOUT))
+    socket.set_tcp_keepalive(&probes.with_retries(3))
 }
 
 impl Proxy {
@@ -163,6 +167,7 @@ async fn serve_client(
     slot: ConnectionSlot,
 ) -> io::Result<()> {
     configure_socket(&stream)?;
+    SockRef::from(&stream).set_tcp_user_timeout(Some(UNREAD_TIMEOUT))?;
     let mut client = Client::new(address, &slot);
     let head = Arc::clone(&client.head);
     if !is_tls {
@@ -249,7 +254,8 @@ where
         .header_read_timeout(IDLE_TIMEOUT)
         .max_header_size(HEAD_BYTES_MAX)
         .max_buf_size(HEAD_BYTES_MAX * 2)
-        .serve_connection(TokioIo::new(stream), service)
+        .max_headers(HEADERS_MAX)
+        .serve_connection(TokioIo::new(EscapedStream::new(stream)), service)
         .with_upgrades();
     let mut connection = pin!(connection);
     let is_open = timeout_at(first_request_by, &mut connection).await.is_err();
@@ -382,6 +388,15 @@ mod tests {
         let (sender, connection) = handshake.await.unwrap();
         tokio::spawn(connection);
         (sender, server)
+    }
+
+    #[tokio::test]
+    async fn a_task_may_leave_an_upload_unread_for_any_time() {
+        let task = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let stream = TcpStream::connect(task.local_addr().unwrap()).await.unwrap();
+        configure_socket(&stream).unwrap();
+        assert_eq!(SockRef::from(&stream).tcp_user_timeout().unwrap(), None);
+        assert!(SockRef::from(&stream).keepalive().unwrap());
     }
 
     #[tokio::test(start_paused = true)]

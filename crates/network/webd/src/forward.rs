@@ -39,12 +39,19 @@ impl Forwarding<'_> {
         let is_head = head.method == Method::HEAD;
         let facts = RequestFacts { is_head, is_http2: head.version == Version::HTTP_2 };
         self.address(&mut head)?;
+        if !self.dial.is_h2c {
+            set_framing(&mut head, &body);
+        }
         let cookies = self.sticky.as_ref().and_then(|_| head.headers.get(header::COOKIE).cloned());
         let preferred = self.preferred_tasks(cookies.as_ref());
         let (response, mut lease, backend) = self.exchange(head, body, &preferred).await?;
         lease.keep_in_progress(self.metered.take());
         let (mut head, body) = response.into_parts();
         let protocol = head.headers.get(header::UPGRADE).cloned();
+        // The encoding overrides the length (RFC 9112, 6.3).
+        if head.headers.contains_key(header::TRANSFER_ENCODING) {
+            head.headers.remove(header::CONTENT_LENGTH);
+        }
         remove_hop_by_hop(&mut head.headers);
         head.version = Version::HTTP_11;
         if let Some((name, attributes)) = &self.sticky
@@ -174,6 +181,18 @@ impl Forwarding<'_> {
             true => Err((StatusCode::SERVICE_UNAVAILABLE, "the service has no running task")),
             false => Err(BAD_GATEWAY),
         }
+    }
+}
+
+/// hyper would drop the body of a `GET` whose length is unknown, and send an empty `POST` without
+/// the length that many servers require.
+fn set_framing(head: &mut Parts, body: &RequestBody) {
+    if body.is_end_stream() {
+        if [Method::POST, Method::PUT, Method::PATCH].contains(&head.method) {
+            head.headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
+        }
+    } else if body.size_hint().exact().is_none() {
+        head.headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
 }
 

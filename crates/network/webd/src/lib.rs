@@ -27,6 +27,7 @@ pub mod request;
 mod stats;
 mod supervisor;
 mod table;
+pub mod target_escaper;
 mod tls;
 mod use_watch;
 mod waking;

@@ -27,8 +27,13 @@ use crate::protocol::{self, API_SOCKET, CONTROL_SOCKET, Hello, Request};
 pub(crate) const SUBCOMMAND: &str = "webd";
 /// The user and group `nobody`.
 const NOBODY: u32 = 65_534;
-/// It only applies to the network namespace of the process that sets it.
-const PORT_REUSE_SETTING: &str = "/proc/sys/net/ipv4/tcp_tw_reuse";
+/// These only apply to the network namespace of the process that sets them.
+const TCP_SETTINGS: [(&str, &str); 2] = [
+    // Each abandoned request closes a connection, whose port would otherwise be taken for a minute.
+    ("/proc/sys/net/ipv4/tcp_tw_reuse", "1"),
+    // Gives up on a task that has acknowledged nothing for about 50 seconds.
+    ("/proc/sys/net/ipv4/tcp_retries2", "7"),
+];
 const THREADS_MAX: usize = 8;
 const CHECK_PERIOD: Duration = Duration::from_secs(2);
 /// How long a replaced webd waits for WebSockets and streams.
@@ -59,9 +64,10 @@ fn run(dir: &Path, namespace: &Path) -> io::Result<()> {
     // Only root can pass through the parent, so no other unprivileged process reaches the sockets.
     std::env::set_current_dir(dir)?;
     setns(File::open(namespace)?, CloneFlags::CLONE_NEWNET)?;
-    // Each abandoned request closes a connection, whose port would otherwise be taken for a minute.
-    if let Err(error) = std::fs::write(PORT_REUSE_SETTING, "1") {
-        eprintln!("shoal webd: cannot set {PORT_REUSE_SETTING}: {error}");
+    for (setting, value) in TCP_SETTINGS {
+        if let Err(error) = std::fs::write(setting, value) {
+            eprintln!("shoal webd: cannot set {setting}: {error}");
+        }
     }
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
     setgroups(&[])?;

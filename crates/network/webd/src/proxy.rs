@@ -160,7 +160,7 @@ impl Proxy {
 
     async fn route(&self, client: &Client, request: Request<Incoming>) -> Outcome {
         let started = Instant::now();
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
         let (name, host) = request::check_head(&head, client.head.has_length())?;
         let table = self.table.load_full();
         let path = head.uri.path();
@@ -173,12 +173,19 @@ impl Proxy {
         let is_secure = client.tls_name.is_some()
             || table.trusts(client.address)
                 && head.headers.get(FORWARDED_PROTO).is_some_and(|scheme| scheme == "https");
-        let (entry, route) =
-            find_route(&table, &name, path, is_secure).inspect_err(|rejection| {
-                if let Some(host) = table.hosts_for(&name).next() {
-                    host.counters.record(rejection.0, started.elapsed());
-                }
-            })?;
+        let mut found = find_route(&table, &name, path, is_secure);
+        // The task gets the shorter path too, so it can't read it differently.
+        if found.is_err()
+            && let Some(uri) = request::without_empty_segments(&head.uri)
+        {
+            head.uri = uri;
+            found = find_route(&table, &name, head.uri.path(), is_secure);
+        }
+        let (entry, route) = found.inspect_err(|rejection| {
+            if let Some(host) = table.hosts_for(&name).next() {
+                host.counters.record(rejection.0, started.elapsed());
+            }
+        })?;
 
         let routed = Routed { client, table: &table, route, name, host, head, is_secure };
         let mut outcome = self.serve_route(routed, body).await;

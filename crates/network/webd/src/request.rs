@@ -9,12 +9,13 @@ use std::net::IpAddr;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
 use http::uri::Authority;
-use http::{Method, StatusCode, Version};
+use http::{Method, StatusCode, Uri, Version};
 
 pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 pub(crate) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 pub(crate) const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 const HOP_BY_HOP: [&str; 7] = [
     "connection",
@@ -106,6 +107,17 @@ pub fn normalize_path(path: &str) -> Result<Cow<'_, str>, Rejection> {
     Ok(Cow::Owned(format!("/{}", segments.join("/"))))
 }
 
+/// Removes repeated slashes and `.` segments from the path. Returns `None` if it has neither.
+pub(crate) fn without_empty_segments(uri: &Uri) -> Option<Uri> {
+    let has_any = |path: &str| path.contains("//") || path.contains("/./");
+    let mut path = has_any(uri.path()).then(|| uri.path().to_owned())?;
+    while has_any(&path) {
+        path = path.replace("//", "/").replace("/./", "/");
+    }
+    path.extend(uri.query().into_iter().flat_map(|query| ["?", query]));
+    path.parse().ok()
+}
+
 /// Returns `true` if some server might read a segment of this path as `..`. Servers differ in which
 /// segment that removes.
 pub(crate) fn has_parent_segment(path: &str) -> bool {
@@ -131,14 +143,23 @@ pub(crate) fn wanted_upgrade(head: &Parts) -> Option<HeaderValue> {
 
 /// Removes the headers that concern only one connection.
 pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
-    if !headers.keys().any(|name| HOP_BY_HOP.contains(&name.as_str())) {
+    let find = |headers: &HeaderMap| {
+        headers.keys().find(|name| HOP_BY_HOP.contains(&name.as_str())).cloned()
+    };
+    if find(headers).is_none() {
         return;
     }
-    let listed = tokens(headers, &header::CONNECTION).filter_map(|name| name.parse().ok());
+    // A client must not be able to remove what a load balancer has said about it.
+    let listed = tokens(headers, &header::CONNECTION)
+        .filter(|name| !HOP_BY_HOP.contains(name))
+        .filter_map(|name| name.parse::<HeaderName>().ok())
+        .filter(|name| !is_about_origin(name.as_str()));
     for name in listed.collect::<Vec<HeaderName>>() {
         headers.remove(name);
     }
-    HOP_BY_HOP.iter().for_each(|name| drop(headers.remove(*name)));
+    while let Some(name) = find(headers) {
+        headers.remove(name);
+    }
 }
 
 /// Where a request has come from.
@@ -164,27 +185,41 @@ pub fn prepare_headers(headers: &mut HeaderMap, host: HeaderValue, origin: &Orig
     if wants_trailers {
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
     }
-    // CGI and many frameworks read `_` as `-`, and `Proxy` as the variable `HTTP_PROXY`.
-    let is_forged = |name: &&HeaderName| match name.as_str() {
-        "proxy" | "expect" => true,
-        name if name.contains('_') => {
-            let name = name.replace('_', "-");
-            is_about_origin(&name) || ["content-length", "transfer-encoding"].contains(&&*name)
-        }
-        name => !origin.is_trusted && is_about_origin(name),
-    };
-    for name in headers.keys().filter(is_forged).cloned().collect::<Vec<_>>() {
-        headers.remove(name);
-    }
+    remove_forged(headers, origin.is_trusted);
+
     // HTTP/2 may split the cookies, which HTTP/1 servers don't expect.
     join(headers, &header::COOKIE, b"; ");
     headers.append(FORWARDED_FOR, origin.address.clone());
     join(headers, &FORWARDED_FOR, b", ");
     let scheme = HeaderValue::from_static(if origin.is_tls { "https" } else { "http" });
-    headers.entry(FORWARDED_PROTO).or_insert(scheme);
+    let is_https = headers.entry(FORWARDED_PROTO).or_insert(scheme).as_bytes() == b"https";
+    headers.entry(FORWARDED_PORT).or_insert_with(|| public_port(&host, is_https));
     headers.entry(FORWARDED_HOST).or_insert_with(|| host.clone());
     headers.entry(REAL_IP).or_insert_with(|| origin.address.clone());
     headers.insert(header::HOST, host);
+}
+
+/// Behind NAT or a load balancer, only the `Host` header has the port that the client used.
+fn public_port(host: &HeaderValue, is_https: bool) -> HeaderValue {
+    let port = host.to_str().ok().and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok());
+    port.map_or(HeaderValue::from_static(if is_https { "443" } else { "80" }), HeaderValue::from)
+}
+
+/// Removes the headers or trailers with which a client could mislead the task.
+pub(crate) fn remove_forged(headers: &mut HeaderMap, is_trusted: bool) {
+    // CGI and many frameworks read any punctuation as `-`, and `Proxy` as `HTTP_PROXY`.
+    let is_separator = |it: char| it != '-' && !it.is_ascii_alphanumeric();
+    let is_forged = |name: &&HeaderName| match name.as_str() {
+        "proxy" | "expect" => true,
+        name if name.contains(is_separator) => {
+            let name = name.replace(is_separator, "-");
+            is_about_origin(&name) || ["content-length", "transfer-encoding"].contains(&&*name)
+        }
+        name => !is_trusted && is_about_origin(name),
+    };
+    for name in headers.keys().filter(is_forged).cloned().collect::<Vec<_>>() {
+        headers.remove(name);
+    }
 }
 
 fn is_about_origin(name: &str) -> bool {

@@ -59,10 +59,11 @@ fn a_name_is_served_by_every_node_until_its_service_is_removed() {
     // Each wait above has sent at least one request.
     let counted = requests();
     assert!(counted >= 7, "{counted}");
-    for path in ["/x/../admin/", "/%61dmin/", "/%61dmin/;/../json", "//admin"] {
+    for path in ["/x/../admin/", "/%61dmin/", "/%61dmin/;/../json", "/%2fadmin"] {
         let args = format!("--path-as-is https://shop.test{path}");
         assert_eq!(status(&lab, worker, &args).unwrap(), "400", "{path}");
     }
+    assert_eq!(status(&lab, worker, "--path-as-is https://shop.test//admin").unwrap(), "401");
 
     let failure = |command: &str| manager.attempt(command).unwrap().failure().unwrap();
     assert!(failure("secret rm staff").contains("in use by shop.test of service admin"));
