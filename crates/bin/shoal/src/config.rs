@@ -81,6 +81,8 @@ struct ConfigFile {
     web: Option<bool>,
     /// Load balancers in front of this node, whose `X-Forwarded-*` headers are kept.
     trusted_proxies: Option<Vec<ipnet::IpNet>>,
+    /// TCP load balancers in front of this node, which name their clients with the PROXY protocol.
+    proxy_protocol_from: Option<Vec<ipnet::IpNet>>,
     /// The program that publishes DNS challenges for certificates.
     acme_dns_hook: Option<PathBuf>,
     /// The program that routes a floating IP to a node in a cloud.
@@ -197,6 +199,7 @@ impl DaemonConfig {
             web: node_network::WebOptions {
                 is_disabled: file.web == Some(false),
                 trusted_proxies: file.trusted_proxies.unwrap_or_default(),
+                proxy_protocol_from: file.proxy_protocol_from.unwrap_or_default(),
             },
             acme_dns_hook: file.acme_dns_hook,
             floating_ip_hook: file.floating_ip_hook,

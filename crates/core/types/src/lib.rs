@@ -49,6 +49,7 @@ mod plugin;
 mod port_mapping;
 mod random_name;
 mod record;
+pub mod request_log;
 pub mod retained;
 mod schedule;
 mod secret_or_config;

@@ -176,7 +176,7 @@ impl Sender {
                     Err(mut error) => Err(match error.take_message() {
                         Some(request) => SendError::Unsent(Box::new(request)),
                         None if error.error().is_user() => SendError::Client,
-                        None => SendError::Task,
+                        None => SendError::Task(describe(error.error())),
                     }),
                 }
             }
@@ -211,7 +211,15 @@ pub(crate) enum SendError {
     Unsent(Box<Request<RequestBody>>),
     /// The client hasn't sent its whole body.
     Client,
-    Task,
+    /// The task has failed, for this reason.
+    Task(String),
+}
+
+fn describe(error: &hyper::Error) -> String {
+    match error.is_parse() {
+        true => format!("malformed response: {error}"),
+        false => base::chain(error).to_string(),
+    }
 }
 
 /// How to connect to a task.

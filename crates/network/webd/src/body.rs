@@ -11,6 +11,7 @@ use http_body_util::Full;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::sync::oneshot;
 use tokio::time::Sleep;
+use types::request_log::Severity;
 
 use crate::backend::Lease;
 use crate::connection::RequestSlot;
@@ -148,6 +149,16 @@ impl ResponseBody {
 
 impl Drop for ResponseBody {
     fn drop(&mut self) {
+        let has_ended = self.is_end_stream();
+        if let Some(slot) = &mut self.slot {
+            if matches!(&self.source, Source::H2c(download) if download.is_lost) {
+                slot.record.fail(Severity::ServerError, "the connection to the task was lost");
+            }
+            if !has_ended && slot.length.is_none_or(|length| slot.record.bytes < length) {
+                slot.record.fail(Severity::ClientError, "the client left during the response");
+            }
+        }
+
         if let Source::H2c(download) = &mut self.source
             && let Some(mut slot) = self.slot.take()
         {
@@ -166,6 +177,17 @@ pub(crate) fn text_response(status: StatusCode, text: String) -> Response<Respon
     response
 }
 
+fn record_frame(slot: &mut RequestSlot, frame: Option<&Result<Frame<Bytes>, BodyError>>) {
+    match frame.map(|frame| frame.as_ref().map(Frame::data_ref)) {
+        Some(Ok(Some(data))) => slot.record.bytes += data.len() as u64,
+        Some(Ok(None)) | None => slot.length = Some(slot.record.bytes),
+        Some(Err(error)) => {
+            let cause = error.source().map_or_else(|| error.to_string(), |it| it.to_string());
+            slot.record.fail(Severity::ServerError, format!("the response broke off: {cause}"));
+        }
+    }
+}
+
 impl Body for ResponseBody {
     type Data = Bytes;
     type Error = BodyError;
@@ -174,13 +196,16 @@ impl Body for ResponseBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let polled = match &mut self.source {
+        let polled: Poll<Option<Result<Frame<Bytes>, BodyError>>> = match &mut self.source {
             Source::Http1 { body, .. } => Pin::new(body).poll_frame(cx).map_err(Into::into),
             Source::H2c(download) => Pin::new(download).poll_frame(cx),
             Source::Own(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
         };
         if let Some(slot) = &mut self.slot {
             slot.record_poll(polled.is_ready());
+            if let Poll::Ready(frame) = &polled {
+                record_frame(slot, frame.as_ref());
+            }
         }
         polled
     }

@@ -19,16 +19,19 @@ use rustls::pki_types::CertificateDer;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedSemaphorePermit};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_rustls::server::{StartHandshake, TlsStream};
+use types::request_log::Severity;
 
 use crate::head_scanner::{ClientStream, HeadFacts};
 use crate::limits::{ClientShare, ConnectionSlot};
+use crate::log_record::LogRecord;
+use crate::passthrough::GREETING;
 use crate::request::Origin;
 use crate::table::TlsEnd;
 use crate::target_escaper::EscapedStream;
-use crate::{Proxy, tls};
+use crate::{Proxy, proxy_protocol, tls};
 
 pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;
 pub(crate) const HEADERS_MAX: usize = 1_024;
@@ -79,11 +82,14 @@ pub(crate) struct Client {
     misbehaves: Notify,
 }
 
-/// Counts a request until its response has been sent.
+/// Counts a request until its response has been sent, and then logs it.
 pub(crate) struct RequestSlot {
     client: Arc<Client>,
     pub is_answered: bool,
     pub is_over_limit: bool,
+    pub record: LogRecord,
+    /// The size of the response's body, once it is known.
+    pub length: Option<u64>,
     blocked_in: Option<usize>,
     started: Instant,
 }
@@ -97,6 +103,8 @@ impl RequestSlot {
             client: Arc::clone(client),
             is_answered: false,
             is_over_limit,
+            record: LogRecord::new(client.address),
+            length: None,
             blocked_in: None,
             started: Instant::now(),
         }
@@ -117,6 +125,12 @@ impl RequestSlot {
 impl Drop for RequestSlot {
     fn drop(&mut self) {
         self.record_poll(false);
+        if !self.is_answered {
+            self.record.fail(Severity::ClientError, "the client left before the response");
+        }
+        self.record.duration = self.started.elapsed();
+        self.client.proxy.log.push(std::mem::take(&mut self.record));
+
         let client = &self.client;
         client.active.fetch_sub(1, Relaxed);
         if !self.is_over_limit {
@@ -152,14 +166,56 @@ impl Proxy {
                 continue;
             };
             let address = peer.ip().to_canonical();
-            if let Some(slot) = ConnectionSlot::new(&self, address, permit) {
-                tokio::spawn(serve_client(stream, address, is_tls, slot));
+            tokio::spawn(Arc::clone(&self).admit(stream, address, is_tls, permit));
+        }
+    }
+
+    /// Finds out who the client is, and serves it unless it has too many connections.
+    async fn admit(
+        self: Arc<Self>,
+        mut stream: TcpStream,
+        mut address: IpAddr,
+        is_tls: bool,
+        permit: OwnedSemaphorePermit,
+    ) {
+        let is_balancer =
+            self.table.load().proxy_protocol_from.iter().any(|it| it.contains(&address));
+        if is_balancer {
+            let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
+            let Some(first) = first_byte(&stream, deadline).await else { return };
+            // A worker may share the load balancer's subnet. It has its own way to name a client.
+            if !is_tls || first != GREETING[0] {
+                let header = timeout_at(deadline, proxy_protocol::read(&mut stream)).await;
+                match header.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                    Ok(client) => address = client.unwrap_or(address),
+                    Err(error) => {
+                        let reason = format!("cannot read the PROXY header: {error}");
+                        return self.log_refusal(address, reason);
+                    }
+                }
             }
         }
+
+        match ConnectionSlot::new(&self, address, permit) {
+            Some(slot) => drop(serve_client(stream, address, is_tls, slot).await),
+            None => self.log_refusal(address, "the client has too many connections".to_owned()),
+        }
+    }
+
+    fn log_refusal(&self, address: IpAddr, reason: String) {
+        let mut record = LogRecord::new(address);
+        record.fail(Severity::ClientError, reason);
+        self.log.push(record);
     }
 }
 
-/// Errors only concern this client, so they aren't logged.
+/// Returns `None` if the peer sends nothing, like a TCP health check, which isn't worth logging.
+async fn first_byte(stream: &TcpStream, deadline: Instant) -> Option<u8> {
+    let mut first = [0];
+    let length = timeout_at(deadline, stream.peek(&mut first)).await.ok()?.ok()?;
+    (length > 0).then_some(first[0])
+}
+
 async fn serve_client(
     stream: TcpStream,
     address: IpAddr,
@@ -182,7 +238,16 @@ async fn serve_client(
         return Ok(());
     }
 
-    let Some(stream) = Box::pin(accept_tls(stream, &mut client)).await? else { return Ok(()) };
+    let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
+    if first_byte(&stream, deadline).await.is_none() {
+        return Ok(());
+    }
+    let accepted = Box::pin(accept_tls(stream, &mut client, deadline)).await;
+    if let Err(error) = &accepted {
+        client.log_failure(0, format!("the TLS handshake failed: {error}"));
+    }
+    let Some(stream) = accepted? else { return Ok(()) };
+
     let session = stream.get_ref().1;
     let is_http2 = session.alpn_protocol() == Some(b"h2");
     client.certificates = session.peer_certificates().unwrap_or_default().to_vec();
@@ -195,12 +260,12 @@ async fn serve_client(
     Ok(())
 }
 
-/// Returns `None` for a connection that was refused, or that a manager has served to its end.
+/// Returns `None` for a connection that was passed through to a manager.
 async fn accept_tls(
     mut stream: TcpStream,
     client: &mut Client,
+    deadline: Instant,
 ) -> io::Result<Option<TlsStream<TcpStream>>> {
-    let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
     let managers = client.proxy.table.load().managers.clone();
     if let Some(link) = managers
         && let Some(address) = timeout_at(deadline, link.accept(&mut stream)).await??
@@ -230,9 +295,14 @@ async fn accept_tls(
         }
         // Nodes that disagree about who is a manager must not pass a connection in a circle.
         Some(TlsEnd::Manager(link)) if !client.is_passed_through => {
-            link.forward(stream, client.address, &hello).await?;
+            if let Err(error) = link.forward(stream, client.address, &hello).await {
+                client.log_failure(0, format!("the passthrough to a manager failed: {error}"));
+            }
         }
-        _ => timeout_at(deadline, stream.write_all(&tls::UNRECOGNIZED_NAME)).await??,
+        _ => {
+            timeout_at(deadline, stream.write_all(&tls::UNRECOGNIZED_NAME)).await??;
+            return Err(io::Error::other("this node has no certificate for the name"));
+        }
     }
     Ok(None)
 }
@@ -258,9 +328,10 @@ where
         .serve_connection(TokioIo::new(EscapedStream::new(stream)), service)
         .with_upgrades();
     let mut connection = pin!(connection);
-    let is_open = timeout_at(first_request_by, &mut connection).await.is_err();
-    if is_open && client.started.load(Relaxed) > 0 {
-        drop(connection.await);
+    match timeout_at(first_request_by, &mut connection).await {
+        Ok(ended) => client.log_protocol_error(ended),
+        Err(_) if client.started.load(Relaxed) > 0 => client.log_protocol_error(connection.await),
+        Err(_) => client.log_failure(0, "the client sent no complete request in time".to_owned()),
     }
 }
 
@@ -291,8 +362,10 @@ where
     let mut draining = client.proxy.draining.subscribe();
     tokio::select! {
         biased;
-        _ = in_batches(&mut connection, &client) => return,
-        () = client.misbehaves.notified() => return,
+        ended = in_batches(&mut connection, &client) => return client.log_protocol_error(ended),
+        () = client.misbehaves.notified() => {
+            return client.log_failure(0, "the client cancelled too many requests".to_owned());
+        }
         () = client.idle(first_request_by - Instant::now()) => {}
         () = async { drop(draining.wait_for(|is_draining| *is_draining).await) } => {}
     }
@@ -335,6 +408,27 @@ impl Client {
             blocked: Default::default(),
             period: AtomicUsize::new(0),
             misbehaves: Notify::new(),
+        }
+    }
+
+    /// Logs a failure that has no valid request.
+    fn log_failure(&self, status: u16, reason: String) {
+        let mut record = LogRecord::new(self.address);
+        record.set_host(self.tls_name.as_deref().unwrap_or_default());
+        record.status = status;
+        record.fail(Severity::ClientError, reason);
+        self.proxy.log.push(record);
+    }
+
+    /// Logs what hyper has rejected. Other errors are logged with the requests that they end.
+    fn log_protocol_error(&self, ended: hyper::Result<()>) {
+        let Err(error) = ended else { return };
+        let http2 = std::error::Error::source(&error).and_then(|it| it.downcast_ref::<h2::Error>());
+        if error.is_parse() {
+            let status = if error.is_parse_too_large() { 431 } else { 400 };
+            self.log_failure(status, format!("malformed request: {error}"));
+        } else if let Some(error) = http2.filter(|it| it.is_library()) {
+            self.log_failure(0, format!("malformed HTTP/2: {error}"));
         }
     }
 

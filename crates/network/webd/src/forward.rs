@@ -8,10 +8,12 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, V
 use hyper::body::Body as _;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use types::request_log::Severity;
 
 use crate::backend::{Backend, Dial, Lease, SendError, Service, TaskBody};
 use crate::body::{RequestBody, ResponseBody};
 use crate::h2c::RequestFacts;
+use crate::log_record::LogRecord;
 use crate::meter::MeteredRequest;
 use crate::request::{Rejection, remove_hop_by_hop};
 use crate::waking::HeldRequest;
@@ -19,6 +21,8 @@ use crate::waking::HeldRequest;
 /// The number of tasks that one request may fail on.
 const TASKS_TRIED_MAX: usize = 3;
 const BAD_GATEWAY: Rejection = (StatusCode::BAD_GATEWAY, "the service did not respond");
+const UNWANTED_UPGRADE: Rejection =
+    (StatusCode::BAD_GATEWAY, "the service switched protocols without being asked");
 
 pub(crate) struct Forwarding<'a> {
     pub service: &'a Service,
@@ -35,6 +39,7 @@ impl Forwarding<'_> {
         mut self,
         mut head: Parts,
         body: RequestBody,
+        record: &mut LogRecord,
     ) -> Result<Response<ResponseBody>, Rejection> {
         let is_head = head.method == Method::HEAD;
         let facts = RequestFacts { is_head, is_http2: head.version == Version::HTTP_2 };
@@ -44,7 +49,7 @@ impl Forwarding<'_> {
         }
         let cookies = self.sticky.as_ref().and_then(|_| head.headers.get(header::COOKIE).cloned());
         let preferred = self.preferred_tasks(cookies.as_ref());
-        let (response, mut lease, backend) = self.exchange(head, body, &preferred).await?;
+        let (response, mut lease, backend) = self.exchange(head, body, &preferred, record).await?;
         lease.keep_in_progress(self.metered.take());
         let (mut head, body) = response.into_parts();
         let protocol = head.headers.get(header::UPGRADE).cloned();
@@ -67,7 +72,7 @@ impl Forwarding<'_> {
             };
             return Ok(Response::from_parts(head, body));
         }
-        let (wanted, client) = self.upgrade.take().ok_or(BAD_GATEWAY)?;
+        let (wanted, client) = self.upgrade.take().ok_or(UNWANTED_UPGRADE)?;
         let task = head.extensions.remove::<OnUpgrade>().ok_or(BAD_GATEWAY)?;
         set_upgrade(&mut head.headers, protocol.unwrap_or(wanted));
         tokio::spawn(tunnel(client, task, lease));
@@ -113,12 +118,38 @@ impl Forwarding<'_> {
         }
     }
 
+    async fn connect(
+        &self,
+        backend: &Arc<Backend>,
+        may_reuse: bool,
+        record: &mut LogRecord,
+    ) -> Option<Lease> {
+        record.start_attempt(&backend.task);
+        let leased = backend.lease(self.dial, may_reuse).await;
+        if let Err(error) = &leased {
+            let reason = format!("cannot connect to the task on port {}: {error}", self.dial.port);
+            record.fail(Severity::ServerError, reason);
+        }
+        leased.ok()
+    }
+
+    fn record_failure(&self, error: Option<&SendError>, record: &mut LogRecord) {
+        let cause = match error {
+            Some(SendError::Task(cause)) => cause.as_str(),
+            Some(SendError::Unsent(_)) => "it refused the request, or closed the connection",
+            Some(SendError::Client) | None => return,
+        };
+        let reason = format!("the task failed on port {}: {cause}", self.dial.port);
+        record.fail(Severity::ServerError, reason);
+    }
+
     /// A request is repeated if the task hasn't processed it, or if it only reads and has no body.
     async fn exchange(
         &self,
         head: Parts,
         body: RequestBody,
         preferred: &[&str],
+        record: &mut LogRecord,
     ) -> Result<(Response<TaskBody>, Lease, Arc<Backend>), Rejection> {
         let only_reads = [Method::GET, Method::HEAD, Method::OPTIONS].contains(&head.method);
         let copy = (only_reads && body.is_end_stream()).then(|| head.clone());
@@ -145,9 +176,9 @@ impl Forwarding<'_> {
                 continue;
             };
 
-            let leased = backend.lease(self.dial, may_reuse).await;
-            is_unreachable = leased.is_err();
-            let Ok(mut lease) = leased else {
+            let leased = self.connect(&backend, may_reuse, record).await;
+            is_unreachable = leased.is_none();
+            let Some(mut lease) = leased else {
                 if held.is_none() {
                     self.count_attempt(&backend, true);
                 }
@@ -156,10 +187,11 @@ impl Forwarding<'_> {
             };
 
             let sent = lease.sender.as_mut().ok_or(BAD_GATEWAY)?.send(request).await;
+            self.record_failure(sent.as_ref().err(), record);
             match &sent {
                 Ok(response) => self.count_attempt(&backend, response.status().is_server_error()),
                 Err(SendError::Client) => {}
-                Err(SendError::Task) if copy.is_none() => self.count_attempt(&backend, true),
+                Err(SendError::Task(_)) if copy.is_none() => self.count_attempt(&backend, true),
                 Err(_) if lease.is_reused => {}
                 Err(_) => self.count_attempt(&backend, true),
             }
@@ -169,7 +201,7 @@ impl Forwarding<'_> {
                 Err(SendError::Client) if copy.is_none() => {
                     return Err((StatusCode::BAD_REQUEST, "the request's body is incomplete"));
                 }
-                Err(SendError::Client | SendError::Task) => {
+                Err(SendError::Client | SendError::Task(_)) => {
                     Request::from_parts(copy.clone().ok_or(BAD_GATEWAY)?, RequestBody::default())
                 }
             };

@@ -103,9 +103,10 @@ impl Connection {
             }
             Err(_) if upload.progress() == Progress::ClientFailed => Err(SendError::Client),
             Err(error) if is_refusal(&error) => {
-                Err(upload.rewind().map_or(SendError::Task, |body| unsent(head, body)))
+                let failed = SendError::Task(error.to_string());
+                Err(upload.rewind().map_or(failed, |body| unsent(head, body)))
             }
-            Err(_) => Err(SendError::Task),
+            Err(error) => Err(SendError::Task(error.to_string())),
         }
     }
 }

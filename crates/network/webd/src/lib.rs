@@ -7,6 +7,7 @@
 
 mod backend;
 mod body;
+mod client_address;
 mod connection;
 mod desired;
 mod failures;
@@ -17,13 +18,16 @@ mod launch;
 mod limits;
 #[cfg(test)]
 mod load_tests;
+mod log_record;
 mod meter;
 mod passthrough;
 mod passwords;
 mod process;
 mod protocol;
 mod proxy;
+pub mod proxy_protocol;
 pub mod request;
+mod request_log;
 mod stats;
 mod supervisor;
 mod table;

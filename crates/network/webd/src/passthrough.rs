@@ -18,7 +18,7 @@ use types::web::{HTTPS_PORT, Passthrough};
 use crate::connection::configure_socket;
 
 /// No TLS record starts with its first byte.
-const GREETING: [u8; 8] = *b"\0shoal/1";
+pub(crate) const GREETING: [u8; 8] = *b"\0shoal/1";
 const NONCE_BYTES: usize = 16;
 /// How long a manager may take before the next one is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

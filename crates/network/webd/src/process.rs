@@ -142,6 +142,11 @@ async fn serve_request(proxy: &Arc<Proxy>, stream: &mut UnixStream) -> io::Resul
         Request::Stats => protocol::send(stream, &proxy.stats()).await,
         Request::Failures => protocol::send(stream, &proxy.failed_requests()).await,
         Request::Load => protocol::send(stream, &proxy.take_load()).await,
+        Request::Log(query) => {
+            let proxy = Arc::clone(proxy);
+            let page = tokio::task::spawn_blocking(move || proxy.requests(&query)).await?;
+            protocol::send(stream, &page).await
+        }
         Request::WatchUse => crate::use_watch::serve(proxy, stream).await,
     }
 }

@@ -17,6 +17,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
+use types::request_log::RequestQuery;
 use types::web::WebChanges;
 
 /// The sockets in webd's working directory.
@@ -52,6 +53,8 @@ pub struct ProxyUpdate {
     pub source: Option<Ipv4Addr>,
     /// Clients whose `X-Forwarded-*` headers are believed.
     pub trusted_proxies: Vec<IpNet>,
+    /// Peers whose connections start with the PROXY protocol's header.
+    pub proxy_protocol_from: Vec<IpNet>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -64,6 +67,8 @@ pub(crate) enum Request {
     Failures,
     /// The response lists a `Reading` for each measured service.
     Load,
+    /// The response is a `NodeRequests`.
+    Log(RequestQuery),
     /// From then on, the connection only reports which services are in use.
     WatchUse,
 }

@@ -8,22 +8,26 @@ use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use parking_lot::Mutex;
 use rustls::pki_types::UnixTime;
 use tokio::sync::watch;
+use types::request_log::{NodeRequests, RequestQuery, Severity};
 use types::web::{FailedRequests, RouteTarget};
 
 use crate::backend::{Dial, Service};
 use crate::body::{RequestBody, ResponseBody, text_response};
+use crate::client_address::real_client;
 use crate::connection::{Client, RequestSlot};
 use crate::failures::PendingRequest;
 use crate::forward::Forwarding;
 use crate::limits::Limits;
+use crate::log_record::LogRecord;
 use crate::meter::Reading;
 use crate::request::{self, FORWARDED_PREFIX, FORWARDED_PROTO, Origin, Rejection};
+use crate::request_log::RequestLog;
 use crate::table::{HeaderRule, Host, Route, Table, TableBuilder};
 use crate::{NameStats, ProxyUpdate};
 
@@ -38,6 +42,7 @@ type Outcome = Result<Response<ResponseBody>, Rejection>;
 pub struct Proxy {
     pub(crate) table: ArcSwap<Table>,
     pub(crate) limits: Limits,
+    pub(crate) log: RequestLog,
     pub(crate) draining: watch::Sender<bool>,
     /// Signals that the result of [`Self::service_use`] may have changed.
     pub(crate) use_changes: watch::Sender<()>,
@@ -65,6 +70,7 @@ impl Proxy {
         Arc::new(Self {
             table: ArcSwap::default(),
             limits: Limits::new(),
+            log: RequestLog::new(),
             draining: watch::Sender::new(false),
             use_changes: watch::Sender::new(()),
             builder: Mutex::default(),
@@ -86,6 +92,12 @@ impl Proxy {
     #[must_use]
     pub fn stats(&self) -> Vec<NameStats> {
         self.table.load().hosts.iter().map(|(name, host)| host.counters.read(name)).collect()
+    }
+
+    /// Reads the request log.
+    #[must_use]
+    pub fn requests(&self, query: &RequestQuery) -> NodeRequests {
+        self.log.read(query)
     }
 
     /// Lists the services whose requests fail, those with the most failures first.
@@ -138,10 +150,14 @@ impl Proxy {
         request: Request<Incoming>,
     ) -> Response<ResponseBody> {
         let is_http1 = request.version() < Version::HTTP_2;
-        let outcome = match slot.is_over_limit {
-            true => Err((StatusCode::SERVICE_UNAVAILABLE, "the proxy has too many requests")),
-            false => self.route(client, request).await,
-        };
+        let is_head = request.method() == Method::HEAD;
+        slot.record.set_request(&request);
+        let outcome = self.route(client, request, &mut slot).await;
+        if let Err((_, reason)) = &outcome {
+            // A 5xx status raises the severity.
+            slot.record.fail(Severity::ClientError, *reason);
+        }
+
         let is_malformed =
             matches!(outcome, Err((StatusCode::BAD_REQUEST | StatusCode::NOT_IMPLEMENTED, _)));
         let mut response = outcome.unwrap_or_else(rejection_response);
@@ -153,16 +169,27 @@ impl Proxy {
                     .insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
         }
+
+        slot.record.status = response.status().as_u16();
+        slot.length = if is_head { Some(0) } else { announced_length(&response) };
         slot.is_answered = true;
         response.body_mut().slot = Some(slot);
         response
     }
 
-    async fn route(&self, client: &Client, request: Request<Incoming>) -> Outcome {
+    async fn route(
+        &self,
+        client: &Client,
+        request: Request<Incoming>,
+        slot: &mut RequestSlot,
+    ) -> Outcome {
         let started = Instant::now();
         let (mut head, body) = request.into_parts();
-        let (name, host) = request::check_head(&head, client.head.has_length())?;
         let table = self.table.load_full();
+        slot.record.client = real_client(&table, client.address, &head.headers);
+        let (name, host) = request::check_head(&head, client.head.has_length())?;
+        slot.record.set_host(&name);
+
         let path = head.uri.path();
         if let Some(response) =
             path.strip_prefix(CHALLENGE_PATH).and_then(|it| table.challenges.get(it))
@@ -187,8 +214,15 @@ impl Proxy {
             }
         })?;
 
+        if let RouteTarget::Service { id, .. } = &route.spec.target {
+            slot.record.set_service(id);
+        }
+        if slot.is_over_limit {
+            return Err((StatusCode::SERVICE_UNAVAILABLE, "the proxy has too many requests"));
+        }
+
         let routed = Routed { client, table: &table, route, name, host, head, is_secure };
-        let mut outcome = self.serve_route(routed, body).await;
+        let mut outcome = self.serve_route(routed, body, &mut slot.record).await;
         if let Ok(response) = &mut outcome {
             apply_rules(response.headers_mut(), &route.response_headers);
         }
@@ -197,7 +231,12 @@ impl Proxy {
         outcome
     }
 
-    async fn serve_route(&self, mut routed: Routed<'_>, body: Incoming) -> Outcome {
+    async fn serve_route(
+        &self,
+        mut routed: Routed<'_>,
+        body: Incoming,
+        record: &mut LogRecord,
+    ) -> Outcome {
         if let Some(redirect) = routed.redirect() {
             return redirect;
         }
@@ -239,7 +278,7 @@ impl Proxy {
 
         let mut pending = PendingRequest::new(&service.failures);
         let forwarding = Forwarding { service, dial, sticky, upgrade, metered };
-        let mut response = pin!(forwarding.send(routed.head, body));
+        let mut response = pin!(forwarding.send(routed.head, body, record));
         let outcome = tokio::select! {
             biased;
             true = uploaded => {
@@ -358,6 +397,13 @@ fn find_route<'a>(
         return Err((StatusCode::BAD_REQUEST, "the path is ambiguous"));
     }
     found.ok_or((StatusCode::NOT_FOUND, "no service has this name and path"))
+}
+
+fn announced_length(response: &Response<ResponseBody>) -> Option<u64> {
+    match response.status() {
+        StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED => Some(0),
+        _ => response.headers().get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok(),
+    }
 }
 
 fn apply_rules(headers: &mut HeaderMap, rules: &[HeaderRule]) {

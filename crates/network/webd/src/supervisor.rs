@@ -20,6 +20,7 @@ use tokio::sync::{Mutex, Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use types::delivery::{LoadOrders, LoadReport, ServiceUse};
+use types::request_log::{NodeRequests, RequestQuery};
 use types::web::{FailedRequests, HTTP_PORT, HTTPS_PORT};
 use types::{NetworkMapUpdate, PortBinding, PortProtocol};
 
@@ -43,6 +44,7 @@ pub struct WebOptions {
     /// This node never opens the proxy's ports.
     pub is_disabled: bool,
     pub trusted_proxies: Vec<IpNet>,
+    pub proxy_protocol_from: Vec<IpNet>,
 }
 
 /// Returns the path of the socket to which webd forwards requests for the API.
@@ -234,15 +236,27 @@ impl WebSupervisor {
         report
     }
 
+    /// Reads the request log. Returns `None` if this node may have a proxy, but can't reach it.
+    pub async fn requests(&self, query: RequestQuery) -> Option<NodeRequests> {
+        let page = self.ask(Request::Log(query)).await;
+        let state = self.state.lock().await;
+        let has_no_proxy = self.is_disabled || state.desired.is_known && !state.is_wanted();
+        page.or_else(|| has_no_proxy.then(NodeRequests::default))
+    }
+
     async fn list<T: DeserializeOwned + Send + 'static>(&self, request: Request) -> Vec<T> {
+        self.ask(request).await.unwrap_or_default()
+    }
+
+    async fn ask<T: DeserializeOwned + Send + 'static>(&self, request: Request) -> Option<T> {
         // A caller that gives up must not leave a response unread.
         let state = Arc::clone(&self.state);
         let asked = tokio::spawn(async move {
             let mut state = state.lock().await;
-            let list = state.running.as_mut()?.call(&request).await;
-            list.inspect_err(|_| state.running = None).ok()
+            let response = state.running.as_mut()?.call(&request).await;
+            response.inspect_err(|_| state.running = None).ok()
         });
-        asked.await.ok().flatten().unwrap_or_default()
+        asked.await.ok().flatten()
     }
 
     /// Restarts webd and retries its ports until it is dropped. It is idle without routes.
@@ -387,6 +401,7 @@ impl State {
             changes: self.desired.take_changes(is_full),
             source: self.desired.source,
             trusted_proxies: self.options.trusted_proxies.clone(),
+            proxy_protocol_from: self.options.proxy_protocol_from.clone(),
         };
         for problem in running.call::<Vec<String>>(&Request::Update(update)).await? {
             tracing::warn!(problem, "the HTTP proxy cannot use a route or certificate");

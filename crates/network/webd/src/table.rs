@@ -90,6 +90,7 @@ pub(crate) struct Table {
     pub measured: BTreeMap<String, Arc<Service>>,
     pub source: Option<Ipv4Addr>,
     pub trusted_proxies: Vec<IpNet>,
+    pub proxy_protocol_from: Vec<IpNet>,
 }
 
 impl Table {
@@ -175,6 +176,7 @@ impl TableBuilder {
         let table = Table {
             source: update.source,
             trusted_proxies: update.trusted_proxies,
+            proxy_protocol_from: update.proxy_protocol_from,
             ..Table::default()
         };
         is_changed.then(|| self.fill(table, old, problems))

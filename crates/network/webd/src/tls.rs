@@ -88,11 +88,11 @@ pub(crate) async fn read_hello(stream: &mut TcpStream) -> io::Result<(Accepted, 
         match acceptor.accept() {
             Ok(None) => {}
             Ok(Some(accepted)) => return Ok((accepted, bytes)),
-            Err((_, mut alert)) => {
+            Err((error, mut alert)) => {
                 let mut response = Vec::new();
                 alert.write_all(&mut response)?;
                 stream.write_all(&response).await?;
-                break;
+                return Err(io::Error::new(io::ErrorKind::InvalidData, error));
             }
         }
     }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Runtime;
+use types::request_log::{RequestEntry, RequestQuery};
 use types::web::{ProxyRoute, RouteOptions, RouteTarget, WebPart};
 use webd::{Proxy, ProxyUpdate};
 
@@ -74,8 +75,13 @@ fn start_task() -> u16 {
     port
 }
 
-/// Serves `a.test`, whose first task doesn't accept connections.
 fn start_proxy(task_port: u16) -> (Runtime, u16) {
+    let (runtime, port, _) = start_with(task_port, ProxyUpdate::default());
+    (runtime, port)
+}
+
+/// Serves `a.test`, whose first task doesn't accept connections.
+fn start_with(task_port: u16, settings: ProxyUpdate) -> (Runtime, u16, Arc<Proxy>) {
     let route = ProxyRoute {
         host: "a.test".into(),
         target: RouteTarget::Service { id: "a".into(), port: task_port },
@@ -93,12 +99,12 @@ fn start_proxy(task_port: u16) -> (Runtime, u16) {
     let parts = [WebPart::Route(Box::new(route)), WebPart::Backends { service: "a".into(), tasks }];
     let changes = parts.into_iter().map(|part| (part.key(), Some(Arc::new(part)))).collect();
     let proxy = Proxy::new("unused".into());
-    assert!(proxy.apply(ProxyUpdate { is_full: true, changes, ..Default::default() }).is_empty());
+    assert!(proxy.apply(ProxyUpdate { is_full: true, changes, ..settings }).is_empty());
     let runtime = Runtime::new().unwrap();
     let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
     let port = listener.local_addr().unwrap().port();
-    runtime.spawn(proxy.serve(listener, false));
-    (runtime, port)
+    runtime.spawn(Arc::clone(&proxy).serve(listener, false));
+    (runtime, port, proxy)
 }
 
 fn send(port: u16, request: &str) -> BufReader<TcpStream> {
@@ -226,5 +232,106 @@ fn unusual_responses_are_passed_on() {
     let response = exchange(port, "GET / HTTP/1.1|Host: a.test|Connection: close||");
     for text in ["200 OK", "folded: a b\r", "spaced: c\r", "whole"] {
         assert!(response.contains(text), "{text}: {response}");
+    }
+}
+
+const GET: &str = "GET / HTTP/1.1|Host: a.test|Connection: close||";
+
+fn wait_for_entry(proxy: &Proxy, text: &str) -> RequestEntry {
+    let read = || proxy.requests(&RequestQuery { tail: 99, ..Default::default() }).entries;
+    for _ in 0..2_000 {
+        if let Some(entry) = read().into_iter().find(|it| it.to_string().contains(text)) {
+            return entry;
+        }
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    panic!("no entry has `{text}`: {:?}", read());
+}
+
+#[test]
+fn the_log_has_no_credentials_or_control_characters() {
+    let (_runtime, port, proxy) = start_with(start_task(), ProxyUpdate::default());
+    exchange(port, "GET /a\u{9b}?secret HTTP/1.1|Host: a.test|Cookie: secret|Connection: close||");
+    exchange(port, "GET http://me:secret@a.test/b;secret HTTP/1.1||");
+
+    let served = wait_for_entry(&proxy, r"a.test/a\xc2\x9b?... 200");
+    assert_eq!((served.task.as_str(), served.reason.as_str()), ("live", ""));
+    let rejected = wait_for_entry(&proxy, "/b;... 400");
+    assert!(!format!("{served:?} {rejected:?}").contains("secret"));
+}
+
+#[test]
+fn the_log_says_why_a_request_failed() {
+    let post = "POST / HTTP/1.1|Host: a.test|Connection: close||";
+    for (request, response, reason) in [
+        (post, "nonsense||", "malformed response"),
+        (post, "", "the task failed on port"),
+        (GET, "HTTP/1.1 200 OK|Content-Length: 9||half", "the response broke off"),
+        ("GET /a b HTTP/1.1||", "", "malformed request"),
+        ("GET / HTTP/1.0|Host: b.test||", "", "no service has this name"),
+    ] {
+        let (_runtime, port, proxy) =
+            start_with(start_fixed_task(response), ProxyUpdate::default());
+        exchange(port, request);
+        wait_for_entry(&proxy, reason);
+    }
+}
+
+#[test]
+fn the_log_shows_a_client_that_left() {
+    let (task, task_port) = listen();
+    let (_runtime, port, proxy) = start_with(task_port, ProxyUpdate::default());
+    let client = send(port, "GET / HTTP/1.1|Host: a.test||");
+    let _unanswered = task.accept().unwrap();
+    drop(client);
+    assert_eq!(wait_for_entry(&proxy, "the client left").status, 0);
+}
+
+fn behind_balancer() -> ProxyUpdate {
+    let own = || vec!["127.0.0.1/32".parse().unwrap()];
+    ProxyUpdate { proxy_protocol_from: own(), trusted_proxies: own(), ..Default::default() }
+}
+
+#[test]
+fn only_a_listed_load_balancer_can_name_the_client() {
+    let request = "GET / HTTP/1.1|Host: a.test|X-Forwarded-For: 192.0.2.9|X.Real.Ip: forged|\
+                   Connection: close, X-Forwarded-For||";
+    let named = format!("PROXY TCP4 192.0.2.1 192.0.2.2 1 80|{request}");
+    let (_plain, port) = start_proxy(start_task());
+    assert_eq!(status(port, &named), 400);
+
+    let (_runtime, port, proxy) = start_with(start_task(), behind_balancer());
+    let response = exchange(port, &named);
+    assert!(response.contains("x-forwarded-for: 192.0.2.1\n") && !response.contains("forged"));
+    assert_eq!(wait_for_entry(&proxy, "GET").client, "192.0.2.1");
+
+    let response = exchange(port, &format!("PROXY UNKNOWN|{request}"));
+    assert!(response.contains("x-forwarded-for: 192.0.2.9, 127.0.0.1\n"), "{response}");
+    assert_eq!(exchange(port, GET), "");
+    wait_for_entry(&proxy, "PROXY header: it is missing");
+}
+
+#[test]
+fn haproxy_names_the_client_with_both_versions() {
+    let (_runtime, port, _) = start_with(start_task(), behind_balancer());
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("haproxy.cfg");
+    for option in ["send-proxy", "send-proxy-v2"] {
+        let front = testkit::ports::reserve().unwrap().port();
+        let config = format!(
+            "global\n maxconn 9\nlisten a\n bind 127.0.0.1:{front}\n \
+             tcp-request connection set-src ipv4(192.0.2.7)\n server a 127.0.0.1:{port} {option}\n"
+        );
+        std::fs::write(&path, config).unwrap();
+        let started = Command::new("haproxy").args(["-q", "-f"]).arg(&path).spawn();
+        let Ok(mut haproxy) = started else { return testkit::skip("HAProxy is not installed") };
+        for _ in (0..1_000).take_while(|_| TcpStream::connect(("127.0.0.1", front)).is_err()) {
+            std::thread::sleep(Duration::from_millis(20));
+        }
+
+        let response = exchange(front, GET);
+        haproxy.kill().unwrap();
+        haproxy.wait().unwrap();
+        assert!(response.contains("x-forwarded-for: 192.0.2.7\n"), "{option}: {response}");
     }
 }

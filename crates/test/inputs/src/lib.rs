@@ -6,6 +6,7 @@
 mod seeds;
 mod targets;
 mod web;
+mod web_stream;
 
 pub use seeds::seeds;
 pub use targets::{TARGETS, Target, target};

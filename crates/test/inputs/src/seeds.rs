@@ -109,6 +109,7 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
         "schedule" => texts(&["*/5 1-3,7 * jan mon-fri\nEurope/Berlin", "@daily", "0 2 29 2 ?"]),
         "path_message" => path_messages(),
         "web_labels" | "web_request" => texts(&crate::web::SEEDS),
+        "web_stream" => texts(&crate::web_stream::SEEDS),
         "checksum_list" => texts(&CHECKSUM_LISTS),
         "cdi_file" => texts(&CDI_FILES),
         "plugin_config" => texts(&[PLUGIN_CONFIG]),

@@ -21,7 +21,7 @@ pub struct Target {
     pub run: fn(&[u8]),
 }
 
-pub const TARGETS: [Target; 42] = [
+pub const TARGETS: [Target; 43] = [
     Target { name: "api_body", run: api_body },
     Target { name: "dockerfile", run: dockerfile },
     Target { name: "compose_file", run: compose_file },
@@ -62,6 +62,7 @@ pub const TARGETS: [Target; 42] = [
     Target { name: "tunnel_join", run: tunnel_join },
     Target { name: "web_labels", run: crate::web::labels },
     Target { name: "web_request", run: crate::web::request },
+    Target { name: "web_stream", run: crate::web_stream::stream },
     Target { name: "path_message", run: path_message },
     Target { name: "checksum_list", run: checksum_list },
 ];

@@ -48,7 +48,7 @@ pub(super) fn channel(request: RequestFacts, head: &Parts, is_empty: bool) -> (R
     let (sender, parts) = mpsc::channel(1);
     let (slot, kept_slot) = oneshot::channel();
     let relay = Relay { sender, buffer: BytesMut::new(), length, ending: None, _slot: kept_slot };
-    (relay, Download { parts, has_ended: is_empty, is_grpc, slot: Some(slot) })
+    (relay, Download { parts, has_ended: is_empty, is_grpc, is_lost: false, slot: Some(slot) })
 }
 
 /// The task's end of a response.
@@ -142,6 +142,8 @@ pub(crate) struct Download {
     parts: mpsc::Receiver<Part>,
     has_ended: bool,
     is_grpc: bool,
+    /// The connection to the task broke, which the client was told in the trailers.
+    pub is_lost: bool,
     slot: Option<oneshot::Sender<RequestSlot>>,
 }
 
@@ -175,6 +177,7 @@ impl Body for Download {
                 }
                 Err(error) if self.is_grpc && !error.is_reset() => {
                     self.has_ended = true;
+                    self.is_lost = true;
                     Some(Ok(Frame::trailers(unavailable())))
                 }
                 // hyper passes on the reason, and some clients would take this one for success.
