@@ -2,6 +2,7 @@
 //! requests that are lost while the cluster changes.
 //!
 //! All proxies run on the same host in turn, in front of the same nginx task. h2load is the client.
+//! Each logs every request: Shoal to memory, and the others to an output that is discarded.
 
 use std::process::{Child, Command, Stdio};
 
@@ -96,6 +97,7 @@ fn start_peers(lab: &Lab) -> Result<Vec<Peer>> {
     let task = format!("{}:8080", lab.host(2).address());
     let haproxy = format!(
         "global\n maxconn 1000\nlisten shop\n mode http\n option forwardfor\n http-reuse always\n \
+         log stdout format raw local0\n option httplog\n \
          bind :8443 ssl crt {pem} alpn h2,http/1.1\n server task {task}\n"
     );
     std::fs::write(file("haproxy.cfg"), haproxy)?;
@@ -108,7 +110,7 @@ fn start_peers(lab: &Lab) -> Result<Vec<Peer>> {
     std::fs::write(file("traefik.yml"), traefik.to_string())?;
     let traefik = format!(
         "traefik --global.checknewversion=false --entrypoints.https.address=:9443 \
-         --providers.file.filename={}",
+         --global.sendanonymoususage=false --accesslog=true --providers.file.filename={}",
         file("traefik.yml")
     );
     let commands = [
