@@ -163,6 +163,8 @@ fn web_routes(table: RouteTable) -> RouteTable {
         .on(GET, "/shoal/web", Read, View, cluster::web::list)
         .on(GET, "/shoal/web/ca", Leader, View, cluster::web::ca)
         .on(GET, "/shoal/web/stats", Leader, View, cluster::web::stats)
+        .on(GET, "/shoal/web/logs", Leader, View, cluster::web_logs::logs)
+        .on(GET, "/shoal/node/web/logs", Node, View, cluster::web_logs::node_logs)
         .on(GET, "/shoal/nodes/{}/paths", Leader, View, cluster::sites::paths)
         .on(GET, "/shoal/node/paths", Node, View, cluster::sites::node_paths)
         .on(GET, "/shoal/node/trial-port/{}", Node, Admin, cluster::sites::open_trial_port)

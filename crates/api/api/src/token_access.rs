@@ -60,6 +60,7 @@ fn rule(route: &Route) -> Option<Rule> {
         "/services" | "/services/create" | "/tasks" | "/networks" | "/networks/"
         | "/networks/create" | "/secrets" | "/secrets/create" | "/configs" | "/configs/create"
         | "/shoal/web" => Rule::InHandler,
+        "/shoal/web/logs" => Rule::InHandler,
         "/containers/{}/json"
         | "/containers/{}/logs"
         | "/containers/{}/stats"
@@ -184,7 +185,7 @@ pub(crate) fn check_task(cluster: &ClusterRequest, task: &Task) -> Result<(), Fa
     check_stack(&cluster.caller, &find::task_name(&cluster.view, task), stack)
 }
 
-fn check_stack(caller: &Caller, name: &str, stack: Option<&str>) -> Result<(), Fault> {
+pub(crate) fn check_stack(caller: &Caller, name: &str, stack: Option<&str>) -> Result<(), Fault> {
     access::authorize(caller, Permission::View, AccessTarget::One { name, stack })
 }
 
@@ -251,7 +252,7 @@ mod tests {
         view GET /services /services/{} /services/{}/logs /tasks /tasks/{} /tasks/{}/logs
         view GET /shoal/logs /shoal/explain/service/{} /shoal/explain/task/{} /shoal/explain/any/{}
         view GET /networks /networks/ /networks/{} /secrets /secrets/{} /configs /configs/{}
-        view GET /containers/{}/logs /containers/{}/stats
+        view GET /containers/{}/logs /containers/{}/stats /shoal/web/logs
         all GET /events /shoal/problems /shoal/overview /shoal/usage /shoal/volumes
         all GET /shoal/web/stats /shoal/explain/node/{} /shoal/nodes/{}/paths
         deploy GET /shoal/services/{}/history /distribution/{}/json

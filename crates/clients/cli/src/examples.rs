@@ -108,6 +108,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ),
     ("shoal token create", &["shoal token create ci-shop --role deploy --stack shop"]),
     ("shoal web renew", &["shoal web renew shop.example.com"]),
+    ("shoal web logs", &["shoal web logs -f shop.example.com", "shoal web logs --errors web"]),
     ("shoal service history", &["shoal service history web"]),
     (
         "shoal service run",

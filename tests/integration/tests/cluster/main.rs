@@ -95,6 +95,7 @@ mod web;
 mod web_failures;
 mod web_grpc;
 mod web_keys;
+mod web_logs;
 mod web_traefik;
 mod worker_cut_off;
 mod worker_images;

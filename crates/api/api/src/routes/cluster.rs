@@ -29,3 +29,4 @@ pub(crate) mod unknown_tasks;
 mod unsupported;
 pub(crate) mod volumes;
 pub(crate) mod web;
+pub(crate) mod web_logs;

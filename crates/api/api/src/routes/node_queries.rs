@@ -118,16 +118,27 @@ pub(crate) fn ask_nodes_within<T: DeserializeOwned>(
     path: String,
     node_timeout: Duration,
 ) -> Result<impl Stream<Item = Result<(NodeId, T), NodeQueryError>> + Unpin + use<T>, Fault> {
+    ask_each_node::<T>(cluster, name, &|_| path.clone(), node_timeout)
+}
+
+/// Like [`ask_nodes_within`], with a different query for each node.
+pub(crate) fn ask_each_node<T: DeserializeOwned>(
+    cluster: &ClusterRequest,
+    name: &str,
+    path: &dyn Fn(NodeId) -> String,
+    node_timeout: Duration,
+) -> Result<impl Stream<Item = Result<(NodeId, T), NodeQueryError>> + Unpin + use<T>, Fault> {
     let nodes: Vec<NodeId> = match name {
         "" => cluster.view.nodes().map(|node| node.id).collect(),
         name => vec![find::node(&cluster.view, name)?.id],
     };
+    let queries: Vec<_> = nodes.into_iter().map(|node| (node, path(node))).collect();
+
     let api = cluster.api.clone();
     let view = cluster.view.clone();
     let end = Instant::now() + TOTAL_TIMEOUT;
-    let answers = futures::stream::iter(nodes).map(move |node| {
+    let answers = futures::stream::iter(queries).map(move |(node, path)| {
         let api = api.clone();
-        let path = path.clone();
         let name = view.node_name(node);
         async move {
             match timeout_at(end.min(Instant::now() + node_timeout), ask(&api, node, &path)).await {
@@ -165,7 +176,7 @@ fn parse_response<T: DeserializeOwned>(status: StatusCode, body: &[u8]) -> Resul
 }
 
 pub(crate) const NODES_AT_ONCE: usize = 32;
-const NODE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The most that a manager reads of one node's answer. It holds 30,000 volumes.
 pub(crate) const ANSWER_BYTES_MAX: usize = 4 << 20;

@@ -50,6 +50,7 @@ pub(crate) mod volume;
 mod wait_for_nodes;
 pub(crate) mod web;
 mod web_keys;
+mod web_logs;
 
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::time::{SystemTime, UNIX_EPOCH};

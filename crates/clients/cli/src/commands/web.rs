@@ -7,7 +7,7 @@ use docker_api::percent_encode;
 use http::Method;
 use serde_json::{Value as Json, json};
 
-use super::{print_line, web_keys};
+use super::{print_line, web_keys, web_logs};
 use crate::args::ListFormat;
 use crate::client::Daemon;
 use crate::error::CliError;
@@ -22,6 +22,8 @@ pub(crate) enum Command {
     /// List host names, with their services and certificates
     #[command(visible_alias = "list")]
     Ls(ListFormat),
+    /// Show recent requests from all nodes, with the reason for each error
+    Logs(web_logs::Logs),
     /// Print the CA certificate that browsers need to trust for private names
     Ca,
     /// Get a new certificate for a name now, and wait for the result
@@ -51,6 +53,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
             let routes: Vec<WebRouteSummary> = daemon.get("/shoal/web").await?;
             ROUTES.print(&format, &routes.iter().map(row).collect::<Vec<_>>())
         }
+        Command::Logs(args) => web_logs::run(daemon, &args).await,
         Command::Ca => {
             let ca: Json = daemon.get("/shoal/web/ca").await?;
             let certificate = ca["Certificate"].as_str().map(str::trim_end);

@@ -37,7 +37,10 @@ pub(crate) async fn service(cluster: ClusterRequest, request: ApiRequest) -> Api
     if request.query.flag("trial") {
         return lines(&trial_lines(&cluster.api.live_load(service.id)));
     }
-    lines(&cluster.explain_service(service).await)
+
+    let mut explanation = cluster.explain_service(service).await;
+    explanation.extend(super::web_logs::recent_errors(&cluster, service).await?);
+    lines(&explanation)
 }
 
 pub(crate) async fn task(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
