@@ -31,7 +31,7 @@ export function web() {
   ];
   /** @param {WebRoute[]} routes */
   const list = (routes) => [
-    table('Host names', columns, routes.map((route) => ({ ...route, ID: route.Host + route.Path })), 'No service has a host name.'),
+    table('Host names', columns, routes.map((route, at) => ({ ...route, ID: `${route.Host}${route.Path} ${at}` })), 'No service has a host name.'),
     withoutNodes(stats?.Missing ?? []),
   ];
   return [heading('Host names', 'Requests and 5xx errors are counted for each host name, since the proxies were started.'),

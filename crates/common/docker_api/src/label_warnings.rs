@@ -12,6 +12,8 @@ const ON_SERVICES: &str = "
     http-headers http-preview http-protocol http-redirect http-sticky http-strip keep-finished
     keep-finished-for pre-deploy rebalance request-alerts scale schedule sleep-after stack-rules
     stopped timezone update-deadline
+    http-allow http-compress http-forward-auth http-forward-auth-headers http-maintenance
+    http-priority http-rate-limit
 ";
 const ON_TASKS: &str = "isolation-stop secret-env.NAME";
 const ON_VOLUMES: &str = "
@@ -21,7 +23,7 @@ const ON_VOLUMES: &str = "
 const ON_NODES: &str = "builder drain-deadline floating-ip relay site web";
 const ON_CLUSTERS: &str = "
     acme-email acme-url api-name floating-ips remove-down-nodes traefik-constraint traefik-labels
-    worker-images
+    traefik-file traefik-middlewares worker-images
 ";
 const SET_BY_SHOAL: &str = "
     import import-phase import-ports import-run keep-follow-volume maintenance maintenance-expires
@@ -34,7 +36,7 @@ const HOMES: [(&str, &str); 6] = [
     (ON_VOLUMES, "a volume, with volume-label= in --mount or `labels` under `volumes`"),
     (ON_NODES, "a node"),
     (ON_CLUSTERS, "the cluster"),
-    ("shared", "a network, secret or config"),
+    ("shared", "a network, secret, config or service"),
 ];
 /// These limit the work that one request can cause.
 const WARNINGS_MAX: usize = 20;
@@ -92,6 +94,10 @@ fn misplaced(place: LabelPlace, key: &str) -> Option<String> {
             "the label {key} is only for services, and keeps a standalone container from \
              starting: create the container without it"
         ));
+    }
+
+    if matches!(place, LabelPlace::Service) && key == types::labels::SHARED {
+        return None;
     }
 
     let (effective, object) = match place {

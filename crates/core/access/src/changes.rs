@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use state::{Change, RollbackTarget, Snapshot};
-use types::web::{LabelDialect, RouteAction, WebRoute, host_matches, hosts_overlap};
+use types::web::{LabelDialect, WebRoute, host_matches, hosts_overlap};
 use types::{
     Caller, ErrorCode, Fault, Labels, MountKind, NetworkDriver, Permission, SecretOrConfig,
     SecretOrConfigId, Service, ServiceId, ServiceSpec, Task, labels,
@@ -98,11 +98,16 @@ impl<'a> Deployer<'a> {
             Change::RestoreVersion { id, number, .. } => {
                 self.check_rollback(*id, RollbackTarget::Version(*number))
             }
+            Change::RunJob(id) | Change::StepHold { id, .. } | Change::SetRebalance { id, .. } => {
+                self.check_contents(&self.own_service(*id)?.spec)
+            }
             // A removed service's volumes would keep the options that an administrator gave them.
-            Change::RunJob(id)
-            | Change::StepHold { id, .. }
-            | Change::SetRebalance { id, .. }
-            | Change::RemoveService(id) => self.check_contents(&self.own_service(*id)?.spec),
+            Change::RemoveService(id) => {
+                let spec = &self.own_service(*id)?.spec;
+                self.check_unshared("service", &spec.name, &spec.labels)?;
+                self.check_contents(spec)?;
+                web::check_delegated_change(self.view, self.stacks, Some(*id), None)
+            }
 
             Change::CreateNetwork { spec, .. } => {
                 self.check_new("network", &spec.name, &spec.labels)?;
@@ -177,6 +182,10 @@ impl<'a> Deployer<'a> {
     fn own_file(&self, id: SecretOrConfigId) -> Checked<&'a SecretOrConfig> {
         let file = self.view.data(id).ok_or("cannot change this secret or config")?;
         self.check_unshared(file.kind.name(), &file.spec.name, &file.spec.labels)?;
+        let is_config = file.kind == types::SecretOrConfigKind::Config;
+        if is_config && self.view.web_settings().traefik_file.as_ref() == Some(&file.spec.name) {
+            return Err(format!("cannot change config {}, which the proxy uses", file.spec.name));
+        }
         let uses = |spec: &ServiceSpec| self.files(spec).iter().any(|it| it.id == id);
         self.check_users(file.kind.name(), &file.spec.name, uses)?;
         Ok(file)
@@ -205,6 +214,8 @@ impl<'a> Deployer<'a> {
     fn check_update(&self, id: ServiceId, spec: &ServiceSpec) -> Checked {
         let old = &self.own_service(id)?.spec;
         keeps_stack(&old.labels, &spec.labels)?;
+        self.check_unshared("service", &old.name, &old.labels)?;
+        self.check_unshared("service", &spec.name, &spec.labels)?;
         // A failed update would roll back to the old spec.
         let name = &old.name;
         self.check_contents(old)
@@ -214,21 +225,17 @@ impl<'a> Deployer<'a> {
 
     fn check_spec(&self, id: Option<ServiceId>, spec: &ServiceSpec) -> Checked {
         self.check_contents(spec)?;
+        web::check_delegated_change(self.view, self.stacks, id, Some(spec))?;
+
         let old = id.and_then(|id| self.view.service(id)).map(|service| &*service.spec);
         // An administrator may have given the service the routes that it has. One in Traefik's
         // labels doesn't count as served while those are off.
         let added = |dialect| {
             let known = old.map(|old| routes_in(old, dialect)).unwrap_or_default();
-            let is_known = move |new: &WebRoute| {
-                // Being allowed to block a path doesn't allow serving it.
-                let covers = |old: &WebRoute| {
-                    old.rank.is_some()
-                        || old.action != RouteAction::Block
-                        || new.action == RouteAction::Block
-                };
-                known.iter().any(|old| old.host == new.host && old.path == new.path && covers(old))
-            };
-            routes_in(spec, dialect).into_iter().filter(move |new| !is_known(new))
+            routes_in(spec, dialect).into_iter().filter_map(move |new| {
+                let has_path = known.iter().any(|old| old.host == new.host && old.path == new.path);
+                (!known.iter().any(|old| is_same_claim(old, &new))).then_some((new.host, has_path))
+            })
         };
         let wanted: Vec<_> =
             added(self.view.label_dialect()).chain(added(LabelDialect::ShoalAndTraefik)).collect();
@@ -236,8 +243,10 @@ impl<'a> Deployer<'a> {
             return Ok(());
         }
         let taken = self.names_of_others();
-        for WebRoute { host, .. } in &wanted {
-            if self.hosts.is_some_and(|all| !all.iter().any(|it| host_matches(it, host))) {
+        for (host, has_path) in &wanted {
+            if !has_path
+                && self.hosts.is_some_and(|all| !all.iter().any(|it| host_matches(it, host)))
+            {
                 return Err(format!("cannot use the name {host}"));
             }
             if taken.iter().any(|other| hosts_overlap(other, host)) {
@@ -319,7 +328,16 @@ fn routes(spec: &ServiceSpec) -> Vec<WebRoute> {
 }
 
 fn routes_in(spec: &ServiceSpec, dialect: LabelDialect) -> Vec<WebRoute> {
-    spec.web(dialect).unwrap_or_default().into_claims()
+    spec.web(dialect).unwrap_or_default().routes
+}
+
+/// On a shared host, another rule or priority could take the requests of another stack.
+fn is_same_claim(old: &WebRoute, new: &WebRoute) -> bool {
+    let rank = |route: &WebRoute| {
+        let priority = route.router.as_ref().map(|router| router.priority);
+        (priority, route.precedence, route.options.entry_points)
+    };
+    old.has_same_requests(new) && rank(old) == rank(new)
 }
 
 /// Returns `true` if the service's routes would read a secret of this name once it exists.

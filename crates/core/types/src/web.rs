@@ -1,29 +1,45 @@
 //! HTTP routing by host name: the routes that a service asks for in its labels, the cluster's
 //! settings for them, and what the nodes are sent.
 
+mod access_labels;
 mod failures;
-mod guards;
 mod labels;
+mod matcher;
+mod middleware;
 mod names;
 mod parts;
 mod settings;
 mod traefik;
 mod users;
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
 
-pub use self::guards::{EntryPoints, RouteGuard, RouterRank};
+pub use self::access_labels::{
+    HTTP_ALLOW, HTTP_FORWARD_AUTH, HTTP_FORWARD_AUTH_HEADERS, HTTP_MAINTENANCE, HTTP_RATE_LIMIT,
+};
 pub use self::labels::{
-    HTTP, HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS, HTTP_HEADERS, HTTP_PREVIEW, HTTP_PROTOCOL,
-    HTTP_REDIRECT, HTTP_STICKY, HTTP_STRIP,
+    HTTP, HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS, HTTP_COMPRESS, HTTP_HEADERS, HTTP_PREVIEW,
+    HTTP_PRIORITY, HTTP_PROTOCOL, HTTP_REDIRECT, HTTP_STICKY, HTTP_STRIP, LEVEL_5_LABELS,
+};
+pub use self::matcher::{Matcher, compile_pattern};
+pub use self::middleware::{
+    BasicAuth, Compression, CookieAttributes, Cors, ForwardAuth, IpStrategy, Middleware,
+    RegexRedirect, RequestSource,
 };
 pub use self::names::{host_matches, hosts_overlap, is_private_name, parse_host};
-pub use self::parts::{Passthrough, ProxyRoute, RouteTarget, WebChanges, WebPart, key_id};
-pub use self::settings::{
-    ACME_EMAIL, ACME_URL, API_NAME, TRAEFIK_CONSTRAINT, TRAEFIK_LABELS, WebSettings,
+pub use self::parts::{
+    ANY_HOST, EntryPoints, Passthrough, ProxyRoute, RouteTarget, WebChanges, WebPart, key_id,
 };
+pub use self::settings::{
+    ACME_EMAIL, ACME_URL, API_NAME, TRAEFIK_CONSTRAINT, TRAEFIK_FILE, TRAEFIK_LABELS,
+    TRAEFIK_MIDDLEWARES, WebSettings,
+};
+pub use self::traefik::file::{TlsOptions, TraefikFile};
+pub use self::traefik::middlewares::{MiddlewareDefinition, reachable_names};
 pub use self::users::{PasswordHash, parse_users};
-use crate::{Fault, NetworkId, RedactedString, ServiceSpec};
+use crate::{Fault, NetworkId, ServiceSpec};
 pub use failures::FailedRequests;
 
 /// The ports that the proxy listens on.
@@ -46,7 +62,11 @@ pub enum LabelDialect {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WebSpec {
     pub routes: Vec<WebRoute>,
-    pub guards: Vec<RouteGuard>,
+    /// Routes for [`ANY_HOST`], from Traefik rules that match hosts without naming them.
+    pub hostless: Vec<WebRoute>,
+    pub middlewares: BTreeMap<String, MiddlewareDefinition>,
+    /// Ports without a name, which other services can use for forward authentication.
+    pub login_ports: Vec<u16>,
     /// The labels that may select one of several Traefik instances.
     pub selectors: Vec<String>,
     /// Describes the labels that have no effect.
@@ -62,15 +82,20 @@ pub struct WebRoute {
     pub host: String,
     /// Empty for all paths.
     pub path: String,
+    /// A request must match this as well as the host and the path.
+    pub rule: Option<Matcher>,
     pub action: RouteAction,
     pub certificate: CertificateSource,
-    /// Every list must accept the request's password.
-    pub users: Vec<UserList>,
+    /// The names and wildcards in a Traefik router's `tls.domains`.
+    pub tls_domains: Vec<String>,
+    pub steps: Vec<RouteStep>,
     /// The secret with the CA that client certificates must come from.
     pub client_ca: Option<String>,
     pub options: RouteOptions,
     /// Only for a route from Traefik's labels.
-    pub rank: Option<RouterRank>,
+    pub router: Option<TraefikRouter>,
+    /// Of several services with this name in `shoal.http`, the one with the highest value has it.
+    pub precedence: i64,
     /// During a held update, the route reaches only the new tasks.
     pub is_preview: bool,
 }
@@ -81,6 +106,8 @@ pub enum RouteAction {
     Forward(u16),
     /// Redirect to the same path on this host.
     Redirect(String),
+    /// Only run the middlewares.
+    Noop,
     /// Reject all requests, so that they don't reach a less specific route.
     #[default]
     Block,
@@ -99,48 +126,68 @@ pub enum CertificateSource {
     None,
 }
 
-/// User names and password hashes in `htpasswd` format.
+/// A middleware as labels describe it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum UserList {
-    Secret(String),
-    Inline(RedactedString),
+pub enum RouteStep {
+    Ready(Middleware),
+    /// Asks for one of the passwords in this secret.
+    Users(String),
+    /// A Traefik middleware. The name has no provider if a service defines it.
+    Named(String),
 }
 
-/// How the proxy treats a route's requests and responses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TraefikRouter {
+    pub name: String,
+    /// `None` if it didn't compete with the public routers, so that it only keeps its own path.
+    pub priority: Option<i64>,
+    pub tls_options: Option<String>,
+}
+
+/// How the proxy treats a route's connections.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct RouteOptions {
+    pub entry_points: EntryPoints,
     /// Plain HTTP is served instead of being redirected to HTTPS.
     pub allows_http: bool,
-    /// Requests over HTTPS go to the next route that matches.
-    pub skips_https: bool,
+    pub requires_tls13: bool,
     /// `/api` also matches `/apis`, as it does in Traefik.
     pub matches_partial_segments: bool,
-    /// The first of these prefixes that matches is removed from the path.
-    pub strip_prefixes: Vec<String>,
     /// The name of the cookie that keeps a browser on one task, if there is one.
     pub sticky_cookie: String,
+    /// Without these, the proxy chooses the attributes.
+    pub sticky_attributes: Option<CookieAttributes>,
     /// The tasks speak HTTP/2 without TLS.
     pub is_h2c: bool,
-    /// An empty value removes the header.
-    pub request_headers: Vec<(String, String)>,
-    pub response_headers: Vec<(String, String)>,
-    pub redirects: Vec<RegexRedirect>,
-}
-
-/// Redirects the requests whose URL matches a regular expression.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RegexRedirect {
-    pub pattern: String,
-    pub replacement: String,
-    pub is_permanent: bool,
+    /// A task gets its own address as the `Host` header.
+    pub hides_host: bool,
 }
 
 impl WebRoute {
+    /// Returns `true` if both match the same requests, and no priority decides between them.
+    #[must_use]
+    pub fn conflicts_with(&self, other: &Self) -> bool {
+        let is_tied = match (&self.router, &other.router) {
+            (Some(own), Some(theirs)) => {
+                own.priority == theirs.priority
+                    && self.options.entry_points == other.options.entry_points
+            }
+            _ => self.precedence == other.precedence,
+        };
+        is_tied && self.has_same_requests(other)
+    }
+
+    #[must_use]
+    pub fn has_same_requests(&self, other: &Self) -> bool {
+        self.host == other.host && self.path == other.path && self.rule == other.rule
+    }
+
     /// The names of the secrets that the route reads.
     pub fn secrets(&self) -> impl Iterator<Item = &str> {
-        let users = self.users.iter().filter_map(|list| match list {
-            UserList::Secret(name) => Some(name.as_str()),
-            UserList::Inline(_) => None,
+        let users = self.steps.iter().filter_map(|step| match step {
+            RouteStep::Users(name) => Some(name.as_str()),
+            RouteStep::Ready(_) | RouteStep::Named(_) => None,
         });
         let certificate = match &self.certificate {
             CertificateSource::Secret(name) => Some(name.as_str()),
@@ -151,27 +198,22 @@ impl WebRoute {
 }
 
 impl WebSpec {
-    /// Returns the routes, and a blocked one for each path on which a guard may block others.
-    #[must_use]
-    pub fn into_claims(self) -> Vec<WebRoute> {
-        let guarded = self.guards.into_iter().filter_map(|guard| {
-            Some(WebRoute { host: guard.host?, path: guard.path, ..WebRoute::default() })
-        });
-        self.routes.into_iter().chain(guarded).collect()
-    }
-
     fn block_all(&mut self) {
-        self.routes.iter_mut().for_each(|route| route.action = RouteAction::Block);
+        self.routes
+            .iter_mut()
+            .chain(&mut self.hostless)
+            .for_each(|route| route.action = RouteAction::Block);
     }
 
     /// The container ports that the proxy connects to, in order.
     #[must_use]
-    pub fn target_ports(&self) -> std::collections::BTreeSet<u16> {
+    pub fn target_ports(&self) -> BTreeSet<u16> {
         let port = |route: &WebRoute| match route.action {
             RouteAction::Forward(port) => Some(port),
-            RouteAction::Redirect(_) | RouteAction::Block => None,
+            RouteAction::Redirect(_) | RouteAction::Noop | RouteAction::Block => None,
         };
-        self.routes.iter().filter_map(port).collect()
+        let routes = self.routes.iter().chain(&self.hostless);
+        routes.filter_map(port).chain(self.login_ports.iter().copied()).collect()
     }
 }
 
@@ -206,21 +248,24 @@ impl ServiceSpec {
         if dialect == LabelDialect::None {
             return Ok(WebSpec::default());
         }
-        let routes = labels::parse(&self.labels)?;
-        if !routes.is_empty() && self.is_unreachable_for_proxy() {
+        let own = labels::parse(&self.labels)?;
+        if self.labels.contains_key(HTTP) && self.is_unreachable_for_proxy() {
             return Err(Fault::invalid(HTTP, unreachable));
         }
         if dialect == LabelDialect::Shoal {
-            return Ok(WebSpec { routes, ..WebSpec::default() });
+            return Ok(own);
         }
-        let spec = traefik::parse(&self.labels);
-        labels::check_mix(&self.labels, &spec)?;
-        if !routes.is_empty() {
-            return Ok(WebSpec { routes, ..WebSpec::default() });
+
+        let mut spec = traefik::parse(&self.labels);
+        labels::check_mix(&self.labels, &own, &spec)?;
+        if !own.routes.is_empty() {
+            return Ok(WebSpec { middlewares: spec.middlewares, ..own });
         }
-        if !spec.routes.is_empty() && self.is_unreachable_for_proxy() {
-            let warnings = vec![unreachable.to_owned()];
-            return Ok(WebSpec { guards: spec.guards, warnings, ..WebSpec::default() });
+
+        spec.login_ports = own.login_ports;
+        if !spec.target_ports().is_empty() && self.is_unreachable_for_proxy() {
+            spec.warnings.push(unreachable.to_owned());
+            spec.block_all();
         }
         Ok(spec)
     }

@@ -1,14 +1,16 @@
 //! Checks a request against the names, ports and secrets that the cluster has.
 
+use std::collections::BTreeSet;
+
 use state::Snapshot;
 use types::web::{
     CertificateSource, HTTP, HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS, HTTP_PORT, HTTP_PREVIEW,
-    HTTPS_PORT, LabelDialect, WebSpec, host_matches,
+    HTTP_PRIORITY, HTTPS_PORT, LEVEL_5_LABELS, LabelDialect, WebSpec, host_matches,
 };
 use types::{ErrorCode, Fault, PortProtocol, ServiceId, ServiceSpec, limits};
 
-use crate::WebPlan;
-use crate::plan::Owner;
+use crate::plan::{Owner, has_labels};
+use crate::{WebPlan, WebProblem};
 
 /// Checks a new spec for the service `id`, or for a new service, and returns its routes. The
 /// warnings include the routes that it leaves blocked.
@@ -28,12 +30,14 @@ pub fn check_service(
     crate::delivery::check_nodes(view, id, spec)?;
     let mut web = spec.public_web(dialect, &view.web_settings())?;
     web.warnings.append(&mut web.rejections);
-    if web.routes.is_empty() && web.guards.is_empty() && proxy_ports(spec).next().is_none() {
+    check_level(view, spec, &web)?;
+    let had_labels = id.and_then(|id| view.service(id)).is_some_and(|it| has_labels(&it.spec));
+    if !had_labels && !has_labels(spec) && proxy_ports(spec).next().is_none() {
         return Ok(web);
     }
     let plan = WebPlan::new(view);
     let is_other = |service: Option<ServiceId>| service.is_none() || service != id;
-    let others = plan.routes.values().filter(|it| is_other(it.service)).count();
+    let others = plan.listed_routes().filter(|it| is_other(it.service)).count();
     let known = id.and_then(|id| view.service(id));
     let is_new = |port: &u16| known.is_none_or(|it| proxy_ports(&it.spec).all(|old| old != *port));
     if let Some(port) = proxy_ports(spec).find(is_new).filter(|_| others > 0) {
@@ -41,14 +45,15 @@ pub fn check_service(
         let hint = "publish a different port, or serve the service by name with --http";
         return Err(Fault::invalid("--publish", message).hint(hint));
     }
-    if others + web.routes.len() > limits::WEB_ROUTES_MAX {
+    if !web.routes.is_empty() && others + web.routes.len() > limits::WEB_ROUTES_MAX {
         let message = format!("a cluster can have at most {} routes", limits::WEB_ROUTES_MAX);
         return Err(Fault::invalid(HTTP, message));
     }
+    check_conflicts(view, &plan, id, &web)?;
+
     let api_name = view.web_settings().api_name;
     for route in &web.routes {
         let host = route.host.as_str();
-        let path = route.path.as_str();
         let label = if route.is_preview { HTTP_PREVIEW } else { HTTP };
         if api_name.as_deref() == Some(host) {
             return Err(taken(label, format!("{host} is the name of the cluster's API")));
@@ -61,27 +66,72 @@ pub fn check_service(
                  {HTTPS_PORT} of a manager"
             ));
         }
-        let owner = plan.routes.get(&(host.to_owned(), path.to_owned())).and_then(|it| it.service);
-        if let Some(owner) = owner.filter(|it| Some(*it) != id).and_then(|it| view.service(it)) {
-            let owner = &owner.spec.name;
-            return Err(taken(label, format!("{host}{path} is already used by service {owner}")));
-        }
         if let Some(name) = route.secrets().find(|name| view.secret_for(spec, name).is_none()) {
             let names_it = |it: &&str| spec.labels.get(*it).is_some_and(|it| it.trim() == name);
             let label = [HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS].into_iter().find(names_it);
             return Err(Fault::invalid(label.unwrap_or(HTTP), format!("secret not found: {name}")));
         }
-        crate::plan::read_restrictions(view, spec, route).map_err(|it| Fault::invalid(HTTP, it))?;
+        crate::catalog::check_secrets(view, spec, route).map_err(|it| Fault::invalid(HTTP, it))?;
     }
-    if dialect == LabelDialect::ShoalAndTraefik {
-        let changed = Owner { id: id.unwrap_or(ServiceId::MAX), spec };
-        let next = WebPlan::with_change(view, Some(changed));
-        web.warnings.extend(next.outranked.difference(&plan.outranked).cloned());
-    }
+
+    let changed = Owner { id: id.unwrap_or(ServiceId::MAX), spec };
+    add_consequences(view, &plan, changed, &mut web.warnings);
     if !web.routes.is_empty() {
         web.warnings.extend(proxy_warnings(view, id, spec));
     }
     Ok(web)
+}
+
+fn check_level(view: &Snapshot, spec: &ServiceSpec, web: &WebSpec) -> Result<(), Fault> {
+    let label = LEVEL_5_LABELS.into_iter().find(|label| spec.labels.contains_key(*label));
+    let feature = label.or(web.login_ports.first().map(|_| "a port without a name in shoal.http"));
+    feature.filter(|_| view.format_level() < limits::WEB_SAFETY_LEVEL).map_or(Ok(()), |feature| {
+        let message = format!("upgrade all managers before you use {feature}");
+        Err(Fault::new(ErrorCode::FailedPrecondition, message))
+    })
+}
+
+fn check_conflicts(
+    view: &Snapshot,
+    plan: &WebPlan,
+    id: Option<ServiceId>,
+    web: &WebSpec,
+) -> Result<(), Fault> {
+    let is_wanted = |host: &str| web.routes.iter().any(|route| route.host == host);
+    let neighbors = plan.routes.values().filter(|it| it.service != id && is_wanted(&it.route.host));
+    let neighbors: BTreeSet<_> = neighbors.filter_map(|it| it.service).collect();
+
+    let settings = view.web_settings();
+    for other in neighbors.into_iter().filter_map(|id| view.service(id)) {
+        let theirs = other.spec.public_web(view.label_dialect(), &settings).unwrap_or_default();
+        let found =
+            web.routes.iter().find(|own| theirs.routes.iter().any(|it| it.conflicts_with(own)));
+        let Some(route) = found else { continue };
+
+        let label = if route.is_preview { HTTP_PREVIEW } else { HTTP };
+        let priority = if route.router.is_some() { "router priority" } else { HTTP_PRIORITY };
+        let message =
+            format!("{}{} is already used by service {}", route.host, route.path, other.spec.name);
+        return Err(taken(label, message).hint(format!("to take it over, set a higher {priority}")));
+    }
+    Ok(())
+}
+
+/// Adds the problems that the service will have, and those that it will cause for others.
+fn add_consequences(
+    view: &Snapshot,
+    plan: &WebPlan,
+    changed: Owner<'_>,
+    warnings: &mut Vec<String>,
+) {
+    for (id, problems) in WebPlan::with_change(view, Some(changed)).problems {
+        for problem in problems.into_iter().filter(|it| it.code != WebProblem::CERTIFICATE) {
+            let is_relevant = id == changed.id || !plan.problems(id).contains(&problem);
+            if is_relevant && !warnings.contains(&problem.message) {
+                warnings.push(problem.message);
+            }
+        }
+    }
 }
 
 /// Describes the nodes and services that keep the proxy from working.

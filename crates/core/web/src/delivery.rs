@@ -78,7 +78,9 @@ pub(crate) fn target(view: &Snapshot, id: ServiceId, route: &WebRoute, port: u16
 
     // The stable tasks keep listening on their own port.
     let serving = view.serving_spec(held).web(view.label_dialect()).unwrap_or_default();
-    let same = serving.routes.iter().find(|it| it.host == route.host && it.path == route.path);
+    let all = serving.routes.iter().chain(&serving.hostless);
+    let same = all.filter(|it| it.host == route.host && it.path == route.path);
+    let same = same.min_by_key(|it| (it.rule != route.rule, it.router != route.router));
     let port = match same.map(|it| &it.action) {
         Some(RouteAction::Forward(stable)) => *stable,
         _ => port,

@@ -1,44 +1,150 @@
-//! Keeps a request that Traefik would give to a restricted router from reaching a more open route.
+//! Lists the routes that compete for each host, in the order in which the proxy tries them.
 
-use types::web::{EntryPoints, RouteAction, RouteGuard, WebRoute, host_matches};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
-/// What has to change so that a route doesn't bypass a guard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Correction {
-    /// The guard takes all of the route's requests.
-    BlockRoute,
-    /// The guard takes its own, longer path, which therefore needs a route on this host.
-    BlockPath,
-    /// The route is open to plain HTTP, but the guard takes its requests over HTTPS.
-    SkipHttps,
+use types::web::{
+    ANY_HOST, EntryPoints, Middleware, ProxyRoute, RouteTarget, WebRoute, host_matches,
+};
+
+use crate::catalog::is_shared;
+use crate::plan::Owner;
+
+/// The most routes that a host gets from rules that don't name it.
+const COPIES_PER_HOST_MAX: usize = 32;
+
+pub(crate) type Hosts<'a> = BTreeMap<String, Vec<Candidate<'a>>>;
+
+#[derive(Clone)]
+pub(crate) struct Candidate<'a> {
+    /// `None` for a router from Traefik's file.
+    pub owner: Option<Owner<'a>>,
+    pub wanted: &'a WebRoute,
+    pub route: ProxyRoute,
+    /// Its rule matches this host without naming it.
+    pub is_copy: bool,
 }
 
-pub(crate) fn decide(guard: &RouteGuard, route: &WebRoute) -> Option<Correction> {
-    let has_host = guard.host.as_ref().is_none_or(|host| host_matches(host, &route.host));
-    let is_below_wildcard = guard.host.as_ref().is_some_and(|it| host_matches(&route.host, it));
-    let has_path = route.path.starts_with(&guard.path);
-    let overlaps =
-        (has_host || is_below_wildcard) && (has_path || guard.path.starts_with(&route.path));
-    if !overlaps || route.action == RouteAction::Block || guard.is_enforced_by(route) {
-        return None;
+impl Candidate<'_> {
+    pub(crate) fn priority(&self) -> Option<i64> {
+        self.wanted.router.as_ref()?.priority
     }
 
-    let covers = has_host && has_path;
-    let is_plain = guard.rank.entry_points == EntryPoints::Plain;
-    let outranks = match route.rank {
-        _ if is_plain && !route.options.allows_http => false,
-        // `shoal.http` promises that the longest path wins.
-        None => guard.path.len() >= route.path.len(),
-        Some(rank) if rank.entry_points == EntryPoints::Plain && !is_plain => {
-            let competes = guard.rank.entry_points == EntryPoints::Unknown
-                && guard.rank.priority >= rank.priority;
-            if covers && !competes {
-                return Some(Correction::SkipHttps);
-            }
-            true
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.route.target == RouteTarget::Blocked
+    }
+
+    pub(crate) fn restricts(&self) -> bool {
+        matches!(self.route.target, RouteTarget::Blocked | RouteTarget::Noop)
+            || self.route.client_ca.is_some()
+            || self.route.middlewares.iter().any(Middleware::restricts)
+    }
+
+    pub(crate) fn block(&mut self) {
+        self.route.target = RouteTarget::Blocked;
+        self.route.middlewares.clear();
+    }
+
+    /// A stack may belong to a deploy token, which must not take or block the names of others.
+    pub(crate) fn confined_to(&self) -> Option<&str> {
+        self.owner.filter(|owner| !is_shared(owner.spec))?.spec.stack()
+    }
+
+    fn may_affect(&self, other: &Self) -> bool {
+        let theirs = other.owner.and_then(|owner| owner.spec.stack());
+        other.is_copy || self.confined_to().is_none_or(|stack| theirs == Some(stack))
+    }
+
+    /// Returns `true` if it comes first for some of the requests that the other route would serve.
+    pub(crate) fn outranks(&self, other: &Self) -> bool {
+        let (own, theirs) = (&self.route, &other.route);
+        let competes = match own.options.entry_points {
+            EntryPoints::Plain => theirs.options.allows_http,
+            EntryPoints::Tls => theirs.options.entry_points != EntryPoints::Plain,
+            EntryPoints::Both => true,
+        };
+        competes
+            && other.priority().is_some()
+            && self.priority() >= other.priority()
+            && (own.path.starts_with(&theirs.path) || theirs.path.starts_with(&own.path))
+    }
+}
+
+/// Copies a route to the hosts with Traefik routers that its rule may match. Returns the routes
+/// that had to be blocked instead.
+pub(crate) fn spread<'a>(source: &Candidate<'a>, hosts: &mut Hosts<'a>) -> Vec<Candidate<'a>> {
+    let pattern = source.route.host.as_str();
+    let names = hosts.keys().map(String::as_str);
+    let names: Vec<_> =
+        names.filter(|it| pattern == ANY_HOST || host_matches(pattern, it)).collect();
+    let verdicts = source.route.rule.as_ref().map(|rule| rule.verdicts(&names)).unwrap_or_default();
+    let matching =
+        names.iter().enumerate().filter(|(at, _)| verdicts.get(*at) != Some(&Some(false)));
+    let matching: Vec<String> = matching.map(|(_, name)| (*name).to_owned()).collect();
+
+    let mut blocked = Vec::new();
+    for host in matching {
+        let wildcard = host.split_once('.').and_then(|(_, rest)| hosts.get(&format!("*.{rest}")));
+        let owns_wildcard = wildcard.into_iter().flatten().all(|it| source.may_affect(it));
+        let Some(list) = hosts.get_mut(&host) else { continue };
+        let is_listed = |it: &Candidate<'_>| {
+            it.route.router == source.route.router && it.route.path == source.route.path
+        };
+        if list.iter().any(is_listed) || list.iter().all(|it| it.wanted.router.is_none()) {
+            continue;
         }
-        // Traefik doesn't define the order of a tie.
-        Some(rank) => guard.rank.priority >= rank.priority,
-    };
-    outranks.then_some(if covers { Correction::BlockRoute } else { Correction::BlockPath })
+
+        let has_room = list.iter().filter(|it| it.is_copy).count() < COPIES_PER_HOST_MAX;
+        if has_room && owns_wildcard && list.iter().all(|it| source.may_affect(it)) {
+            let route = ProxyRoute { host, ..source.route.clone() };
+            list.push(Candidate {
+                owner: source.owner,
+                wanted: source.wanted,
+                route,
+                is_copy: true,
+            });
+        } else if source.restricts() {
+            // Unlike a rule without a host, a wildcard was checked when its service was deployed.
+            let is_bypass = |it: &Candidate<'a>| {
+                source.outranks(it) && !it.is_copy && (pattern != ANY_HOST || source.may_affect(it))
+            };
+            for other in list.iter_mut().filter(|it| is_bypass(it)) {
+                other.block();
+                blocked.push(other.clone());
+            }
+        }
+    }
+    blocked
+}
+
+/// Sorts one host's routes, and gives them their ranks.
+pub(crate) fn rank(list: Vec<Candidate<'_>>) -> Vec<Candidate<'_>> {
+    if list.iter().all(|it| it.wanted.router.is_none()) {
+        return list;
+    }
+
+    let (mut sorted, mut by_path): (Vec<_>, Vec<_>) =
+        list.into_iter().partition(|it| it.priority().is_some());
+    // Traefik doesn't define the order of a tie, so the strictest route gets the request.
+    sorted.sort_by_key(|it| Reverse((it.priority(), it.is_blocked(), it.restricts())));
+    by_path.sort_by_key(|it| Reverse(it.route.path.len()));
+    for new in by_path {
+        let comes_first = |it: &Candidate<'_>| {
+            it.route.path.starts_with(&new.route.path)
+                && (it.route.path != new.route.path || new.wanted.router.is_some() || !it.is_copy)
+        };
+        let at = sorted.iter().rposition(comes_first).map_or(0, |at| at + 1);
+        sorted.insert(at, new);
+    }
+
+    // Older nodes don't know entry points, so they must try the routes for plain HTTP last. That
+    // is only safe if all other routes redirect plain HTTP.
+    let is_plain = |it: &Candidate<'_>| it.route.options.entry_points == EntryPoints::Plain;
+    let others_redirect = sorted.iter().all(|it| is_plain(it) || !it.route.options.allows_http);
+    for (rank, candidate) in sorted.iter_mut().rev().enumerate() {
+        let group = u8::from(others_redirect && !is_plain(candidate));
+        candidate.route.rank = rank;
+        candidate.route.sort_key = format!(" {group}{rank:04} ");
+    }
+    sorted
 }

@@ -5,7 +5,9 @@ use types::ServiceSpec;
 use types::web::{LabelDialect, ROUTES_PER_SERVICE_MAX, parse_host, parse_users};
 use webd::request::{Origin, check_head, normalize_path, prepare_headers};
 
-pub(crate) const SEEDS: [&str; 4] = [
+pub(crate) const SEEDS: [&str; 6] = [
+    "http:\n  middlewares:\n    a:\n      ipAllowList: {sourceRange: [10.0.0.0/8]}",
+    "[http.routers.a]\nrule = 'HostRegexp(`.+.a.test`) && !Path(`/a`)'\n[tls.options.b]",
     "shoal.http=a.test:80, *.b.test/api:9\nshoal.http-redirect=c.test\nshoal.http-headers=A: b",
     "traefik.enable=true\ntraefik.http.routers.a.rule=Host(`a.test`) && (PathPrefix(`/a`))\n\
      traefik.http.routers.a.middlewares=b\n\
@@ -15,8 +17,10 @@ pub(crate) const SEEDS: [&str; 4] = [
      shoal.sleep-after=1m\nshoal.pre-deploy=[\"a\"]\nshoal.blue-green=manual keep 1m",
 ];
 
-/// Each line is a label.
+/// Each line is a label. The whole input is also read as Traefik's file.
 pub(crate) fn labels(bytes: &[u8]) {
+    drop(::web::parse_traefik_file(bytes));
+
     let text = String::from_utf8_lossy(bytes);
     let pairs = text.lines().filter_map(|line| line.split_once('='));
     let labels = pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
@@ -28,8 +32,8 @@ pub(crate) fn labels(bytes: &[u8]) {
     assert!(spec.scale_policy().is_none_or(|it| (1..=it.max).contains(&it.min)));
 
     let Ok(web) = spec.web(LabelDialect::ShoalAndTraefik) else { return };
-    assert!(web.routes.len() <= ROUTES_PER_SERVICE_MAX);
-    assert!(web.routes.is_empty() || spec.uses_proxy(LabelDialect::ShoalAndTraefik));
+    assert!(web.routes.len() <= 2 * ROUTES_PER_SERVICE_MAX);
+    assert!(web.target_ports().is_empty() || spec.uses_proxy(LabelDialect::ShoalAndTraefik));
     for route in &web.routes {
         assert_eq!(parse_host(&route.host).as_ref(), Ok(&route.host));
     }

@@ -176,6 +176,12 @@ pub(crate) struct Settings {
     /// turn this off
     #[arg(long, value_name = "LABEL=VALUE")]
     pub(crate) traefik_constraint: Option<String>,
+    /// Config with Traefik's dynamic configuration, for `@file`; use "" to turn this off
+    #[arg(long, value_name = "CONFIG")]
+    pub(crate) traefik_file: Option<String>,
+    /// Comma-separated middlewares that come first on every Traefik router; use "" for none
+    #[arg(long, value_name = "NAMES")]
+    pub(crate) traefik_middlewares: Option<String>,
     /// Comma-separated ACME directories to get certificates from [default: Let's Encrypt]
     #[arg(long, value_name = "URLS")]
     pub(crate) acme_url: Option<String>,
@@ -199,11 +205,13 @@ impl Settings {
             && self.web_labels().iter().all(|(_, value)| value.is_none())
     }
 
-    fn web_labels(&self) -> [(&'static str, Option<&String>); 5] {
+    fn web_labels(&self) -> [(&'static str, Option<&String>); 7] {
         [
             (types::web::API_NAME, self.api_name.as_ref()),
             (types::web::TRAEFIK_LABELS, self.traefik_labels.as_ref()),
             (types::web::TRAEFIK_CONSTRAINT, self.traefik_constraint.as_ref()),
+            (types::web::TRAEFIK_FILE, self.traefik_file.as_ref()),
+            (types::web::TRAEFIK_MIDDLEWARES, self.traefik_middlewares.as_ref()),
             (types::web::ACME_URL, self.acme_url.as_ref()),
             (types::web::ACME_EMAIL, self.acme_email.as_ref()),
         ]

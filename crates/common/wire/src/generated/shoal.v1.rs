@@ -4729,8 +4729,11 @@ pub mod web_change {
         Backends(super::WebBackends),
     }
 }
-/// A route without a target rejects all requests. A later release that adds a restriction must use
-/// a new target for it, so that older nodes don't serve the route without it.
+/// Nodes read `definition`, and block the route if it has anything that they don't know. A later
+/// release must therefore leave out its new fields where they are unused.
+///
+/// The other fields are for release 0.2.0. If they can't express the route, it has no target there,
+/// and rejects all requests.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WebRoute {
     #[prost(string, tag = "1")]
@@ -4760,6 +4763,9 @@ pub struct WebRoute {
     pub redirects: ::prost::alloc::vec::Vec<WebRedirect>,
     #[prost(bool, tag = "16")]
     pub skips_https: bool,
+    /// a ProxyRoute in JSON
+    #[prost(string, tag = "17")]
+    pub definition: ::prost::alloc::string::String,
     #[prost(oneof = "web_route::Target", tags = "3, 4, 5")]
     pub target: ::core::option::Option<web_route::Target>,
 }

@@ -134,29 +134,31 @@ fn errors_name_the_invalid_field() {
 }
 
 fn web_changes() -> types::web::WebChanges {
-    use types::web::{ProxyRoute, RegexRedirect, RouteOptions, RouteTarget, WebPart};
+    use types::web::{Matcher, Middleware, ProxyRoute, RouteOptions, RouteTarget, WebPart};
     let secret = || types::RedactedString("secret".into());
     let options = RouteOptions {
         allows_http: true,
-        skips_https: true,
         matches_partial_segments: true,
-        strip_prefixes: vec!["/a".into()],
         sticky_cookie: "task".into(),
         is_h2c: true,
-        request_headers: vec![("a".into(), "b".into())],
-        response_headers: vec![("c".into(), "d".into())],
-        redirects: vec![RegexRedirect {
-            pattern: "e".into(),
-            replacement: "f".into(),
-            is_permanent: true,
-        }],
+        ..RouteOptions::default()
     };
     let target = RouteTarget::Service { id: "id".into(), port: 8_000 };
     let route = ProxyRoute {
         host: "a.test".into(),
         path: "/a".into(),
         target,
-        users: vec![secret()],
+        rule: Some(Matcher::Not(Box::new(Matcher::ClientIp("10.0.0.0/8".parse().unwrap())))),
+        rank: 2,
+        sort_key: " 2".into(),
+        router: "router".into(),
+        middlewares: vec![
+            Middleware::StripPrefix(vec!["/a".into()]),
+            Middleware::Headers {
+                request: vec![("a".into(), "b".into())],
+                response: vec![("c".into(), "d".into())],
+            },
+        ],
         client_ca: Some("ca".into()),
         options,
     };

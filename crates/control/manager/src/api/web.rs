@@ -59,6 +59,17 @@ impl ClusterRequest {
         else {
             return Ok(());
         };
+        let name = &secret.spec.name;
+        if secret.kind == types::SecretOrConfigKind::Config
+            && self.view.web_settings().traefik_file.as_ref() == Some(name)
+        {
+            let content = content.ok_or_else(|| "change that setting first".to_owned());
+            return content.and_then(::web::parse_traefik_file).map(drop).map_err(|reason| {
+                let message = format!("config {name} is in use as --traefik-file: {reason}");
+                Fault::new(ErrorCode::FailedPrecondition, message)
+            });
+        }
+
         let text = content.map(|bytes| base::decode_text(bytes).unwrap_or_default());
         for spec in self.view.services().map(|service| &service.spec) {
             let is_this =
@@ -77,7 +88,6 @@ impl ClusterRequest {
                     (Some(text), _) => types::web::parse_users(text).map(drop),
                 };
                 checked.map_err(|reason| {
-                    let name = &secret.spec.name;
                     let user = format!("{} of service {}", route.host, spec.name);
                     let message = format!("secret {name} is in use by {user}: {reason}");
                     Fault::new(ErrorCode::FailedPrecondition, message)
@@ -166,6 +176,9 @@ pub(super) fn follow_settings(view: &Snapshot, spec: &ClusterSpec) -> Result<Vec
     if let Some(name) = spec.web_settings().api_name {
         ::web::check_api_name(view, &name)?;
     }
+    ::web::load_traefik_file(view, &spec.web_settings())
+        .map_err(|reason| Fault::invalid("--traefik-file", reason))?;
+
     let dialect = spec.label_dialect(view.format_level());
     let is_in_mesh =
         |it: &types::Service| view.revision(it.id, it.revision).is_some_and(|it| it.mesh);

@@ -1,9 +1,13 @@
 //! Parses `shoal.http` and the labels that go with it.
 
+use super::access_labels::{
+    self, HTTP_ALLOW, HTTP_FORWARD_AUTH, HTTP_FORWARD_AUTH_HEADERS, HTTP_MAINTENANCE,
+    HTTP_RATE_LIMIT,
+};
 use super::names::{check_path, parse_header, parse_host};
 use super::{
-    CertificateSource, HTTP_PORT, ROUTES_PER_SERVICE_MAX, RouteAction, RouteOptions, UserList,
-    WebRoute, WebSpec,
+    CertificateSource, Compression, EntryPoints, HTTP_PORT, Middleware, ROUTES_PER_SERVICE_MAX,
+    RouteAction, RouteOptions, RouteStep, WebRoute, WebSpec, reachable_names,
 };
 use crate::{Fault, Labels};
 
@@ -27,7 +31,21 @@ pub const HTTP_PROTOCOL: &str = "shoal.http-protocol";
 pub const HTTP_CERT: &str = "shoal.http-cert";
 /// A name that reaches only the new tasks of a canary or blue-green update.
 pub const HTTP_PREVIEW: &str = "shoal.http-preview";
+/// `true` compresses responses.
+pub const HTTP_COMPRESS: &str = "shoal.http-compress";
+/// A number. Of several services with the same name, the one with the highest number has it.
+pub const HTTP_PRIORITY: &str = "shoal.http-priority";
 
+/// The options that managers before format level 5 don't know.
+pub const LEVEL_5_LABELS: [&str; 7] = [
+    HTTP_ALLOW,
+    HTTP_FORWARD_AUTH,
+    HTTP_FORWARD_AUTH_HEADERS,
+    HTTP_RATE_LIMIT,
+    HTTP_COMPRESS,
+    HTTP_MAINTENANCE,
+    HTTP_PRIORITY,
+];
 const OPTIONS: [&str; 9] = [
     HTTP_REDIRECT,
     HTTP_AUTH,
@@ -39,28 +57,47 @@ const OPTIONS: [&str; 9] = [
     HTTP_CERT,
     HTTP_PREVIEW,
 ];
+const COMPRESSED_TYPES: [&str; 6] = [
+    "text/*",
+    "application/json",
+    "application/javascript",
+    "application/xml",
+    "application/wasm",
+    "image/svg+xml",
+];
 pub(super) const STICKY_COOKIE: &str = "shoal-task";
 
-pub(super) fn parse(labels: &Labels) -> Result<Vec<WebRoute>, Fault> {
-    let Some(list) = labels.get(HTTP) else { return Ok(Vec::new()) };
+pub(super) fn parse(labels: &Labels) -> Result<WebSpec, Fault> {
+    let Some(list) = labels.get(HTTP) else { return Ok(WebSpec::default()) };
+    let options = [&OPTIONS[..], &LEVEL_5_LABELS[..]].concat();
     // A misspelled option could leave a route without its password.
     let is_unknown =
-        |key: &&String| key.starts_with(HTTP) && *key != HTTP && !OPTIONS.contains(&key.as_str());
+        |key: &&String| key.starts_with(HTTP) && *key != HTTP && !options.contains(&key.as_str());
     if let Some(key) = labels.keys().find(is_unknown) {
         return Err(
-            Fault::invalid(key, "unknown label").hint(format!("use {}", OPTIONS.join(", ")))
+            Fault::invalid(key, "unknown label").hint(format!("use {}", options.join(", ")))
         );
     }
     let shared = shared_settings(labels)?;
     let strips = flag(labels, HTTP_STRIP)?;
     let mut routes = Vec::new();
+    let mut login_ports = Vec::new();
     for item in items(list) {
+        if let Some(Ok(port @ 1..)) = item.strip_prefix(':').map(str::parse::<u16>) {
+            login_ports.push(port);
+            continue;
+        }
         let (host, path, port) = parse_item(item).map_err(|reason| Fault::invalid(HTTP, reason))?;
         let mut route =
             WebRoute { host, path, action: RouteAction::Forward(port), ..shared.clone() };
-        route.options.strip_prefixes.extend(strips.then(|| route.path.clone()));
+        let strip = strips.then(|| Middleware::StripPrefix(vec![route.path.clone()]));
+        route.steps.extend(strip.map(RouteStep::Ready));
         add_route(&mut routes, route, HTTP)?;
     }
+    if routes.is_empty() && !login_ports.is_empty() {
+        return Ok(WebSpec { login_ports, ..WebSpec::default() });
+    }
+
     let Some(first) = routes.first().map(|route| route.host.clone()) else {
         return Err(Fault::invalid(HTTP, "specify a name, such as shop.example.com:8000"));
     };
@@ -73,6 +110,8 @@ pub(super) fn parse(labels: &Labels) -> Result<Vec<WebRoute>, Fault> {
             action: RouteAction::Redirect(first.clone()),
             certificate: shared.certificate.clone(),
             options: shared.options.clone(),
+            steps: Vec::from_iter(response_headers(labels)?.map(RouteStep::Ready)),
+            precedence: shared.precedence,
             ..WebRoute::default()
         };
         if route.host == first {
@@ -83,7 +122,7 @@ pub(super) fn parse(labels: &Labels) -> Result<Vec<WebRoute>, Fault> {
     if let Some(name) = labels.get(HTTP_PREVIEW) {
         add_preview(&mut routes, name, &first)?;
     }
-    Ok(routes)
+    Ok(WebSpec { routes, login_ports, ..WebSpec::default() })
 }
 
 /// Gives the preview name the paths, ports and restrictions of the service's first name.
@@ -104,24 +143,50 @@ fn add_preview(routes: &mut Vec<WebRoute>, name: &str, first: &str) -> Result<()
 
 /// A service's routes come from one kind of labels, so a restriction in the other kind would be
 /// dropped. `traefik` is what Traefik's labels ask for.
-pub(super) fn check_mix(labels: &Labels, traefik: &WebSpec) -> Result<(), Fault> {
+pub(super) fn check_mix(labels: &Labels, own: &WebSpec, traefik: &WebSpec) -> Result<(), Fault> {
     let has = |label: &&str| labels.contains_key(*label);
-    if !has(&HTTP) {
+    if own.routes.is_empty() {
         // A preview name restricts nothing, and earlier releases ignored it here.
-        let mut options = OPTIONS.into_iter().filter(|option| *option != HTTP_PREVIEW);
-        let option = options.find(has).filter(|_| !traefik.routes.is_empty());
+        let mut options =
+            OPTIONS.into_iter().chain(LEVEL_5_LABELS).filter(|option| *option != HTTP_PREVIEW);
+        let option = options
+            .find(has)
+            .filter(|_| !traefik.routes.is_empty() || !traefik.hostless.is_empty());
         return option.map_or(Ok(()), |option| {
             let fault = Fault::invalid(option, "does not apply to routes from Traefik's labels");
             Err(fault.hint(format!("name the routes in {HTTP} instead")))
         });
     }
-    let is_restricted = traefik.routes.iter().any(|route| !route.users.is_empty())
-        || !traefik.rejections.is_empty();
-    if is_restricted && ![HTTP_AUTH, HTTP_CLIENTS].iter().any(has) {
+    if may_restrict(traefik)
+        && ![HTTP_AUTH, HTTP_CLIENTS, HTTP_ALLOW, HTTP_FORWARD_AUTH].iter().any(has)
+    {
         let fault = Fault::invalid(HTTP, "would replace Traefik's labels, which restrict access");
         return Err(fault.hint(format!("set {HTTP_AUTH} too, or remove traefik.enable")));
     }
     Ok(())
+}
+
+/// Anything that these labels don't define themselves counts as a restriction.
+fn may_restrict(traefik: &WebSpec) -> bool {
+    let is_tls = |route: &WebRoute| route.options.entry_points == EntryPoints::Tls;
+    let is_twin = |route: &WebRoute| {
+        !is_tls(route) && traefik.routes.iter().any(|it| is_tls(it) && it.has_same_requests(route))
+    };
+    let mut routes = traefik.routes.iter().chain(&traefik.hostless).filter(|it| !is_twin(it));
+    let names = reachable_names(routes.clone().flat_map(|it| &it.steps), &[&traefik.middlewares]);
+
+    let restricts = |step: &RouteStep| match step {
+        RouteStep::Ready(Middleware::RedirectRegex(_)) | RouteStep::Named(_) => false,
+        RouteStep::Ready(middleware) => middleware.restricts(),
+        RouteStep::Users(_) => true,
+    };
+    let has_restriction = names.into_iter().any(|name| {
+        let steps = traefik.middlewares.get(name).and_then(|it| it.steps.as_ref().ok());
+        steps.is_none_or(|steps| steps.iter().any(restricts))
+    });
+    has_restriction
+        || !traefik.rejections.is_empty()
+        || routes.any(|it| it.rule.is_some() || it.router.iter().any(|it| it.tls_options.is_some()))
 }
 
 fn add_route(routes: &mut Vec<WebRoute>, route: WebRoute, label: &str) -> Result<(), Fault> {
@@ -136,7 +201,7 @@ fn add_route(routes: &mut Vec<WebRoute>, route: WebRoute, label: &str) -> Result
     Ok(())
 }
 
-fn items(list: &str) -> impl Iterator<Item = &str> {
+pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split([',', '\n']).map(str::trim).filter(|item| !item.is_empty())
 }
 
@@ -177,6 +242,40 @@ fn shared_settings(labels: &Labels) -> Result<WebRoute, Fault> {
             return Err(Fault::invalid(HTTP_PROTOCOL, format!("`{other}`: use http or h2c")));
         }
     };
+    let options = RouteOptions {
+        allows_http,
+        is_h2c,
+        sticky_cookie: if flag(labels, HTTP_STICKY)? { STICKY_COOKIE } else { "" }.to_owned(),
+        ..RouteOptions::default()
+    };
+    let precedence = labels.get(HTTP_PRIORITY).map_or(Ok(0), |text| text.trim().parse::<i64>());
+    let precedence = precedence.map_err(|_| Fault::invalid(HTTP_PRIORITY, "use a whole number"))?;
+    Ok(WebRoute {
+        certificate,
+        steps: steps(labels)?,
+        client_ca,
+        options,
+        precedence,
+        ..WebRoute::default()
+    })
+}
+
+fn steps(labels: &Labels) -> Result<Vec<RouteStep>, Fault> {
+    let first = response_headers(labels)?.into_iter().chain(access_labels::parse(labels)?);
+    let mut steps: Vec<_> = first.map(RouteStep::Ready).collect();
+    steps.extend(secret(labels, HTTP_AUTH)?.map(RouteStep::Users));
+    steps.extend(access_labels::maintenance(labels)?.map(RouteStep::Ready));
+
+    if flag(labels, HTTP_COMPRESS)? {
+        let bytes_min = Compression::DEFAULT_BYTES_MIN;
+        let included_types = COMPRESSED_TYPES.map(str::to_owned).to_vec();
+        let compression = Compression { bytes_min, included_types, ..Compression::default() };
+        steps.push(RouteStep::Ready(Middleware::Compress(compression)));
+    }
+    Ok(steps)
+}
+
+fn response_headers(labels: &Labels) -> Result<Option<Middleware>, Fault> {
     let header = |line: &str| {
         let missing = || format!("`{line}`: use `Name: value`, one header on each line");
         let parsed = line.split_once(':').ok_or_else(missing);
@@ -185,15 +284,8 @@ fn shared_settings(labels: &Labels) -> Result<WebRoute, Fault> {
     };
     let lines = labels.get(HTTP_HEADERS).map_or("", String::as_str).lines();
     let headers = lines.filter(|line| !line.trim().is_empty()).map(header);
-    let options = RouteOptions {
-        allows_http,
-        is_h2c,
-        sticky_cookie: if flag(labels, HTTP_STICKY)? { STICKY_COOKIE } else { "" }.to_owned(),
-        response_headers: headers.collect::<Result<_, _>>()?,
-        ..RouteOptions::default()
-    };
-    let users = Vec::from_iter(secret(labels, HTTP_AUTH)?.map(UserList::Secret));
-    Ok(WebRoute { certificate, users, client_ca, options, ..WebRoute::default() })
+    let response = headers.collect::<Result<Vec<_>, _>>()?;
+    Ok((!response.is_empty()).then_some(Middleware::Headers { request: Vec::new(), response }))
 }
 
 /// An empty value is an error, because it is usually a variable that wasn't set.

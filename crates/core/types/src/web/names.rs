@@ -1,6 +1,8 @@
 //! Validates and compares the host names, paths and headers in routes.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
+
+use ipnet::IpNet;
 
 const NAME_BYTES_MAX: usize = 253;
 const LABEL_BYTES_MAX: usize = 63;
@@ -70,6 +72,11 @@ pub(super) fn check_path(path: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!("`{path}` is not a path such as /api: use letters, digits and -._~@+="))
+}
+
+pub(super) fn parse_subnet(text: &str) -> Result<IpNet, String> {
+    let parsed = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+    parsed.map_err(|_| format!("`{text}` is not an address or a subnet, such as 10.0.0.0/8"))
 }
 
 pub(super) fn is_token(text: &str) -> bool {

@@ -7,8 +7,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::RouteOptions;
+use super::{Matcher, Middleware, RouteOptions};
 use crate::RedactedString;
+
+/// The host of the routes for names that have neither their own routes nor a wildcard's.
+pub const ANY_HOST: &str = "*";
 
 /// New or changed parts by [`WebPart::key`]. `None` removes a part.
 pub type WebChanges = BTreeMap<String, Option<Arc<WebPart>>>;
@@ -44,7 +47,7 @@ impl WebPart {
     #[must_use]
     pub fn key(&self) -> String {
         match self {
-            Self::Route(route) => format!("route {}{}", route.host, route.path),
+            Self::Route(route) => format!("route {}{}{}", route.host, route.sort_key, route.path),
             Self::Certificate { name, .. } => format!("certificate {name}"),
             Self::Challenge { token, .. } => format!("challenge {token}"),
             Self::Passthrough(_) => "passthrough".to_owned(),
@@ -77,17 +80,59 @@ impl Passthrough {
     }
 }
 
-/// A route with the contents of its secrets filled in.
+/// The kinds of connection on which a route competes for requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum EntryPoints {
+    Plain,
+    Tls,
+    #[default]
+    Both,
+}
+
+/// A route with its secrets and middlewares filled in.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct ProxyRoute {
     pub host: String,
     pub path: String,
+    /// A request must match this as well as the host and the path.
+    pub rule: Option<Matcher>,
+    /// A host's routes are tried from the highest rank down, and then from the longest path down.
+    pub rank: usize,
+    /// Part of the route's key. Release 0.2.0 tries a host's routes from the last key to the first.
+    pub sort_key: String,
+    /// Routes with the same value share the counters of their limits.
+    pub router: String,
     pub target: RouteTarget,
-    /// Lists in `htpasswd` format, which must all accept the request's password.
-    pub users: Vec<RedactedString>,
     /// If this is set, clients need a certificate from one of these CAs, in PEM format.
     pub client_ca: Option<String>,
+    pub middlewares: Vec<Middleware>,
     pub options: RouteOptions,
+}
+
+impl ProxyRoute {
+    /// The IDs of the services that the proxy connects to for this route.
+    pub fn services(&self) -> impl Iterator<Item = &str> {
+        let logins = self.middlewares.iter().filter_map(|middleware| match middleware {
+            Middleware::ForwardAuth(login) => Some(login.service.as_str()),
+            _ => None,
+        });
+        logins.chain(match &self.target {
+            RouteTarget::Service { id, .. } => Some(id.as_str()),
+            _ => None,
+        })
+    }
+
+    #[must_use]
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(self).unwrap_or_default()
+    }
+
+    /// Returns `None` if any part of the route is unknown to this release.
+    #[must_use]
+    pub fn from_json(text: &str) -> Option<Self> {
+        serde_json::from_str(text).ok()
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,6 +145,8 @@ pub enum RouteTarget {
     Redirect(String),
     /// The local daemon's API.
     Api,
+    /// Traefik's `noop@internal`, which responds with status 418.
+    Noop,
     /// All requests are rejected.
     #[default]
     Blocked,

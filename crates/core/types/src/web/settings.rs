@@ -1,6 +1,6 @@
 //! The cluster's settings for the proxy and for certificates. They are labels on the cluster.
 
-use super::{LabelDialect, parse_host};
+use super::{LabelDialect, RouteStep, parse_host};
 use crate::{ClusterSpec, Fault, limits};
 
 /// The host name under which the managers serve the API to callers with a token.
@@ -9,6 +9,10 @@ pub const API_NAME: &str = "shoal.api-name";
 pub const TRAEFIK_LABELS: &str = "shoal.traefik-labels";
 /// The `LABEL=VALUE` pairs, separated by commas, that mark the services of the public Traefik.
 pub const TRAEFIK_CONSTRAINT: &str = "shoal.traefik-constraint";
+/// The config with Traefik's dynamic configuration, to which `@file` refers.
+pub const TRAEFIK_FILE: &str = "shoal.traefik-file";
+/// The middlewares that come first on every Traefik router, like those of an entry point.
+pub const TRAEFIK_MIDDLEWARES: &str = "shoal.traefik-middlewares";
 /// ACME directory URLs, separated by commas.
 pub const ACME_URL: &str = "shoal.acme-url";
 /// The contact address of the ACME account.
@@ -23,6 +27,8 @@ pub struct WebSettings {
     pub acme_urls: Vec<String>,
     pub acme_email: Option<String>,
     pub traefik_constraints: Vec<(String, String)>,
+    pub traefik_file: Option<String>,
+    pub traefik_middlewares: Vec<RouteStep>,
 }
 
 impl ClusterSpec {
@@ -30,11 +36,14 @@ impl ClusterSpec {
     pub fn web_settings(&self) -> WebSettings {
         let urls = self.labels.get(ACME_URL).map_or(LETS_ENCRYPT, String::as_str);
         let constraints = self.labels.get(TRAEFIK_CONSTRAINT).and_then(|it| parse_constraints(it));
+        let middlewares = self.labels.get(TRAEFIK_MIDDLEWARES).map_or("", String::as_str);
         WebSettings {
             api_name: self.labels.get(API_NAME).and_then(|name| parse_host(name).ok()),
             acme_urls: urls.split(',').map(|url| url.trim().to_owned()).collect(),
             acme_email: self.labels.get(ACME_EMAIL).cloned(),
             traefik_constraints: constraints.unwrap_or_default(),
+            traefik_file: self.labels.get(TRAEFIK_FILE).cloned(),
+            traefik_middlewares: super::traefik::middlewares::references(middlewares, ""),
         }
     }
 
@@ -58,6 +67,9 @@ impl ClusterSpec {
                 TRAEFIK_CONSTRAINT => parse_constraints(value).is_none().then(|| {
                     format!("`{value}`: use LABEL=VALUE, such as traefik.constraint-label=public")
                 }),
+                TRAEFIK_FILE | TRAEFIK_MIDDLEWARES if level < limits::WEB_SAFETY_LEVEL => {
+                    return Err(crate::validate::needs_upgrade(&label.replace("shoal.", "--")));
+                }
                 ACME_URL => (!value.split(',').all(|url| url.trim().starts_with("https://")))
                     .then(|| format!("`{value}`: use a directory URL that starts with https://")),
                 ACME_EMAIL => (!value.contains('@') || value.contains([',', ' ', '?']))

@@ -30,7 +30,7 @@ fn a_preview_name_is_claimed_and_restricted_like_the_first_name() {
                   shoal.http-auth=users
                   shoal.http-clients=ca
                   shoal.http-preview=";
-    let routes = read(&format!("{labels}Next.test")).unwrap().into_claims();
+    let routes = read(&format!("{labels}Next.test")).unwrap().routes;
     let preview =
         |at: usize| WebRoute { host: "next.test".into(), is_preview: true, ..routes[at].clone() };
     assert_eq!(routes[3..], [preview(0), preview(1)]);
@@ -56,10 +56,11 @@ fn names_paths_ports_and_options_are_read() {
     ];
     assert_eq!(summary(&spec), expected);
     let api = &spec.routes[1];
-    assert_eq!(api.options.strip_prefixes, ["/api"]);
+    assert_eq!(api.steps[2], RouteStep::Ready(Middleware::StripPrefix(vec!["/api".into()])));
     assert_eq!(api.secrets().collect::<Vec<_>>(), ["users"]);
     let headers = [("x-one".to_owned(), "1".to_owned()), ("server".to_owned(), String::new())];
-    assert_eq!(api.options.response_headers, headers);
+    let headers = Middleware::Headers { request: Vec::new(), response: headers.to_vec() };
+    assert_eq!(api.steps[0], RouteStep::Ready(headers));
 }
 
 #[test]
@@ -81,6 +82,15 @@ fn an_error_names_its_label() {
         (HTTP_HEADERS, "no colon"),
         (HTTP_PROTOCOL, "grpc"),
         (HTTP_STICKY, "yes"),
+        (HTTP_ALLOW, ""),
+        (HTTP_ALLOW, "10.0.0.0/33"),
+        (HTTP_FORWARD_AUTH, "https://a.com"),
+        (HTTP_FORWARD_AUTH, "http://user@login"),
+        (HTTP_FORWARD_AUTH_HEADERS, "x-user"),
+        (HTTP_RATE_LIMIT, "0/s"),
+        (HTTP_RATE_LIMIT, "5/0s"),
+        (HTTP_MAINTENANCE, "off"),
+        (HTTP_PRIORITY, "high"),
     ] {
         let fault = read(&format!("shoal.http=a.com\n{label}={value}")).unwrap_err();
         assert_eq!(fault.field, label, "{value}");
@@ -117,52 +127,83 @@ fn a_typical_traefik_service_needs_no_changes() {
          S.app.loadbalancer.server.port=8000",
     );
     assert_eq!([&spec.warnings[..], &spec.rejections].concat(), [""; 0]);
-    let names = ["a.com/api", "a.com/docs", "a.com", "b.com"];
+    let names = ["a.com/api", "a.com/docs", "a.com", "b.com", "a.com", "b.com"];
     assert_eq!(summary(&spec), names.map(|name| format!("{name} Forward(8000)")));
-    let api = &spec.routes[0];
-    assert_eq!(api.users, [UserList::Inline(RedactedString("a:1\nb:2".into()))]);
-    assert_eq!(api.options.response_headers[0].1, "max-age=60");
-    assert!(spec.routes.iter().all(|route| !route.options.allows_http));
+    let used = reachable_names(spec.routes[0].steps.iter(), &[&spec.middlewares]);
+    assert_eq!(Vec::from_iter(used), ["auth", "both", "strip", "sts"]);
+    let first = |name: &str| spec.middlewares[name].steps.clone().unwrap().remove(0);
+    let RouteStep::Ready(Middleware::BasicAuth(auth)) = first("auth") else { panic!() };
+    assert_eq!(auth.users.0, "a:1\nb:2");
+    let RouteStep::Ready(Middleware::Headers { response, .. }) = first("sts") else { panic!() };
+    assert_eq!(response[0].1, "max-age=60");
+    assert!(spec.routes[..4].iter().all(|route| !route.options.allows_http));
+    assert!(spec.routes[4..].iter().all(|route| route.options.allows_http));
 }
 
 #[test]
-fn a_traefik_label_that_may_restrict_access_blocks_its_route() {
-    for extra in [
-        "R.admin.middlewares=elsewhere",
-        "R.admin.middlewares=auth@file\nM.auth.basicauth.users=a:1",
-        "R.admin.middlewares=m\nM.m.ipallowlist.sourcerange=10.0.0.0/8",
-        "R.admin.middlewares=m\nM.m.basicauth.usersfile=/users",
-        "R.admin.middlewares=m\nM.m.basicauth.realm=only",
-        "R.admin.middlewares=m\nM.m.forwardauth.address=http://login",
-        "R.admin.middlewares=m\nM.m.chain.middlewares=m",
-        "R.admin.tls.options=clients@file",
-        "R.admin.entrypoints=vpn",
-        "R.admin.service=api@internal",
-        "R.twin.rule=Host(`a.com`) && PathPrefix(`/admin`)",
+fn a_host_pattern_claims_the_names_that_need_certificates() {
+    for (pattern, expected) in [
+        (r"^(www\.)?a\.com$", "a.com www.a.com"),
+        (r"^(x|y)\.a\.com$", "x.a.com y.a.com"),
+        (r"^(.+\.)?a\.com$", "*.a.com a.com"),
+        ("{sub:[a-z]+}.a.com", "*.a.com"),
+        (".+", ""),
     ] {
-        let rules = "R.all.rule=Host(`a.com`)\nR.admin.rule=Host(`a.com`) && PathPrefix(`/admin`)";
-        let spec = traefik(&format!("{rules}\n{extra}"));
-        let mut routes = summary(&spec);
-        routes.sort();
-        assert_eq!(routes, ["a.com Forward(80)", "a.com/admin Block"], "{extra}");
-        assert!(spec.rejections.concat().contains("not served"), "{extra}");
+        let spec = traefik(&format!("R.a.rule=HostRegexp(`{pattern}`)"));
+        let hosts: Vec<_> = spec.routes.iter().map(|it| it.host.as_str()).collect();
+        assert_eq!(hosts.join(" "), expected);
     }
-    let unknown = "R.all.rule=Host(`a.com`)\nR.x.rule=Host(`a.com`) && Method(`POST`)";
-    assert_eq!(summary(&traefik(unknown)), ["a.com Forward(80)"]);
-    assert_eq!(summary(&traefik(&format!("{unknown}\nR.x.middlewares=auth"))), ["a.com Block"]);
+}
+
+/// Returns a rule, and whether it matches a GET request for `a.com/x`.
+fn random_rule(random: &mut IdGenerator, depth: u32) -> (String, bool) {
+    let leaves = [
+        ("Host(`a.com`)", true),
+        ("Host(`b.com`)", false),
+        ("Host(\"*.com\")", true),
+        ("HostRegexp(`^a`)", true),
+        ("PathPrefix(`/x`)", true),
+        ("PathPrefix(`/xy`)", false),
+        ("Path(`/`)", false),
+        ("Unknown(`a`)", true),
+        ("Unknown(`b`)", false),
+    ];
+    if depth == 0 {
+        let (text, is_match) = leaves[random.random_below(leaves.len() as u64) as usize];
+        return (text.to_owned(), is_match);
+    }
+
+    let (a, b) = (random_rule(random, depth - 1), random_rule(random, depth - 1));
+    match random.random_below(3) {
+        0 => (format!("!{}", a.0), !a.1),
+        1 => (format!("({} && {})", a.0, b.0), a.1 && b.1),
+        _ => (format!("({} || {})", a.0, b.0), a.1 || b.1),
+    }
 }
 
 #[test]
-fn chains_cannot_multiply_a_large_middleware() {
-    let spec = traefik(&format!(
-        "R.a.rule=Host(`a.com`)\nR.a.middlewares={}\nM.c.chain.middlewares={}\n\
-         M.h.headers.customResponseHeaders.x={}",
-        "c,".repeat(1_000),
-        "h,".repeat(16),
-        "a".repeat(1_000),
-    ));
-    assert_eq!(summary(&spec), ["a.com Block"]);
-    assert!(spec.routes[0].options.response_headers.len() < 40);
+fn a_rule_is_listed_wherever_it_matches() {
+    let mut random = IdGenerator::new(71);
+    for round in 0..2_000 {
+        let (rule, is_match) = random_rule(&mut random, round % 4);
+        let spec = traefik(&format!("R.a.rule={rule}"));
+        let found = spec.routes.iter().chain(&spec.hostless).find(|it| {
+            (it.host == ANY_HOST || host_matches(&it.host, "a.com"))
+                && "/x".starts_with(&it.path)
+                && it.rule.iter().all(|rule| rule.verdicts(&["a.com"]) != [Some(false)])
+        });
+        match is_match {
+            true => assert!(found.is_some(), "{rule}"),
+            false => assert!(found.is_none_or(|it| it.rule.is_some()), "{rule}"),
+        }
+    }
+}
+
+#[test]
+fn a_sticky_cookie_keeps_its_attributes() {
+    let spec = traefik("R.a.rule=Host(`a.com`)\nS.a.loadbalancer.sticky.cookie.sameSite=none");
+    let attributes = spec.routes[0].options.sticky_attributes.clone().unwrap();
+    assert_eq!(attributes.same_site.as_deref(), Some("None"));
 }
 
 #[test]
@@ -173,14 +214,12 @@ fn mixing_both_kinds_of_labels_never_drops_a_restriction() {
     assert_eq!(read(&format!("{router}\nshoal.http-auth=users")).unwrap_err().field, HTTP_AUTH);
     assert_eq!(read(&protected).unwrap_err().field, HTTP);
     assert!(read(&format!("{protected}\nshoal.http-auth=users")).is_ok());
-    let exact = traefik("R.a.rule=Host(`a.com`) && Path(`/admin`)\nR.a.middlewares=m@file");
-    assert_eq!(summary(&exact), ["a.com/admin Block"]);
 }
 
 #[test]
 fn harmless_traefik_labels_only_warn() {
     let spec = traefik(
-        "R.a.rule=Host(`a.com`)\nR.a.middlewares=gzip\nM.gzip.compress=true\n\
+        "R.a.rule=Host(`a.com`)\nR.a.observability.metrics=true\n\
          traefik.tcp.routers.b.rule=x",
     );
     assert_eq!((summary(&spec), spec.warnings.len()), (vec!["a.com Forward(80)".to_owned()], 2));
@@ -232,14 +271,13 @@ fn traefik_labels_that_are_not_listed_as_harmless_block_the_route() {
         "R.a.Middlewares=auth\nR.a.middlewares=",
         "R.a.priority=high",
         "R.a.priorityclass=1",
-        "R.a.middlewares=m\nM.m.headers.allowedhosts[0]=b.com",
         "S.a.loadbalancer.server.url=http://login",
         "S.a.weighted.services[0].name=b",
         "S.a.middlewares[0]=auth",
         "traefik.frontend.auth.basic.users=a:1",
         "traefik.admin.frontend.whitelist.sourcerange=10.0.0.0/8",
         "traefik.tls.options.default.clientauth.cafiles=ca.pem",
-        "R.b.rule=Host(`a.com`) && Method(`POST`)\nR.b.service=noop@internal",
+        "R.b.rule=Host(`a.com`) && Method(\nR.b.middlewares=auth",
     ] {
         let spec = traefik(&format!("R.a.rule=Host(`a.com`)\n{extra}"));
         assert_eq!(summary(&spec), ["a.com Block"], "{extra}");
@@ -250,8 +288,7 @@ fn traefik_labels_that_are_not_listed_as_harmless_block_the_route() {
 #[test]
 fn a_router_claims_every_host_on_which_it_may_block_others() {
     let spec = traefik("R.a.rule=Host(`a.com`) && !Method(`GET`)\nR.a.middlewares=auth");
-    assert!(spec.routes.is_empty());
-    assert_eq!(spec.into_claims()[0].host, "a.com");
+    assert_eq!(spec.routes[0].host, "a.com");
 }
 
 #[test]
@@ -277,13 +314,4 @@ fn without_a_constraint_only_an_instance_that_is_called_public_is_served() {
         let web = spec.public_web(LabelDialect::ShoalAndTraefik, &WebSettings::default()).unwrap();
         assert_eq!(web.routes[0].action != RouteAction::Block, is_served, "{label}={value}");
     }
-}
-
-#[test]
-fn a_redirect_without_entry_points_opens_no_path_over_https() {
-    let spec = traefik(
-        "R.a.rule=Host(`a.com`) && PathPrefix(`/api`)\nR.a.tls=true
-         R.b.rule=Host(`a.com`)\nR.b.middlewares=m\nM.m.redirectscheme.scheme=https",
-    );
-    assert_eq!(summary(&spec), ["a.com/api Forward(80)", "a.com Block"]);
 }

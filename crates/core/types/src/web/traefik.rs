@@ -3,15 +3,19 @@
 //! Each label is implemented, listed in [`harmless`], or makes its routes reject all requests.
 
 mod config;
+pub(super) mod file;
 mod harmless;
 pub(super) mod instance;
-mod middlewares;
+pub(super) mod middlewares;
+mod reader;
+mod restrictions;
 mod router;
 mod rule;
+mod scopes;
 
 use self::config::{Config, is_true};
 use self::router::Router;
-use super::{EntryPoints, ROUTES_PER_SERVICE_MAX, RouteAction, RouteGuard, WebRoute, WebSpec};
+use super::{ANY_HOST, EntryPoints, ROUTES_PER_SERVICE_MAX, RouteAction, WebRoute, WebSpec};
 use crate::Labels;
 
 const ENABLE: &str = "traefik.enable";
@@ -30,46 +34,31 @@ pub(super) fn parse(labels: &Labels) -> WebSpec {
     // Traefik accepts more spellings. Those give the tasks no address for the proxy, but their
     // restrictions still count.
     let enable = labels.iter().find(|(label, _)| label.eq_ignore_ascii_case(ENABLE));
-    let guards = match enable {
-        Some((_, value)) if is_true(value) => translate(labels).guards,
-        None if labels.keys().any(|key| key.starts_with("traefik.http.routers.")) => Vec::new(),
+    let mut spec = match enable {
+        Some((_, value)) if is_true(value) => translate(labels),
+        None if labels.keys().any(|key| key.starts_with("traefik.http.routers.")) => {
+            WebSpec::default()
+        }
         _ => return WebSpec::default(),
     };
-    let warnings = vec![format!("Traefik's labels are ignored without {ENABLE}=true")];
-    WebSpec { guards, warnings, ..WebSpec::default() }
+    spec.warnings = vec![format!("Traefik's labels are ignored without {ENABLE}=true")];
+    spec.rejections.clear();
+    spec.block_all();
+    spec
 }
 
 fn translate(labels: &Labels) -> WebSpec {
     let mut spec = WebSpec::default();
     let config = Config::read(labels, &mut spec);
-    let mut must_block_all = !spec.rejections.is_empty();
+    spec.middlewares = middlewares::read_all(&config, "");
+    let has_unknown_label = !spec.rejections.is_empty();
+    add_routers(&config, &mut spec);
 
-    // A router for HTTPS takes its names first. Its twin for plain HTTP normally only redirects,
-    // which the proxy does anyway.
-    let routers = config.routers.iter().take(ROUTERS_MAX);
-    let mut routers: Vec<_> = routers.map(|(name, it)| Router::read(&config, name, it)).collect();
-    routers.sort_by_key(|router| router.rank.entry_points != EntryPoints::Tls);
-    let has_tls = routers.first().is_some_and(|it| it.rank.entry_points == EntryPoints::Tls);
-    let is_full = |spec: &WebSpec| {
-        spec.routes.len() > ROUTES_PER_SERVICE_MAX || spec.guards.len() > ROUTERS_MAX
-    };
-    for router in &routers {
-        match rule::parse(router.rule) {
-            _ if is_full(&spec) => break,
-            Ok(matches) => add_routes(router, matches, has_tls, &mut spec),
-            Err(reason) => must_block_all |= add_unreadable(router, &reason, &mut spec),
-        }
-    }
-
-    if is_full(&spec) || config.routers.len() > ROUTERS_MAX {
-        let limit = ROUTES_PER_SERVICE_MAX;
-        spec.rejections
-            .push(format!("a service can have at most {limit} names, so none is served"));
-        spec.routes.truncate(limit);
-        must_block_all = true;
-    }
-    if must_block_all {
+    if has_unknown_label {
         spec.block_all();
+        for definition in spec.middlewares.values_mut() {
+            definition.steps = Err("its service has a label that is not supported".to_owned());
+        }
     }
     for messages in [&mut spec.warnings, &mut spec.rejections] {
         messages.sort();
@@ -78,71 +67,68 @@ fn translate(labels: &Labels) -> WebSpec {
     spec
 }
 
-/// `has_tls` says whether the service has any router for HTTPS.
-fn add_routes(
-    router: &Router<'_>,
-    matches: Vec<(String, String)>,
-    has_tls: bool,
-    spec: &mut WebSpec,
-) {
-    for (host, path) in matches {
-        let mut route = WebRoute { host, path, ..router.route.clone() };
-        let name = format!("{}{}", route.host, route.path);
-        let guard = router.guard(Some(route.host.clone()), route.path.clone());
-        let mut reason = router.rejection.clone();
-        let same = spec.routes.iter().position(|it| it.host == route.host && it.path == route.path);
-        let twin = same.and_then(|at| spec.routes[at].rank).filter(|_| !is_tls(&route));
+fn add_routers(config: &Config<'_>, spec: &mut WebSpec) {
+    let mut routers: Vec<_> = config
+        .routers
+        .iter()
+        .take(ROUTERS_MAX)
+        .map(|(name, it)| Router::read(config, name, it))
+        .collect();
+    routers.sort_by_key(|router| router.route.options.entry_points != EntryPoints::Tls);
+    let is_full = |spec: &WebSpec| spec.routes.len() + spec.hostless.len() > ROUTERS_MAX;
 
-        if let Some(twin) = twin.filter(|twin| twin.entry_points == EntryPoints::Tls) {
-            let is_more_than_a_redirect =
-                !route.users.is_empty() || router.rank.priority > twin.priority;
-            spec.guards.extend(guard.filter(|_| is_more_than_a_redirect));
-            continue;
-        } else if let Some(other) = same {
-            spec.routes[other].action = RouteAction::Block;
-            reason = Some(format!("another router has {name} too"));
-        } else {
-            // Traefik only ever redirects these requests, and the routers for HTTPS decide which
-            // of them reach the tasks.
-            if has_tls && router.only_redirects {
-                let covers = |it: &WebRoute| {
-                    is_tls(it) && it.host == route.host && route.path.starts_with(&it.path)
-                };
-                if spec.routes.iter().any(covers) {
-                    continue;
-                }
-                route.action = RouteAction::Block;
-                reason = Some(format!("no router for HTTPS has {name}"));
-            }
-            spec.routes.push(route);
+    let mut must_block_all = false;
+    for router in &routers {
+        if is_full(spec) {
+            break;
         }
+        if let Err(reason) = add_routes(router, spec) {
+            // The other routers would get its requests without its restrictions.
+            let may_restrict = !router.route.steps.is_empty() || router.rejection.is_some();
+            let affected = if may_restrict { "none of the routers are" } else { "it is not" };
+            spec.rejections.push(router.message(&format!("{reason}, so {affected} served")));
+            must_block_all |= may_restrict;
+        }
+    }
 
-        spec.guards.extend(guard);
-        spec.warnings.extend(router.warnings.iter().map(|it| router.message(it)));
-        spec.rejections
-            .extend(reason.map(|it| router.message(&format!("{it}, so it is not served"))));
+    if is_full(spec) || config.routers.len() > ROUTERS_MAX {
+        let limit = format!("a service's routers can have at most {ROUTERS_MAX} names and paths");
+        spec.rejections.push(format!("{limit}, so none is served"));
+        spec.routes.truncate(ROUTERS_MAX);
+        must_block_all = true;
+    }
+    if must_block_all {
+        spec.block_all();
     }
 }
 
-fn is_tls(route: &WebRoute) -> bool {
-    route.rank.is_some_and(|rank| rank.entry_points == EntryPoints::Tls)
-}
+/// Fails if there is no telling which requests the router takes.
+fn add_routes(router: &Router<'_>, spec: &mut WebSpec) -> Result<(), String> {
+    let invalid = "its rule is missing or invalid (write it like Host(`example.com`))";
+    let rule::Rule { matcher, problem } = rule::parse(router.rule).ok_or(invalid)?;
+    let too_many = || format!("its rule has more than {ROUTES_PER_SERVICE_MAX} alternatives");
+    let all = scopes::find(&matcher).ok_or_else(too_many)?;
+    let rule = (!scopes::are_exact(&matcher)).then_some(matcher);
+    let mut template = WebRoute { rule, ..router.route.clone() };
 
-/// Handles a router whose rule isn't supported. Returns `true` if the service's other routers
-/// must be blocked, because they would get its requests without its restrictions.
-fn add_unreadable(router: &Router<'_>, reason: &str, spec: &mut WebSpec) -> bool {
-    let may_restrict = router.has_middlewares || router.is_guard();
-    let affected = if may_restrict { "none of the routers are" } else { "it is not" };
-    spec.rejections.push(router.message(&format!("{reason}, so {affected} served")));
-
-    // Another service may serve the rest of that host.
-    let exact_paths = rule::parse(&router.rule.replace("Path(", "PathPrefix("));
-    for (host, path) in exact_paths.into_iter().flatten().filter(|_| may_restrict) {
-        if !spec.routes.iter().any(|it| it.host == host && it.path == path) {
-            spec.routes.push(WebRoute { host, path, ..WebRoute::default() });
-        }
+    let mut reason = problem.or_else(|| router.rejection.clone());
+    if reason.is_some() {
+        template.action = RouteAction::Block;
+    } else if all.is_empty() {
+        reason = Some("its rule requires two hosts or two paths at once".to_owned());
     }
-    let guards = rule::widen(router.rule).filter_map(|(host, path)| router.guard(host, path));
-    spec.guards.extend(guards.map(|guard| RouteGuard { users: None, ..guard }));
-    may_restrict
+
+    let mut is_twin = !all.is_empty() && template.options.entry_points == EntryPoints::Plain;
+    for (host, path) in all {
+        let list = if host == ANY_HOST { &mut spec.hostless } else { &mut spec.routes };
+        let route = WebRoute { host, path, ..template.clone() };
+        is_twin &= list.iter().any(|it| !it.options.allows_http && it.has_same_requests(&route));
+        list.push(route);
+    }
+
+    spec.warnings.extend(router.warnings.iter().map(|it| router.message(it)));
+    // A blocked router for plain HTTP redirects to its twin for HTTPS, so the name still works.
+    let messages = if is_twin { &mut spec.warnings } else { &mut spec.rejections };
+    messages.extend(reason.map(|it| router.message(&format!("{it}, so it is not served"))));
+    Ok(())
 }

@@ -21,7 +21,7 @@ pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
     let plan = WebPlan::new(view);
     let settings = view.web_settings();
     let policy = KeyPolicy::new(view);
-    let summaries = plan.routes.values().filter_map(|planned| {
+    let summaries = plan.listed_routes().filter_map(|planned| {
         let route = &planned.route;
         let spec = planned.service.and_then(|id| view.service(id)).map(|service| &service.spec);
         let wanted = plan.certificates.get(&route.host).map(|wanted| wanted.request(&settings));
@@ -35,6 +35,7 @@ pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
                 RouteTarget::Service { port, .. } => format!("port {port}"),
                 RouteTarget::Redirect(host) => format!("redirect to {host}"),
                 RouteTarget::Api => "API".to_owned(),
+                RouteTarget::Noop => "middlewares only".to_owned(),
                 RouteTarget::Blocked => "blocked".to_owned(),
             },
             issuer: record.map(|it| it.current.issuer.clone()).unwrap_or_default(),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{harmless, instance};
 use crate::Labels;
-use crate::web::WebSpec;
+use crate::web::{TraefikFile, WebSpec};
 
 /// The options of one router, service or middleware. Keys are in lower case.
 pub(super) type Options<'a> = BTreeMap<String, &'a str>;
@@ -70,7 +70,16 @@ impl<'a> Config<'a> {
 pub(super) fn names<'a>(options: &Options<'a>, key: &str) -> Vec<&'a str> {
     let list = options.get(key).copied().unwrap_or_default();
     let local = |name: &'a str| name.trim_end_matches("@docker").trim_end_matches("@swarm");
-    list.split(',').map(str::trim).filter(|name| !name.is_empty()).map(local).collect()
+    items(list).map(local).collect()
+}
+
+pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {
+    let separator = if list.ends_with(TraefikFile::ITEM_END) { TraefikFile::ITEM_END } else { ',' };
+    list.split(separator).map(str::trim).filter(|item| !item.is_empty())
+}
+
+pub(super) fn is_false(value: &str) -> bool {
+    ["false", "f", "0"].iter().any(|it| value.eq_ignore_ascii_case(it))
 }
 
 pub(super) fn is_true(value: &str) -> bool {

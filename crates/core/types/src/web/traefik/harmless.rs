@@ -32,13 +32,12 @@ pub(super) const LABELS: &[&str] = &[
     "*.frontend.redirect",
 ];
 
-pub(super) const ROUTER_OPTIONS: &[&str] = &["tls.domains", "observability"];
+pub(super) const ROUTER_OPTIONS: &[&str] = &["observability"];
 
 /// Below a service's `loadbalancer`.
 pub(super) const BALANCER_OPTIONS: &[&str] = &[
     "healthcheck",
     "passivehealthcheck",
-    "passhostheader",
     "responseforwarding",
     "serverstransport",
     "strategy",
@@ -46,20 +45,26 @@ pub(super) const BALANCER_OPTIONS: &[&str] = &[
     "server.preservepath",
 ];
 
-pub(super) const MIDDLEWARES: &[&str] = &["compress", "retry", "circuitbreaker", "contenttype"];
+pub(super) const MIDDLEWARES: &[&str] = &[
+    "retry",
+    "circuitbreaker",
+    "contenttype",
+    "compress.defaultencoding",
+    "buffering.memrequestbodybytes",
+    "buffering.memresponsebodybytes",
+    "buffering.retryexpression",
+    "forwardauth.tls",
+    "forwardauth.headerfield",
+    "forwardauth.maxbodysize",
+];
+
+/// Below the file's `tls.options`. The proxy only has modern ciphers, and needs a known name.
+pub(super) const TLS_OPTIONS: &[&str] =
+    &["ciphersuites", "curvepreferences", "snistrict", "alpnprotocols", "preferserverciphersuites"];
 
 /// Below the `headers` middleware.
 pub(super) const HEADER_OPTIONS: &[&str] = &[
-    "accesscontrolallowcredentials",
-    "accesscontrolallowheaders",
-    "accesscontrolallowmethods",
     "accesscontrolalloworigin",
-    "accesscontrolalloworiginlist",
-    "accesscontrolalloworiginlistregex",
-    "accesscontrolexposeheaders",
-    "accesscontrolmaxage",
-    "addvaryheader",
-    "contentsecuritypolicyreportonly",
     "featurepolicy",
     "hostsproxyheaders",
     "isdevelopment",
@@ -84,8 +89,15 @@ mod tests {
     #[test]
     fn the_manual_lists_every_harmless_label() {
         let page = include_str!("../../../../../../docs/reference/traefik-labels.md");
-        let lists =
-            [UNNEEDED, LABELS, ROUTER_OPTIONS, BALANCER_OPTIONS, MIDDLEWARES, HEADER_OPTIONS];
+        let lists = [
+            UNNEEDED,
+            LABELS,
+            ROUTER_OPTIONS,
+            BALANCER_OPTIONS,
+            MIDDLEWARES,
+            HEADER_OPTIONS,
+            TLS_OPTIONS,
+        ];
         for entry in lists.concat() {
             assert!(page.contains(&format!("`{entry}`")), "{entry}");
         }

@@ -26,9 +26,7 @@ pub(in crate::web) fn keep_public(
     labels: &Labels,
     constraints: &[(String, String)],
 ) {
-    if spec.routes.iter().all(|route| route.rank.is_none())
-        || constraints.iter().any(|(label, value)| labels.get(label) == Some(value))
-    {
+    if constraints.iter().any(|(label, value)| labels.get(label) == Some(value)) {
         return;
     }
 
@@ -38,7 +36,10 @@ pub(in crate::web) fn keep_public(
     };
     let reason = if !constraints.is_empty() {
         // Its routers never competed with those of the public instance.
-        spec.guards.clear();
+        spec.hostless.clear();
+        spec.middlewares.clear();
+        let routers = spec.routes.iter_mut().filter_map(|route| route.router.as_mut());
+        routers.for_each(|router| router.priority = None);
         "the service's labels do not match the cluster's --traefik-constraint, so it is not served"
             .to_owned()
     } else if let Some(label) = spec.selectors.iter().find(|label| !is_public(label)) {
@@ -49,8 +50,10 @@ pub(in crate::web) fn keep_public(
     } else {
         return;
     };
-    spec.rejections.push(reason);
-    spec.block_all();
+    if spec.routes.iter().chain(&spec.hostless).any(|route| route.router.is_some()) {
+        spec.rejections.push(reason);
+        spec.block_all();
+    }
 }
 
 fn is_public_name(name: &str) -> bool {

@@ -1,29 +1,33 @@
 //! Reads the options of one Traefik router, and of the service that it leads to.
 
-use super::config::{Config, Options, names};
+use super::config::{Config, Options, is_false, items, names};
+use super::reader::Reader;
 use super::{harmless, middlewares};
 use crate::web::labels::STICKY_COOKIE;
-use crate::web::names::is_token;
+use crate::web::names::{check_path, is_token, parse_host};
 use crate::web::{
-    CertificateSource, EntryPoints, HTTP_PORT, RouteAction, RouteGuard, RouterRank, WebRoute,
+    CertificateSource, CookieAttributes, EntryPoints, HTTP_PORT, RouteAction, TraefikRouter,
+    WebRoute,
 };
 
-const OPTIONS: [&str; 7] =
-    ["rule", "priority", "entrypoints", "middlewares", "service", "tls", "tls.certresolver"];
+const OPTIONS: [&str; 8] = [
+    "rule",
+    "priority",
+    "entrypoints",
+    "middlewares",
+    "service",
+    "tls",
+    "tls.certresolver",
+    "tls.options",
+];
 const PLAIN_ENTRY_POINTS: &[&str] = &["web", "http"];
 const TLS_ENTRY_POINTS: &[&str] = &["websecure", "web-secure", "web-secured", "https"];
 
 pub(super) struct Router<'a> {
     name: &'a str,
     pub rule: &'a str,
-    pub rank: RouterRank,
-    /// Has everything but the host and the path.
+    /// Has everything but the host, the path and the rule.
     pub route: WebRoute,
-    pub has_middlewares: bool,
-    /// All it does is to redirect plain HTTP to HTTPS.
-    pub only_redirects: bool,
-    /// All of its entry points may be private addresses or ports.
-    is_private: bool,
     pub warnings: Vec<String>,
     /// Why it must not be served.
     pub rejection: Option<String>,
@@ -36,41 +40,34 @@ impl<'a> Router<'a> {
             None | Some(Ok(0)) => i64::try_from(rule.len()).unwrap_or(i64::MAX),
             Some(parsed) => parsed.unwrap_or(i64::MAX),
         };
-        let rank = RouterRank { priority, entry_points: entry_points(options) };
         let listed = names(options, "entrypoints");
         let is_public = |it: &&str| is_in(PLAIN_ENTRY_POINTS, it) || is_in(TLS_ENTRY_POINTS, it);
+        let is_private = !listed.is_empty() && !listed.iter().any(is_public);
 
-        let mut route = WebRoute { rank: Some(rank), ..WebRoute::default() };
+        let router = TraefikRouter {
+            name: name.to_owned(),
+            priority: (!is_private).then_some(priority),
+            tls_options: options.get("tls.options").map(|it| (*it).to_owned()),
+        };
+        let mut route = WebRoute { router: Some(router), ..WebRoute::default() };
         route.options.matches_partial_segments = true;
-        route.options.allows_http = true;
-        if rank.entry_points == EntryPoints::Plain {
+        route.options.entry_points = entry_points(options);
+        // Any other router may have relied on a redirect in Traefik's static configuration.
+        if route.options.entry_points == EntryPoints::Plain {
+            route.options.allows_http = true;
             route.certificate = CertificateSource::None;
         }
 
-        let mut router = Self {
-            name,
-            rule,
-            rank,
-            route,
-            has_middlewares: options.contains_key("middlewares"),
-            only_redirects: false,
-            is_private: !listed.is_empty() && !listed.iter().any(is_public),
-            warnings: Vec::new(),
-            rejection: None,
-        };
+        let mut router = Self { name, rule, route, warnings: Vec::new(), rejection: None };
         match router.apply(config, options) {
-            Ok(port) => router.route.action = RouteAction::Forward(port),
+            _ if is_private => {
+                let listed = listed.join(", ");
+                let fix = "use websecure, with an ipallowlist if it is";
+                router.rejection = Some(format!("entry point {listed} may be private ({fix})"));
+            }
+            Ok(action) => router.route.action = action,
             Err(reason) => router.rejection = Some(reason),
         }
-
-        let options = &mut router.route.options;
-        router.only_redirects = rank.entry_points != EntryPoints::Tls
-            && !options.allows_http
-            && options.redirects.is_empty()
-            && router.route.users.is_empty()
-            && router.rejection.is_none();
-        // Any other router may have relied on a redirect in Traefik's static configuration.
-        options.allows_http &= rank.entry_points == EntryPoints::Plain;
         router
     }
 
@@ -78,59 +75,45 @@ impl<'a> Router<'a> {
         format!("Traefik router {}: {text}", self.name)
     }
 
-    /// Returns `true` if it may keep public requests from the tasks.
-    pub(super) fn is_guard(&self) -> bool {
-        let restricts = !self.route.users.is_empty() || !self.route.options.redirects.is_empty();
-        !self.is_private && (restricts || self.rejection.is_some())
-    }
-
-    pub(super) fn guard(&self, host: Option<String>, path: String) -> Option<RouteGuard> {
-        self.is_guard().then(|| RouteGuard {
-            router: self.name.to_owned(),
-            host,
-            path,
-            rank: self.rank,
-            users: self.rejection.is_none().then(|| self.route.users.clone()),
-            redirects: self.route.options.redirects.clone(),
-        })
-    }
-
-    /// Returns the tasks' port, or the reason why the router must not be served.
-    fn apply(&mut self, config: &Config<'_>, options: &Options<'_>) -> Result<u16, String> {
-        for option in options.keys().filter(|option| !OPTIONS.contains(&option.as_str())) {
-            if !harmless::is_listed(harmless::ROUTER_OPTIONS, option) {
+    /// Fails with the reason why the router must not be served.
+    fn apply(&mut self, config: &Config<'_>, options: &Options<'_>) -> Result<RouteAction, String> {
+        for (option, value) in options.iter().filter(|(key, _)| !OPTIONS.contains(&key.as_str())) {
+            if option.starts_with("tls.domains") {
+                self.route.tls_domains.extend(items(value).filter_map(|it| parse_host(it).ok()));
+            } else if harmless::is_listed(harmless::ROUTER_OPTIONS, option) {
+                self.warnings.push(format!("{option} has no effect"));
+            } else {
                 return Err(format!("{option} is not supported"));
             }
-            self.warnings.push(format!("{option} has no effect"));
         }
         if let Some(text) = options.get("priority").filter(|it| it.parse::<i64>().is_err()) {
             return Err(format!("priority `{text}` is not a number"));
         }
-        if self.is_private {
-            let listed = names(options, "entrypoints").join(", ");
-            return Err(format!("entry point {listed} may be private"));
-        }
 
-        let mut bytes_left = middlewares::BYTES_MAX;
-        let mut apply_middlewares = |owner: &Options<'_>| {
-            names(owner, "middlewares").into_iter().try_for_each(|name| {
-                let Self { route, warnings, .. } = self;
-                middlewares::apply(&config.middlewares, name, route, warnings, 0, &mut bytes_left)
-            })
-        };
-        apply_middlewares(options)?;
-
+        self.add_middlewares(options);
         let none = Options::new();
-        let service = match names(options, "service").first() {
-            Some(name) => {
-                let missing = || format!("service {name} is not defined in these labels");
-                config.services.get(name).ok_or_else(missing)?
+        let service = match names(options, "service").first().copied() {
+            Some("noop@internal") => return Ok(RouteAction::Noop),
+            Some(name) if name.ends_with("@internal") => {
+                return Err(format!("service {name} is part of Traefik (remove the router)"));
             }
-            None if config.services.len() > 1 => return Err("it names no service".to_owned()),
+            Some(name) => config.services.get(name).ok_or_else(|| {
+                let fix = "move the router to the service that should get its requests";
+                format!("service {name} is not defined in these labels ({fix})")
+            })?,
+            None if config.services.len() > 1 => {
+                let label = format!("traefik.http.routers.{}.service", self.name);
+                return Err(format!("it names no service, and there are several (set {label})"));
+            }
             None => config.services.values().next().unwrap_or(&none),
         };
-        apply_middlewares(service)?;
-        self.apply_service(service)
+        self.add_middlewares(service);
+        self.apply_service(service).map(RouteAction::Forward)
+    }
+
+    fn add_middlewares(&mut self, owner: &Options<'_>) {
+        let list = owner.get("middlewares").copied().unwrap_or_default();
+        self.route.steps.extend(middlewares::references(list, ""));
     }
 
     fn apply_service(&mut self, service: &Options<'_>) -> Result<u16, String> {
@@ -147,7 +130,8 @@ impl<'a> Router<'a> {
                 ("sticky.cookie.name", _) if is_token(value) => {
                     options.sticky_cookie = (*value).to_owned();
                 }
-                ("sticky" | "sticky.cookie", "false") | ("passhostheader", "true") => {}
+                ("sticky" | "sticky.cookie", "false") => {}
+                ("passhostheader", _) => options.hides_host = is_false(value),
                 (sticky, _) if sticky.starts_with("sticky") => {
                     if options.sticky_cookie.is_empty() {
                         options.sticky_cookie = STICKY_COOKIE.to_owned();
@@ -159,8 +143,26 @@ impl<'a> Router<'a> {
                 _ => return Err(format!("{option} in its service is not supported")),
             }
         }
+
+        if !options.sticky_cookie.is_empty() {
+            let cookie = Reader::new(service, "loadbalancer.sticky.cookie");
+            options.sticky_attributes = Some(cookie_attributes(cookie)?);
+        }
         Ok(port)
     }
+}
+
+fn cookie_attributes(mut cookie: Reader<'_>) -> Result<CookieAttributes, String> {
+    let given = cookie.text("samesite").unwrap_or_default();
+    let same_site = ["None", "Lax", "Strict"].into_iter().find(|it| it.eq_ignore_ascii_case(given));
+    Ok(CookieAttributes {
+        is_secure: cookie.flag("secure")?,
+        is_http_only: cookie.flag("httponly")?,
+        same_site: same_site.map(str::to_owned),
+        max_age: cookie.number("maxage")?.unwrap_or(0),
+        path: cookie.text("path").map(|it| check_path(it).map(|()| it.to_owned())).transpose()?,
+        domain: cookie.text("domain").map(|it| parse_host(it.trim_matches('.'))).transpose()?,
+    })
 }
 
 fn entry_points(router: &Options<'_>) -> EntryPoints {
@@ -168,12 +170,13 @@ fn entry_points(router: &Options<'_>) -> EntryPoints {
         key.starts_with("tls.") || key == "tls" && !value.eq_ignore_ascii_case("false")
     };
     let listed = names(router, "entrypoints");
-    if router.iter().any(is_tls) || listed.iter().any(|it| is_in(TLS_ENTRY_POINTS, it)) {
+    let has = |list: &[&str]| listed.iter().any(|it| is_in(list, it));
+    if router.iter().any(is_tls) || has(TLS_ENTRY_POINTS) && !has(PLAIN_ENTRY_POINTS) {
         EntryPoints::Tls
     } else if !listed.is_empty() && listed.iter().all(|it| is_in(PLAIN_ENTRY_POINTS, it)) {
         EntryPoints::Plain
     } else {
-        EntryPoints::Unknown
+        EntryPoints::Both
     }
 }
 

@@ -1,155 +1,176 @@
-//! Parses the Traefik rules that consist of `Host` and `PathPrefix`, joined by `&&` and `||`.
-//! For any other rule, it finds the hosts and paths that the rule might match.
+//! Parses Traefik's rules, including the forms of version 2 that have several arguments.
 
-use crate::web::ROUTES_PER_SERVICE_MAX;
-use crate::web::names::{check_path, parse_host};
+use crate::web::names::{parse_host, parse_subnet};
+use crate::web::{Matcher, compile_pattern};
 
-const DEPTH_MAX: usize = 8;
+const DEPTH_MAX: usize = 12;
+/// A request may be matched against every pattern.
+const PATTERNS_MAX: usize = 16;
 
-/// One alternative of a rule.
-#[derive(Clone, Default)]
-struct Condition {
-    host: Option<String>,
-    path: Option<String>,
-    /// It only applies to some hosts, which can't be listed.
-    has_host_pattern: bool,
+pub(super) struct Rule {
+    pub matcher: Matcher,
+    /// If a part isn't supported, `matcher` includes every request that the rule might match.
+    pub problem: Option<String>,
 }
 
-/// Returns the host name and the path of each alternative.
-pub(super) fn parse(rule: &str) -> Result<Vec<(String, String)>, String> {
-    let mut parser = Parser { rest: rule, widens: false };
-    let conditions = parser.any(0)?;
-    if !parser.rest.trim().is_empty() {
-        return Err(unsupported());
-    }
-    let complete = |condition: Condition| {
-        let host = condition.host.ok_or("its rule doesn't name a host")?;
-        Ok((host, condition.path.filter(|path| path != "/").unwrap_or_default()))
-    };
-    let mut all = conditions.into_iter().map(complete).collect::<Result<Vec<_>, String>>()?;
-    all.sort();
-    all.dedup();
-    Ok(all)
-}
-
-/// Returns hosts and path prefixes that include every request that the rule matches. Alternatives
-/// with a pattern for their host are left out, because they would include the whole cluster.
-pub(super) fn widen(rule: &str) -> impl Iterator<Item = (Option<String>, String)> {
-    let conditions = Parser { rest: rule, widens: true }.any(0).unwrap_or_default();
-    conditions.into_iter().filter_map(|Condition { host, path, has_host_pattern }| {
-        let path = path.filter(|path| path != "/").unwrap_or_default();
-        (host.is_some() || !has_host_pattern).then_some((host, path))
-    })
-}
-
-fn unsupported() -> String {
-    "its rule may only use Host and PathPrefix, joined by && and ||".to_owned()
-}
-
-fn bounded(conditions: Vec<Condition>) -> Result<Vec<Condition>, String> {
-    if conditions.len() > ROUTES_PER_SERVICE_MAX {
-        return Err(format!("its rule has more than {ROUTES_PER_SERVICE_MAX} alternatives"));
-    }
-    Ok(conditions)
+/// Returns `None` if the syntax is invalid.
+pub(super) fn parse(text: &str) -> Option<Rule> {
+    let mut parser = Parser { rest: text, is_negated: false, patterns: 0, problem: None };
+    let matcher = parser.any(0)?;
+    parser.rest.trim().is_empty().then_some(Rule { matcher, problem: parser.problem })
 }
 
 struct Parser<'a> {
     rest: &'a str,
-    /// Anything that isn't supported counts as matching every request.
-    widens: bool,
+    is_negated: bool,
+    patterns: usize,
+    problem: Option<String>,
 }
 
-impl<'a> Parser<'a> {
+impl Parser<'_> {
     fn take(&mut self, word: &str) -> bool {
-        let rest = self.rest.trim_start();
-        let is_there = rest.get(..word.len()).is_some_and(|it| it.eq_ignore_ascii_case(word));
-        if is_there {
-            self.rest = &rest[word.len()..];
-        }
-        is_there
+        let rest = self.rest.trim_start().strip_prefix(word);
+        self.rest = rest.unwrap_or(self.rest);
+        rest.is_some()
     }
 
-    fn any(&mut self, depth: usize) -> Result<Vec<Condition>, String> {
-        let mut conditions = self.all(depth)?;
+    fn any(&mut self, depth: usize) -> Option<Matcher> {
+        let mut parts = vec![self.all(depth)?];
         while self.take("||") {
-            conditions.extend(self.all(depth)?);
-            conditions = bounded(conditions)?;
+            parts.push(self.all(depth)?);
         }
-        Ok(conditions)
+        Some(join(parts, Matcher::Any))
     }
 
-    fn all(&mut self, depth: usize) -> Result<Vec<Condition>, String> {
-        let mut conditions = self.term(depth)?;
+    fn all(&mut self, depth: usize) -> Option<Matcher> {
+        let mut parts = vec![self.term(depth)?];
         while self.take("&&") {
-            let others = self.term(depth)?;
-            let pairs =
-                conditions.iter().flat_map(|it| others.iter().map(move |other| (it, other)));
-            let both = |(first, second): (&Condition, &Condition)| {
-                let host = self.only(&first.host, &second.host)?;
-                let path = self.only(&first.path, &second.path)?;
-                let has_host_pattern = first.has_host_pattern || second.has_host_pattern;
-                Ok(Condition { host, path, has_host_pattern })
-            };
-            conditions = bounded(pairs.map(both).collect::<Result<_, String>>()?)?;
+            parts.push(self.term(depth)?);
         }
-        Ok(conditions)
+        Some(join(parts, Matcher::All))
     }
 
-    fn term(&mut self, depth: usize) -> Result<Vec<Condition>, String> {
-        if self.widens && depth < DEPTH_MAX && self.take("!") {
-            return self.term(depth + 1).map(|_| vec![Condition::default()]);
+    fn term(&mut self, depth: usize) -> Option<Matcher> {
+        if depth > DEPTH_MAX {
+            return None;
+        }
+        if self.take("!") {
+            self.is_negated = !self.is_negated;
+            let inner = self.term(depth + 1)?;
+            self.is_negated = !self.is_negated;
+            return Some(Matcher::Not(Box::new(inner)));
         }
 
-        let mut conditions = Vec::new();
-        if depth < DEPTH_MAX && self.take("(") {
-            conditions = self.any(depth + 1)?;
-        } else {
-            let (matcher, rest) = self.rest.split_once('(').ok_or_else(unsupported)?;
-            let matcher = matcher.trim().to_ascii_lowercase();
-            self.rest = rest;
-            while conditions.is_empty() || self.take(",") {
-                let text = self.quoted().ok_or_else(unsupported)?;
-                conditions.push(self.condition(&matcher, text)?);
-                conditions = bounded(conditions)?;
-            }
-        }
-        if self.take(")") { Ok(conditions) } else { Err(unsupported()) }
+        let matcher = if self.take("(") { self.any(depth + 1)? } else { self.call()? };
+        self.take(")").then_some(matcher)
     }
 
-    fn condition(&self, matcher: &str, text: &str) -> Result<Condition, String> {
-        let mut condition = Condition::default();
-        match (matcher, self.widens) {
-            ("host", false) => condition.host = Some(parse_host(text)?),
-            ("pathprefix", false) => condition.path = Some(check_path(text).map(|()| text.into())?),
-            (_, false) => return Err(unsupported()),
-            ("host" | "hostheader" | "hostregexp", true) => {
-                let literal = text.trim_matches(['^', '$']).replace("\\.", ".");
-                condition.host = parse_host(&literal).ok();
-                condition.has_host_pattern = true;
-            }
-            ("path" | "pathprefix", true) => {
-                condition.path = check_path(text).is_ok().then(|| text.to_owned());
-            }
-            (_, true) => {}
+    fn call(&mut self) -> Option<Matcher> {
+        let (name, rest) = self.rest.split_once('(')?;
+        let name = name.trim();
+        if !name.bytes().all(|byte| byte.is_ascii_alphabetic()) {
+            return None;
         }
-        Ok(condition)
-    }
-
-    fn only(
-        &self,
-        first: &Option<String>,
-        second: &Option<String>,
-    ) -> Result<Option<String>, String> {
-        if first.is_some() && second.is_some() && !self.widens {
-            return Err("its rule requires two hosts or two paths at once".to_owned());
-        }
-        Ok(first.clone().or_else(|| second.clone()))
-    }
-
-    fn quoted(&mut self) -> Option<&'a str> {
-        let quote = ["`", "\""].into_iter().find(|quote| self.take(quote))?;
-        let (text, rest) = self.rest.split_once(quote)?;
         self.rest = rest;
+        let mut arguments = vec![self.quoted()?];
+        while self.take(",") {
+            arguments.push(self.quoted()?);
+        }
+
+        let matcher = self.matcher(&name.to_ascii_lowercase(), &arguments);
+        Some(matcher.unwrap_or_else(|reason| {
+            self.problem = Some(format!("{name} in its rule: {reason}"));
+            let is_host = name.to_ascii_lowercase().starts_with("host");
+            match self.is_negated {
+                true => Matcher::Any(Vec::new()),
+                // A mistyped name must not block every other name.
+                false if is_host && !name.to_ascii_lowercase().ends_with("regexp") => {
+                    let hosts = arguments.iter().filter_map(|it| parse_host(it).ok());
+                    Matcher::Any(hosts.map(Matcher::Host).collect())
+                }
+                false => Matcher::All(Vec::new()),
+            }
+        }))
+    }
+
+    fn matcher(&mut self, name: &str, arguments: &[String]) -> Result<Matcher, String> {
+        Ok(match (name, arguments) {
+            ("header" | "headers", [key, value]) => {
+                Matcher::Header(key.to_ascii_lowercase(), value.clone())
+            }
+            ("headerregexp" | "headersregexp", [key, value]) => {
+                Matcher::HeaderRegexp(key.to_ascii_lowercase(), self.pattern(value)?)
+            }
+            ("query", [key, value]) if !key.contains('=') => {
+                Matcher::Query(key.clone(), value.clone())
+            }
+            ("queryregexp", [key, value]) => {
+                Matcher::QueryRegexp(key.clone(), self.pattern(value)?)
+            }
+            _ => {
+                let parts = arguments.iter().map(|text| self.single(name, text));
+                let parts = parts.collect::<Result<_, _>>()?;
+                if name == "query" { join(parts, Matcher::All) } else { join(parts, Matcher::Any) }
+            }
+        })
+    }
+
+    fn single(&mut self, name: &str, text: &str) -> Result<Matcher, String> {
+        Ok(match name {
+            _ if text.is_empty() => return Err("its argument is empty".to_owned()),
+            "host" | "hostheader" => Matcher::Host(parse_host(text)?),
+            "hostregexp" => {
+                Matcher::HostRegexp(self.pattern(from_template(text).as_deref().unwrap_or(text))?)
+            }
+            "path" | "pathprefix" if !text.starts_with('/') => {
+                return Err(format!("`{text}` must start with a slash"));
+            }
+            "path" | "pathprefix" | "query" if text.contains('{') => {
+                return Err(format!("`{text}` has a placeholder: use PathRegexp or QueryRegexp"));
+            }
+            "path" => Matcher::Path(text.to_owned()),
+            "pathprefix" => Matcher::PathPrefix(text.to_owned()),
+            "pathregexp" => Matcher::PathRegexp(self.pattern(text)?),
+            "method" => Matcher::Method(text.to_ascii_uppercase()),
+            "clientip" => Matcher::ClientIp(parse_subnet(text)?),
+            "query" => {
+                let (key, value) = text.split_once('=').unwrap_or((text, ""));
+                Matcher::Query(key.to_owned(), value.to_owned())
+            }
+            _ => return Err("no matcher has this name and number of arguments".to_owned()),
+        })
+    }
+
+    fn pattern(&mut self, text: &str) -> Result<String, String> {
+        self.patterns += 1;
+        if self.patterns > PATTERNS_MAX {
+            return Err(format!("a rule can have at most {PATTERNS_MAX} regular expressions"));
+        }
+        compile_pattern(text).map(|_| text.to_owned())
+    }
+
+    fn quoted(&mut self) -> Option<String> {
+        if self.take("`") {
+            let (text, rest) = self.rest.split_once('`')?;
+            self.rest = rest;
+            return Some(text.to_owned());
+        }
+
+        // Go's common escapes are the same as JSON's.
+        let mut strings = serde_json::Deserializer::from_str(self.rest).into_iter::<String>();
+        let text = strings.next()?.ok()?;
+        self.rest = self.rest.get(strings.byte_offset()..)?;
         Some(text)
     }
+}
+
+fn join(mut parts: Vec<Matcher>, combine: fn(Vec<Matcher>) -> Matcher) -> Matcher {
+    if parts.len() == 1 { parts.remove(0) } else { combine(parts) }
+}
+
+/// Translates a host of Traefik 2 that starts with a placeholder, such as `{sub:[a-z]+}.a.com`.
+fn from_template(text: &str) -> Option<String> {
+    let (placeholder, rest) = text.strip_prefix('{')?.split_once('}')?;
+    let pattern = placeholder.split_once(':').map_or("[^.]+", |(_, pattern)| pattern);
+    (!rest.contains('}')).then(|| format!("^(?:{pattern}){}$", rest.replace('.', "\\.")))
 }

@@ -1,0 +1,192 @@
+//! The steps that a request passes through, in order, before it reaches its route's target.
+//!
+//! Nodes are sent these types as JSON, so the names of their fields and variants must not change.
+//! All header names are in lower case.
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+
+use crate::RedactedString;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Middleware {
+    BasicAuth(BasicAuth),
+    AllowList {
+        ranges: Vec<IpNet>,
+        strategy: IpStrategy,
+        status: u16,
+    },
+    ForwardAuth(Box<ForwardAuth>),
+    /// A token bucket for each source, which gains `average` tokens in each period.
+    RateLimit {
+        average: u64,
+        period_ms: u64,
+        burst: u64,
+        source: RequestSource,
+    },
+    InFlightLimit {
+        amount: u64,
+        source: RequestSource,
+    },
+    /// The largest request body, in bytes.
+    BodyLimit(u64),
+    /// An empty value removes the header.
+    Headers {
+        request: Vec<(String, String)>,
+        response: Vec<(String, String)>,
+    },
+    Cors(Box<Cors>),
+    /// Removes the first prefix that matches.
+    StripPrefix(Vec<String>),
+    StripPrefixRegex(Vec<String>),
+    AddPrefix(String),
+    ReplacePath(String),
+    ReplacePathRegex {
+        pattern: String,
+        replacement: String,
+    },
+    RedirectScheme {
+        scheme: String,
+        port: Option<u16>,
+        is_permanent: bool,
+    },
+    RedirectRegex(RegexRedirect),
+    Compress(Compression),
+    /// Responds with status 503 and this HTML page.
+    Maintenance(String),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct BasicAuth {
+    /// In `htpasswd` format.
+    pub users: RedactedString,
+    pub realm: Option<String>,
+    pub removes_header: bool,
+    /// The request header that tells the task the user's name.
+    pub user_header: Option<String>,
+}
+
+/// Where a client's address is read from.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum IpStrategy {
+    /// The other end of the connection.
+    #[default]
+    Peer,
+    /// The nearest address that isn't one of the node's trusted proxies.
+    Client,
+    /// This entry of `X-Forwarded-For`, where 1 is the last.
+    Depth(usize),
+    /// The last entry of `X-Forwarded-For` outside these ranges.
+    Excluding(Vec<IpNet>),
+}
+
+/// Decides which requests count towards the same limit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum RequestSource {
+    Address { strategy: IpStrategy, ipv6_prefix: u8 },
+    Header(String),
+    Host,
+}
+
+/// Asks a login service whether a request may pass.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ForwardAuth {
+    /// The service's name in labels, and its ID once the route is planned.
+    pub service: String,
+    pub port: u16,
+    /// The `Host` header for the login service.
+    pub authority: String,
+    /// Includes the query.
+    pub path: String,
+    pub trusts_forwarded_headers: bool,
+    /// The client's headers that the login service gets. It gets all if this is empty.
+    pub request_headers: Vec<String>,
+    /// The login service's headers that replace the client's.
+    pub response_headers: Vec<String>,
+    pub response_headers_pattern: Option<String>,
+    /// The login service's cookies that the client gets with the task's response.
+    pub cookies: Vec<String>,
+    pub preserves_location: bool,
+    pub preserves_method: bool,
+    pub response_bytes_max: Option<u64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Cors {
+    pub allows_credentials: bool,
+    pub headers: Vec<String>,
+    pub methods: Vec<String>,
+    pub origins: Vec<String>,
+    pub origin_patterns: Vec<String>,
+    pub exposed_headers: Vec<String>,
+    pub max_age: Option<i64>,
+    pub adds_vary: bool,
+}
+
+/// Redirects the requests whose URL matches a regular expression.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RegexRedirect {
+    pub pattern: String,
+    pub replacement: String,
+    pub is_permanent: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Compression {
+    pub bytes_min: u64,
+    /// Media types such as `text/html` or `text/*`. An empty list includes all.
+    pub included_types: Vec<String>,
+    pub excluded_types: Vec<String>,
+    /// In order of preference. An empty list allows all.
+    pub encodings: Vec<String>,
+}
+
+impl Compression {
+    pub(super) const DEFAULT_BYTES_MIN: u64 = 1_024;
+}
+
+/// The attributes of the cookie that keeps a browser on one task.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct CookieAttributes {
+    pub is_secure: bool,
+    pub is_http_only: bool,
+    /// `None`, `Lax` or `Strict`.
+    pub same_site: Option<String>,
+    pub max_age: i64,
+    pub path: Option<String>,
+    pub domain: Option<String>,
+}
+
+impl Middleware {
+    /// Returns `true` if it may keep a client from the tasks.
+    #[must_use]
+    pub fn restricts(&self) -> bool {
+        match self {
+            Self::BasicAuth(_)
+            | Self::AllowList { .. }
+            | Self::ForwardAuth(_)
+            | Self::RateLimit { .. }
+            | Self::InFlightLimit { .. }
+            | Self::BodyLimit(_)
+            | Self::RedirectRegex(_)
+            | Self::Maintenance(_) => true,
+            Self::Headers { .. }
+            | Self::Cors(_)
+            | Self::StripPrefix(_)
+            | Self::StripPrefixRegex(_)
+            | Self::AddPrefix(_)
+            | Self::ReplacePath(_)
+            | Self::ReplacePathRegex { .. }
+            | Self::RedirectScheme { .. }
+            | Self::Compress(_) => false,
+        }
+    }
+}
