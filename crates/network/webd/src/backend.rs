@@ -23,6 +23,7 @@ use crate::connection::{HEAD_BYTES_MAX, HEADERS_MAX, configure_socket};
 use crate::failures::FailureTracker;
 use crate::h2c;
 use crate::meter::{Meter, MeteredRequest, Reading};
+use crate::middleware::limiter::InFlight;
 use crate::waking::{HOLD_TIME_MAX, WakeQueue};
 
 /// Long enough for a lost SYN to be repeated once.
@@ -240,10 +241,16 @@ pub(crate) struct Lease {
     pub is_reusable: bool,
     /// Keeps the request in progress until its response or its WebSocket has ended.
     metered: Option<MeteredRequest>,
+    in_flight: Vec<InFlight>,
 }
 
 impl Lease {
-    pub(crate) fn keep_in_progress(&mut self, request: Option<MeteredRequest>) {
+    pub(crate) fn keep_in_progress(
+        &mut self,
+        request: Option<MeteredRequest>,
+        in_flight: Vec<InFlight>,
+    ) {
+        self.in_flight = in_flight;
         self.metered = request;
     }
 }
@@ -252,6 +259,7 @@ impl Drop for Lease {
     fn drop(&mut self) {
         self.backend.active.fetch_sub(1, Ordering::Relaxed);
         drop(self.metered.take());
+        self.in_flight.clear();
         let Some(sender) = self.sender.take() else { return };
         let is_reusable = match &sender {
             // hyper closes the connection if an exchange is abandoned.
@@ -282,6 +290,13 @@ impl Backend {
         pool.is_retired || !pool.has_connected && self.added.elapsed() < HOLD_TIME_MAX
     }
 
+    pub(crate) fn socket_address(&self, port: u16) -> Option<SocketAddr> {
+        match self.address {
+            Address::Ip(address) => Some(SocketAddr::new(address, port)),
+            Address::Unix(_) => None,
+        }
+    }
+
     fn is_avoided(&self) -> bool {
         self.pool.lock().avoided_until.is_some_and(|until| Instant::now() < until)
     }
@@ -299,6 +314,7 @@ impl Backend {
             is_reused,
             is_reusable: false,
             metered: None,
+            in_flight: Vec::new(),
         };
         if is_reused {
             return Ok(lease);

@@ -2,6 +2,8 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -16,6 +18,7 @@ use types::request_log::Severity;
 use crate::backend::Lease;
 use crate::connection::RequestSlot;
 use crate::h2c::Download;
+use crate::middleware::compressed_body::CompressedBody;
 use crate::request::remove_forged;
 
 pub(crate) type BodyError = Box<dyn std::error::Error + Send + Sync>;
@@ -33,6 +36,14 @@ pub(crate) struct RequestBody {
     may_pause: bool,
     deadline: Option<Pin<Box<Sleep>>>,
     on_complete: Option<oneshot::Sender<()>>,
+    discards_trailers: bool,
+    limit: Option<Box<SizeLimit>>,
+}
+
+struct SizeLimit {
+    bytes_max: u64,
+    bytes_read: u64,
+    is_exceeded: Arc<AtomicBool>,
 }
 
 impl RequestBody {
@@ -60,6 +71,34 @@ impl RequestBody {
         }
     }
 
+    pub(crate) fn discard_trailers(&mut self) {
+        self.discards_trailers = true;
+    }
+
+    /// Makes the body fail and set `is_exceeded`, instead of passing on more than `bytes_max`.
+    pub(crate) fn set_limit(&mut self, bytes_max: u64, is_exceeded: Arc<AtomicBool>) {
+        let new = SizeLimit { bytes_max, bytes_read: 0, is_exceeded };
+        let limit = self.limit.get_or_insert_with(|| Box::new(new));
+        limit.bytes_max = limit.bytes_max.min(bytes_max);
+    }
+
+    fn check(&mut self, mut frame: Frame<Bytes>) -> Result<Frame<Bytes>, BodyError> {
+        match frame.trailers_mut() {
+            Some(trailers) if self.discards_trailers => trailers.clear(),
+            Some(trailers) => remove_forged(trailers, false),
+            None => {}
+        }
+
+        if let Some(limit) = &mut self.limit {
+            limit.bytes_read += frame.data_ref().map_or(0, Bytes::len) as u64;
+            if limit.bytes_read > limit.bytes_max {
+                limit.is_exceeded.store(true, Ordering::Relaxed);
+                return Err(io::Error::from(io::ErrorKind::FileTooLarge).into());
+            }
+        }
+        Ok(frame)
+    }
+
     /// Undoes the reading of `data`.
     pub(crate) fn put_back(&mut self, data: Bytes) {
         self.returned = [data, std::mem::take(&mut self.returned)].concat().into();
@@ -79,15 +118,14 @@ impl Body for RequestBody {
         }
         let Some(inner) = &mut self.inner else { return Poll::Ready(None) };
         match Pin::new(&mut *inner).poll_frame(cx) {
-            Poll::Ready(Some(mut frame)) => {
-                if let Some(trailers) = frame.as_mut().ok().and_then(Frame::trailers_mut) {
-                    remove_forged(trailers, false);
-                }
+            Poll::Ready(Some(frame)) => {
                 if frame.as_ref().is_ok_and(|it| it.is_trailers() || inner.is_end_stream()) {
                     self.complete();
                 }
                 self.deadline = None;
-                return Poll::Ready(Some(frame.map_err(Into::into)));
+                return Poll::Ready(Some(
+                    frame.map_err(BodyError::from).and_then(|it| self.check(it)),
+                ));
             }
             // hyper reports a stream that was reset without an error code like one that has ended.
             Poll::Ready(None) if !inner.is_end_stream() && self.is_http2 => {
@@ -131,6 +169,7 @@ enum Source {
     Http1 { body: Incoming, _lease: Lease },
     H2c(Download),
     Own(Full<Bytes>),
+    Compressed(Box<CompressedBody>),
 }
 
 impl ResponseBody {
@@ -140,6 +179,10 @@ impl ResponseBody {
 
     pub(crate) fn h2c(download: Download) -> Self {
         Self { source: Source::H2c(download), slot: None }
+    }
+
+    pub(crate) fn compressed(body: CompressedBody) -> Self {
+        Self { source: Source::Compressed(Box::new(body)), slot: None }
     }
 
     pub(crate) fn own(bytes: impl Into<Bytes>) -> Self {
@@ -177,6 +220,13 @@ pub(crate) fn text_response(status: StatusCode, text: String) -> Response<Respon
     response
 }
 
+pub(crate) fn announced_length(response: &Response<ResponseBody>) -> Option<u64> {
+    match response.status() {
+        StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED => Some(0),
+        _ => response.headers().get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok(),
+    }
+}
+
 fn record_frame(slot: &mut RequestSlot, frame: Option<&Result<Frame<Bytes>, BodyError>>) {
     match frame.map(|frame| frame.as_ref().map(Frame::data_ref)) {
         Some(Ok(Some(data))) => slot.record.bytes += data.len() as u64,
@@ -199,6 +249,7 @@ impl Body for ResponseBody {
         let polled: Poll<Option<Result<Frame<Bytes>, BodyError>>> = match &mut self.source {
             Source::Http1 { body, .. } => Pin::new(body).poll_frame(cx).map_err(Into::into),
             Source::H2c(download) => Pin::new(download).poll_frame(cx),
+            Source::Compressed(body) => body.poll_next(cx),
             Source::Own(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
         };
         if let Some(slot) = &mut self.slot {
@@ -214,6 +265,7 @@ impl Body for ResponseBody {
         match &self.source {
             Source::Http1 { body, .. } => body.is_end_stream(),
             Source::H2c(download) => download.is_end_stream(),
+            Source::Compressed(_) => false,
             Source::Own(body) => body.is_end_stream(),
         }
     }
@@ -222,6 +274,7 @@ impl Body for ResponseBody {
         match &self.source {
             Source::Http1 { body, .. } => body.size_hint(),
             Source::H2c(download) => download.size_hint(),
+            Source::Compressed(_) => SizeHint::default(),
             Source::Own(body) => body.size_hint(),
         }
     }

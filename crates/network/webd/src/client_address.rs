@@ -20,11 +20,16 @@ pub(crate) fn real_client(table: &Table, peer: IpAddr, headers: &HeaderMap) -> O
     while table.trusts(client)
         && let Some(hop) = hops.next()
     {
-        let text = std::str::from_utf8(hop).ok()?.trim();
-        let with_port = || text.parse::<SocketAddr>().ok().map(|it| it.ip());
-        client = text.parse::<IpAddr>().ok().or_else(with_port)?.to_canonical();
+        client = parse_hop(hop)?;
     }
     Some(client)
+}
+
+/// Reads one entry of `X-Forwarded-For`.
+pub(crate) fn parse_hop(hop: &[u8]) -> Option<IpAddr> {
+    let text = std::str::from_utf8(hop).ok()?.trim();
+    let with_port = || text.parse::<SocketAddr>().ok().map(|it| it.ip());
+    Some(text.parse::<IpAddr>().ok().or_else(with_port)?.to_canonical())
 }
 
 #[cfg(test)]

@@ -69,6 +69,7 @@ pub(crate) struct Client {
     pub is_passed_through: bool,
     /// The name that the client asked for in its TLS handshake, if there was one.
     pub tls_name: Option<String>,
+    pub is_tls13: bool,
     pub certificates: Vec<CertificateDer<'static>>,
     pub head: Arc<HeadFacts>,
     pub share: Arc<ClientShare>,
@@ -250,6 +251,7 @@ async fn serve_client(
 
     let session = stream.get_ref().1;
     let is_http2 = session.alpn_protocol() == Some(b"h2");
+    client.is_tls13 = session.protocol_version() == Some(rustls::ProtocolVersion::TLSv1_3);
     client.certificates = session.peer_certificates().unwrap_or_default().to_vec();
     let stream = ClientStream::new(stream, head, slot);
     let deadline = Instant::now() + FIRST_REQUEST_TIMEOUT;
@@ -399,6 +401,7 @@ impl Client {
             address_header: Origin::address_header(address),
             is_passed_through: false,
             tls_name: None,
+            is_tls13: false,
             certificates: Vec::new(),
             head: Arc::default(),
             share: Arc::clone(&slot.share),

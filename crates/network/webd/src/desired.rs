@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use types::delivery::LoadOrders;
-use types::web::{RouteTarget, WebChanges, WebPart, key_id};
+use types::web::{WebChanges, WebPart, key_id};
 use types::{NetworkId, NetworkMapUpdate, ServiceId, TaskId};
 
 #[derive(Debug, Default)]
@@ -48,14 +48,12 @@ impl DesiredState {
         let mut touched = self.apply_endpoints(update);
         update.web.iter().for_each(|(key, part)| self.set(key.clone(), part.clone()));
         if !update.web.is_empty() {
-            let target = |part: &Arc<WebPart>| match &**part {
-                WebPart::Route(route) => match &route.target {
-                    RouteTarget::Service { id, .. } => id.parse().ok(),
-                    _ => None,
-                },
-                _ => None,
-            };
-            let routed: BTreeSet<ServiceId> = self.parts.values().filter_map(target).collect();
+            let mut routed = BTreeSet::<ServiceId>::new();
+            for part in self.parts.values() {
+                if let WebPart::Route(route) = &**part {
+                    routed.extend(route.services().filter_map(|id| id.parse::<ServiceId>().ok()));
+                }
+            }
             touched.extend(routed.symmetric_difference(&self.routed));
             self.routed = routed;
 

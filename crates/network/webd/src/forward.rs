@@ -10,11 +10,13 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use types::request_log::Severity;
 
+use crate::Proxy;
 use crate::backend::{Backend, Dial, Lease, SendError, Service, TaskBody};
 use crate::body::{RequestBody, ResponseBody};
 use crate::h2c::RequestFacts;
 use crate::log_record::LogRecord;
 use crate::meter::MeteredRequest;
+use crate::middleware::limiter::InFlight;
 use crate::request::{Rejection, remove_hop_by_hop};
 use crate::waking::HeldRequest;
 
@@ -32,9 +34,28 @@ pub(crate) struct Forwarding<'a> {
     /// The protocol that the client wants to switch to, and its connection once it has.
     pub upgrade: Option<(HeaderValue, OnUpgrade)>,
     pub metered: Option<MeteredRequest>,
+    pub in_flight: Vec<InFlight>,
+    pub hides_host: bool,
 }
 
-impl Forwarding<'_> {
+impl<'a> Forwarding<'a> {
+    /// Counts the request, which wakes the service if it is asleep.
+    pub(crate) fn new(proxy: &Proxy, service: &'a Service, dial: Dial) -> Self {
+        let metered = service.begin_request();
+        if metered.as_ref().is_some_and(|it| it.was_idle) && service.waking.is_enabled() {
+            proxy.use_changes.send_replace(());
+        }
+        Self {
+            service,
+            dial,
+            sticky: None,
+            upgrade: None,
+            metered,
+            in_flight: Vec::new(),
+            hides_host: false,
+        }
+    }
+
     pub(crate) async fn send(
         mut self,
         mut head: Parts,
@@ -50,7 +71,7 @@ impl Forwarding<'_> {
         let cookies = self.sticky.as_ref().and_then(|_| head.headers.get(header::COOKIE).cloned());
         let preferred = self.preferred_tasks(cookies.as_ref());
         let (response, mut lease, backend) = self.exchange(head, body, &preferred, record).await?;
-        lease.keep_in_progress(self.metered.take());
+        lease.keep_in_progress(self.metered.take(), std::mem::take(&mut self.in_flight));
         let (mut head, body) = response.into_parts();
         let protocol = head.headers.get(header::UPGRADE).cloned();
         // The encoding overrides the length (RFC 9112, 6.3).
@@ -101,6 +122,17 @@ impl Forwarding<'_> {
             set_upgrade(&mut head.headers, protocol.clone());
         }
         Ok(())
+    }
+
+    fn hide_host(&self, request: &mut Request<RequestBody>, backend: &Backend) -> Option<()> {
+        let host = backend.socket_address(self.dial.port)?.to_string();
+        if self.dial.is_h2c {
+            let url = format!("http://{host}{}", request.uri().path_and_query()?);
+            *request.uri_mut() = url.parse().ok()?;
+        } else {
+            request.headers_mut().insert(header::HOST, host.parse().ok()?);
+        }
+        Some(())
     }
 
     fn preferred_tasks<'c>(&self, cookies: Option<&'c HeaderValue>) -> Vec<&'c str> {
@@ -186,6 +218,9 @@ impl Forwarding<'_> {
                 continue;
             };
 
+            if self.hides_host {
+                self.hide_host(&mut request, &backend).ok_or(BAD_GATEWAY)?;
+            }
             let sent = lease.sender.as_mut().ok_or(BAD_GATEWAY)?.send(request).await;
             self.record_failure(sent.as_ref().err(), record);
             match &sent {

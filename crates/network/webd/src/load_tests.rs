@@ -16,7 +16,7 @@ use tokio::task::{JoinHandle, yield_now};
 use tokio::time::{sleep, timeout};
 use types::RedactedString;
 use types::delivery::{LoadOrder, RequestCounts};
-use types::web::{ProxyRoute, RouteOptions, RouteTarget, WebPart};
+use types::web::{BasicAuth, Middleware, ProxyRoute, RouteOptions, RouteTarget, WebPart};
 
 use crate::{Proxy, ProxyUpdate, protocol, use_watch};
 
@@ -170,8 +170,9 @@ async fn stopping_the_service_rejects_its_held_requests() {
 #[tokio::test]
 async fn a_request_without_the_password_wakes_nothing() {
     let (fixture, _task) = Fixture::start().await;
-    let users = vec![RedactedString("ann:$apr1$r31.....$HqJZimcKQFAMYayBlzkrA/".into())];
-    fixture.apply(WebPart::Route(Box::new(ProxyRoute { users, ..fixture.route.clone() })));
+    let users = RedactedString("ann:$apr1$r31.....$HqJZimcKQFAMYayBlzkrA/".into());
+    let middlewares = vec![Middleware::BasicAuth(BasicAuth { users, ..BasicAuth::default() })];
+    fixture.apply(WebPart::Route(Box::new(ProxyRoute { middlewares, ..fixture.route.clone() })));
 
     expect(fixture.post(200), 401).await;
     assert!(!fixture.proxy.service_use()["a"]);

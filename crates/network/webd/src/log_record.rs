@@ -67,6 +67,10 @@ impl LogRecord {
         self.failure.get_or_insert_with(|| (severity, reason.into()));
     }
 
+    pub(crate) fn reason(&self) -> Option<&str> {
+        self.failure.as_ref().map(|(_, reason)| &**reason)
+    }
+
     pub(crate) fn severity(&self) -> Severity {
         match &self.failure {
             _ if self.status >= 500 => Severity::ServerError,

@@ -70,6 +70,11 @@ impl Users {
     }
 }
 
+pub(crate) fn user_name(header: &HeaderValue) -> Option<HeaderValue> {
+    let credentials = decode(header)?;
+    HeaderValue::from_bytes(credentials.split(|byte| *byte == b':').next()?).ok()
+}
+
 fn decode(header: &HeaderValue) -> Option<Vec<u8>> {
     let (scheme, encoded) = header.to_str().ok()?.split_once(' ')?;
     let is_usable = scheme.eq_ignore_ascii_case("basic") && encoded.len() <= CREDENTIALS_BYTES_MAX;

@@ -1,42 +1,33 @@
-//! Finds a request's route, and applies the route's redirects, restrictions and headers.
+//! Holds the proxy's state, and takes each request from its connection to its route.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
-use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version, header};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use hyper::body::Incoming;
-use hyper::upgrade::OnUpgrade;
 use parking_lot::Mutex;
-use rustls::pki_types::UnixTime;
 use tokio::sync::watch;
-use types::request_log::{NodeRequests, RequestQuery, Severity};
-use types::web::{FailedRequests, RouteTarget};
+use types::request_log::{NodeRequests, RequestQuery};
+use types::web::FailedRequests;
 
-use crate::backend::{Dial, Service};
-use crate::body::{RequestBody, ResponseBody, text_response};
+use crate::backend::Service;
+use crate::body::{RequestBody, ResponseBody, announced_length, text_response};
 use crate::client_address::real_client;
 use crate::connection::{Client, RequestSlot};
-use crate::failures::PendingRequest;
-use crate::forward::Forwarding;
 use crate::limits::Limits;
-use crate::log_record::LogRecord;
+use crate::lookup::find_route;
 use crate::meter::Reading;
-use crate::request::{self, FORWARDED_PREFIX, FORWARDED_PROTO, Origin, Rejection};
+use crate::request::{self, FORWARDED_PROTO, Origin};
 use crate::request_log::RequestLog;
-use crate::table::{HeaderRule, Host, Route, Table, TableBuilder};
-use crate::{NameStats, ProxyUpdate};
+use crate::routed::{Outcome, Routed, rejection_response};
+use crate::rule::Subject;
+use crate::table::{Table, TableBuilder, service_id};
+use crate::{NameStats, ProxyUpdate, middleware};
 
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
-/// Longer URLs aren't matched against a route's redirects.
-const URL_BYTES_MAX: usize = 8 << 10;
-const RETRY_AFTER_SECONDS: u16 = 5;
-
-type Outcome = Result<Response<ResponseBody>, Rejection>;
 
 /// The proxy's state, which all connections share.
 pub struct Proxy {
@@ -47,20 +38,7 @@ pub struct Proxy {
     /// Signals that the result of [`Self::service_use`] may have changed.
     pub(crate) use_changes: watch::Sender<()>,
     builder: Mutex<TableBuilder>,
-    api: Service,
-}
-
-/// A request whose route has been found.
-struct Routed<'a> {
-    client: &'a Client,
-    table: &'a Table,
-    route: &'a Route,
-    /// The host name, and the `Host` header for the task.
-    name: String,
-    host: HeaderValue,
-    head: Parts,
-    /// The client has used HTTPS, to this proxy or to a trusted one in front of it.
-    is_secure: bool,
+    pub(crate) api: Service,
 }
 
 impl Proxy {
@@ -103,17 +81,16 @@ impl Proxy {
     /// Lists the services whose requests fail, those with the most failures first.
     pub(crate) fn failed_requests(&self) -> Vec<FailedRequests> {
         let now = Instant::now();
-        let report = |route: &Arc<Route>| {
-            let RouteTarget::Service { id, .. } = &route.spec.target else { return None };
-            let id = id.parse().ok()?;
-            Some((id, route.service.as_ref()?.failures.lock().report(id, now)?))
-        };
-        let table = self.table.load();
-        let routes = table.hosts.values().flat_map(|host| &host.routes);
-        let by_service: BTreeMap<_, _> = routes.filter_map(report).collect();
+        let builder = self.builder.lock();
+        let mut all: Vec<_> = builder
+            .services
+            .iter()
+            .filter_map(|(key, service)| {
+                service.failures.lock().report(service_id(key).parse().ok()?, now)
+            })
+            .collect();
 
-        let mut all: Vec<_> = by_service.into_values().collect();
-        all.sort_by_key(|failed| std::cmp::Reverse(failed.count));
+        all.sort_by_key(|failed| (std::cmp::Reverse(failed.count), failed.service));
         all.truncate(FailedRequests::REPORTED_MAX);
         all
     }
@@ -153,14 +130,10 @@ impl Proxy {
         let is_head = request.method() == Method::HEAD;
         slot.record.set_request(&request);
         let outcome = self.route(client, request, &mut slot).await;
-        if let Err((_, reason)) = &outcome {
-            // A 5xx status raises the severity.
-            slot.record.fail(Severity::ClientError, *reason);
-        }
 
         let is_malformed =
             matches!(outcome, Err((StatusCode::BAD_REQUEST | StatusCode::NOT_IMPLEMENTED, _)));
-        let mut response = outcome.unwrap_or_else(rejection_response);
+        let mut response = outcome.unwrap_or_else(|it| rejection_response(it, &mut slot.record));
         if is_http1 && response.status() != StatusCode::SWITCHING_PROTOCOLS {
             client.head.expect_next_request();
             if is_malformed || *self.draining.borrow() {
@@ -197,239 +170,47 @@ impl Proxy {
             return Ok(text_response(StatusCode::OK, response.clone()));
         }
 
-        let is_secure = client.tls_name.is_some()
-            || table.trusts(client.address)
-                && head.headers.get(FORWARDED_PROTO).is_some_and(|scheme| scheme == "https");
-        let mut found = find_route(&table, &name, path, is_secure);
-        // The task gets the shorter path too, so it can't read it differently.
-        if found.is_err()
-            && let Some(uri) = request::without_empty_segments(&head.uri)
-        {
-            head.uri = uri;
-            found = find_route(&table, &name, head.uri.path(), is_secure);
-        }
-        let (entry, route) = found.inspect_err(|rejection| {
+        let (is_tls, is_trusted) = (client.tls_name.is_some(), table.trusts(client.address));
+        let is_secure = is_tls
+            || is_trusted && head.headers.get(FORWARDED_PROTO).is_some_and(|it| it == "https");
+        // Rules must not see forged headers either.
+        let address = client.address_header.clone();
+        request::prepare_headers(&mut head.headers, host, &Origin { address, is_tls, is_trusted });
+
+        let subject = Subject { name: &name, head: &head, peer: client.address, is_tls, is_secure };
+        let ((entry, route), cleaned) = find_route(&table, &subject).inspect_err(|rejection| {
             if let Some(host) = table.hosts_for(&name).next() {
                 host.counters.record(rejection.0, started.elapsed());
             }
         })?;
-
-        if let RouteTarget::Service { id, .. } = &route.spec.target {
-            slot.record.set_service(id);
-        }
+        slot.record.set_service(&route.owner);
         if slot.is_over_limit {
             return Err((StatusCode::SERVICE_UNAVAILABLE, "the proxy has too many requests"));
         }
 
-        let routed = Routed { client, table: &table, route, name, host, head, is_secure };
-        let mut outcome = self.serve_route(routed, body, &mut slot.record).await;
-        if let Ok(response) = &mut outcome {
-            apply_rules(response.headers_mut(), &route.response_headers);
-        }
+        let body = RequestBody::new(body, head.version, route.spec.options.is_h2c);
+        let mut routed = Routed {
+            client,
+            table: &table,
+            route,
+            name,
+            head,
+            body,
+            is_secure,
+            upgrade: None,
+            in_flight: Vec::new(),
+        };
+        let outcome = if let Some(outcome) = routed.admit(cleaned.as_deref()).transpose() {
+            outcome
+        } else if route.steps.is_empty() {
+            routed.serve_target(&mut slot.record).await
+        } else {
+            // The box keeps this future small for routes without middlewares.
+            Ok(Box::pin(middleware::serve(routed, &mut slot.record)).await)
+        };
+
         let status = outcome.as_ref().map_or_else(|rejection| rejection.0, Response::status);
         entry.counters.record(status, started.elapsed());
         outcome
     }
-
-    async fn serve_route(
-        &self,
-        mut routed: Routed<'_>,
-        body: Incoming,
-        record: &mut LogRecord,
-    ) -> Outcome {
-        if let Some(redirect) = routed.redirect() {
-            return redirect;
-        }
-        routed.check_client_certificate()?;
-        let route = routed.route;
-        for users in &route.users {
-            let credentials = routed.head.headers.get(header::AUTHORIZATION).cloned();
-            let checked = users.check(credentials, &routed.client.share.hashing).await;
-            checked.map_err(|status| (status, "a valid user name and password are required"))?;
-        }
-        let (service, port) = match (&route.spec.target, &route.service) {
-            (RouteTarget::Service { port, .. }, Some(service)) => (&**service, *port),
-            // A worker must neither handle a token, nor choose the address in the audit log.
-            (RouteTarget::Api, _)
-                if routed.client.is_passed_through
-                    || routed.table.tls_end(&routed.name).is_none() =>
-            {
-                return Err((StatusCode::MISDIRECTED_REQUEST, "only managers serve the API"));
-            }
-            (RouteTarget::Api, _) => (&self.api, 0),
-            _ => return Err((StatusCode::SERVICE_UNAVAILABLE, "this route is not served")),
-        };
-        let options = &route.spec.options;
-        let upgrade = routed.take_upgrade();
-        routed.rewrite()?;
-        let sticky = (!options.sticky_cookie.is_empty()).then(|| {
-            let path = if route.spec.path.is_empty() { "/" } else { &route.spec.path };
-            let secure = if routed.client.tls_name.is_some() { "; Secure" } else { "" };
-            (options.sticky_cookie.as_str(), format!("Path={path}; HttpOnly; SameSite=Lax{secure}"))
-        });
-        let dial = Dial { source: routed.table.source, port, is_h2c: options.is_h2c };
-        let mut body = RequestBody::new(body, routed.head.version, options.is_h2c);
-        let uploaded = body.completion();
-
-        let metered = service.begin_request();
-        if metered.as_ref().is_some_and(|it| it.was_idle) && service.waking.is_enabled() {
-            self.use_changes.send_replace(());
-        }
-
-        let mut pending = PendingRequest::new(&service.failures);
-        let forwarding = Forwarding { service, dial, sticky, upgrade, metered };
-        let mut response = pin!(forwarding.send(routed.head, body, record));
-        let outcome = tokio::select! {
-            biased;
-            true = uploaded => {
-                pending.start_waiting();
-                response.await
-            }
-            outcome = &mut response => outcome,
-        };
-        pending.set_status(outcome.as_ref().map_or_else(|rejection| rejection.0, Response::status));
-        outcome
-    }
-}
-
-impl Routed<'_> {
-    fn redirect(&self) -> Option<Outcome> {
-        let spec = &self.route.spec;
-        let is_tls = self.client.tls_name.is_some();
-        if spec.target == RouteTarget::Api && !is_tls {
-            return Some(Err((StatusCode::FORBIDDEN, "the API is only served over HTTPS")));
-        }
-        let is_secure = self.is_secure;
-        let scheme = if is_secure || !spec.options.allows_http { "https" } else { "http" };
-        let path = self.head.uri.path_and_query().map_or("/", |path| path.as_str());
-        let url = |host: &str| format!("{scheme}://{host}{path}");
-        let permanent = StatusCode::PERMANENT_REDIRECT;
-        if let RouteTarget::Redirect(host) = &spec.target {
-            return Some(redirect_response(permanent, &url(host)));
-        }
-        if !is_secure && !spec.options.allows_http {
-            return Some(redirect_response(permanent, &url(&self.name)));
-        }
-        for (pattern, rule) in self.route.patterns.iter().zip(&spec.options.redirects) {
-            if path.len() > URL_BYTES_MAX {
-                return Some(Err((StatusCode::URI_TOO_LONG, "the URL is too long")));
-            }
-            let own = url(&self.name);
-            let target = pattern.replace(&own, &rule.replacement);
-            if target != own {
-                let status =
-                    if rule.is_permanent { permanent } else { StatusCode::TEMPORARY_REDIRECT };
-                return Some(redirect_response(status, &target));
-            }
-        }
-        None
-    }
-
-    /// The handshake has only proved that the client has the key. It may have been for another
-    /// name or another route's CA.
-    fn check_client_certificate(&self) -> Result<(), Rejection> {
-        let Some(verifier) = &self.route.clients else { return Ok(()) };
-        let is_valid = self.client.certificates.split_first().is_some_and(|(own, issuers)| {
-            verifier.verify_client_cert(own, issuers, UnixTime::now()).is_ok()
-        });
-        match &self.client.tls_name {
-            _ if is_valid => Ok(()),
-            // Browsers then open a connection for this name.
-            Some(name) if *name != self.name => {
-                Err((StatusCode::MISDIRECTED_REQUEST, "this connection is for another name"))
-            }
-            _ => Err((StatusCode::FORBIDDEN, "a valid client certificate is required")),
-        }
-    }
-
-    fn take_upgrade(&mut self) -> Option<(HeaderValue, OnUpgrade)> {
-        let protocol = request::wanted_upgrade(&self.head)?;
-        // A tunnel of HTTP/2 would carry requests for any path past the other routes' passwords.
-        let text = protocol.to_str().ok()?.to_ascii_lowercase();
-        let is_tunnel = text.contains("h2") || text.contains("http/");
-        if is_tunnel && self.route.spec.target != RouteTarget::Api {
-            return None;
-        }
-        Some((protocol, self.head.extensions.remove()?))
-    }
-
-    /// Prepares the headers and the path for the task.
-    fn rewrite(&mut self) -> Result<(), Rejection> {
-        let origin = Origin {
-            address: self.client.address_header.clone(),
-            is_tls: self.client.tls_name.is_some(),
-            is_trusted: self.table.trusts(self.client.address),
-        };
-        let Parts { headers, uri, .. } = &mut self.head;
-        request::prepare_headers(headers, self.host.clone(), &origin);
-        apply_rules(headers, &self.route.request_headers);
-        let prefixes = &self.route.spec.options.strip_prefixes;
-        let whole = uri.path_and_query().map_or("/", |path| path.as_str());
-        let Some(prefix) = prefixes.iter().find(|it| !it.is_empty() && whole.starts_with(*it))
-        else {
-            return Ok(());
-        };
-        let invalid = (StatusCode::BAD_REQUEST, "the path is invalid");
-        let rest = &whole[prefix.len()..];
-        *uri =
-            format!("/{}", rest.strip_prefix('/').unwrap_or(rest)).parse().map_err(|_| invalid)?;
-        headers.insert(FORWARDED_PREFIX, prefix.parse().map_err(|_| invalid)?);
-        Ok(())
-    }
-}
-
-fn find_route<'a>(
-    table: &'a Table,
-    name: &str,
-    path: &str,
-    is_secure: bool,
-) -> Result<(&'a Host, &'a Arc<Route>), Rejection> {
-    let normalized = request::normalize_path(path)?;
-    let found = table.find(name, path, is_secure);
-
-    let address = |found: Option<(_, &Arc<Route>)>| found.map(|(_, route)| Arc::as_ptr(route));
-    // Otherwise `/public/../admin` would reach the task without the password for `/admin`.
-    let is_ambiguous = || {
-        address(table.find(name, &normalized, is_secure)) != address(found)
-            || request::has_parent_segment(path) && table.has_several_routes(name)
-    };
-    if normalized != path && is_ambiguous() {
-        return Err((StatusCode::BAD_REQUEST, "the path is ambiguous"));
-    }
-    found.ok_or((StatusCode::NOT_FOUND, "no service has this name and path"))
-}
-
-fn announced_length(response: &Response<ResponseBody>) -> Option<u64> {
-    match response.status() {
-        StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED => Some(0),
-        _ => response.headers().get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok(),
-    }
-}
-
-fn apply_rules(headers: &mut HeaderMap, rules: &[HeaderRule]) {
-    for (name, value) in rules {
-        match value {
-            Some(value) => headers.insert(name, value.clone()),
-            None => headers.remove(name),
-        };
-    }
-}
-
-fn redirect_response(status: StatusCode, url: &str) -> Outcome {
-    let location = url.parse().map_err(|_| (StatusCode::BAD_REQUEST, "the URL is invalid"))?;
-    let mut response = text_response(status, String::new());
-    response.headers_mut().insert(header::LOCATION, location);
-    Ok(response)
-}
-
-fn rejection_response((status, reason): Rejection) -> Response<ResponseBody> {
-    let mut response = text_response(status, format!("{status}: {reason}\n"));
-    if status == StatusCode::UNAUTHORIZED {
-        let challenge = HeaderValue::from_static("Basic realm=\"restricted\", charset=\"UTF-8\"");
-        response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
-    }
-    if status == StatusCode::SERVICE_UNAVAILABLE {
-        response.headers_mut().insert(header::RETRY_AFTER, RETRY_AFTER_SECONDS.into());
-    }
-    response
 }

@@ -73,13 +73,18 @@ pub fn check_head(head: &Parts, had_length: bool) -> Result<(String, HeaderValue
     Ok((name, HeaderValue::from_bytes(text).map_err(|_| invalid())?))
 }
 
+/// Returns `true` if all servers read this path in the same way.
+pub(crate) fn is_plain_path(path: &str) -> bool {
+    !path.contains(['%', '\\', ';']) && !path.contains("//") && !path.contains("/.")
+}
+
 /// Returns the path as the most lenient server would read it: decoded, with `.` and `..` resolved,
 /// and without repeated slashes or `;` parameters. Both forms must lead to the same route.
 ///
 /// # Errors
 /// Rejects invalid escapes, NUL, and paths that leave the root.
 pub fn normalize_path(path: &str) -> Result<Cow<'_, str>, Rejection> {
-    if !path.contains(['%', '\\', ';']) && !path.contains("//") && !path.contains("/.") {
+    if is_plain_path(path) {
         return Ok(Cow::Borrowed(path));
     }
     let invalid = (StatusCode::BAD_REQUEST, "the path is invalid");
@@ -125,7 +130,7 @@ pub(crate) fn has_parent_segment(path: &str) -> bool {
     decoded.split(['/', '\\']).any(|segment| segment.split(';').next() == Some(".."))
 }
 
-fn tokens<'a>(
+pub(crate) fn tokens<'a>(
     headers: &'a HeaderMap,
     name: &HeaderName,
 ) -> impl Iterator<Item = &'a str> + use<'a> {
@@ -153,7 +158,7 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     let listed = tokens(headers, &header::CONNECTION)
         .filter(|name| !HOP_BY_HOP.contains(name))
         .filter_map(|name| name.parse::<HeaderName>().ok())
-        .filter(|name| !is_about_origin(name.as_str()));
+        .filter(|name| *name != header::HOST && !is_about_origin(name.as_str()));
     for name in listed.collect::<Vec<HeaderName>>() {
         headers.remove(name);
     }
@@ -178,13 +183,21 @@ impl Origin {
     }
 }
 
-/// Turns a client's headers into those for the task.
-pub fn prepare_headers(headers: &mut HeaderMap, host: HeaderValue, origin: &Origin) {
+pub(crate) fn header_name(name: &str) -> Result<HeaderName, String> {
+    name.parse().map_err(|_| format!("header {name} is invalid"))
+}
+
+/// Removes the headers about the client's connection, except for its acceptance of trailers.
+pub fn remove_connection_headers(headers: &mut HeaderMap) {
     let wants_trailers = tokens(headers, &header::TE).any(|it| it.eq_ignore_ascii_case("trailers"));
     remove_hop_by_hop(headers);
     if wants_trailers {
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
     }
+}
+
+/// Replaces whatever a client claims about its origin with what the proxy knows.
+pub fn prepare_headers(headers: &mut HeaderMap, host: HeaderValue, origin: &Origin) {
     remove_forged(headers, origin.is_trusted);
 
     // HTTP/2 may split the cookies, which HTTP/1 servers don't expect.
@@ -200,7 +213,7 @@ pub fn prepare_headers(headers: &mut HeaderMap, host: HeaderValue, origin: &Orig
 }
 
 /// Behind NAT or a load balancer, only the `Host` header has the port that the client used.
-fn public_port(host: &HeaderValue, is_https: bool) -> HeaderValue {
+pub(crate) fn public_port(host: &HeaderValue, is_https: bool) -> HeaderValue {
     let port = host.to_str().ok().and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok());
     port.map_or(HeaderValue::from_static(if is_https { "443" } else { "80" }), HeaderValue::from)
 }
@@ -222,7 +235,7 @@ pub(crate) fn remove_forged(headers: &mut HeaderMap, is_trusted: bool) {
     }
 }
 
-fn is_about_origin(name: &str) -> bool {
+pub(crate) fn is_about_origin(name: &str) -> bool {
     name.starts_with("x-forwarded-") || name == "forwarded" || name == "x-real-ip"
 }
 

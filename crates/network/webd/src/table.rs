@@ -1,70 +1,22 @@
 //! The routes and certificates in the form in which requests look them up.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use http::{HeaderName, HeaderValue};
 use ipnet::IpNet;
-use regex_lite::{Regex, RegexBuilder};
 use rustls::ServerConfig;
-use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
 use types::delivery::LoadOrder;
-use types::web::{ProxyRoute, RouteTarget, WebPart};
+use types::web::{ANY_HOST, ProxyRoute, RouteTarget, WebPart};
 
 use crate::backend::Service;
+use crate::middleware::limiter::Limiters;
 use crate::passthrough::ManagerLink;
-use crate::passwords::Users;
+use crate::route::Route;
 use crate::stats::Counters;
 use crate::{ProxyUpdate, tls};
-
-/// Matching takes time in proportion to the compiled size.
-const REGEX_BYTES_MAX: usize = 32 << 10;
-
-/// A header to set, or to remove if it has no value.
-pub(crate) type HeaderRule = (HeaderName, Option<HeaderValue>);
-
-#[derive(Default)]
-pub(crate) struct Route {
-    pub spec: ProxyRoute,
-    /// Only for a route to a service.
-    pub service: Option<Arc<Service>>,
-    pub users: Vec<Users>,
-    pub clients: Option<Arc<dyn ClientCertVerifier>>,
-    pub request_headers: Vec<HeaderRule>,
-    pub response_headers: Vec<HeaderRule>,
-    /// One for each of the spec's redirects.
-    pub patterns: Vec<Regex>,
-}
-
-impl Route {
-    fn compile(spec: &ProxyRoute) -> Result<Self, String> {
-        let rule = |(name, value): &(String, String)| {
-            let invalid = || format!("header {name} is invalid");
-            let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?;
-            Ok((name.parse().map_err(|_| invalid())?, Some(value).filter(|it| !it.is_empty())))
-        };
-        let rules = |all: &[(String, String)]| all.iter().map(rule).collect::<Result<_, String>>();
-        let pattern = |text: &str| RegexBuilder::new(text).size_limit(REGEX_BYTES_MAX).build();
-        let patterns = spec.options.redirects.iter().map(|it| pattern(&it.pattern));
-        Ok(Self {
-            spec: spec.clone(),
-            service: None,
-            users: spec.users.iter().map(|list| Users::parse(&list.0)).collect::<Result<_, _>>()?,
-            clients: spec.client_ca.as_deref().map(tls::client_verifier).transpose()?,
-            request_headers: rules(&spec.options.request_headers)?,
-            response_headers: rules(&spec.options.response_headers)?,
-            patterns: patterns.collect::<Result<_, _>>().map_err(|error| error.to_string())?,
-        })
-    }
-
-    fn matches(&self, path: &str) -> bool {
-        path.strip_prefix(&self.spec.path).is_some_and(|rest| {
-            self.spec.options.matches_partial_segments || rest.is_empty() || rest.starts_with('/')
-        })
-    }
-}
 
 /// Where a name's TLS connections end.
 #[derive(Clone)]
@@ -75,7 +27,7 @@ pub(crate) enum TlsEnd {
 
 #[derive(Default)]
 pub(crate) struct Host {
-    /// The longest path comes first.
+    /// The highest rank comes first, and within a rank the longest path.
     pub routes: Vec<Arc<Route>>,
     tls: Option<TlsEnd>,
     pub counters: Arc<Counters>,
@@ -94,26 +46,15 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// The name's own entry, and then that of its wildcard.
+    /// The name's own entry, and then that of its wildcard. Without either, the one for any name.
     pub(crate) fn hosts_for(&self, name: &str) -> impl Iterator<Item = &Host> {
-        let wildcard =
-            std::iter::once_with(move || self.hosts.get(&format!("*.{}", name.split_once('.')?.1)));
-        self.hosts.get(name).into_iter().chain(wildcard.flatten())
-    }
-
-    pub(crate) fn find(
-        &self,
-        name: &str,
-        path: &str,
-        is_secure: bool,
-    ) -> Option<(&Host, &Arc<Route>)> {
-        let matches =
-            |it: &&Arc<Route>| it.matches(path) && !(is_secure && it.spec.options.skips_https);
-        self.hosts_for(name).find_map(|host| Some((host, host.routes.iter().find(matches)?)))
-    }
-
-    pub(crate) fn has_several_routes(&self, name: &str) -> bool {
-        self.hosts_for(name).flat_map(|host| &host.routes).nth(1).is_some()
+        let own = self.hosts.get(name);
+        let wider = std::iter::once_with(move || {
+            let wildcard =
+                name.split_once('.').and_then(|it| self.hosts.get(&format!("*.{}", it.1)));
+            wildcard.or_else(|| self.hosts.get(ANY_HOST).filter(|_| own.is_none()))
+        });
+        own.into_iter().chain(wider.flatten())
     }
 
     pub(crate) fn has_h2c_route(&self, name: &str) -> bool {
@@ -148,6 +89,7 @@ pub(crate) struct TableBuilder {
     orders: BTreeMap<String, (String, LoadOrder)>,
     /// By the key of their backends.
     pub services: HashMap<String, Arc<Service>>,
+    pub limiters: Limiters,
 }
 
 impl TableBuilder {
@@ -173,6 +115,8 @@ impl TableBuilder {
                 problems.push(format!("{key}: {problem}"));
             }
         }
+        self.limiters.forget_unused();
+
         let table = Table {
             source: update.source,
             trusted_proxies: update.trusted_proxies,
@@ -213,28 +157,24 @@ impl TableBuilder {
     }
 
     fn set_route(&mut self, key: String, spec: &ProxyRoute) -> Result<(), String> {
-        // A route that can't be compiled still takes its requests, and rejects them.
-        let blocked = || {
-            let spec = ProxyRoute { target: RouteTarget::Blocked, client_ca: None, ..spec.clone() };
-            Route { spec, ..Route::default() }
-        };
-        let (mut route, result) = match Route::compile(spec) {
+        let (route, result) = match Route::compile(&key, spec, self) {
             Ok(route) => (route, Ok(())),
-            Err(problem) => (blocked(), Err(problem)),
+            Err(problem) => (Route::blocked(spec), Err(problem)),
         };
-        if let RouteTarget::Service { id, .. } = &route.spec.target {
-            route.service = Some(Arc::clone(self.services.entry(backends_key(id)).or_default()));
-        }
         self.routes.insert(key, Arc::new(route));
         result
     }
 
+    pub(crate) fn service(&mut self, id: &str) -> Arc<Service> {
+        Arc::clone(self.services.entry(backends_key(id)).or_default())
+    }
+
     fn fill(&self, mut table: Table, old: &Table, problems: &mut Vec<String>) -> Table {
-        // In reverse order of their keys, a path comes before its prefixes.
         for route in self.routes.values().rev() {
             table.hosts.entry(route.spec.host.clone()).or_default().routes.push(Arc::clone(route));
         }
         for (name, host) in &mut table.hosts {
+            host.routes.sort_by_key(|route| Reverse((route.spec.rank, route.spec.path.len())));
             if let Some(known) = old.hosts.get(name) {
                 host.counters = Arc::clone(&known.counters);
             }
@@ -280,4 +220,9 @@ impl TableBuilder {
 
 fn backends_key(service: &str) -> String {
     WebPart::Backends { service: service.to_owned(), tasks: Vec::new() }.key()
+}
+
+/// The inverse of [`backends_key`].
+pub(crate) fn service_id(key: &str) -> &str {
+    key.split_once(' ').map_or(key, |(_, id)| id)
 }

@@ -3,7 +3,10 @@
 use http::{HeaderName, HeaderValue, Request, header};
 use types::ServiceSpec;
 use types::web::{LabelDialect, ROUTES_PER_SERVICE_MAX, parse_host, parse_users};
-use webd::request::{Origin, check_head, normalize_path, prepare_headers};
+use webd::path::canonical;
+use webd::request::{
+    Origin, check_head, normalize_path, prepare_headers, remove_connection_headers,
+};
 
 pub(crate) const SEEDS: [&str; 6] = [
     "http:\n  middlewares:\n    a:\n      ipAllowList: {sourceRange: [10.0.0.0/8]}",
@@ -53,9 +56,12 @@ pub(crate) fn request(bytes: &[u8]) {
     let Ok((_, host)) = check_head(&head, false) else { return };
     if let Ok(path) = normalize_path(head.uri.path()) {
         assert!(path.starts_with('/') && !path.split('/').any(|segment| segment == ".."));
+        let clean = canonical(head.uri.path());
+        assert_eq!(canonical(&clean), clean);
     }
     let address = HeaderValue::from_static("192.0.2.1");
     prepare_headers(&mut head.headers, host, &Origin { address, is_tls: true, is_trusted: false });
+    remove_connection_headers(&mut head.headers);
     assert_eq!(head.headers["x-forwarded-for"], "192.0.2.1");
     assert_eq!(head.headers.get_all(header::HOST).iter().count(), 1);
     assert!(!head.headers.contains_key(header::TRANSFER_ENCODING));
