@@ -221,6 +221,7 @@ fn blocked_candidate<'a>(owner: Option<Owner<'a>>, wanted: &'a WebRoute) -> Cand
         path: wanted.path.clone(),
         rule: wanted.rule.clone(),
         router: format!("{service}/{router}"),
+        owner: owner.map(|owner| owner.id.to_string()).unwrap_or_default(),
         options: wanted.options.clone(),
         ..ProxyRoute::default()
     };

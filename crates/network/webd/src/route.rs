@@ -106,6 +106,6 @@ impl Route {
 fn owner(spec: &ProxyRoute) -> String {
     match &spec.target {
         RouteTarget::Service { id, .. } => id.clone(),
-        _ => String::new(),
+        _ => spec.owner.clone(),
     }
 }

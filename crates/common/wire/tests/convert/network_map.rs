@@ -152,6 +152,7 @@ fn web_changes() -> types::web::WebChanges {
         rank: 2,
         sort_key: " 2".into(),
         router: "router".into(),
+        owner: "owner".into(),
         middlewares: vec![
             Middleware::StripPrefix(vec!["/a".into()]),
             Middleware::Headers {

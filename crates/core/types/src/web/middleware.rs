@@ -103,6 +103,8 @@ pub struct ForwardAuth {
     /// Includes the query.
     pub path: String,
     pub trusts_forwarded_headers: bool,
+    /// Withholds `X-Real-Ip` and `X-Forwarded-Prefix`, as Traefik does if trust is explicitly off.
+    pub omits_proxy_headers: bool,
     /// The client's headers that the login service gets. It gets all if this is empty.
     pub request_headers: Vec<String>,
     /// The login service's headers that replace the client's.

@@ -103,6 +103,8 @@ pub struct ProxyRoute {
     pub sort_key: String,
     /// Routes with the same value share the counters of their limits.
     pub router: String,
+    /// The ID of the service with the labels. Its tokens can see the route in the request log.
+    pub owner: String,
     pub target: RouteTarget,
     /// If this is set, clients need a certificate from one of these CAs, in PEM format.
     pub client_ca: Option<String>,

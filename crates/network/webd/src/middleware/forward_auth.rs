@@ -151,7 +151,9 @@ impl Passage<'_> {
         }
 
         let (headers, wanted) = (&mut head.headers, &spec.request_headers);
-        if !spec.trusts_forwarded_headers {
+        if spec.omits_proxy_headers {
+            remove_where(headers, is_about_origin);
+        } else if !spec.trusts_forwarded_headers {
             self.forget_other_proxies(headers);
         }
         remove_where(headers, |name| {

@@ -46,9 +46,12 @@ pub(super) fn forward_auth(options: &mut Reader<'_>) -> Result<Middleware, Strin
     }
     let pattern = options.text("authresponseheadersregex").map(checked_pattern).transpose()?;
     let limit = options.number::<i64>("maxresponsebodysize")?;
+    let is_explicit = options.unread.contains_key("trustforwardheader");
+    let trusts_forwarded_headers = options.flag("trustforwardheader")?;
 
     Ok(Middleware::ForwardAuth(Box::new(ForwardAuth {
-        trusts_forwarded_headers: options.flag("trustforwardheader")?,
+        trusts_forwarded_headers,
+        omits_proxy_headers: is_explicit && !trusts_forwarded_headers,
         request_headers: options.header_names("authrequestheaders")?,
         response_headers: options.header_names("authresponseheaders")?,
         response_headers_pattern: pattern,

@@ -1,6 +1,7 @@
 //! Tests the choice of a route, and the middlewares that change a URL.
 
 use serde_json::json;
+use types::request_log::RequestQuery;
 use types::web::{ANY_HOST, ProxyRoute, RouteTarget};
 
 use super::Site;
@@ -76,4 +77,15 @@ async fn redirects_depend_on_the_method_and_do_not_loop() {
 
     site.set(json!([{"RedirectRegex": {"pattern": "a.test/a", "replacement": "b.test/"}}]));
     site.expect("POST http://A.test./%61b", 307, &["http://b.test/b"]).await;
+}
+
+#[tokio::test]
+async fn a_blocked_route_is_logged_under_its_owner() {
+    let site = Site::start().await;
+    let route = site.route(json!({"owner": "shop"}));
+    site.set_routes(vec![ProxyRoute { target: RouteTarget::Blocked, ..route }]);
+    site.expect("GET /", 503, &[]).await;
+
+    let log = site.proxy.requests(&RequestQuery { tail: 9, ..Default::default() });
+    assert_eq!(log.entries[0].service, "shop");
 }
