@@ -23,6 +23,7 @@ use crate::waking::HeldRequest;
 /// The number of tasks that one request may fail on.
 const TASKS_TRIED_MAX: usize = 3;
 const BAD_GATEWAY: Rejection = (StatusCode::BAD_GATEWAY, "the service did not respond");
+const NO_TASK: Rejection = (StatusCode::SERVICE_UNAVAILABLE, "the service has no running task");
 const UNWANTED_UPGRADE: Rejection =
     (StatusCode::BAD_GATEWAY, "the service switched protocols without being asked");
 
@@ -244,10 +245,7 @@ impl<'a> Forwarding<'a> {
             failed.extend((!lease.is_reused).then_some(backend));
             may_reuse = false;
         }
-        match failed.is_empty() {
-            true => Err((StatusCode::SERVICE_UNAVAILABLE, "the service has no running task")),
-            false => Err(BAD_GATEWAY),
-        }
+        Err(if failed.is_empty() { NO_TASK } else { BAD_GATEWAY })
     }
 }
 
