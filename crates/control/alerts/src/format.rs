@@ -22,10 +22,25 @@ pub(crate) struct Payload {
     pub body: String,
 }
 
+/// Tells the receiver which cluster a message is from.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterIdentity {
+    id: String,
+    name: Option<String>,
+}
+
+impl From<&types::Cluster> for ClusterIdentity {
+    fn from(cluster: &types::Cluster) -> Self {
+        let name = cluster.spec.labels.get(types::labels::CLUSTER_NAME).filter(|it| !it.is_empty());
+        let name = name.map(|name| name.chars().take(types::limits::NAME_CHARS_MAX).collect());
+        Self { id: cluster.id.to_string(), name }
+    }
+}
+
 /// Returns `None` for a heartbeat, which has no content.
 pub(crate) fn payload(
     format: AlertFormat,
-    cluster: &str,
+    cluster: &ClusterIdentity,
     message: &AlertMessage,
 ) -> Option<Payload> {
     let as_json = |value: serde_json::Value, query| Payload {
@@ -33,7 +48,7 @@ pub(crate) fn payload(
         query,
         body: value.to_string(),
     };
-    let text = || format!("{}\n{}", title(message), details(message));
+    let text = || format!("{}\n{}", title(cluster, message), details(message));
     Some(match format {
         AlertFormat::Heartbeat => return None,
         AlertFormat::Json => as_json(document(cluster, message), None),
@@ -48,13 +63,14 @@ pub(crate) fn payload(
             // Without this, Discord reports success before it has stored the message.
             as_json(body, Some(("wait", "true")))
         }
-        AlertFormat::Ntfy => ntfy(message),
+        AlertFormat::Ntfy => ntfy(cluster, message),
     })
 }
 
-fn title(message: &AlertMessage) -> String {
+fn title(cluster: &ClusterIdentity, message: &AlertMessage) -> String {
     let summary = message.problems.first().map_or("", |problem| &problem.message);
-    format!("{}: {summary}", if message.is_resolved { "Resolved" } else { "Problem" })
+    let place = cluster.name.as_ref().map(|name| format!(" in {name}")).unwrap_or_default();
+    format!("{}{place}: {summary}", if message.is_resolved { "Resolved" } else { "Problem" })
 }
 
 /// The lines below the title.
@@ -75,7 +91,7 @@ fn details(message: &AlertMessage) -> String {
     lines.join("\n")
 }
 
-fn document(cluster: &str, message: &AlertMessage) -> serde_json::Value {
+fn document(cluster: &ClusterIdentity, message: &AlertMessage) -> serde_json::Value {
     let problems = message.problems.iter().map(|problem| {
         json!({
             "kind": problem.kind,
@@ -87,9 +103,9 @@ fn document(cluster: &str, message: &AlertMessage) -> serde_json::Value {
     json!({
         "id": message.id.to_string(),
         "status": if message.is_resolved { "resolved" } else { "firing" },
-        "cluster": cluster,
+        "cluster": cluster.id,
         "cause": message.cause,
-        "title": title(message),
+        "title": title(cluster, message),
         "since": message.since.to_string(),
         "time": message.created.to_string(),
         "problems": problems.collect::<Vec<_>>(),
@@ -97,8 +113,8 @@ fn document(cluster: &str, message: &AlertMessage) -> serde_json::Value {
     })
 }
 
-fn ntfy(message: &AlertMessage) -> Payload {
-    let title = title(message);
+fn ntfy(cluster: &ClusterIdentity, message: &AlertMessage) -> Payload {
+    let title = title(cluster, message);
     // Headers are ASCII, and ntfy decodes anything in the form of RFC 2047.
     let is_plain = title.bytes().all(|byte| (b' '..=b'~').contains(&byte)) && !title.contains("=?");
     let title = if is_plain { title } else { format!("=?UTF-8?B?{}?=", STANDARD.encode(title)) };
@@ -135,6 +151,15 @@ mod tests {
     use super::*;
 
     fn payload_for(format: AlertFormat, text: &str, count: usize) -> Payload {
+        payload_from(None, format, text, count)
+    }
+
+    fn payload_from(
+        name: Option<String>,
+        format: AlertFormat,
+        text: &str,
+        count: usize,
+    ) -> Payload {
         let problem = AlertProblem {
             kind: "crash-loop".into(),
             object: "web".into(),
@@ -150,11 +175,17 @@ mod tests {
             problems: vec![problem; count],
             omitted: 0,
         };
-        payload(format, "c", &message).unwrap()
+        payload(format, &ClusterIdentity { id: "c".into(), name }, &message).unwrap()
     }
 
     fn body(payload: &Payload) -> Value {
         serde_json::from_str(&payload.body).unwrap()
+    }
+
+    #[test]
+    fn a_chat_message_names_its_cluster() {
+        let payload = payload_from(Some("<prod>".into()), AlertFormat::Slack, "down", 1);
+        assert_eq!(body(&payload)["text"], "Problem in &lt;prod&gt;: down\nNext step: look");
     }
 
     #[test]

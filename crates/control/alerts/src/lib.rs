@@ -8,5 +8,6 @@ mod format;
 mod notifier;
 mod webhook;
 
+pub use format::ClusterIdentity;
 pub use notifier::{AlertCluster, DeliveryLog, DeliveryStatus, Notifier};
 pub use webhook::{DeliveryError, check_url, send_test, url_origin};

@@ -16,6 +16,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use types::{AlertFormat, AlertMessage, AlertTarget, Fault};
 
+use crate::format::ClusterIdentity;
 use crate::webhook::{DeliveryError, send};
 
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
@@ -179,7 +180,7 @@ async fn run_sender<C: AlertCluster>(cluster: C, log: DeliveryLog, target: Alert
     // A delivered message that could not be taken off the queue yet must not be sent again.
     let mut delivered = None;
     loop {
-        let (cluster_id, message) = next_message(&cluster.snapshot(), name);
+        let (identity, message) = next_message(&cluster.snapshot(), name);
         if !cluster.is_leader() || !is_heartbeat && message.is_none() {
             sleep(CHECK_PERIOD / 2).await;
             continue;
@@ -187,7 +188,7 @@ async fn run_sender<C: AlertCluster>(cluster: C, log: DeliveryLog, target: Alert
         let id = message.as_ref().map(|message| message.id);
         let mut result = Ok(());
         if is_heartbeat || id != delivered {
-            result = send(&target, &cluster_id, message.as_deref()).await;
+            result = send(&target, &identity, message.as_deref()).await;
             log.record(name, &result, cluster.clocks().1);
         }
         let age = |message: &Arc<AlertMessage>| cluster.clocks().1.since(message.created);
@@ -213,9 +214,10 @@ async fn run_sender<C: AlertCluster>(cluster: C, log: DeliveryLog, target: Alert
     }
 }
 
-/// Returns the cluster's ID, and the oldest message in a target's queue.
-fn next_message(view: &Snapshot, target: &str) -> (String, Option<Arc<AlertMessage>>) {
-    let cluster = view.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
+/// Returns the cluster's identity, and the oldest message in a target's queue.
+fn next_message(view: &Snapshot, target: &str) -> (ClusterIdentity, Option<Arc<AlertMessage>>) {
+    let cluster =
+        view.cluster().map(|cluster| ClusterIdentity::from(&**cluster)).unwrap_or_default();
     (cluster, view.alert(target).and_then(|alert| alert.queue.first().cloned()))
 }
 

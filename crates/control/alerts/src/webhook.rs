@@ -8,7 +8,7 @@ use base::{Id, Timestamp};
 use reqwest::{StatusCode, Url, header};
 use types::{AlertMessage, AlertProblem, AlertTarget, Fault};
 
-use crate::format::payload;
+use crate::format::{ClusterIdentity, payload};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -42,7 +42,7 @@ pub fn url_origin(url: &str) -> String {
 /// Sends a message that says it is a test, or one heartbeat.
 pub async fn send_test(
     target: &AlertTarget,
-    cluster: &str,
+    cluster: &ClusterIdentity,
     (id, now): (Id, Timestamp),
 ) -> Result<(), DeliveryError> {
     let problem = AlertProblem {
@@ -67,7 +67,7 @@ pub async fn send_test(
 /// turn the `POST` into a `GET` that succeeds without delivering anything.
 pub(crate) async fn send(
     target: &AlertTarget,
-    cluster: &str,
+    cluster: &ClusterIdentity,
     message: Option<&AlertMessage>,
 ) -> Result<(), DeliveryError> {
     let origin = url_origin(&target.url.0);

@@ -29,6 +29,8 @@ pub const KEEP_FINISHED_FOR: &str = "shoal.keep-finished-for";
 pub const FOLLOW_TAG: &str = "shoal.follow-tag";
 /// On a network, secret or config, `true`: the deploy tokens of all stacks may use it.
 pub const SHARED: &str = "shoal.shared";
+/// On the cluster: the name that its chat alerts show.
+pub const CLUSTER_NAME: &str = "shoal.cluster-name";
 /// On a container: a node that has lost the managers stops it after this long, and no replacement
 /// starts before then.
 pub const ISOLATION_STOP: &str = "shoal.isolation-stop";

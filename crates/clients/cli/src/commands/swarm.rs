@@ -165,6 +165,9 @@ pub(crate) struct Settings {
     /// use `never` to turn this off [default: never]
     #[arg(long, value_name = "DURATION")]
     pub(crate) remove_down_nodes: Option<String>,
+    /// Name of the cluster in chat alerts; use "" to remove it
+    #[arg(long, value_name = "NAME")]
+    pub(crate) cluster_name: Option<String>,
     /// Host name under which the managers serve the API to callers with a token; use "" to turn
     /// this off
     #[arg(long, value_name = "NAME")]
@@ -205,8 +208,9 @@ impl Settings {
             && self.web_labels().iter().all(|(_, value)| value.is_none())
     }
 
-    fn web_labels(&self) -> [(&'static str, Option<&String>); 7] {
+    fn web_labels(&self) -> [(&'static str, Option<&String>); 8] {
         [
+            (types::labels::CLUSTER_NAME, self.cluster_name.as_ref()),
             (types::web::API_NAME, self.api_name.as_ref()),
             (types::web::TRAEFIK_LABELS, self.traefik_labels.as_ref()),
             (types::web::TRAEFIK_CONSTRAINT, self.traefik_constraint.as_ref()),

@@ -27,7 +27,7 @@ impl ClusterRequest {
     /// Sends a test message from this manager, and fails unless the webhook accepts it.
     pub async fn test_alert(&self, name: &str) -> Result<(), Fault> {
         let target = self.alert_target(name)?;
-        let cluster = cluster_record(&self.view)?.id.to_string();
+        let cluster = alerts::ClusterIdentity::from(cluster_record(&self.view)?);
         let result = alerts::send_test(target, &cluster, (self.api.new_id(), self.api.now())).await;
         self.api.deliveries.record(name, &result, self.api.now());
         result.map_err(|error| Fault::new(ErrorCode::FailedPrecondition, error.to_string()))
