@@ -399,12 +399,13 @@ async fn network_names(
     Ok(networks.into_iter().map(|network| (network.id, network.name)).collect())
 }
 
-/// Changes a service's spec, retrying on a concurrent update. Returns its ID.
+/// Changes a service's spec, and returns its ID. Without `version`, a conflict is retried.
 async fn change(
     daemon: &mut Daemon,
     name: &str,
     edit: impl Fn(&mut ServiceSpec) -> Result<(), CliError>,
     login: Option<&HeaderValue>,
+    version: Option<u64>,
 ) -> Result<String, CliError> {
     let mut attempt = 1;
     loop {
@@ -412,12 +413,14 @@ async fn change(
         let mut spec = ServiceSpec::clone(&service.spec);
         edit(&mut spec)?;
         resolve_secret_ids(daemon, &mut spec).await?;
-        let path = format!("/services/{}/update?version={}", service.id, service.version.index);
+        let index = version.unwrap_or(service.version.index);
+        let path = format!("/services/{}/update?version={index}", service.id);
         match daemon.post_with_login::<Created>(&path, &spec, login).await {
             Ok(response) => {
                 warn(&response.warnings.unwrap_or_default());
                 return Ok(service.id);
             }
+            Err(error) if version.is_some() => return Err(error),
             Err(error) if error.code == Some(ErrorCode::OutOfDate) && attempt < ATTEMPTS_MAX => {
                 attempt += 1;
             }
@@ -454,7 +457,7 @@ async fn update(daemon: &mut Daemon, args: &mut Update) -> Result<(), CliError> 
     };
     let args = &*args;
     let edit = |spec: &mut ServiceSpec| spec::update(spec, args);
-    let id = change(daemon, &args.service, edit, login.as_ref()).await?;
+    let id = change(daemon, &args.service, edit, login.as_ref(), args.if_version).await?;
     print_line(&args.service)?;
     wait(daemon, &id, &args.service, &args.waiting).await
 }
@@ -502,7 +505,7 @@ async fn switch(
             edit(spec);
             Ok(())
         };
-        if let Some(id) = failures.collect(change(daemon, name, edit, None).await) {
+        if let Some(id) = failures.collect(change(daemon, name, edit, None, None).await) {
             print_line(name)?;
             changed.push((id, name));
         }
@@ -559,7 +562,7 @@ async fn scale(daemon: &mut Daemon, args: &Scale) -> Result<(), CliError> {
             }
             Ok(())
         };
-        let changed = change(daemon, name, edit, None).await;
+        let changed = change(daemon, name, edit, None, None).await;
         if let Some(id) = failures.collect(changed) {
             print_line(format!("{name} scaled to {replicas}"))?;
             scaled.push((id, name));
