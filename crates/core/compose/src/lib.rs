@@ -12,6 +12,7 @@ pub mod dotenv;
 mod emit;
 mod error;
 pub mod fields;
+mod inputs;
 mod interpolate;
 mod load;
 mod merge;
@@ -29,6 +30,7 @@ mod yaml;
 
 pub use base::path;
 pub use error::{ComposeError, Location};
+pub use inputs::ProjectInputs;
 pub use interpolate::Variable;
 pub use load::{LoadOptions, ReadFile, environment, load, project_name};
 pub use node::{YamlNode, YamlValue};

@@ -13,8 +13,8 @@ use crate::merge::{merge, strip_tags};
 use crate::node::MemoryBudget;
 use crate::project::separator;
 use crate::{
-    ComposeError, Environment, Location, Project, YamlNode, YamlValue, defaults, dotenv, path,
-    stack_compat, swarm, validate, yaml,
+    ComposeError, Environment, Location, Project, ProjectInputs, YamlNode, YamlValue, defaults,
+    dotenv, path, stack_compat, swarm, validate, yaml,
 };
 
 /// Reads the file at an absolute path; `None` if there is none.
@@ -89,6 +89,7 @@ pub fn load(options: &LoadOptions, read: ReadFile<'_>) -> Result<Project, Compos
         uses_swarm_rules: options.uses_swarm_rules,
         swarm_rejections: std::mem::take(&mut loader.swarm_rejections),
         variables: None,
+        inputs: ProjectInputs::default(),
     };
     if keeps_variables {
         return Ok(Project { variables: Some(loader.variables), ..project });
@@ -101,6 +102,7 @@ pub fn load(options: &LoadOptions, read: ReadFile<'_>) -> Result<Project, Compos
         loader.add_variables(service, &project.environment)?;
     }
     project.warnings.extend(loader.warnings.iter().map(ToString::to_string));
+    project.inputs = ProjectInputs { unset: loader.unset, ..loader.inputs };
     validate::validate_project(&project)?;
     if !options.is_stack {
         validate::validate_container_names(&project)?;
@@ -193,6 +195,7 @@ struct Loader<'a> {
     uses_swarm_rules: bool,
     warnings: Vec<ComposeError>,
     swarm_rejections: Vec<ComposeError>,
+    inputs: ProjectInputs,
 }
 
 impl<'a> Loader<'a> {
@@ -210,6 +213,7 @@ impl<'a> Loader<'a> {
             uses_swarm_rules: false,
             warnings,
             swarm_rejections: Vec::new(),
+            inputs: ProjectInputs::default(),
         }
     }
 
@@ -232,10 +236,32 @@ impl<'a> Loader<'a> {
         self.text(path, at)?.ok_or_else(|| at.error(format!("no such file: {path}")))
     }
 
+    fn env_file_text(
+        &mut self,
+        path: &str,
+        entry: &YamlNode,
+        outer: &Environment,
+    ) -> Result<String, ComposeError> {
+        let text = match entry["required"].value {
+            YamlValue::Bool(false) => self.text(path, &entry.location)?,
+            _ => Some(self.required_text(path, &entry.location)?),
+        };
+        self.inputs.env_files.insert(path.to_owned(), text.is_some());
+
+        let text = text.unwrap_or_default();
+        for line in text.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
+            // A name without a value takes it from the environment.
+            let mark = if line.contains('=') { "" } else { "$" };
+            self.inputs.add_variables(&format!("{mark}{line}"), outer);
+        }
+        Ok(text)
+    }
+
     fn documents(&mut self, path: &str, at: &Location) -> Result<&[YamlNode], ComposeError> {
         if !self.documents.contains_key(path) {
             let text = self.required_text(path, at)?;
             self.documents.insert(path.to_owned(), yaml::parse(path, &text, &mut self.budget)?);
+            self.inputs.documents.insert(path.to_owned(), text);
         }
         Ok(&self.documents[path])
     }
@@ -300,6 +326,7 @@ impl<'a> Loader<'a> {
         environment: &Environment,
     ) -> Result<(), ComposeError> {
         if node.text().contains('$') && self.is_stack {
+            self.inputs.add_variables(node.text(), environment);
             node.value = self.expand_for_stack(node, environment)?.into();
         } else if node.text().contains('$') {
             let text = expand(node.text(), &|name| environment.get(name).cloned(), &mut self.unset);
@@ -505,10 +532,7 @@ impl<'a> Loader<'a> {
             let lookup = |name: &str| outer.get(name).cloned().or(service[field][name].scalar());
             for file in service[files].items() {
                 let path = file.get("path").unwrap_or(file).text();
-                let text = match file["required"].value {
-                    YamlValue::Bool(false) => self.text(path, &file.location)?.unwrap_or_default(),
-                    _ => self.required_text(path, &file.location)?,
-                };
+                let text = self.env_file_text(path, file, outer)?;
                 match file["format"].text() {
                     "raw" => dotenv::parse_raw(&text, &lookup, &mut variables),
                     _ => self.parse_env_file(path, &text, &lookup, &mut variables)?,

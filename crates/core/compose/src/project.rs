@@ -30,6 +30,7 @@ pub struct Project {
     pub swarm_rejections: Vec<ComposeError>,
     /// The variables that the files refer to. It is `Some` only if they were left in place.
     pub variables: Option<BTreeMap<String, Variable>>,
+    pub inputs: crate::ProjectInputs,
 }
 
 /// What a project is deployed as.

@@ -8,7 +8,7 @@ use super::Loader;
 use crate::error::ErrorKind;
 use crate::interpolate::{expand, leading_name};
 use crate::swarm::syntax;
-use crate::{ComposeError, Environment, Location, YamlNode, YamlValue, dotenv};
+use crate::{ComposeError, Environment, Location, YamlNode, dotenv};
 
 impl Loader<'_> {
     pub(super) fn expand_for_stack(
@@ -38,6 +38,7 @@ impl Loader<'_> {
 
         let intended = intended_variables(text);
         if unset.iter().any(|name| !intended.contains(name.as_str())) {
+            self.inputs.unset_places.push(node.error("the variable after the $"));
             self.warnings.push(node.error(
                 "the text after a $ is left out, because no such variable is set: write $$ for a \
                  literal $",
@@ -57,10 +58,7 @@ impl Loader<'_> {
         let mut variables = Environment::new();
         for file in files.items() {
             let path = file["path"].text();
-            let text = match file["required"].value {
-                YamlValue::Bool(false) => self.text(path, &file.location)?.unwrap_or_default(),
-                _ => self.required_text(path, &file.location)?,
-            };
+            let text = self.env_file_text(path, file, outer)?;
             self.swarm_rejections.extend(invalid_name(path, &text));
             dotenv::parse_raw(&text, &|name| outer.get(name).cloned(), &mut variables);
         }
