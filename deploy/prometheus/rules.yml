@@ -168,6 +168,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The API token {{ $labels.object }} expires soon or has just expired"
+      - alert: ShoalExpiryOverdue
+        expr: max by (job, object) (shoal_problem{kind="expiry-overdue"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The stack {{ $labels.object }} has expired but has not been removed"
       - alert: ShoalImportUnfinished
         expr: max by (job, object) (shoal_problem{kind="import-unfinished"}) > 0
         for: 30s

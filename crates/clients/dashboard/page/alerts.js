@@ -10,7 +10,8 @@ const PAGE_SIZE = 5;
 /** Problems that leave everything running. */
 const WARNINGS = new Set([
   'update-rolled-back', 'disk-nearly-full', 'node-unhealthy', 'standby-stale', 'backup-overdue', 'certificate-expiring', 'alert-undelivered',
-  'tag-check-failed', 'token-expiring', 'import-unfinished', 'maintenance-unfinished',
+  'tag-check-failed', 'token-expiring', 'expiry-overdue',
+  'import-unfinished', 'maintenance-unfinished',
 ]);
 
 /** @param {import('./changes.js').Change} change */

@@ -9,6 +9,7 @@ mod network;
 mod records;
 mod recovery;
 mod snapshot;
+mod stacks;
 
 use std::net::IpAddr;
 use std::sync::Arc;

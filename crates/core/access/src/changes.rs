@@ -6,10 +6,11 @@
 use std::collections::BTreeSet;
 
 use state::{Change, RollbackTarget, Snapshot};
+use types::stack::covers;
 use types::web::{LabelDialect, WebRoute, host_matches, hosts_overlap};
 use types::{
-    Caller, ErrorCode, Fault, Labels, MountKind, NetworkDriver, Permission, SecretOrConfig,
-    SecretOrConfigId, Service, ServiceId, ServiceSpec, Task, labels,
+    Caller, ErrorCode, Fault, Labels, MountKind, NetworkDriver, Permission, Record, RecordKind,
+    SecretOrConfig, SecretOrConfigId, Service, ServiceId, ServiceSpec, Task, labels,
 };
 
 use crate::exclusions::{excluded_setting, of_network};
@@ -32,6 +33,18 @@ pub fn authorize_changes(
     }
     let deployer = Deployer::new(view, caller)?;
     changes.iter().try_for_each(|change| deployer.check(change)).map_err(|it| denied(caller, &it))
+}
+
+/// Checks that the caller may change every service of a stack.
+///
+/// # Errors
+/// Names the stack, or a setting that the caller couldn't have deployed.
+pub fn authorize_whole_stack(view: &Snapshot, caller: &Caller, name: &str) -> Result<(), Fault> {
+    let target = crate::AccessTarget::One { name, stack: Some(name) };
+    crate::authorize(caller, Permission::Deploy, target)?;
+
+    let removals = view.services_of_stack(name).map(|service| Change::RemoveService(service.id));
+    authorize_changes(view, caller, &removals.collect::<Vec<_>>())
 }
 
 /// Checks that the caller may run commands in a task's container, or copy files to and from it.
@@ -127,12 +140,30 @@ impl<'a> Deployer<'a> {
                 self.check_unshared(old.kind.name(), &spec.name, &spec.labels)
             }
             Change::RemoveSecretOrConfig(id) => self.own_file(*id).map(drop),
+
+            Change::SetRecord(record) => match &**record {
+                Record::Stack(stack) if covers(self.stacks, &stack.name) => Ok(()),
+                Record::Certificate(certificate) => self.check_renewal(&certificate.name),
+                _ => Err("cannot make this change".to_owned()),
+            },
+            Change::RemoveRecord((RecordKind::Stack, name)) if covers(self.stacks, name) => Ok(()),
             _ => Err("cannot make this change".to_owned()),
         }
     }
 
+    /// Renewals count against the CA's rate limits, so no other stack may depend on the name.
+    fn check_renewal(&self, name: &str) -> Checked {
+        let mut own = self.view.services().filter(|service| self.owns(&service.spec.labels));
+        let is_own = own.any(|service| routes(&service.spec).iter().any(|it| it.host == name));
+        let is_used = |other: &String| other == name || host_matches(name, other);
+        if is_own && !self.names_of_others().iter().any(is_used) {
+            return Ok(());
+        }
+        Err(format!("cannot renew {name}, which doesn't belong to its stacks alone"))
+    }
+
     fn owns(&self, labels: &Labels) -> bool {
-        labels.get(labels::STACK).is_some_and(|stack| self.stacks.contains(stack))
+        labels.get(labels::STACK).is_some_and(|stack| covers(self.stacks, stack))
     }
 
     fn check_owned(&self, kind: &str, name: &str, labels: &Labels) -> Checked {
@@ -162,10 +193,13 @@ impl<'a> Deployer<'a> {
         if !is_below(stack) {
             return Err(format!("cannot use {kind} {name}: its name must start with {stack}_"));
         }
-        let deployed = self.view.services().filter_map(|service| service.spec.stack());
-        let granted = self.view.tokens().flat_map(|it| it.role.stacks.iter().flatten());
-        let mut known = deployed.chain(granted.map(String::as_str));
-        match known.find(|it| it.len() > stack.len() && is_below(it) && !self.stacks.contains(*it))
+        let is_known = |other: &str| {
+            let mut granted = self.view.tokens().filter_map(|token| token.role.stacks.as_ref());
+            granted.any(|stacks| covers(stacks, other))
+                || self.view.services_of_stack(other).next().is_some()
+        };
+        let mut prefixes = name.match_indices('_').map(|(at, _)| &name[..at]);
+        match prefixes.find(|it| it.len() > stack.len() && !covers(self.stacks, it) && is_known(it))
         {
             Some(other) => Err(format!("cannot use {kind} {name}: the name is for stack {other}")),
             None => Ok(()),
@@ -341,12 +375,12 @@ fn is_same_claim(old: &WebRoute, new: &WebRoute) -> bool {
 }
 
 /// Returns `true` if the service's routes would read a secret of this name once it exists.
-fn names_secret(spec: &ServiceSpec, secret: &str) -> bool {
+pub(crate) fn names_secret(spec: &ServiceSpec, secret: &str) -> bool {
     let short = spec.stack().and_then(|stack| secret.strip_prefix(stack)?.strip_prefix('_'));
     routes(spec).iter().flat_map(WebRoute::secrets).any(|it| it == secret || Some(it) == short)
 }
 
-fn volumes(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
+pub(crate) fn volumes(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
     let mounts = spec.task.container.mounts.iter().filter(|it| it.kind == MountKind::Volume);
     mounts.map(|mount| mount.source.as_str()).filter(|name| !name.is_empty())
 }

@@ -6,11 +6,14 @@
 
 mod changes;
 mod exclusions;
+mod expiry;
 
+use types::stack::covers;
 use types::{Caller, ErrorCode, Fault, Permission};
 
-pub use crate::changes::{authorize_changes, authorize_entry, is_shared};
+pub use crate::changes::{authorize_changes, authorize_entry, authorize_whole_stack, is_shared};
 pub use crate::exclusions::excluded_setting;
+pub use crate::expiry::{begin_removal, is_volume_mounted, leftovers};
 
 /// The object that a request acts on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +45,7 @@ pub fn authorize(
     };
     match object {
         AccessTarget::None if right == Permission::View => Ok(()),
-        AccessTarget::One { stack: Some(stack), .. } if stacks.contains(stack) => Ok(()),
+        AccessTarget::One { stack: Some(stack), .. } if covers(stacks, stack) => Ok(()),
         AccessTarget::None => rejected("may only change objects in its own stacks".to_owned()),
         AccessTarget::One { name, stack: Some(stack) } => {
             rejected(format!("has no permission for {name} in stack {stack}"))

@@ -15,6 +15,7 @@ mod restore;
 mod schedules;
 mod services;
 mod set_aside;
+mod stacks;
 mod tokens;
 mod volume_health;
 mod volumes;
@@ -64,13 +65,14 @@ pub enum ProblemKind {
     CertificateFailed,
     TagCheckFailed,
     TokenExpiring,
+    ExpiryOverdue,
     ImportUnfinished,
     MaintenanceUnfinished,
     AlertUndelivered,
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 30] = [
+    pub const ALL: [Self; 31] = [
         Self::NoLeader,
         Self::Rehearsal,
         Self::NodeDown,
@@ -98,6 +100,7 @@ impl ProblemKind {
         Self::CertificateFailed,
         Self::TagCheckFailed,
         Self::TokenExpiring,
+        Self::ExpiryOverdue,
         Self::ImportUnfinished,
         Self::MaintenanceUnfinished,
         Self::AlertUndelivered,
@@ -134,6 +137,7 @@ impl ProblemKind {
             Self::CertificateFailed => "certificate-failed",
             Self::TagCheckFailed => "tag-check-failed",
             Self::TokenExpiring => "token-expiring",
+            Self::ExpiryOverdue => "expiry-overdue",
             Self::ImportUnfinished => "import-unfinished",
             Self::MaintenanceUnfinished => "maintenance-unfinished",
             Self::AlertUndelivered => "alert-undelivered",
@@ -231,6 +235,9 @@ pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<
     add("certificate-problems", &|found| found.extend(certificates::find(view)));
     add("token-problems", &|found| {
         found.extend(view.tokens().filter_map(|token| tokens::expiry(token, now)))
+    });
+    add("stack-problems", &|found| {
+        found.extend(view.stacks().filter_map(|stack| stacks::overdue(view, stack, now)))
     });
     add("import-problems", &|found| imports::add(view, found));
     add("maintenance-problems", &|found| found.extend(maintenance::find(view, now)));

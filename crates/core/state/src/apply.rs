@@ -84,16 +84,17 @@ impl Snapshot {
     ) -> Result<(), ApplyError> {
         let mut next = self.clone();
         let before = events.len();
-        for change in &change_set.changes {
+        let applied = change_set.changes.iter().try_for_each(|change| {
             if !change_set.author.may_make(change) {
-                events.truncate(before);
                 return Err(ApplyError::NotTheWriter { author: change_set.author.name() });
             }
-            if let Err(rejection) = next.apply_one(stamp, origin, change, events) {
-                events.truncate(before);
-                return Err(rejection);
-            }
-        }
+            next.apply_one(stamp, origin, change, events)
+        });
+        applied
+            .and_then(|()| next.check_quota(self, origin.caller, &change_set.changes))
+            .and_then(|()| next.track_stacks(self, (stamp, origin), change_set, events))
+            .inspect_err(|_| events.truncate(before))?;
+
         next.index = stamp.index.max(self.index);
         next.time = stamp.time.max(self.time);
         *self = next;
@@ -157,7 +158,7 @@ impl Snapshot {
             }
             Change::RemoveNode(id) => self.remove_node(stamp, *id, events),
             Change::Alert(change) => self.apply_alert_change(change),
-            Change::SetRecord(record) => self.set_record(record, events),
+            Change::SetRecord(record) => self.set_record(stamp.index, record, events),
             Change::RemoveRecord(key) => {
                 self.remove_record(key, events);
                 Ok(())

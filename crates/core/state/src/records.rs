@@ -15,12 +15,12 @@ impl Snapshot {
         self.records.values()
     }
 
-    fn records_of(&self, kind: RecordKind) -> impl Iterator<Item = &Record> {
+    pub(crate) fn records_of(&self, kind: RecordKind) -> impl Iterator<Item = &Record> {
         let from = self.records.range((kind, String::new())..);
         from.take_while(move |(key, _)| key.0 == kind).map(|(_, record)| &**record)
     }
 
-    fn record(&self, kind: RecordKind, name: &str) -> Option<&Record> {
+    pub(crate) fn record(&self, kind: RecordKind, name: &str) -> Option<&Record> {
         self.records.get(&(kind, name.to_owned())).map(Arc::as_ref)
     }
 
@@ -101,10 +101,12 @@ impl Snapshot {
 
     pub(crate) fn set_record(
         &mut self,
+        index: u64,
         record: &Arc<Record>,
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
         match &**record {
+            Record::Stack(stack) => return self.set_stack(index, stack, events),
             Record::Token(token) if self.token(&token.name).is_some() => {
                 let name = &token.name;
                 let fault = Fault::new(ErrorCode::Conflict, format!("token {name} already exists"));

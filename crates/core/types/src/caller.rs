@@ -14,7 +14,7 @@ pub struct Caller {
 }
 
 impl Caller {
-    const TOKEN_PREFIX: &str = "token:";
+    pub const TOKEN_PREFIX: &str = "token:";
 
     #[must_use]
     pub fn with_token(token: &crate::ApiToken) -> Self {
@@ -102,4 +102,9 @@ pub struct AccessRole {
 
 impl AccessRole {
     pub const ADMIN: Self = Self { permission: Permission::Admin, stacks: None };
+
+    #[must_use]
+    pub fn covers(&self, stack: &str) -> bool {
+        self.stacks.as_ref().is_none_or(|stacks| crate::stack::covers(stacks, stack))
+    }
 }

@@ -60,6 +60,7 @@ pub mod site;
 mod size;
 mod spec;
 mod spec_changes;
+pub mod stack;
 mod task;
 pub mod task_errors;
 mod validate;

@@ -1,10 +1,11 @@
 //! Small named records in the cluster's state: API tokens, the proxy's certificates and accounts,
-//! and the progress of services that follow an image tag.
+//! stacks, and the progress of services that follow an image tag.
 
 use std::collections::BTreeSet;
 
 use base::Timestamp;
 
+use crate::stack::{StackQuota, StackRecord};
 use crate::{AccessRole, RedactedString, ServiceId};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,6 +15,7 @@ pub enum Record {
     AcmeAccount(AcmeAccount),
     WebCa(WebCa),
     FollowedTag(FollowedTag),
+    Stack(Box<StackRecord>),
 }
 
 /// The numbers are stored.
@@ -24,11 +26,18 @@ pub enum RecordKind {
     AcmeAccount = 3,
     WebCa = 4,
     FollowedTag = 5,
+    Stack = 6,
 }
 
 impl RecordKind {
-    pub const ALL: [Self; 5] =
-        [Self::Token, Self::Certificate, Self::AcmeAccount, Self::WebCa, Self::FollowedTag];
+    pub const ALL: [Self; 6] = [
+        Self::Token,
+        Self::Certificate,
+        Self::AcmeAccount,
+        Self::WebCa,
+        Self::FollowedTag,
+        Self::Stack,
+    ];
 }
 
 pub type RecordKey = (RecordKind, String);
@@ -42,6 +51,7 @@ impl Record {
             Self::AcmeAccount(account) => (RecordKind::AcmeAccount, account.directory.clone()),
             Self::WebCa(_) => (RecordKind::WebCa, String::new()),
             Self::FollowedTag(tag) => (RecordKind::FollowedTag, tag.service.to_string()),
+            Self::Stack(stack) => (RecordKind::Stack, stack.name.clone()),
         }
     }
 }
@@ -55,6 +65,7 @@ pub struct ApiToken {
     pub role: AccessRole,
     /// The host names that its services may use. If there are none, any free name is allowed.
     pub hosts: BTreeSet<String>,
+    pub quota: StackQuota,
     pub created: Timestamp,
     pub created_by: String,
     pub expires: Timestamp,

@@ -19,6 +19,7 @@ pub mod plugin;
 mod resource;
 mod secret_or_config;
 mod service;
+mod stack;
 pub mod stats;
 mod swarm;
 mod task;
@@ -52,6 +53,7 @@ pub use secret_or_config::{Driver, SecretOrConfigObject, SecretOrConfigRequest};
 pub use service::{
     Endpoint, JobStatus, Reason, Service, ServiceStatus, UpdateStatus, VirtualIp, with_defaults,
 };
+pub use stack::{Stack, StackDeployRequest, StackFiles};
 pub use swarm::{
     FloatingIpInfo, FloatingIpState, InitRequest, JoinRequest, JoinTokens, KeyLag,
     KeyRotationStatus, Swarm, SwarmSpec, UnlockKey,

@@ -46,6 +46,7 @@ pub struct TokenRequest {
     pub stacks: Vec<String>,
     pub hosts: Vec<String>,
     pub lifetime_ms: u64,
+    pub quota: types::stack::StackQuota,
 }
 
 /// A token's settings. The token itself is only returned when it is created.
@@ -56,6 +57,7 @@ pub struct TokenSummary {
     pub role: String,
     pub stacks: Vec<String>,
     pub hosts: Vec<String>,
+    pub quota: types::stack::StackQuota,
     pub created_by: String,
     #[serde(with = "time")]
     pub created_at: Timestamp,

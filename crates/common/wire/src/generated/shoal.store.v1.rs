@@ -790,14 +790,14 @@ pub struct AlertRecord {
     pub queue: ::prost::alloc::vec::Vec<AlertMessage>,
 }
 /// Tokens, certificates and other small records, from format level 4 on. Keys are in PEM format.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NamedRecord {
-    #[prost(oneof = "named_record::Record", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "named_record::Record", tags = "1, 2, 3, 4, 5, 6")]
     pub record: ::core::option::Option<named_record::Record>,
 }
 /// Nested message and enum types in `NamedRecord`.
 pub mod named_record {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Record {
         #[prost(message, tag = "1")]
         Token(super::TokenRecord),
@@ -809,6 +809,8 @@ pub mod named_record {
         WebCa(super::WebCaRecord),
         #[prost(message, tag = "5")]
         FollowedTag(super::FollowedTagRecord),
+        #[prost(message, tag = "6")]
+        Stack(super::StackRecord),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -837,6 +839,12 @@ pub struct TokenRecord {
     pub created_by: ::prost::alloc::string::String,
     #[prost(uint64, tag = "8")]
     pub expires: u64,
+    #[prost(uint64, tag = "9")]
+    pub tasks_max: u64,
+    #[prost(uint64, tag = "10")]
+    pub memory_bytes_max: u64,
+    #[prost(uint64, tag = "11")]
+    pub cpu_nanos_max: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CertificateRecord {
@@ -905,4 +913,65 @@ pub struct FollowedTagRecord {
     pub rejected: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "4")]
     pub error: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackRecord {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub deploys: ::prost::alloc::vec::Vec<StackDeployRecord>,
+    #[prost(bool, tag = "4")]
+    pub modified: bool,
+    #[prost(message, optional, tag = "5")]
+    pub expiry: ::core::option::Option<StackExpiryRecord>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackDeployRecord {
+    /// 0: pending, 1: current, 2: previous
+    #[prost(uint32, tag = "1")]
+    pub place: u32,
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub caller: ::prost::alloc::string::String,
+    #[prost(bool, tag = "4")]
+    pub finished: bool,
+    #[prost(message, repeated, tag = "5")]
+    pub files: ::prost::alloc::vec::Vec<StackFileRecord>,
+    #[prost(string, tag = "6")]
+    pub directory: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "7")]
+    pub variables: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "8")]
+    pub env_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StackFileRecord {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub content: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub included: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StackExpiryRecord {
+    #[prost(uint64, tag = "1")]
+    pub at: u64,
+    #[prost(uint64, tag = "2")]
+    pub lifetime: u64,
+    #[prost(bool, tag = "3")]
+    pub removes_volumes: bool,
+    #[prost(uint64, tag = "4")]
+    pub epoch: u64,
+    #[prost(string, repeated, tag = "5")]
+    pub token_stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "6")]
+    pub removing: bool,
+    #[prost(string, repeated, tag = "7")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bytes = "bytes", repeated, tag = "8")]
+    pub nodes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }

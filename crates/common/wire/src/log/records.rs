@@ -2,12 +2,13 @@
 
 use base::Timestamp;
 use bytes::Bytes;
+use types::stack::StackQuota;
 use types::{
     AccessRole, AcmeAccount, AcmeOrder, ApiToken, Fault, FollowedTag, IssuedPair, Permission,
     Record, RecordKey, RecordKind, RedactedString, WebCa, WebCertificate,
 };
 
-use super::stored_fault;
+use super::{stacks, stored_fault};
 use crate::store_v1::named_record::Record as Form;
 use crate::{id, id_bytes, store_v1 as form};
 
@@ -15,6 +16,7 @@ impl From<&Record> for form::NamedRecord {
     fn from(record: &Record) -> Self {
         let record = match record.clone() {
             Record::Token(token) => Form::Token(token_to_wire(token)),
+            Record::Stack(stack) => Form::Stack(stacks::to_wire(*stack)),
             Record::Certificate(it) => Form::Certificate(certificate_to_wire(it)),
             Record::AcmeAccount(AcmeAccount { directory, credentials }) => {
                 Form::AcmeAccount(form::AcmeAccountRecord { directory, credentials: credentials.0 })
@@ -37,6 +39,7 @@ impl TryFrom<form::NamedRecord> for Record {
     fn try_from(record: form::NamedRecord) -> Result<Self, Fault> {
         Ok(match record.record.ok_or_else(|| stored_fault("has an unknown kind of record"))? {
             Form::Token(token) => Self::Token(token_from_wire(token)?),
+            Form::Stack(stack) => Self::Stack(Box::new(stacks::from_wire(stack)?)),
             Form::Certificate(it) => Self::Certificate(certificate_from_wire(it)),
             Form::AcmeAccount(it) => Self::AcmeAccount(AcmeAccount {
                 directory: it.directory,
@@ -70,6 +73,9 @@ fn token_to_wire(token: ApiToken) -> form::TokenRecord {
         created: token.created.0,
         created_by: token.created_by,
         expires: token.expires.0,
+        tasks_max: token.quota.tasks,
+        memory_bytes_max: token.quota.memory_bytes,
+        cpu_nanos_max: token.quota.cpu_nanos,
     }
 }
 
@@ -87,6 +93,11 @@ fn token_from_wire(token: form::TokenRecord) -> Result<ApiToken, Fault> {
         created: Timestamp(token.created),
         created_by: token.created_by,
         expires: Timestamp(token.expires),
+        quota: StackQuota {
+            tasks: token.tasks_max,
+            memory_bytes: token.memory_bytes_max,
+            cpu_nanos: token.cpu_nanos_max,
+        },
     })
 }
 

@@ -169,6 +169,38 @@ pub(super) fn alert_changes() -> [AlertChange; 4] {
     ]
 }
 
+fn stack_record() -> types::stack::StackRecord {
+    use types::stack::{
+        SourceFile, StackDeploy, StackExpiry, StackRecord, StackRemoval, StackSource,
+    };
+    let content = types::RedactedString("services: {}".into());
+    let source = Arc::new(StackSource {
+        files: vec![SourceFile { name: "a.yml".into(), content, is_included: true }],
+        directory: "/src".into(),
+        variables: vec!["TAG".into()],
+        env_files: vec!["a.env".into()],
+    });
+    let deploy = StackDeploy { id: "1".into(), caller: "ann".into(), source, is_finished: true };
+    let removal = StackRemoval { volumes: ["pr-1_db".into()].into(), nodes: [node_id("a")].into() };
+    let expiry = StackExpiry {
+        at: Timestamp(1),
+        lifetime: base::Millis(2),
+        removes_volumes: true,
+        epoch: 3,
+        token_stacks: ["pr-*".into()].into(),
+        removal: Some(removal),
+    };
+    StackRecord {
+        name: "pr-1".into(),
+        version: 0,
+        pending: Some(StackDeploy::default()),
+        current: None,
+        previous: Some(deploy),
+        is_modified: true,
+        expiry: Some(expiry),
+    }
+}
+
 /// One record of each kind.
 pub(super) fn record_changes() -> Vec<Change> {
     use types::Record;
@@ -182,6 +214,7 @@ pub(super) fn record_changes() -> Vec<Change> {
         digest: [7; 32],
         role,
         hosts: ["a.test".into()].into(),
+        quota: types::stack::StackQuota { tasks: 1, memory_bytes: 2, cpu_nanos: 3 },
         created: Timestamp(1),
         created_by: "ann".into(),
         expires: Timestamp(2),
@@ -222,6 +255,7 @@ pub(super) fn record_changes() -> Vec<Change> {
         Record::AcmeAccount(types::AcmeAccount { directory: "d".into(), credentials: secret("a") }),
         Record::WebCa(types::WebCa { certificate: "c".into(), key: secret("w") }),
         Record::FollowedTag(tag),
+        Record::Stack(Box::new(stack_record())),
     ];
     records.map(|record| Change::SetRecord(Arc::new(record))).to_vec()
 }

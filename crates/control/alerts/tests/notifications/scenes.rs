@@ -166,6 +166,7 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
         ProblemKind::TokenExpiring => {
             with_token(now - Millis::from_secs(3_600), now + Millis::from_secs(600))
         }
+        ProblemKind::ExpiryOverdue => expired_stack(),
         ProblemKind::SetAside => {
             let scene = healthy();
             Scene { view: scene.view.with_guard(Some(Arc::new(WebIsSetAside))), ..scene }
@@ -211,11 +212,18 @@ pub(crate) fn with_token(created: Timestamp, expires: Timestamp) -> Scene {
         digest: [0; 32],
         role: types::AccessRole::ADMIN,
         hosts: [].into(),
+        quota: Default::default(),
         created,
         created_by: "root".into(),
         expires,
     });
     healthy().with(ChangeAuthor::Cluster, Change::SetRecord(Arc::new(token)))
+}
+
+fn expired_stack() -> Scene {
+    let expiry = Some(types::stack::StackExpiry::default());
+    let stack = types::stack::StackRecord { name: "pr-1".into(), expiry, ..Default::default() };
+    healthy().with(ChangeAuthor::Api, Change::set_stack(stack))
 }
 
 fn failed_certificate() -> Scene {

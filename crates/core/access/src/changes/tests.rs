@@ -1,5 +1,7 @@
 //! Tests which specs and changes a deploy token may store.
 
+mod stacks;
+
 use std::sync::Arc;
 
 use serde_json::{Value, json};

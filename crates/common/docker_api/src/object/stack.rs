@@ -1,0 +1,40 @@
+//! The bodies of `/shoal/stacks`.
+
+use serde::{Deserialize, Serialize};
+use types::stack::StackSource;
+
+/// A stack's record without its files.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Stack {
+    pub name: String,
+    pub version: u64,
+    pub has_source: bool,
+    /// A time in RFC 3339, `paused` or `removing`. Empty if the stack doesn't expire.
+    pub expires: String,
+    pub removes_volumes: bool,
+}
+
+/// The files of one deploy.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct StackFiles {
+    /// The stack's present version.
+    pub version: u64,
+    pub source: StackSource,
+    pub deployed_by: String,
+    pub is_finished: bool,
+    pub is_modified: bool,
+}
+
+/// Announces a deploy, before it changes anything.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct StackDeployRequest {
+    pub source: StackSource,
+    /// 0 stands for a stack without a record.
+    pub if_version: Option<u64>,
+    /// 0 cancels the expiry. Without a value, the present lifetime starts again.
+    pub lifetime_ms: Option<u64>,
+    pub removes_volumes: bool,
+}

@@ -1,0 +1,145 @@
+//! Stack records, and how they follow the changes that any client makes to a stack's objects.
+
+use std::sync::Arc;
+
+use types::stack::{RECORDS_MAX, StackExpiry, StackRecord};
+use types::{ErrorCode, Fault, Record, RecordKind, Service, labels};
+
+use crate::apply::{ChangeOrigin, check_version};
+use crate::{ApplyError, Change, ChangeAuthor, ChangeSet, EntryStamp, Snapshot, StateEvent};
+
+impl Change {
+    /// Stores a stack's record, provided that the stored one still has the same version.
+    #[must_use]
+    pub fn set_stack(record: StackRecord) -> Self {
+        Self::SetRecord(Arc::new(Record::Stack(Box::new(record))))
+    }
+}
+
+impl Snapshot {
+    pub fn stacks(&self) -> impl Iterator<Item = &StackRecord> {
+        self.records_of(RecordKind::Stack).filter_map(|record| match record {
+            Record::Stack(stack) => Some(&**stack),
+            _ => None,
+        })
+    }
+
+    #[must_use]
+    pub fn stack(&self, name: &str) -> Option<&StackRecord> {
+        let Record::Stack(stack) = self.record(RecordKind::Stack, name)? else { return None };
+        Some(stack.as_ref())
+    }
+
+    pub fn services_of_stack(&self, name: &str) -> impl Iterator<Item = &Arc<Service>> {
+        self.services().filter(move |service| service.spec.stack() == Some(name))
+    }
+
+    /// A restore pauses every expiry, since it may have been cancelled after the backup was made.
+    #[must_use]
+    pub fn is_expiry_paused(&self, expiry: &StackExpiry) -> bool {
+        self.is_rehearsal() || self.cluster().is_none_or(|cluster| cluster.epoch != expiry.epoch)
+    }
+
+    /// # Errors
+    /// Fails while the leader is removing the stack, which would also remove anything new.
+    pub fn check_not_expired(&self, stack: &StackRecord) -> Result<(), Fault> {
+        if stack.expiry.as_ref().is_none_or(|it| it.removal.is_none() || self.is_expiry_paused(it))
+        {
+            return Ok(());
+        }
+
+        let name = &stack.name;
+        let message = format!("stack {name} has expired and is being removed");
+        let hint = format!("try again in a moment, or run `shoal stack rm {name}` first");
+        Err(Fault::new(ErrorCode::Conflict, message).hint(hint))
+    }
+
+    pub(crate) fn set_stack(
+        &mut self,
+        index: u64,
+        stack: &StackRecord,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        let found = self.stack(&stack.name).map_or(0, |old| old.version);
+        check_version(&format!("stack {}", stack.name), Some(found), stack.version)?;
+        if found == 0 && self.stacks().count() >= RECORDS_MAX {
+            return Err(ApplyError::Full { what: "stacks", max: RECORDS_MAX });
+        }
+
+        self.store_stack(StackRecord { version: index, ..stack.clone() }, events);
+        Ok(())
+    }
+
+    fn store_stack(&mut self, stack: StackRecord, events: &mut Vec<StateEvent>) {
+        let record = Record::Stack(Box::new(stack));
+        self.records.insert(record.key(), Arc::new(record));
+        events.push(StateEvent::Records);
+    }
+
+    /// Updates the records of the stacks that a change set has changed since `old`.
+    pub(crate) fn track_stacks(
+        &mut self,
+        old: &Self,
+        (stamp, origin): (EntryStamp, ChangeOrigin<'_>),
+        change_set: &ChangeSet,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        if change_set.author != ChangeAuthor::Api || self.stacks().next().is_none() {
+            return Ok(());
+        }
+
+        for change in &change_set.changes {
+            let name = changed_stack(old, self, change);
+            let Some(mut stack) = name.and_then(|name| self.stack(name)).cloned() else { continue };
+            let is_removal = matches!(change, Change::RemoveService(_));
+            match self.check_not_expired(&stack) {
+                Ok(()) => {}
+                Err(_) if is_removal => continue,
+                Err(fault) => return Err(ApplyError::Invalid(fault)),
+            }
+
+            if stack.is_latest(origin.deploy) {
+                if stack.pending.is_none() {
+                    continue;
+                }
+                stack.apply_pending();
+            } else if is_removal
+                && self.services_of_stack(&stack.name).all(|it| it.spec.is_one_off())
+            {
+                // This is all that the managers see of `docker stack rm`.
+                self.remove_record(&(RecordKind::Stack, stack.name), events);
+                continue;
+            } else {
+                stack.is_modified = true;
+            }
+
+            // The rest of this deploy must not run into the stack's removal.
+            if let Some(expiry) = &mut stack.expiry {
+                expiry.at = expiry.at.max(stamp.time + expiry.grace());
+            }
+            self.store_stack(StackRecord { version: stamp.index, ..stack }, events);
+        }
+        Ok(())
+    }
+}
+
+/// The stack whose definition a change has altered, if any.
+fn changed_stack<'a>(old: &'a Snapshot, new: &'a Snapshot, change: &'a Change) -> Option<&'a str> {
+    let marks = match change {
+        Change::CreateService { id, .. }
+        | Change::UpdateService { id, .. }
+        | Change::RollBack { id, .. }
+        | Change::RestoreVersion { id, .. }
+        | Change::RemoveService(id) => {
+            let before = old.service(*id).map(|service| &service.spec);
+            let after = new.service(*id).map(|service| &service.spec);
+            &after.or(before).filter(|spec| before != after && !spec.is_one_off())?.labels
+        }
+        Change::CreateNetwork { spec, .. } => &spec.labels,
+        Change::CreateSecretOrConfig { spec, .. } | Change::UpdateSecretOrConfig { spec, .. } => {
+            &spec.labels
+        }
+        _ => return None,
+    };
+    marks.get(labels::STACK).map(String::as_str)
+}

@@ -1,0 +1,213 @@
+//! What the cluster stores about a stack besides its objects: the files that it was deployed from,
+//! and when it expires.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use base::{Millis, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::{NodeId, RedactedString};
+
+/// The first format level with stack records, stack patterns and quotas.
+pub const LEVEL: u32 = 5;
+pub const RECORDS_MAX: usize = 10_000;
+/// The limit for the source of one deploy.
+pub const SOURCE_BYTES_MAX: usize = 256 * 1024;
+/// The limit for the sources of all stacks together.
+pub const ALL_SOURCES_BYTES_MAX: usize = 64 * 1024 * 1024;
+const GRACE_MAX: Millis = Millis::from_secs(600);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StackRecord {
+    pub name: String,
+    /// The Raft index of the last change. A write names the version that it replaces, or 0.
+    pub version: u64,
+    /// A deploy that has begun, but has neither changed anything nor finished.
+    pub pending: Option<StackDeploy>,
+    pub current: Option<StackDeploy>,
+    /// The deploy that a rollback returns to.
+    pub previous: Option<StackDeploy>,
+    /// Something other than the latest deploy has changed the stack since that began.
+    pub is_modified: bool,
+    pub expiry: Option<StackExpiry>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StackDeploy {
+    /// The ID that its requests carry.
+    pub id: String,
+    pub caller: String,
+    pub source: Arc<StackSource>,
+    /// The client has reported success.
+    pub is_finished: bool,
+}
+
+/// A stack's Compose files as they were written, and the names of their other inputs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct StackSource {
+    /// In the order of the command line. Empty if they were too large to store.
+    pub files: Vec<SourceFile>,
+    /// The project's directory on the client.
+    pub directory: String,
+    /// The names of the variables that got a value from the environment.
+    pub variables: Vec<String>,
+    /// The names of the services' env and label files that existed.
+    pub env_files: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct SourceFile {
+    /// Relative to the project's directory if it is inside it. Any deployer can choose this name,
+    /// so it isn't safe to write to.
+    pub name: String,
+    pub content: RedactedString,
+    /// It was read through `include` or `extends`.
+    pub is_included: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StackExpiry {
+    pub at: Timestamp,
+    pub lifetime: Millis,
+    pub removes_volumes: bool,
+    /// The cluster's epoch when the expiry was requested.
+    pub epoch: u64,
+    /// The stacks of the token that requested it, or none for an administrator. The expiry only
+    /// removes what this token could have removed.
+    pub token_stacks: BTreeSet<String>,
+    /// Set in the change that removes the services.
+    pub removal: Option<StackRemoval>,
+}
+
+/// The volumes to delete and the nodes that may have them, which the services can no longer tell.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StackRemoval {
+    pub volumes: BTreeSet<String>,
+    pub nodes: BTreeSet<NodeId>,
+}
+
+/// The most that a token's stacks may use together. Zero means no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct StackQuota {
+    pub tasks: u64,
+    pub memory_bytes: u64,
+    pub cpu_nanos: u64,
+}
+
+impl StackQuota {
+    #[must_use]
+    pub fn is_set(&self) -> bool {
+        *self != Self::default()
+    }
+}
+
+impl StackRecord {
+    /// The stored deploys, the latest first.
+    pub fn deploys(&self) -> impl Iterator<Item = &StackDeploy> {
+        [&self.pending, &self.current, &self.previous].into_iter().flatten()
+    }
+
+    #[must_use]
+    pub fn is_latest(&self, deploy: &str) -> bool {
+        self.deploys().next().is_some_and(|latest| latest.id == deploy)
+    }
+
+    /// Records that the pending deploy has changed something.
+    pub fn apply_pending(&mut self) {
+        let Some(pending) = self.pending.take() else { return };
+        // A rollback skips versions that have failed.
+        if let Some(replaced) = self.current.replace(pending).filter(|it| it.is_finished) {
+            self.previous = Some(replaced);
+        }
+    }
+
+    /// Records that the latest deploy has succeeded.
+    pub fn finish(&mut self) {
+        if let Some(pending) = self.pending.take() {
+            // It changed nothing, so a rollback still undoes the deploy before it.
+            let id = self.current.take().map_or(pending.id, |current| current.id);
+            self.current = Some(StackDeploy { id, ..pending });
+        }
+        if let Some(current) = &mut self.current {
+            current.is_finished = true;
+        }
+    }
+
+    /// Returns to the previous source, which is empty if it isn't known.
+    pub fn roll_back(&mut self, id: String) {
+        let restored = self.previous.take().unwrap_or_default();
+        self.pending = None;
+        self.previous = self.current.replace(StackDeploy { id, is_finished: true, ..restored });
+    }
+}
+
+impl StackSource {
+    /// Roughly the memory that it takes, so that empty entries count too.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        let files = self.files.iter().flat_map(|file| [&file.name, &file.content.0]);
+        let texts = files.chain(&self.variables).chain(&self.env_files).chain([&self.directory]);
+        texts.map(|text| text.len() + size_of::<String>()).sum()
+    }
+}
+
+impl StackExpiry {
+    /// The least time that the stack has left after it is changed, or after a change of leader.
+    #[must_use]
+    pub fn grace(&self) -> Millis {
+        self.lifetime.min(GRACE_MAX)
+    }
+}
+
+/// Returns `true` if one of these names or patterns, such as `pr-*`, covers the stack.
+///
+/// `*` never matches `_`, because the objects of a stack `pr-1_db` would look like those of `pr-1`.
+#[must_use]
+pub fn covers(patterns: &BTreeSet<String>, stack: &str) -> bool {
+    let is_plain = |rest: &str| {
+        !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    };
+    patterns.iter().any(|pattern| match pattern.strip_suffix('*') {
+        Some(prefix) => stack.strip_prefix(prefix).is_some_and(is_plain),
+        None => pattern == stack,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_covers_no_name_that_could_be_part_of_another_stack() {
+        let patterns = ["pr-*".to_owned(), "shop".to_owned()].into();
+        for stack in ["pr-1", "pr-fix-2", "shop"] {
+            assert!(covers(&patterns, stack), "{stack}");
+        }
+        for stack in ["pr-", "pr-*", "prod", "pr-1_db", "xpr-1", "shop2", ""] {
+            assert!(!covers(&patterns, stack), "{stack}");
+        }
+    }
+
+    #[test]
+    fn a_rollback_skips_deploys_that_failed_or_changed_nothing() {
+        let mut record = StackRecord::default();
+        for name in ["good", "failed", "new", "unchanged"] {
+            let deploy = StackDeploy { id: name.into(), caller: name.into(), ..Default::default() };
+            record.pending = Some(deploy);
+            if name != "unchanged" {
+                record.apply_pending();
+            }
+            if name != "failed" {
+                record.finish();
+            }
+        }
+        assert!(record.is_latest("new"));
+
+        record.roll_back("undo".into());
+        assert!(record.deploys().map(|it| it.caller.as_str()).eq(["good", "unchanged"]));
+    }
+}
