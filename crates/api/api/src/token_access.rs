@@ -9,7 +9,7 @@ use access::{AccessTarget, is_shared};
 use docker_api::ApiRequest;
 use manager::ClusterRequest;
 use manager::api::containers::by_any_name;
-use manager::api::find;
+use manager::api::{Problem, ProblemKind, find};
 use types::{
     Caller, ErrorCode, Fault, Labels, Permission, SecretOrConfigKind, ServiceSpec, Task, TaskSpec,
     labels,
@@ -45,12 +45,12 @@ fn rule(route: &Route) -> Option<Rule> {
         "/_ping"
         | "/version"
         | "/info"
+        | "/auth"
         | "/nodes"
         | "/nodes/{}"
         | "/shoal/web/ca"
         | "/distribution/{}/json" => Rule::Public,
         "/events"
-        | "/shoal/problems"
         | "/shoal/overview"
         | "/shoal/usage"
         | "/shoal/volumes"
@@ -61,6 +61,9 @@ fn rule(route: &Route) -> Option<Rule> {
         | "/networks/create" | "/secrets" | "/secrets/create" | "/configs" | "/configs/create"
         | "/shoal/web" => Rule::InHandler,
         "/shoal/web/logs" => Rule::InHandler,
+        "/shoal/problems" | "/shoal/stacks" | "/shoal/web/{}/renew" | "/containers/json" => {
+            Rule::InHandler
+        }
         "/containers/{}/json"
         | "/containers/{}/logs"
         | "/containers/{}/stats"
@@ -91,7 +94,11 @@ fn rule(route: &Route) -> Option<Rule> {
         "/configs/{}" | "/configs/{}/update" | "/shoal/configs/{}/compare" => {
             Rule::File(SecretOrConfigKind::Config)
         }
-        "/shoal/stacks/{}/rollback" => Rule::Stack,
+        "/shoal/stacks/{}/rollback"
+        | "/shoal/stacks/{}"
+        | "/shoal/stacks/{}/source"
+        | "/shoal/stacks/{}/begin"
+        | "/shoal/stacks/{}/finish" => Rule::Stack,
         _ => return None,
     })
 }
@@ -100,6 +107,8 @@ fn rule(route: &Route) -> Option<Rule> {
 fn required_permission(route: &Route) -> Permission {
     // These reveal environment variables, or make a manager connect to any registry.
     let needs_deploy = [
+        "/auth",
+        "/containers/json",
         "/shoal/services/{}/history",
         "/distribution/{}/json",
         "/containers/{}/json",
@@ -195,8 +204,32 @@ fn stack_of(labels: &Labels) -> Option<&str> {
 
 /// Returns `true` if the service with these labels is in the caller's stacks.
 pub(crate) fn is_visible(caller: &Caller, labels: &Labels) -> bool {
-    let stacks = caller.role.stacks.as_ref();
-    stacks.is_none_or(|stacks| stack_of(labels).is_some_and(|stack| stacks.contains(stack)))
+    caller.role.stacks.is_none() || stack_of(labels).is_some_and(|stack| caller.role.covers(stack))
+}
+
+/// Returns `true` if the problem concerns the caller's stacks or its own token.
+pub(crate) fn sees_problem(cluster: &ClusterRequest, problem: &Problem) -> bool {
+    let ClusterRequest { view, caller, .. } = cluster;
+    // Without a leader, an empty list would be no proof that the stacks are healthy.
+    if caller.role.stacks.is_none() || problem.kind == ProblemKind::NoLeader {
+        return true;
+    }
+
+    let name = problem.subject.name.as_str();
+    let mut own = view.services().filter(|service| is_visible(caller, &service.spec.labels));
+    match problem.subject.kind {
+        "service" => own.any(|service| service.spec.name == name),
+        "stack" => caller.role.covers(name),
+        "token" => caller.token_name() == Some(name),
+        "volume" => {
+            view.volume(name).is_some_and(|volume| own.any(|it| volume.services.contains(&it.id)))
+        }
+        "certificate" => own.any(|service| {
+            let routes = service.spec.web(view.label_dialect()).unwrap_or_default().routes;
+            routes.iter().any(|route| route.host == name)
+        }),
+        _ => false,
+    }
 }
 
 /// Like [`is_visible`], for a network, secret or config.
@@ -253,13 +286,17 @@ mod tests {
         view GET /shoal/logs /shoal/explain/service/{} /shoal/explain/task/{} /shoal/explain/any/{}
         view GET /networks /networks/ /networks/{} /secrets /secrets/{} /configs /configs/{}
         view GET /containers/{}/logs /containers/{}/stats /shoal/web/logs
-        all GET /events /shoal/problems /shoal/overview /shoal/usage /shoal/volumes
+        view GET /shoal/problems /shoal/stacks
+        all GET /events /shoal/overview /shoal/usage /shoal/volumes
         all GET /shoal/web/stats /shoal/explain/node/{} /shoal/nodes/{}/paths
         deploy GET /shoal/services/{}/history /distribution/{}/json
         deploy GET /containers/{}/json /containers/{}/archive /exec/{}/json
         deploy GET /shoal/services/{}/one-off
         deploy POST /shoal/services/{}/one-off /shoal/containers/{}/run /containers/{}/resize
         deploy POST /shoal/containers/{}/port-forward /shoal/services/{}/promote
+        deploy GET /containers/json /shoal/stacks/{}/source
+        deploy POST /auth /shoal/web/{}/renew /shoal/stacks/{}/begin /shoal/stacks/{}/finish
+        deploy DELETE /shoal/stacks/{}
         deploy PUT /containers/{}/archive
         deploy POST /containers/{}/exec /exec/{}/start /exec/{}/resize
         deploy POST /services/create /services/{}/update /networks/create /shoal/stacks/{}/rollback

@@ -114,6 +114,7 @@ async fn run_leader_work(node: Arc<Node>) {
                 web_certificates::run(cluster.clone(), node.options.acme_dns_hook.clone()),
                 cluster.assign_floating_ips(node.options.floating_ip_hook.as_deref()),
                 cluster.remove_abandoned_commands(),
+                cluster.remove_expired_stacks(),
                 cluster.follow_load(),
                 cluster.follow_tags(node.runtime.images().registry()),
             );

@@ -23,6 +23,7 @@ pub(crate) mod secrets_and_configs;
 pub(crate) mod services;
 pub(crate) mod settings;
 pub(crate) mod sites;
+pub(crate) mod stacks;
 pub(crate) mod tasks;
 pub(crate) mod tokens;
 pub(crate) mod unknown_tasks;

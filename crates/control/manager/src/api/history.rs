@@ -116,6 +116,7 @@ impl ClusterRequest {
             let status = self.rollback_status();
             changes.push(Change::RestoreVersion { id: service.id, expect, number, status });
         }
+        changes.extend(self.roll_back_source(stack));
         if !changes.is_empty() {
             self.write(changes).await?;
         }

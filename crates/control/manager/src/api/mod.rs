@@ -31,6 +31,8 @@ mod promote;
 mod secrets_and_configs;
 mod services;
 mod settings;
+mod stack_expiry;
+mod stacks;
 pub mod tasks;
 mod tokens;
 mod unknown_tasks;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use base::{Millis, Timestamp};
 use sha2::{Digest as _, Sha256};
 use state::{Change, Snapshot};
+use types::stack::{self, StackQuota};
 use types::{
     AccessRole, ApiToken, Caller, ErrorCode, Fault, Permission, Record, RecordKind, limits,
 };
@@ -15,7 +16,7 @@ use super::{ClusterApi, ClusterRequest};
 const NAME_BYTES_MAX: usize = 64;
 /// The stacks travel with every forwarded request, in a header.
 const LIST_LENGTH_MAX: usize = 50;
-const LIFETIME_MAX: Millis = Millis::from_secs(10 * 366 * 24 * 60 * 60);
+pub(super) const LIFETIME_MAX: Millis = Millis::from_secs(10 * 366 * 24 * 60 * 60);
 
 /// What an administrator asks for in a new token.
 #[derive(Clone, Debug)]
@@ -25,20 +26,24 @@ pub struct TokenSpec {
     pub stacks: BTreeSet<String>,
     pub hosts: Vec<String>,
     pub lifetime: Millis,
+    pub quota: StackQuota,
 }
 
 impl TokenSpec {
     fn validate(&self) -> Result<(), Fault> {
-        let is_name = |name: &String| {
+        let is_name = |name: &str| {
             let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
             name.starts_with(|first: char| first.is_ascii_alphanumeric())
                 && name.len() <= NAME_BYTES_MAX
                 && name.bytes().all(is_allowed)
         };
+        let is_stack = |name: &String| is_name(name.strip_suffix('*').unwrap_or(name));
         let rule = "use at most 64 letters, digits and -_., starting with a letter or digit";
         let (field, message) = match self.permission {
             _ if !is_name(&self.name) => ("name", rule),
-            _ if !self.stacks.iter().all(is_name) => ("--stack", rule),
+            _ if !self.stacks.iter().all(is_stack) => {
+                ("--stack", "use a stack's name, or the start of a name and *, such as pr-*")
+            }
             _ if self.stacks.len() > LIST_LENGTH_MAX => ("--stack", "use at most 50 stacks"),
             _ if self.hosts.len() > LIST_LENGTH_MAX => ("--http", "use at most 50 names"),
             _ if self.lifetime == Millis::ZERO || self.lifetime > LIFETIME_MAX => {
@@ -53,6 +58,9 @@ impl TokenSpec {
             Permission::Admin | Permission::View if !self.hosts.is_empty() => {
                 ("--http", "only a deploy token can be limited to host names")
             }
+            Permission::Admin | Permission::View if self.quota.is_set() => {
+                ("--role", "only a deploy token can have a cap on tasks, memory or CPU")
+            }
             _ => return Ok(()),
         };
         Err(Fault::invalid(field, message))
@@ -64,6 +72,10 @@ impl ClusterRequest {
     pub async fn create_token(&self, spec: TokenSpec) -> Result<String, Fault> {
         self.require_level(limits::WEB_LEVEL, "tokens")?;
         spec.validate()?;
+        if spec.quota.is_set() || spec.stacks.iter().any(|name| name.ends_with('*')) {
+            self.require_level(stack::LEVEL, "stack patterns or quotas")?;
+        }
+
         let host =
             |name: &String| types::web::parse_host(name).map_err(|it| Fault::invalid("--http", it));
         let secret = pki::web::generate_token()
@@ -75,6 +87,7 @@ impl ClusterRequest {
             digest: Sha256::digest(&secret).into(),
             role: AccessRole { permission: spec.permission, stacks },
             hosts: spec.hosts.iter().map(host).collect::<Result<_, _>>()?,
+            quota: spec.quota,
             created: now,
             created_by: self.caller.name.clone(),
             expires: now + spec.lifetime,

@@ -10,7 +10,8 @@ use types::{Alert, AlertFormat, AlertTarget, Fault, RedactedString, limits};
 use crate::server::set_object_name;
 
 pub(crate) async fn problems(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
-    let found = cluster.api.verified_problems(&cluster.view).await;
+    let mut found = cluster.api.verified_problems(&cluster.view).await;
+    found.retain(|problem| crate::token_access::sees_problem(&cluster, problem));
     Ok(docker_api::list(present(found).into_iter()))
 }
 

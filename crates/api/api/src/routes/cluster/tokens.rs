@@ -15,6 +15,7 @@ pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
         role: token.role.permission.name().to_owned(),
         stacks: token.role.stacks.iter().flatten().cloned().collect(),
         hosts: token.hosts.iter().cloned().collect(),
+        quota: token.quota,
         created_by: token.created_by.clone(),
         created_at: token.created,
         expires_at: token.expires,
@@ -23,14 +24,14 @@ pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
 }
 
 pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
-    let TokenRequest { name, role, stacks, hosts, lifetime_ms } = request.json().await?;
+    let TokenRequest { name, role, stacks, hosts, lifetime_ms, quota } = request.json().await?;
     set_object_name(&request, &name);
     let roles = [Permission::View, Permission::Deploy, Permission::Admin];
     let permission = roles.into_iter().find(|known| known.name() == role);
     let permission =
         permission.ok_or_else(|| Fault::invalid("Role", "use view, deploy or admin"))?;
     let stacks = stacks.into_iter().collect();
-    let spec = TokenSpec { name, permission, stacks, hosts, lifetime: Millis(lifetime_ms) };
+    let spec = TokenSpec { name, permission, stacks, hosts, lifetime: Millis(lifetime_ms), quota };
     let token = cluster.create_token(spec).await?;
     Ok(docker_api::created(&serde_json::json!({ "Token": token })))
 }

@@ -171,6 +171,20 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     Ok(docker_api::no_content())
 }
 
+/// Removes a volume of an expired stack, unless its data may belong to anything else.
+pub(crate) async fn remove_expired(node: Arc<Node>, request: ApiRequest) -> ApiResult {
+    let volumes = node.runtime.volumes().list().or_fault(FaultStyle::Node)?;
+    let is_private = volumes.iter().any(|volume| {
+        let stack = volume.labels.get(types::labels::STACK);
+        volume.name == request.parameter
+            && stack.is_some_and(|stack| stack == request.query.get("stack"))
+            && !access::is_shared(&volume.labels)
+            && !volume.is_from_plugin()
+            && volume.options.is_empty()
+    });
+    if is_private { remove(node, request).await } else { Ok(docker_api::no_content()) }
+}
+
 /// As in Docker, removes anonymous volumes only, unless `all` is set or the API version is below
 /// 1.42.
 pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> ApiResult {

@@ -19,6 +19,8 @@ use types::{ErrorCode, Fault, Labels, PortProtocol};
 use super::find;
 use super::long_id;
 use super::view::ContainerView;
+use crate::caller::caller_of;
+use crate::token_access::is_visible;
 
 const FILTERS: &[&str] = &[
     "ancestor",
@@ -47,7 +49,13 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let limit = limit.filter(|limit| *limit > 0);
     let filters = &selection.filters;
     let all = query.flag("all") || limit.is_some() || !filters.values("status").is_empty();
-    let views = views(&node);
+    let mut views = views(&node);
+    let caller = caller_of(request.extensions());
+    if !caller.is_admin() {
+        // Standalone containers belong to no stack, whatever their labels say.
+        views.retain(|view| view.settings.is_none() && is_visible(&caller, &view.facts.labels));
+    }
+
     let mut links = link_names(&views);
     let mut shown = Vec::new();
     for view in

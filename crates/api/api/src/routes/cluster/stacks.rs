@@ -1,0 +1,50 @@
+//! `/shoal/stacks`: the files, version and expiry of stacks.
+
+use docker_api::object::{Stack, StackDeployRequest};
+use docker_api::{ApiRequest, ApiResult};
+use manager::ClusterRequest;
+use types::stack::StackRecord;
+
+pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
+    let visible = cluster.view.stacks().filter(|stack| cluster.caller.role.covers(&stack.name));
+    Ok(docker_api::json(&visible.map(|stack| summary(&cluster, stack)).collect::<Vec<_>>()))
+}
+
+pub(crate) async fn source(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    Ok(docker_api::json(&cluster.stack_files(&request.parameter, request.query.flag("previous"))?))
+}
+
+pub(crate) async fn begin(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
+    let deploy: StackDeployRequest = request.json().await?;
+    cluster.begin_deploy(&request.parameter, &deploy).await?;
+
+    let view = cluster.api.snapshot();
+    let stored = view.stack(&request.parameter).map(|stack| summary(&cluster, stack));
+    Ok(docker_api::json(&stored.unwrap_or_default()))
+}
+
+pub(crate) async fn finish(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    cluster.finish_deploy(&request.parameter).await?;
+    Ok(docker_api::no_content())
+}
+
+pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    cluster.remove_stack_record(&request.parameter).await?;
+    Ok(docker_api::no_content())
+}
+
+fn summary(cluster: &ClusterRequest, stack: &StackRecord) -> Stack {
+    let expires = match &stack.expiry {
+        None => String::new(),
+        Some(expiry) if cluster.view.is_expiry_paused(expiry) => "paused".to_owned(),
+        Some(expiry) if expiry.removal.is_some() => "removing".to_owned(),
+        Some(expiry) => expiry.at.to_string(),
+    };
+    Stack {
+        name: stack.name.clone(),
+        version: stack.version,
+        has_source: stack.deploys().next().is_some_and(|it| !it.source.files.is_empty()),
+        expires,
+        removes_volumes: stack.expiry.as_ref().is_some_and(|expiry| expiry.removes_volumes),
+    }
+}
