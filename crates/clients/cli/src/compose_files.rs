@@ -8,7 +8,7 @@ use compose::{DeployTarget, Environment, LoadOptions, Project, path};
 use crate::error::CliError;
 
 /// Options that `compose` and `stack` share.
-#[derive(clap::Args, Debug, Default)]
+#[derive(clap::Args, Debug, Default, PartialEq)]
 pub(crate) struct ProjectOptions {
     /// Read variables for the Compose files from this file instead of `.env`
     #[arg(long, value_name = "FILE")]

@@ -106,6 +106,42 @@ fn check_commands_and_ports(ci: &Remote<'_>, viewer: &Remote<'_>) {
     admin.run("service rm shop_root").unwrap();
 }
 
+fn check_own_stack_only(ci: &Remote<'_>, viewer: &Remote<'_>) {
+    assert!(!ci.docker("ps -a").ok().unwrap().contains("bank"));
+    assert!(ci.shoal("stack config shop").ok().unwrap().contains("MODE=live"));
+    assert_denied(ci.shoal("stack config bank"), "Permission denied");
+    assert_denied(viewer.shoal("stack config shop"), "Permission denied");
+}
+
+#[test]
+fn a_preview_is_edited_within_its_quota_and_expires_with_its_volume() {
+    let lab = lab_with_client(2, 0);
+    let ci = Remote::new(&lab, serve_api(&lab), "ci --role deploy --stack pr-* --max-tasks 1");
+    let service = format!("{{image: '{IMAGE}', secrets: [key], volumes: ['db:/db']}}");
+    let rest = "secrets: {key: {file: key.txt}}\nvolumes: {db: {}}";
+    let text = format!("services: {{web: {service}}}\n{rest}");
+    std::fs::write(lab.folder().join("pr.yml"), &text).unwrap();
+    std::fs::write(lab.folder().join("key.txt"), "k").unwrap();
+    let deploy = |options: &str| ci.shoal(&format!("stack deploy -d -c pr.yml {options} pr-1"));
+
+    deploy("--if-version 0 --expires 3d").ok().unwrap();
+    lab.host(1).wait_for_running("pr-1_web", 1, LONG).unwrap();
+    assert_eq!(ci.shoal("stack config pr-1").ok().unwrap().trim(), text);
+    assert!(ci.shoal("stack ls").ok().unwrap().contains("EXPIRES"));
+    assert_denied(deploy("--if-version 0"), "is at version");
+    assert_denied(ci.shoal("service update -d --force --if-version 1 pr-1_web"), "out of sequence");
+    assert_denied(ci.shoal("service scale -d pr-1_web=2"), "would use 2");
+
+    std::fs::remove_file(lab.folder().join("key.txt")).unwrap();
+    deploy("--keep-missing --expires 1s --expire-volumes").ok().unwrap();
+    for kind in ["stack", "secret", "network", "volume"] {
+        for host in [lab.host(1), lab.host(2)] {
+            let is_gone = || Ok(!host.run(&format!("{kind} ls"))?.contains("pr-1"));
+            wait_until(kind, LONG, is_gone).unwrap();
+        }
+    }
+}
+
 #[test]
 fn a_deploy_token_deploys_its_stack_and_reaches_nothing_else() {
     if !std::path::Path::new(CURRENT_CLI).is_file() {
@@ -150,7 +186,7 @@ fn a_deploy_token_deploys_its_stack_and_reaches_nothing_else() {
         "service rm bank_web",
         "network rm bank_default",
         "swarm join-token worker",
-        "ps",
+        "image ls",
     ] {
         assert!(ci.docker(args).code != 0, "{args}");
         assert_denied(ci.shoal(args), "Permission denied");
@@ -162,6 +198,7 @@ fn a_deploy_token_deploys_its_stack_and_reaches_nothing_else() {
     assert!(spec.contains("MODE=") && !spec.contains("live"), "{spec}");
     assert_denied(viewer.docker("service scale -d bank_web=2"), "requires deploy");
     check_commands_and_ports(&ci, &viewer);
+    check_own_stack_only(&ci, &viewer);
     remote("root --role admin").shoal("token ls").ok().unwrap();
     let brief = remote("brief --role admin --expires 1ms");
     assert_denied(brief.shoal("node ls"), "expired");

@@ -1,10 +1,12 @@
-//! `shoal stack`: runs a Compose file as cluster services. As in Docker, a stack is just the
-//! objects that carry its label.
+//! `shoal stack`: runs a Compose file as cluster services. As in Docker, a stack consists of the
+//! objects that carry its label. The cluster also stores its files and its expiry.
 
 mod bind_sources;
 mod deploy;
 mod files;
 mod plan;
+mod record;
+mod redeploy;
 mod rollback;
 #[cfg(test)]
 mod tests;
@@ -62,7 +64,7 @@ pub(crate) enum Command {
         #[arg(value_name = "STACK", required = true)]
         stacks: Vec<String>,
     },
-    /// Validate Compose files for a stack and print the resolved configuration
+    /// Print the files that a stack was deployed from, or validate and resolve local Compose files
     Config(files::Config),
     /// List what Shoal would run differently from Docker Swarm, without deploying anything
     Check(Files),
@@ -175,10 +177,20 @@ async fn ls(daemon: &mut Daemon, format: &ListFormat) -> Result<(), CliError> {
     for name in all.iter().filter_map(|item| item.spec.labels.get(NAMESPACE)) {
         *counts.entry(name).or_default() += 1;
     }
-    let row =
-        |(name, count): (&str, u64)| row_of(json!({ "Name": name, "Services": count.to_string() }));
-    let headers = &[("Name", "NAME"), ("Services", "SERVICES")];
-    let list = ListLayout { table: "{{.Name}}\t{{.Services}}", headers, id: "Name" };
+    let records = record::list(daemon).await?;
+    let mut table = "{{.Name}}\t{{.Services}}";
+    for stack in records.iter().filter(|stack| !stack.expires.is_empty()) {
+        counts.entry(&stack.name).or_default();
+        table = "{{.Name}}\t{{.Services}}\t{{.Expires}}";
+    }
+
+    let row = |(name, count): (&str, u64)| {
+        let stack = records.iter().find(|stack| stack.name == name);
+        let expires = stack.map_or("", |stack| stack.expires.as_str());
+        row_of(json!({ "Name": name, "Services": count.to_string(), "Expires": expires }))
+    };
+    let headers = &[("Name", "NAME"), ("Services", "SERVICES"), ("Expires", "EXPIRES")];
+    let list = ListLayout { table, headers, id: "Name" };
     list.print(format, &counts.into_iter().map(row).collect::<Vec<_>>())
 }
 
@@ -201,6 +213,7 @@ async fn remove(daemon: &mut Daemon, stack: &str, is_detached: bool) -> Result<(
             stopped = wait_for_tasks(daemon, &board, &all).await;
         }
     }
+    count += usize::from(record::remove(daemon, stack).await?);
     if count == 0 { Err(nothing_in(stack)) } else { stopped }
 }
 

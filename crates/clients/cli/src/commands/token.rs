@@ -3,12 +3,14 @@
 use base::Millis;
 use docker_api::object::{TokenRequest, TokenSummary};
 use serde_json::{Value as Json, json};
+use types::stack::StackQuota;
 
 use super::batch::{self, IfMissing};
 use super::{now, print_line};
 use crate::args::ListFormat;
 use crate::client::Daemon;
 use crate::error::CliError;
+use crate::flags::values::{parse_bytes, parse_cpus};
 use crate::output::{ListLayout, Row, row_of};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
@@ -36,7 +38,8 @@ pub(crate) struct Create {
     /// What the token may do
     #[arg(long, value_parser = ["view", "deploy", "admin"])]
     role: String,
-    /// Limit the token to this stack; can be repeated, and is required for deploy
+    /// Limit the token to this stack, or to a pattern such as 'pr-*'; can be repeated, and is
+    /// required for deploy
     #[arg(long)]
     stack: Vec<String>,
     /// Limit a deploy token's services to this host name, such as *.blog.example.com; can be
@@ -46,6 +49,15 @@ pub(crate) struct Create {
     /// How long the token is valid, such as 12h or 365d
     #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = parse_lifetime)]
     expires: Millis,
+    /// Maximum number of tasks in all of a deploy token's stacks together
+    #[arg(long, value_name = "N")]
+    max_tasks: Option<u64>,
+    /// Maximum sum of these tasks' memory limits, such as 4g
+    #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
+    max_memory: Option<u64>,
+    /// Maximum sum of these tasks' CPU limits, such as 2.5
+    #[arg(long, value_name = "CPUS", value_parser = parse_cpus)]
+    max_cpu: Option<u64>,
 }
 
 const TOKENS: ListLayout = ListLayout {
@@ -55,6 +67,9 @@ const TOKENS: ListLayout = ListLayout {
         ("Role", "ROLE"),
         ("Stacks", "STACKS"),
         ("Hosts", "HOSTS"),
+        ("MaxTasks", "MAX TASKS"),
+        ("MaxMemory", "MAX MEMORY"),
+        ("MaxCPU", "MAX CPU"),
         ("CreatedBy", "CREATED BY"),
         ("Expires", "EXPIRES"),
     ],
@@ -63,9 +78,17 @@ const TOKENS: ListLayout = ListLayout {
 
 pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), CliError> {
     match command {
-        Command::Create(Create { name, role, stack, http, expires }) => {
-            let request =
-                TokenRequest { name, role, stacks: stack, hosts: http, lifetime_ms: expires.0 };
+        Command::Create(args) => {
+            let quota = quota(daemon, &args).await?;
+            let Create { name, role, stack, http, expires, .. } = args;
+            let request = TokenRequest {
+                name,
+                role,
+                stacks: stack,
+                hosts: http,
+                lifetime_ms: expires.0,
+                quota,
+            };
             let created: Json = daemon.post("/shoal/tokens/create", &request).await?;
             let token = created["Token"].as_str();
             print_line(token.ok_or_else(|| CliError::failed("the daemon's response has no token"))?)
@@ -81,7 +104,28 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
     }
 }
 
-fn parse_lifetime(text: &str) -> Result<Millis, String> {
+async fn quota(daemon: &mut Daemon, args: &Create) -> Result<StackQuota, CliError> {
+    let cap = |flag: &str, value: Option<u64>| match value {
+        Some(0) => Err(CliError::usage(flag, "use a value above 0, or omit it for no limit")),
+        _ => Ok(value.unwrap_or(0)),
+    };
+    let quota = StackQuota {
+        tasks: cap("--max-tasks", args.max_tasks)?,
+        memory_bytes: cap("--max-memory", args.max_memory)?,
+        cpu_nanos: cap("--max-cpu", args.max_cpu)?,
+    };
+
+    // A leader without this route would ignore the quota and create an unlimited token.
+    if quota.is_set()
+        && let Err(error) = daemon.get_raw("/shoal/stacks").await
+    {
+        let hint = "upgrade all managers before you use quotas";
+        return Err(if error.is_not_found() { error.hint(hint) } else { error });
+    }
+    Ok(quota)
+}
+
+pub(super) fn parse_lifetime(text: &str) -> Result<Millis, String> {
     match text.strip_suffix('d').and_then(|days| days.parse::<u64>().ok()) {
         Some(days) => Ok(Millis(days.saturating_mul(DAY_MS))),
         None => types::parse_duration(text),
@@ -95,6 +139,9 @@ fn row(token: &TokenSummary) -> Row {
         "Role": token.role,
         "Stacks": if token.stacks.is_empty() { "all".to_owned() } else { token.stacks.join(",") },
         "Hosts": token.hosts.join(","),
+        "MaxTasks": token.quota.tasks.to_string(),
+        "MaxMemory": token.quota.memory_bytes.to_string(),
+        "MaxCPU": (token.quota.cpu_nanos as f64 / 1e9).to_string(),
         "CreatedBy": token.created_by,
         "Expires": format!("{}{state}", token.expires_at),
     }))

@@ -12,6 +12,7 @@ use types::labels::STACK_RULES;
 
 use super::bind_sources::NewBindSources;
 use super::plan::{DeployPlan, Ids, PlanOptions, ResourceChange, ServiceChange, id_of, name_of};
+use super::record::{self, RecordOptions};
 use super::{Files, POLL_PERIOD};
 use crate::args::service_options::Waiting;
 use crate::client::{Daemon, Host, connect};
@@ -35,6 +36,8 @@ pub(crate) struct Deploy {
     #[arg(long)]
     with_registry_auth: bool,
     #[command(flatten)]
+    record: RecordOptions,
+    #[command(flatten)]
     waiting: Waiting,
 }
 
@@ -56,7 +59,10 @@ impl ResourceChange {
 }
 
 pub(super) async fn diff(daemon: &mut Daemon, args: &Diff) -> Result<(), CliError> {
-    let project = args.files.open(daemon).await?.load()?;
+    let mut project = args.files.open(daemon).await?.load()?;
+    if args.plan.keep_missing {
+        super::redeploy::keep_missing(daemon, &mut project).await?;
+    }
     let plan = DeployPlan::new(daemon, &project, &args.plan, &[]).await?;
     let mut lines = Vec::new();
     for change in &plan.resources {
@@ -116,10 +122,18 @@ async fn warn_of_unbuilt(daemon: &mut Daemon, project: &Project, plan: &DeployPl
     }
 }
 
-pub(super) async fn deploy(host: &Host, args: &Deploy) -> Result<(), CliError> {
-    let daemon = &mut connect(host).await?;
-    let project = args.files.open(daemon).await?.load_for_deploy()?;
-    let progress = if args.waiting.quiet { Progress::Quiet } else { Progress::Auto };
+/// Loads the files, builds their images and plans the deploy.
+async fn prepare(
+    host: &Host,
+    daemon: &mut Daemon,
+    args: &Deploy,
+    progress: Progress,
+) -> Result<(Project, DeployPlan), CliError> {
+    let mut project = args.files.open(daemon).await?.load_for_deploy()?;
+    if args.plan.keep_missing {
+        super::redeploy::keep_missing(daemon, &mut project).await?;
+    }
+
     let built = if args.build { super::built_services(&project) } else { Vec::new() };
     if !built.is_empty() {
         // A mistake in the files, or a daemon that is no manager, should show before a long build.
@@ -127,10 +141,18 @@ pub(super) async fn deploy(host: &Host, args: &Deploy) -> Result<(), CliError> {
         daemon.list::<Json>("/services", &super::stack_filter(&project.name)).await?;
         crate::commands::compose::build_images(host, project.clone(), progress).await?;
     }
-    let mut plan = DeployPlan::new(daemon, &project, &args.plan, &built).await?;
+
+    let plan = DeployPlan::new(daemon, &project, &args.plan, &built).await?;
     if !args.build {
         warn_of_unbuilt(daemon, &project, &plan).await;
     }
+    Ok((project, plan))
+}
+
+pub(super) async fn deploy(host: &Host, args: &Deploy) -> Result<(), CliError> {
+    let daemon = &mut connect(host).await?;
+    let progress = if args.waiting.quiet { Progress::Quiet } else { Progress::Auto };
+    let (project, mut plan) = prepare(host, daemon, args, progress).await?;
     let board = ProgressBoard::new(progress);
     let bind_sources = NewBindSources::of(&plan);
     if args.waiting.detach {
@@ -139,6 +161,8 @@ pub(super) async fn deploy(host: &Host, args: &Deploy) -> Result<(), CliError> {
 
     let since = now();
     daemon.begin_deploy();
+    let is_recorded = record::begin(daemon, &board, &project, &args.record).await?;
+
     // First, because a renamed service wants its ports again.
     for name in pruned(&plan, &args.plan) {
         let line = format!("service {name}");
@@ -169,13 +193,16 @@ pub(super) async fn deploy(host: &Host, args: &Deploy) -> Result<(), CliError> {
     for id in &plan.relabelled {
         set_rules(daemon, id, &project).await?;
     }
-    if args.waiting.detach {
-        return Ok(());
-    }
 
-    let outcome = wait(daemon, &board, results, (since, &args.waiting), Intent::Update).await;
-    bind_sources.warn_of_created(daemon, &board, outcome.is_ok()).await;
-    outcome
+    if !args.waiting.detach {
+        let outcome = wait(daemon, &board, results, (since, &args.waiting), Intent::Update).await;
+        bind_sources.warn_of_created(daemon, &board, outcome.is_ok()).await;
+        outcome?;
+    }
+    if is_recorded {
+        record::finish(daemon, &board, &project.name).await;
+    }
+    Ok(())
 }
 
 /// Records the project's rules on a service that the deploy otherwise leaves alone.

@@ -9,7 +9,7 @@ use compose::{ComposeError, DeployTarget, LoadOptions, Project};
 use docker_api::object;
 use types::labels::{STACK_RULES, STACK_RULES_SWARM};
 
-use super::{built_services, plan, stack_filter};
+use super::{built_services, plan, record, stack_filter};
 use crate::client::{Daemon, Host, connect};
 use crate::commands::{print, print_line};
 use crate::compose_files::{self, ProjectOptions};
@@ -41,6 +41,12 @@ pub(crate) struct Config {
     /// Merge the files, but leave their variables in place
     #[arg(long)]
     skip_interpolation: bool,
+    /// Print the stored files of the deploy before the last one
+    #[arg(long, requires = "stack", conflicts_with = "compose_file")]
+    previous: bool,
+    /// Print the stored files as JSON, with the stack's version
+    #[arg(long, requires = "stack", conflicts_with = "compose_file")]
+    json: bool,
 }
 
 /// Loads a stack's files, more than once if necessary.
@@ -144,6 +150,34 @@ async fn uses_swarm_rules(daemon: &mut Daemon, stack: &str) -> Result<bool, CliE
 }
 
 pub(super) async fn config(host: &Host, args: &Config) -> Result<(), CliError> {
+    let files = &args.files;
+    let needs_stored = args.previous || args.json;
+    let is_local = !files.compose_file.is_empty()
+        || files.options != ProjectOptions::default()
+        || files.swarm_rules.is_some()
+        || args.skip_interpolation;
+    let Some(stack) = files.stack.as_ref().filter(|_| needs_stored || !is_local) else {
+        return print_resolved(host, args).await;
+    };
+
+    let lookup = async { record::files(&mut connect(host).await?, stack, args.previous).await };
+    let error = match tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await {
+        Ok(Ok(Some(stored))) if args.json => return print_line(serde_json::json!(stored)),
+        Ok(Ok(Some(stored))) => return record::print_files(&stored),
+        Ok(Ok(None)) => CliError::failed(format!("no files are stored for this deploy of {stack}"))
+            .hint("only `shoal stack deploy` stores them; to print local files, use -c"),
+        Ok(Err(error)) => error,
+        Err(_) => CliError::failed("the daemon didn't respond"),
+    };
+    if needs_stored || files.options.find(&[], None)?.files.is_empty() {
+        return Err(error);
+    }
+
+    eprintln!("WARNING: printing the local files: {}", error.message);
+    print_resolved(host, args).await
+}
+
+async fn print_resolved(host: &Host, args: &Config) -> Result<(), CliError> {
     let mut reader = args.files.open_offline()?;
     reader.options.keeps_variables = args.skip_interpolation;
 

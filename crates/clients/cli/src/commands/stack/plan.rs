@@ -23,6 +23,10 @@ pub(super) struct PlanOptions {
     /// Remove services that are no longer in the Compose files
     #[arg(long)]
     pub(super) prune: bool,
+    /// Keep the deployed secrets and configs whose files are missing, and fail if any other file or
+    /// variable is missing
+    #[arg(long)]
+    pub(super) keep_missing: bool,
     /// When to query the registry to pin an image tag to a digest
     #[arg(long, value_name = "WHEN", default_value = "always")]
     #[arg(value_parser = ["always", "changed", "never"])]

@@ -1,0 +1,166 @@
+//! Stores a deploy's files and expiry in the cluster, and reads them back.
+
+use compose::Project;
+use docker_api::object::{Stack, StackDeployRequest, StackFiles};
+use docker_api::percent_encode;
+use http::Method;
+use types::stack::{SOURCE_BYTES_MAX, SourceFile, StackSource};
+use types::{ErrorCode, RedactedString};
+
+use crate::client::Daemon;
+use crate::commands::{print, token};
+use crate::error::CliError;
+use crate::output::board::ProgressBoard;
+use crate::output::printable;
+
+#[derive(clap::Args, Debug)]
+pub(super) struct RecordOptions {
+    /// Remove the stack this long after its last deploy, such as 3d; `never` cancels that
+    #[arg(long, value_name = "DURATION", value_parser = parse_expiry)]
+    expires: Option<u64>,
+    /// Also delete the stack's volumes when it expires, except external and shared ones
+    #[arg(long, requires = "expires")]
+    expire_volumes: bool,
+    /// Change nothing unless the stack is still at this version, from `stack config --json`
+    #[arg(long, value_name = "N")]
+    if_version: Option<u64>,
+}
+
+fn parse_expiry(text: &str) -> Result<u64, String> {
+    match token::parse_lifetime(text) {
+        _ if text == "never" => Ok(0),
+        Ok(lifetime) if lifetime.0 >= 1_000 => Ok(lifetime.0),
+        _ => Err("use a duration of at least 1s, such as 12h or 3d, or never".to_owned()),
+    }
+}
+
+fn path(stack: &str, rest: &str) -> String {
+    format!("/shoal/stacks/{}{rest}", percent_encode(stack))
+}
+
+/// Returns `None` if the record doesn't exist, or the cluster can't store one.
+fn optional<T>(result: Result<T, CliError>) -> Result<Option<T>, CliError> {
+    let absent = [ErrorCode::NotFound, ErrorCode::Unimplemented, ErrorCode::FailedPrecondition];
+    match result {
+        Err(error) if error.code.is_some_and(|code| absent.contains(&code)) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// Returns `false` if the cluster has stored nothing, and the deploy doesn't depend on that.
+pub(super) async fn begin(
+    daemon: &mut Daemon,
+    board: &ProgressBoard,
+    project: &Project,
+    options: &RecordOptions,
+) -> Result<bool, CliError> {
+    let mut source = source_of(project);
+    if source.size() > SOURCE_BYTES_MAX {
+        source = StackSource::default();
+    }
+    let request = StackDeployRequest {
+        source,
+        if_version: options.if_version,
+        lifetime_ms: options.expires,
+        removes_volumes: options.expire_volumes,
+    };
+
+    let is_required = options.expires.is_some() || options.if_version.is_some();
+    let stored = match daemon.post::<Stack>(&path(&project.name, "/begin"), &request).await {
+        Err(error) if is_required && error.is_not_found() => {
+            return Err(error.hint("upgrade all managers to use --expires or --if-version"));
+        }
+        Err(error) if is_required => return Err(error),
+        result => optional(result)?,
+    };
+    let Some(stack) = stored else { return Ok(false) };
+
+    if !stack.has_source {
+        board.warn("the files weren't stored: the limit is 256 KiB, and 64 MiB for all stacks");
+    }
+    if !stack.expires.is_empty() {
+        let what = if stack.removes_volumes { "Expires with its volumes" } else { "Expires" };
+        board.done(&format!("stack {}", stack.name), &format!("{what}: {}", stack.expires));
+    }
+    Ok(true)
+}
+
+/// The services are deployed by now, so a failure only causes a warning.
+pub(super) async fn finish(daemon: &mut Daemon, board: &ProgressBoard, stack: &str) {
+    if let Err(error) = daemon.execute(Method::POST, &path(stack, "/finish")).await {
+        board.warn(&format!("cannot mark the deploy as finished: {}", error.message));
+    }
+}
+
+/// Returns `true` if the stack had a record.
+pub(super) async fn remove(daemon: &mut Daemon, stack: &str) -> Result<bool, CliError> {
+    if list(daemon).await?.iter().all(|record| record.name != stack) {
+        return Ok(false);
+    }
+    optional(daemon.execute(Method::DELETE, &path(stack, "")).await).map(|_| true)
+}
+
+pub(super) async fn list(daemon: &mut Daemon) -> Result<Vec<Stack>, CliError> {
+    Ok(optional(daemon.get::<Vec<Stack>>("/shoal/stacks").await)?.unwrap_or_default())
+}
+
+pub(super) async fn files(
+    daemon: &mut Daemon,
+    stack: &str,
+    is_previous: bool,
+) -> Result<Option<StackFiles>, CliError> {
+    let path = path(stack, if is_previous { "/source?previous=1" } else { "/source" });
+    let stored = optional(daemon.get::<StackFiles>(&path).await)?;
+    Ok(stored.filter(|stored| !stored.source.files.is_empty()))
+}
+
+/// Prints a single file exactly, and several as YAML documents under their names.
+pub(super) fn print_files(stored: &StackFiles) -> Result<(), CliError> {
+    if !stored.is_finished {
+        eprintln!("WARNING: the deploy of these files has failed, or hasn't finished yet");
+    }
+    if stored.is_modified {
+        eprintln!("WARNING: the stack has been changed since these files were deployed");
+    }
+    if let [only] = &stored.source.files[..] {
+        return print(&only.content.0);
+    }
+
+    stored.source.files.iter().try_for_each(|file| {
+        let text = &file.content.0;
+        let note = if file.is_included { " (included)" } else { "" };
+        let end = if text.ends_with('\n') { "" } else { "\n" };
+        print(&format!("--- # {}{note}\n{text}{end}", printable(&file.name)))
+    })
+}
+
+pub(super) fn relative_name(project: &Project, path: &str) -> String {
+    let prefix = format!("{}/", project.dir.trim_end_matches('/'));
+    path.strip_prefix(&prefix).unwrap_or(path).to_owned()
+}
+
+pub(super) fn source_of(project: &Project) -> StackSource {
+    let inputs = &project.inputs;
+    let included = inputs.documents.keys().filter(|path| !project.files.contains(path));
+    let files = project.files.iter().chain(included).map(|path| SourceFile {
+        name: relative_name(project, path),
+        content: RedactedString(inputs.documents.get(path).cloned().unwrap_or_default()),
+        is_included: !project.files.contains(path),
+    });
+
+    let mut variables = inputs.variables.clone();
+    variables.retain(|_, is_set| *is_set);
+    for (name, value) in project.services().flat_map(|(_, it)| it["environment"].entries()) {
+        if project.environment.get(name).is_some_and(|outer| outer == value.text()) {
+            variables.insert(name.to_owned(), true);
+        }
+    }
+
+    let env_files = inputs.env_files.iter().filter(|(_, exists)| **exists);
+    StackSource {
+        files: files.collect(),
+        directory: project.dir.clone(),
+        variables: variables.into_keys().collect(),
+        env_files: env_files.map(|(path, _)| relative_name(project, path)).collect(),
+    }
+}
