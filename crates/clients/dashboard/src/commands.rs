@@ -16,7 +16,7 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use types::{ErrorCode, Fault};
 
-use crate::unavailable;
+use crate::{allowed, unavailable};
 
 /// The program `shoal`, and the value of its `--host`.
 pub struct CliProgram {
@@ -43,28 +43,6 @@ struct Run {
     code: Option<i32>,
 }
 
-/// `_` matches any argument that is not an option.
-const ALLOWED: &[&str] = &[
-    "service scale _",
-    "service restart _",
-    "service rollback _",
-    "service rollback --to _ _",
-    "service promote _",
-    "service run _",
-    "service start _",
-    "service rm _",
-    "node update --availability _ _",
-    "node demote _",
-    "node rm _",
-    "network rm _",
-    "secret rm _",
-    "config rm _",
-    "stack rm _",
-    "stack diff -c - _",
-    "stack deploy -c - _",
-];
-const DEPLOY_FLAGS: [&str; 2] = ["--prune", "--with-registry-auth"];
-
 impl Commands {
     /// Starts a command, and returns its number.
     pub(crate) fn start(
@@ -72,7 +50,7 @@ impl Commands {
         program: &CliProgram,
         requested: Invocation,
     ) -> Result<u64, Fault> {
-        if !is_allowed(&requested.words) {
+        if !allowed::is_command(&requested.words) {
             let message =
                 format!("`{}` cannot be run from the dashboard", requested.words.join(" "));
             return Err(Fault::invalid("words", message));
@@ -100,17 +78,6 @@ impl Commands {
         let run = self.runs.get(&number.parse().ok()?)?.lock();
         Some(json!({ "output": String::from_utf8_lossy(&run.output), "code": run.code }))
     }
-}
-
-fn is_allowed(words: &[String]) -> bool {
-    let flags = words.iter().rev().take_while(|word| DEPLOY_FLAGS.contains(&word.as_str())).count();
-    let words = &words[..words.len() - flags];
-    let fits = |(wanted, word): (&str, &String)| match wanted {
-        "_" => !word.starts_with('-'),
-        _ => wanted == word,
-    };
-    let mut patterns = ALLOWED.iter().map(|pattern| pattern.split(' '));
-    patterns.any(|pattern| pattern.clone().count() == words.len() && pattern.zip(words).all(fits))
 }
 
 async fn supervise(mut child: Child, input: String, run: Arc<Mutex<Run>>) {
@@ -145,17 +112,3 @@ const ENDED_KEPT: u64 = 32;
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 /// A command waits for its service, which may never find a node.
 const RUN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_listed_commands_run_and_no_name_becomes_an_option() {
-        let allowed = |line: &str| is_allowed(&line.split(' ').map(Into::into).collect::<Vec<_>>());
-        assert!(allowed("service scale web=3") && allowed("stack deploy -c - shop --prune"));
-        for line in ["", "--prune", "swarm leave", "node rm --force", "service rm a b"] {
-            assert!(!allowed(line), "{line}");
-        }
-    }
-}

@@ -3,6 +3,7 @@
 //!
 //! The dashboard only changes the cluster by running the CLI command that it displays.
 
+mod allowed;
 mod assets;
 mod auth;
 mod commands;

@@ -16,6 +16,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use types::{ErrorCode, Fault};
 
+use crate::allowed::{self, Read};
 use crate::auth::{SessionAuth, text};
 use crate::commands::{CliProgram, Commands};
 use crate::daemon::{Daemon, Dialer};
@@ -126,17 +127,8 @@ impl Site {
         let mut request = ApiRequest::new(String::new(), request);
         let absent = || Fault::new(ErrorCode::NotFound, "page not found");
         let target = uri.path_and_query().map_or("", |target| target.as_str());
-        match (method.as_str(), &uri.path().split('/').skip(1).collect::<Vec<_>>()[..]) {
-            ("GET", ["events"] | ["shoal", "logs"]) => self.daemon.follow(target).await,
-            (
-                "GET",
-                ["shoal", "overview" | "usage" | "explain", ..]
-                | ["shoal", "services", _, "history"]
-                | ["shoal", "web"]
-                | ["shoal", "web", "stats"]
-                | ["shoal", "nodes", _, "paths"]
-                | ["services", _],
-            ) => compressed(self.daemon.send(target, None).await?, &headers),
+        let segments: Vec<_> = uri.path().split('/').skip(1).collect();
+        match (method.as_str(), &segments[..]) {
             ("POST", ["commands"]) => {
                 let requested = request.json().await?;
                 Ok(docker_api::json(&self.commands.lock().start(&self.options.program, requested)?))
@@ -148,6 +140,10 @@ impl Site {
                 self.shells.open(Arc::clone(&self.daemon), request.json().await?).await
             }
             ("POST", ["shells", id]) => self.shells.send(id, request.json().await?).await,
+            ("GET", path) => match allowed::read(path).ok_or_else(absent)? {
+                Read::Stream => self.daemon.follow(target).await,
+                Read::Whole => compressed(self.daemon.send(target, None).await?, &headers),
+            },
             _ => Err(absent()),
         }
     }
