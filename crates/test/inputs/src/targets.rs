@@ -65,6 +65,7 @@ pub const TARGETS: [Target; 43] = [
     Target { name: "web_stream", run: crate::web_stream::stream },
     Target { name: "path_message", run: path_message },
     Target { name: "checksum_list", run: checksum_list },
+    Target { name: "encrypted_file", run: crate::encrypted::decrypt },
 ];
 
 /// The target of that name.

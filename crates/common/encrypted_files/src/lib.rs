@@ -1,0 +1,38 @@
+//! Decrypts files that `age` or SOPS has encrypted for an X25519 age key. Nothing is returned until
+//! the whole file is authenticated, and no error quotes its content.
+
+mod age;
+mod keys;
+mod sops;
+#[cfg(test)]
+mod tests;
+
+pub use keys::AgeKeys;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DecryptError {
+    #[error("expected a key that starts with AGE-SECRET-KEY-1: create one with age-keygen")]
+    InvalidKey,
+    #[error("it isn't encrypted for this age key: add the key's recipient and encrypt it again")]
+    WrongKey,
+    #[error("it is damaged, or was edited after it was encrypted: encrypt it again")]
+    Damaged,
+    #[error("this SOPS format is not supported: use --input-type binary --output-type binary")]
+    UnsupportedFormat,
+    #[error("SOPS's mac_only_encrypted is not supported: encrypt the file without it")]
+    PartialMac,
+}
+
+#[must_use]
+pub fn is_encrypted(file: &[u8]) -> bool {
+    age::is_age(file) || sops::as_sops(file).is_some()
+}
+
+/// # Errors
+/// The file is damaged, is meant for other keys, or has an unsupported format.
+pub fn decrypt(keys: &AgeKeys, file: &[u8]) -> Result<Vec<u8>, DecryptError> {
+    match sops::as_sops(file) {
+        Some(text) => sops::decrypt(keys, text),
+        None => age::decrypt(keys, file),
+    }
+}

@@ -1,0 +1,66 @@
+//! Tests with files that age 1.1.1 and SOPS 3.13.1 have written.
+
+use crate::{AgeKeys, DecryptError, decrypt, is_encrypted};
+
+const KEY: &str = include_str!("samples/key.txt");
+const BINARY: &[u8] = include_bytes!("samples/binary.age");
+const CHUNKS: &[u8] = include_bytes!("samples/chunks.age");
+const DOTENV: &str = include_str!("samples/dotenv.sops");
+
+fn open(file: &[u8]) -> Result<Vec<u8>, DecryptError> {
+    decrypt(&AgeKeys::parse(KEY).unwrap(), file)
+}
+
+#[test]
+fn files_of_the_real_tools_open_only_with_their_key() {
+    let variables = b"A=one two\nEMPTY=\nB=\"x\\ny\"\nC_unencrypted=plain\n";
+    let other = AgeKeys::parse(&AgeKeys::generate().unwrap()).unwrap();
+    let check = |file: &[u8], content: &[u8]| {
+        assert!(is_encrypted(file) && !is_encrypted(content));
+        assert_eq!(open(file).unwrap(), content);
+        assert_eq!(decrypt(&other, file), Err(DecryptError::WrongKey));
+    };
+
+    check(BINARY, b"hunter2");
+    check(CHUNKS, &[0; 65_537]);
+    check(include_bytes!("samples/armored.age"), b"hunter2");
+    check(include_bytes!("samples/empty.age"), b"");
+    check(include_bytes!("samples/binary.sops"), b"hunter2\xff\n");
+    check(include_bytes!("samples/partial.sops"), variables);
+    check(DOTENV.as_bytes(), variables);
+}
+
+#[test]
+fn a_key_has_the_recipient_that_age_prints() {
+    let recipient = AgeKeys::parse(KEY).unwrap().recipients().remove(0);
+    assert!(KEY.contains(&format!("public key: {recipient}\n")));
+    assert!(AgeKeys::parse(&recipient).is_err() && AgeKeys::parse("# none").is_err());
+}
+
+#[test]
+fn a_changed_or_truncated_age_file_is_rejected() {
+    for at in (0..BINARY.len()).step_by(7) {
+        let mut changed = BINARY.to_vec();
+        changed[at] ^= 1;
+        assert!(open(&changed).is_err() && open(&BINARY[..at]).is_err(), "{at}");
+    }
+    assert_eq!(open(&CHUNKS[..CHUNKS.len() - 17]), Err(DecryptError::Damaged));
+}
+
+#[test]
+fn an_edited_sops_file_is_rejected() {
+    for (old, new) in [("=plain", "=other"), ("\nA=", "\n#A="), ("\nA=", "\nZ=")] {
+        assert_eq!(open(DOTENV.replace(old, new).as_bytes()), Err(DecryptError::Damaged));
+    }
+}
+
+#[test]
+fn other_sops_formats_are_rejected() {
+    for file in [
+        include_str!("samples/yaml.sops"),
+        include_str!("samples/json.sops"),
+        include_str!("samples/ini.sops"),
+    ] {
+        assert_eq!(open(file.as_bytes()), Err(DecryptError::UnsupportedFormat));
+    }
+}
