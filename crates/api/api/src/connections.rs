@@ -57,6 +57,16 @@ impl ApiServer {
         accept_loop(accept, speak).await;
     }
 
+    /// Serves a private socket, whose clients all act as `caller`, until the future is dropped.
+    pub(crate) async fn serve_as(self, caller: Arc<Caller>, listener: UnixListener) {
+        let accept = |cx: &mut TaskContext<'_>| listener.poll_accept(cx);
+        let speak = |(stream, _), place| {
+            let stream = PermittedStream { stream, _place: place };
+            self.clone().serve_connection(Arc::clone(&caller), stream)
+        };
+        accept_loop(accept, speak).await;
+    }
+
     /// Serves the TLS port until the future is dropped.
     pub async fn serve_port(self, port: TlsPort) {
         let accept = |cx: &mut TaskContext<'_>| port.listener.poll_accept(cx);

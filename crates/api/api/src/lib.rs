@@ -5,6 +5,7 @@
 
 mod attach;
 mod caller;
+mod confined;
 mod connections;
 mod forward;
 mod legacy_grpc;
@@ -18,6 +19,7 @@ mod token_connection;
 mod token_rejections;
 mod websocket;
 
+pub use confined::confine_if_child;
 pub use connections::TlsPort;
 pub use server::{ApiServer, RemoteAccess};
 pub use socket::{

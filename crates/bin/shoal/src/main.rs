@@ -45,6 +45,7 @@ fn main() -> ExitCode {
     nss::init();
     #[cfg(feature = "daemon")]
     {
+        api::confine_if_child();
         shim::run_if_shim();
         netd::run_if_netd();
         webd::run_if_webd();

@@ -292,3 +292,8 @@ pub const LOG_FILES: u32 = 5;
 /// The length of the mesh subnet's prefix. It is fixed, so that a restarted daemon can tell the
 /// subnet in use from the host's address in it.
 pub const MESH_PREFIX: u8 = 20;
+
+/// The working directory of a CLI that the daemon has confined. It is nested, so that a relative
+/// path such as `../data` still resolves below [`CONFINED_PREFIX`].
+pub const CONFINED_DIR: &str = "/.shoal/confined/cli/run/work/files";
+pub const CONFINED_PREFIX: &str = "/.shoal";
