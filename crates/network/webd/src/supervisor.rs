@@ -326,7 +326,10 @@ impl State {
     fn dismiss(&mut self) -> io::Result<()> {
         self.dir.dismiss()?;
         self.desired.take_changes(false);
-        self.listeners.clear();
+        // webd closes its copies later, but the ports are reported as free from now on.
+        for socket in std::mem::take(&mut self.listeners).into_values() {
+            let _ = socket2::Socket::from(socket).shutdown(std::net::Shutdown::Read);
+        }
         self.running = None;
         self.taken.send_if_modified(|taken| !std::mem::take(taken).is_empty());
         Ok(())
