@@ -4,6 +4,8 @@
 use std::net::Ipv4Addr;
 
 use base::{Millis, Timestamp};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rcgen::{
     BasicConstraints, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyUsagePurpose, SanType,
 };
@@ -12,7 +14,7 @@ use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
+use x509_parser::prelude::{FromDer as _, GeneralName, ParsedExtension, X509Certificate};
 
 use crate::ca::{CaError, common_params};
 use crate::key::{KeyError, NodeKey};
@@ -151,6 +153,19 @@ pub fn certified_names(chain: &str) -> Vec<String> {
     read().unwrap_or_default()
 }
 
+/// Returns the two parts of the ID by which a CA knows a chain's first certificate (RFC 9773): the
+/// ID of the CA's key, and the serial number.
+#[must_use]
+pub fn renewal_id(chain: &str) -> Option<(String, String)> {
+    let der = CertificateDer::from_pem_slice(chain.as_bytes()).ok()?;
+    let (_, certificate) = X509Certificate::from_der(&der).ok()?;
+    let key = certificate.extensions().iter().find_map(|it| match it.parsed_extension() {
+        ParsedExtension::AuthorityKeyIdentifier(id) => id.key_identifier.as_ref(),
+        _ => None,
+    })?;
+    Some((URL_SAFE_NO_PAD.encode(key.0), URL_SAFE_NO_PAD.encode(certificate.raw_serial())))
+}
+
 /// Returns a new bearer token for the API, with 256 random bits.
 ///
 /// # Errors
@@ -163,6 +178,21 @@ pub fn generate_token() -> Result<String, ring::error::Unspecified> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_renewal_id_matches_the_example_in_rfc_9773() {
+        let example = "-----BEGIN CERTIFICATE-----
+MIIBQzCB66ADAgECAgUAh2VDITAKBggqhkjOPQQDAjAVMRMwEQYDVQQDEwpFeGFt
+cGxlIENBMCIYDzAwMDEwMTAxMDAwMDAwWhgPMDAwMTAxMDEwMDAwMDBaMBYxFDAS
+BgNVBAMTC2V4YW1wbGUuY29tMFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAEeBZu
+7cbpAYNXZLbbh8rNIzuOoqOOtmxA1v7cRm//AwyMwWxyHz4zfwmBhcSrf47NUAFf
+qzLQ2PPQxdTXREYEnKMjMCEwHwYDVR0jBBgwFoAUaYhba4dGQEHhs3uEe6CuLN4B
+yNQwCgYIKoZIzj0EAwIDRwAwRAIge09+S5TZAlw5tgtiVvuERV6cT4mfutXIlwTb
++FYN/8oCIClDsqBklhB9KAelFiYt9+6FDj3z4KGVelYM5MdsO3pK
+-----END CERTIFICATE-----";
+        let (key, serial) = renewal_id(example).unwrap();
+        assert_eq!(format!("{key}.{serial}"), "aYhba4dGQEHhs3uEe6CuLN4ByNQ.AIdlQyE");
+    }
 
     #[test]
     fn a_pair_is_checked_for_its_name_key_and_time() {

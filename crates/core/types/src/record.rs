@@ -84,12 +84,16 @@ pub struct WebCertificate {
     pub failures: u32,
     pub error: String,
     pub order: Option<AcmeOrder>,
+    /// The directories of the CAs that have sent `Retry-After`, and when each wait ends.
+    pub ca_waits: Vec<(String, Timestamp)>,
+    /// The last attempt failed while something other than the proxy had port 80.
+    pub awaits_port: bool,
 }
 
 /// A certificate chain with its private key, in PEM format.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IssuedPair {
-    /// `cluster`, `secret`, or the URL of an ACME directory.
+    /// `cluster`, `secret`, `imported`, or the URL of an ACME directory.
     pub issuer: String,
     pub chain: String,
     pub key: RedactedString,
@@ -104,6 +108,8 @@ pub struct IssuedPair {
 impl IssuedPair {
     pub const CLUSTER: &str = "cluster";
     pub const SECRET: &str = "secret";
+    /// Another ACME client has ordered the certificate.
+    pub const IMPORTED: &str = "imported";
 
     #[must_use]
     pub fn is_from_acme(&self) -> bool {

@@ -6,6 +6,7 @@ mod failures;
 mod labels;
 mod matcher;
 mod middleware;
+mod migration;
 mod names;
 mod parts;
 mod settings;
@@ -28,13 +29,16 @@ pub use self::middleware::{
     BasicAuth, Compression, CookieAttributes, Cors, ForwardAuth, IpStrategy, Middleware,
     RegexRedirect, RequestSource,
 };
+pub use self::migration::{
+    CertificateOutlook, ImportOutcome, ImportedName, RouterOutlook, WebPreview,
+};
 pub use self::names::{host_matches, hosts_overlap, is_private_name, parse_host};
 pub use self::parts::{
     ANY_HOST, EntryPoints, Passthrough, ProxyRoute, RouteTarget, WebChanges, WebPart, key_id,
 };
 pub use self::settings::{
-    ACME_EMAIL, ACME_URL, API_NAME, TRAEFIK_CONSTRAINT, TRAEFIK_FILE, TRAEFIK_LABELS,
-    TRAEFIK_MIDDLEWARES, WebSettings,
+    ACME_EAB, ACME_EMAIL, ACME_PROFILE, ACME_URL, API_NAME, PerCa, TRAEFIK_CONSTRAINT,
+    TRAEFIK_FILE, TRAEFIK_LABELS, TRAEFIK_MIDDLEWARES, WebSettings,
 };
 pub use self::traefik::file::{TlsOptions, TraefikFile};
 pub use self::traefik::middlewares::{MiddlewareDefinition, reachable_names};

@@ -10,6 +10,8 @@ const RETRY_WAITS: [Millis; 4] =
     [Millis(MINUTE), Millis(5 * MINUTE), Millis(30 * MINUTE), Millis(360 * MINUTE)];
 /// How long before it expires a certificate from a secret is reported.
 const SECRET_NOTICE: Millis = Millis(14 * 24 * 60 * MINUTE);
+/// The longest `Retry-After` that is honoured. Let's Encrypt counts certificates by the week.
+const CA_WAIT_MAX: Millis = Millis(7 * 24 * 60 * MINUTE);
 const ERROR_CHARS_MAX: usize = 500;
 
 /// Where a name's certificate should come from.
@@ -30,7 +32,11 @@ impl WantedCertificate {
     pub fn request(&self, settings: &WebSettings) -> String {
         match self {
             Self::ClusterCa => IssuedPair::CLUSTER.to_owned(),
-            Self::Acme => format!("acme {}", settings.acme_urls.join(" ")),
+            Self::Acme => {
+                let options = [&settings.acme_eab.0, &settings.acme_profile.0];
+                let words = settings.acme_urls.iter().chain(options).filter(|it| !it.is_empty());
+                format!("acme {}", words.cloned().collect::<Vec<_>>().join(" "))
+            }
             Self::Secret { found: Some((id, version)), .. } => format!("secret {id} {version}"),
             Self::Secret { name, found: None } => format!("secret {name}"),
         }
@@ -44,9 +50,10 @@ impl WantedCertificate {
 pub(crate) fn due(record: Option<&WebCertificate>, request: &str) -> Timestamp {
     let is_satisfied = |record: &WebCertificate| {
         let mut listed = request.strip_prefix("acme ").unwrap_or_default().split(' ');
+        let is_imported = record.current.issuer == IssuedPair::IMPORTED;
         record.request.starts_with("acme ")
             && record.failures == 0
-            && listed.any(|url| url == record.current.issuer)
+            && listed.any(|url| url == record.current.issuer || is_imported && !url.is_empty())
     };
     let current = record.filter(|record| record.request == request || is_satisfied(record));
     current.map_or(Timestamp::ZERO, |record| record.due)
@@ -101,6 +108,7 @@ pub fn failed(record: &WebCertificate, error: &str, now: Timestamp) -> WebCertif
         failures: record.failures.saturating_add(1),
         error: printable.take(ERROR_CHARS_MAX).collect(),
         order: None,
+        awaits_port: false,
         ..record.clone()
     }
 }
@@ -120,6 +128,47 @@ pub fn directory<'a>(settings: &'a WebSettings, record: &WebCertificate) -> Opti
     Some(&settings.acme_urls[turn])
 }
 
+/// Like [`directory`], but passes over a CA that has asked to wait, if there is another one.
+#[must_use]
+pub fn open_directory<'a>(
+    settings: &'a WebSettings,
+    record: &WebCertificate,
+    now: Timestamp,
+) -> Option<&'a str> {
+    let preferred = directory(settings, record)?;
+    let all = std::iter::once(preferred).chain(settings.acme_urls.iter().map(String::as_str));
+    all.min_by_key(|url| wait_end(record, url).max(now))
+}
+
+fn wait_end(record: &WebCertificate, directory: &str) -> Timestamp {
+    record.ca_waits.iter().find(|it| it.0 == directory).map_or(Timestamp::ZERO, |it| it.1)
+}
+
+/// Records a CA's `Retry-After`.
+pub fn note_wait(record: &mut WebCertificate, directory: &str, wait: Millis, now: Timestamp) {
+    record.ca_waits.retain(|it| it.0 != directory);
+    record.ca_waits.push((directory.to_owned(), now + wait.min(CA_WAIT_MAX)));
+}
+
+/// Postpones the next attempt until some CA is willing to take it.
+pub fn honour_waits(record: &mut WebCertificate, settings: &WebSettings) {
+    let first = settings.acme_urls.iter().map(|url| wait_end(record, url)).min();
+    record.due = record.due.max(first.unwrap_or_default());
+    if record.order.as_ref().is_some_and(|it| wait_end(record, &it.directory) > record.due) {
+        record.order = None;
+    }
+}
+
+/// Chooses a time in the renewal window that the CA suggests (RFC 9773). The certificate takes the
+/// place of a random number, so every check and every leader choose the same time.
+#[must_use]
+pub fn time_in_window(pair: &IssuedPair, start: Timestamp, end: Timestamp) -> Option<Timestamp> {
+    let hash = pair.chain.bytes().fold(0_u64, |sum, it| sum.wrapping_mul(31) ^ u64::from(it));
+    let chosen = start + Millis(hash.checked_rem(end.since(start).0)?);
+    // Whatever the CA says, there must be time left to try again.
+    Some(chosen.min(pair.not_after - Millis(pair.not_after.since(pair.not_before).0 / 10)))
+}
+
 /// Returns `true` if the next order should use a DNS challenge. Only a wildcard needs one, but it
 /// is also tried after a failure, in case port 80 can't be reached.
 #[must_use]
@@ -135,6 +184,28 @@ mod tests {
 
     fn pair(issuer: &str, days: u64) -> IssuedPair {
         IssuedPair { issuer: issuer.into(), not_after: Timestamp(days * DAY), ..Default::default() }
+    }
+
+    #[test]
+    fn retry_after_only_holds_back_the_ca_that_sent_it() {
+        let settings =
+            WebSettings { acme_urls: vec!["a".into(), "b".into()], ..Default::default() };
+        let mut record = failed(&WebCertificate::default(), "limited", Timestamp::ZERO);
+        for (ca, wait, due, next) in [("a", DAY, MINUTE, "b"), ("b", u64::MAX, DAY, "a")] {
+            note_wait(&mut record, ca, Millis(wait), Timestamp::ZERO);
+            honour_waits(&mut record, &settings);
+            assert_eq!(record.due, Timestamp(due));
+            assert_eq!(open_directory(&settings, &record, record.due), Some(next));
+        }
+    }
+
+    #[test]
+    fn a_suggested_window_is_used_unless_it_is_empty_or_too_late() {
+        let pair = IssuedPair { chain: "any certificate".into(), ..pair("https://a", 90) };
+        let day = |(start, end): (u64, u64)| {
+            time_in_window(&pair, Timestamp(start * DAY), Timestamp(end * DAY)).map(|it| it.0 / DAY)
+        };
+        assert_eq!([(5, 6), (95, 96), (5, 5), (6, 5)].map(day), [Some(5), Some(81), None, None]);
     }
 
     #[test]

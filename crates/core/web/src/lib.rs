@@ -3,6 +3,8 @@
 //!
 //! Routes are derived from the services' labels and never stored, so they can't disagree with them.
 
+mod account_binding;
+mod acme_file;
 mod catalog;
 pub mod certificates;
 mod checks;
@@ -12,17 +14,24 @@ pub mod follow_tag;
 mod keys;
 mod parts;
 mod plan;
+mod port_holders;
+mod preview;
 mod priorities;
 mod routing;
 mod traefik_file;
 mod watch;
+mod wildcards;
 
+pub use account_binding::AccountBinding;
+pub use acme_file::{AcmeFileEntry, parse_acme_file};
 pub use catalog::check_client_ca;
 pub use checks::{check_api_name, check_service};
 pub use delegation::check_delegated_change;
 pub use delivery::{delivery_parts, has_preview_tasks, load_order};
 pub use keys::{KeyPolicy, WebAudience};
 pub use plan::{PlannedRoute, WebPlan, WebProblem};
+pub use port_holders::PortHolders;
+pub use preview::preview;
 pub use traefik_file::{load_traefik_file, parse_traefik_file};
 pub use watch::WebWatch;
 

@@ -1,5 +1,6 @@
 //! Turns the plan into the parts that each group of nodes is sent.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use state::Snapshot;
@@ -24,9 +25,17 @@ impl WebPlan {
 
         let policy = KeyPolicy::new(view);
         parts.extend(self.routes.values().map(|it| WebPart::Route(Box::new(it.route.clone()))));
-        for record in records().filter(|record| policy.may_send(record, audience)) {
+
+        // A covered name gets a copy, so that it has its own TLS settings, such as client CAs.
+        let hosts = self.certificates.keys().chain(self.covered.keys());
+        let mut served: BTreeMap<&String, &WebCertificate> = hosts
+            .filter(|host| self.has_routes(host))
+            .filter_map(|host| Some((host, self.served_certificate(view, host)?)))
+            .collect();
+        for (&host, record) in served.iter().filter(|(_, record)| policy.may_send(record, audience))
+        {
             parts.push(WebPart::Certificate {
-                name: record.name.clone(),
+                name: host.clone(),
                 chain: record.current.chain.clone(),
                 key: record.current.key.clone(),
             });
@@ -35,19 +44,22 @@ impl WebPlan {
         // The API's own name isn't passed through. That would invite DNS records that point it at
         // workers, which could then get their own certificate for it from any public CA.
         let api_name = view.web_settings().api_name;
-        let withheld = records().filter(|record| {
+        served.retain(|_, record| {
             !policy.may_send(record, WebAudience::Workers)
                 && api_name.as_ref() != Some(&record.name)
         });
-        parts.extend(passthrough(view, &withheld.collect::<Vec<_>>()).map(WebPart::Passthrough));
+        parts.extend(passthrough(view, &served).map(WebPart::Passthrough));
         parts
     }
 }
 
-fn passthrough(view: &Snapshot, records: &[&WebCertificate]) -> Option<Passthrough> {
+fn passthrough(
+    view: &Snapshot,
+    records: &BTreeMap<&String, &WebCertificate>,
+) -> Option<Passthrough> {
     Some(Passthrough {
-        secret: Passthrough::derive_secret(&records.first()?.current.key),
-        names: records.iter().map(|record| record.name.clone()).collect(),
+        secret: Passthrough::derive_secret(&records.values().next()?.current.key),
+        names: records.keys().copied().cloned().collect(),
         managers: manager_addresses(view),
     })
 }

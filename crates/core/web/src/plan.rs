@@ -1,6 +1,6 @@
 //! Derives the cluster's routes and wanted certificates from its services.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::Timestamp;
 use state::Snapshot;
@@ -43,6 +43,12 @@ pub struct WebPlan {
     /// By host name and path. Further routes with the same path have a suffix after it.
     pub routes: BTreeMap<(String, String), PlannedRoute>,
     pub certificates: BTreeMap<String, WantedCertificate>,
+    /// The hosts that are served with a wildcard's certificate, each with that wildcard.
+    pub covered: BTreeMap<String, String>,
+    /// The names in the `tls.domains` of all Traefik routers.
+    pub(crate) tls_domains: BTreeSet<String>,
+    /// The hosts whose labels ask for an ACME certificate of their own.
+    pub(crate) unshared: BTreeSet<String>,
     pub(crate) problems: BTreeMap<ServiceId, Vec<WebProblem>>,
     /// A service is set aside, so some of its names may be missing.
     pub is_incomplete: bool,
@@ -114,6 +120,10 @@ impl WebPlan {
         let mut plan = Self { is_incomplete: !set_aside.is_empty(), ..Self::default() };
         routing.problems.into_iter().for_each(|(id, it)| plan.report(id, it.code, it.message));
         routing.hosts.into_values().for_each(|list| plan.add_host(view, list));
+        let routes = specs.iter().flat_map(|(_, web)| web.routes.iter().chain(&web.hostless));
+        plan.tls_domains = routes.flat_map(|it| it.tls_domains.iter().cloned()).collect();
+        plan.share_wildcards(view, api_name.as_deref());
+
         if let Some(host) = api_name.clone() {
             plan.certificates.insert(host.clone(), automatic(&host));
             let route = ProxyRoute { host, target: RouteTarget::Api, ..ProxyRoute::default() };
@@ -175,7 +185,10 @@ impl WebPlan {
         let wanted = match &route.certificate {
             CertificateSource::None => return,
             CertificateSource::Automatic => automatic(&route.host),
-            CertificateSource::Acme => WantedCertificate::Acme,
+            CertificateSource::Acme => {
+                self.unshared.insert(route.host.clone());
+                WantedCertificate::Acme
+            }
             CertificateSource::ClusterCa => WantedCertificate::ClusterCa,
             CertificateSource::Secret(name) => WantedCertificate::Secret {
                 name: name.clone(),
@@ -192,7 +205,8 @@ impl WebPlan {
     fn report_certificates(&mut self, view: &Snapshot) {
         let mut found = Vec::new();
         for planned in self.listed_routes() {
-            let message = self.certificate_problem(view, &planned.route.host);
+            let message =
+                self.certificate_problem(view, self.certificate_name(&planned.route.host));
             found.extend(planned.service.zip(message));
         }
         for (service, message) in found {

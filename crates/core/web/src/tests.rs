@@ -1,5 +1,7 @@
 //! Tests how the labels of several services and Traefik's file become routes.
 
+mod migration;
+
 use std::cmp::Reverse;
 use std::sync::Arc;
 

@@ -8,7 +8,9 @@ use webd::request::{
     Origin, check_head, normalize_path, prepare_headers, remove_connection_headers,
 };
 
-pub(crate) const SEEDS: [&str; 6] = [
+pub(crate) const SEEDS: [&str; 8] = [
+    r#"{"le":{"Certificates":[{"domain":{"main":"a.test"},"certificate":"YQ==","key":"Yg=="}]}}"#,
+    "key-id:a2V5",
     "http:\n  middlewares:\n    a:\n      ipAllowList: {sourceRange: [10.0.0.0/8]}",
     "[http.routers.a]\nrule = 'HostRegexp(`.+.a.test`) && !Path(`/a`)'\n[tls.options.b]",
     "shoal.http=a.test:80, *.b.test/api:9\nshoal.http-redirect=c.test\nshoal.http-headers=A: b",
@@ -20,11 +22,14 @@ pub(crate) const SEEDS: [&str; 6] = [
      shoal.sleep-after=1m\nshoal.pre-deploy=[\"a\"]\nshoal.blue-green=manual keep 1m",
 ];
 
-/// Each line is a label. The whole input is also read as Traefik's file.
+/// Each line is a label. The whole input is also read as Traefik's files, and as an ACME key.
 pub(crate) fn labels(bytes: &[u8]) {
     drop(::web::parse_traefik_file(bytes));
 
     let text = String::from_utf8_lossy(bytes);
+    drop(::web::parse_acme_file(&text));
+    assert!(::web::AccountBinding::parse(bytes).ok().is_none_or(|it| !it.key.is_empty()));
+
     let pairs = text.lines().filter_map(|line| line.split_once('='));
     let labels = pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
     let spec = ServiceSpec { labels, ..ServiceSpec::default() };

@@ -875,6 +875,12 @@ pub struct CertificateRecord {
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "13")]
     pub confined: bool,
+    #[prost(string, repeated, tag = "14")]
+    pub wait_directories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, repeated, tag = "15")]
+    pub wait_ends: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, tag = "16")]
+    pub awaits_port: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AcmeOrderRecord {

@@ -126,6 +126,9 @@ fn certificate_to_wire(record: WebCertificate) -> form::CertificateRecord {
         failures: record.failures,
         error: record.error,
         order: record.order.map(order),
+        wait_ends: record.ca_waits.iter().map(|(_, end)| end.0).collect(),
+        wait_directories: record.ca_waits.into_iter().map(|(url, _)| url).collect(),
+        awaits_port: record.awaits_port,
     }
 }
 
@@ -136,6 +139,7 @@ fn certificate_from_wire(record: form::CertificateRecord) -> WebCertificate {
         key: RedactedString(order.key),
         challenge: order.token.map(|token| (token, order.response)),
     };
+    let wait_ends = record.wait_ends.into_iter().map(Timestamp);
     WebCertificate {
         name: record.name,
         current: IssuedPair {
@@ -149,6 +153,8 @@ fn certificate_from_wire(record: form::CertificateRecord) -> WebCertificate {
         },
         request: record.request,
         due: Timestamp(record.due),
+        ca_waits: record.wait_directories.into_iter().zip(wait_ends).collect(),
+        awaits_port: record.awaits_port,
         failures: record.failures,
         error: record.error,
         order: record.order.map(order),

@@ -242,6 +242,8 @@ pub(super) fn record_changes() -> Vec<Change> {
         failures: 6,
         error: "e".into(),
         order: Some(order),
+        ca_waits: vec![("d".into(), Timestamp(7))],
+        awaits_port: true,
     };
     let tag = types::FollowedTag {
         service: service_id("web"),

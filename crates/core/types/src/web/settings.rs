@@ -17,6 +17,10 @@ pub const TRAEFIK_MIDDLEWARES: &str = "shoal.traefik-middlewares";
 pub const ACME_URL: &str = "shoal.acme-url";
 /// The contact address of the ACME account.
 pub const ACME_EMAIL: &str = "shoal.acme-email";
+/// The secrets with the keys for external account binding, as a [`PerCa`] list.
+pub const ACME_EAB: &str = "shoal.acme-eab";
+/// The certificate profiles to ask for, as a [`PerCa`] list.
+pub const ACME_PROFILE: &str = "shoal.acme-profile";
 
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
@@ -26,9 +30,42 @@ pub struct WebSettings {
     /// In the order in which they are tried. There is always at least one.
     pub acme_urls: Vec<String>,
     pub acme_email: Option<String>,
+    pub acme_eab: PerCa,
+    pub acme_profile: PerCa,
     pub traefik_constraints: Vec<(String, String)>,
     pub traefik_file: Option<String>,
     pub traefik_middlewares: Vec<RouteStep>,
+}
+
+/// Entries of the form `[CA=]VALUE`, separated by commas. A CA is given by its directory's URL or
+/// host, and an entry without one applies to all other CAs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PerCa(pub String);
+
+impl PerCa {
+    pub fn entries(&self) -> impl Iterator<Item = (&str, &str)> {
+        let entries = self.0.split(',').map(str::trim).filter(|it| !it.is_empty());
+        entries.map(|entry| entry.rsplit_once('=').unwrap_or(("", entry)))
+    }
+
+    #[must_use]
+    pub fn get(&self, directory: &str) -> Option<&str> {
+        let own = self.entries().find(|(ca, _)| is_same_ca(ca, directory));
+        own.or_else(|| self.entries().find(|(ca, _)| ca.is_empty())).map(|(_, value)| value)
+    }
+
+    /// The message doesn't quote the value, in case someone has passed the key itself.
+    fn problem(&self, urls: &[String]) -> Option<String> {
+        let is_valid = self.entries().all(|(ca, value)| {
+            !value.is_empty() && (ca.is_empty() || urls.iter().any(|url| is_same_ca(ca, url)))
+        });
+        (!is_valid).then(|| "use NAME or CA=NAME, where CA is a host in --acme-url".to_owned())
+    }
+}
+
+fn is_same_ca(ca: &str, directory: &str) -> bool {
+    let authority = directory.split('/').nth(2).unwrap_or(directory);
+    ca == directory || ca == authority || authority.split(':').next() == Some(ca)
 }
 
 impl ClusterSpec {
@@ -41,6 +78,8 @@ impl ClusterSpec {
             api_name: self.labels.get(API_NAME).and_then(|name| parse_host(name).ok()),
             acme_urls: urls.split(',').map(|url| url.trim().to_owned()).collect(),
             acme_email: self.labels.get(ACME_EMAIL).cloned(),
+            acme_eab: PerCa(self.labels.get(ACME_EAB).cloned().unwrap_or_default()),
+            acme_profile: PerCa(self.labels.get(ACME_PROFILE).cloned().unwrap_or_default()),
             traefik_constraints: constraints.unwrap_or_default(),
             traefik_file: self.labels.get(TRAEFIK_FILE).cloned(),
             traefik_middlewares: super::traefik::middlewares::references(middlewares, ""),
@@ -67,8 +106,13 @@ impl ClusterSpec {
                 TRAEFIK_CONSTRAINT => parse_constraints(value).is_none().then(|| {
                     format!("`{value}`: use LABEL=VALUE, such as traefik.constraint-label=public")
                 }),
-                TRAEFIK_FILE | TRAEFIK_MIDDLEWARES if level < limits::WEB_SAFETY_LEVEL => {
+                TRAEFIK_FILE | TRAEFIK_MIDDLEWARES | ACME_EAB | ACME_PROFILE
+                    if level < limits::WEB_SAFETY_LEVEL =>
+                {
                     return Err(crate::validate::needs_upgrade(&label.replace("shoal.", "--")));
+                }
+                ACME_EAB | ACME_PROFILE => {
+                    PerCa(value.clone()).problem(&self.web_settings().acme_urls)
                 }
                 ACME_URL => (!value.split(',').all(|url| url.trim().starts_with("https://")))
                     .then(|| format!("`{value}`: use a directory URL that starts with https://")),

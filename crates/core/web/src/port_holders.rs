@@ -1,0 +1,60 @@
+//! Finds the services and processes that keep the proxy from port 80, where CAs validate names.
+
+use std::collections::BTreeSet;
+
+use state::Snapshot;
+use types::web::HTTP_PORT;
+use types::{ConditionCode, NodeId, PortProtocol, PublishMode};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PortHolders {
+    /// Such as `service traefik`.
+    pub names: BTreeSet<String>,
+    /// The nodes whose proxy lacks the port.
+    pub nodes: BTreeSet<NodeId>,
+    /// No proxy has the port, so an HTTP challenge is certain to fail.
+    pub is_everywhere: bool,
+}
+
+impl PortHolders {
+    #[must_use]
+    pub fn new(view: &Snapshot) -> Self {
+        let is_http =
+            |protocol: PortProtocol, port: u16| protocol == PortProtocol::Tcp && port == HTTP_PORT;
+        let mut names = BTreeSet::new();
+        let mut nodes = BTreeSet::<NodeId>::new();
+        for service in view.services() {
+            for port in service.spec.ports().iter().filter(|it| is_http(it.protocol, it.published))
+            {
+                names.insert(format!("service {}", service.spec.name));
+                if port.mode == PublishMode::Host {
+                    let tasks = view.tasks_of_service(service.id).filter(|it| it.is_active());
+                    nodes.extend(tasks.filter_map(|task| task.node));
+                } else {
+                    nodes.extend(view.nodes().map(|node| node.id));
+                }
+            }
+        }
+
+        let mut serving = BTreeSet::new();
+        for node in view.nodes().filter(|node| node.spec.serves_web()) {
+            let taken =
+                node.status.conditions.iter().filter(|it| it.code == ConditionCode::PortTaken);
+            if taken.flat_map(|it| &it.ports).any(|it| is_http(it.protocol, it.port)) {
+                names.insert(format!("a process on {}", node.hostname()));
+                nodes.insert(node.id);
+            }
+            if !node.is_lost() {
+                serving.insert(node.id);
+            }
+        }
+
+        nodes.retain(|id| serving.contains(id));
+        Self { names, is_everywhere: !nodes.is_empty() && nodes == serving, nodes }
+    }
+
+    #[must_use]
+    pub fn describe(&self) -> Option<String> {
+        self.names.first().map(|name| format!("{name} has port {HTTP_PORT}"))
+    }
+}
