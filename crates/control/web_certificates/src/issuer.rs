@@ -1,5 +1,6 @@
 //! Makes one attempt to get a name's certificate, and stores the result.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -7,10 +8,14 @@ use base::Timestamp;
 use manager::ClusterApi;
 use pki::web::CheckedPair;
 use state::{Change, ChangeAuthor};
-use types::{IssuedPair, Record, RedactedString, SecretOrConfigId, WebCa, WebCertificate};
-use web::KeyPolicy;
+use types::{
+    ErrorCode, Fault, IssuedPair, Record, RedactedString, SecretOrConfigId, WebCa, WebCertificate,
+    limits,
+};
 use web::certificates::{self, WantedCertificate};
+use web::{KeyPolicy, PortHolders};
 
+use crate::http_client::AcmeHttp;
 use crate::{IssueError, STORE_RETRY};
 
 const EXPOSED_SECRET: &str = "it is also valid for the API's name, and workers have had its key: \
@@ -20,10 +25,33 @@ const EXPOSED_SECRET: &str = "it is also valid for the API's name, and workers h
 pub(crate) struct Issuer {
     pub cluster: ClusterApi,
     pub dns_hook: Option<PathBuf>,
+    /// The nodes on which port 80 has just become free.
+    pub freed_nodes: Vec<IpAddr>,
+    /// This field and the following ones belong to one attempt, and are set when it starts.
+    pub http: AcmeHttp,
+    pub holders: PortHolders,
+    pub first_chain: Option<String>,
 }
 
 impl Issuer {
-    pub(crate) async fn attempt(self, name: String, wanted: WantedCertificate) {
+    pub(crate) fn new(cluster: ClusterApi, dns_hook: Option<PathBuf>) -> Self {
+        Self {
+            cluster,
+            dns_hook,
+            freed_nodes: Vec::new(),
+            http: AcmeHttp::default(),
+            holders: PortHolders::default(),
+            first_chain: None,
+        }
+    }
+
+    pub(crate) async fn attempt(mut self, name: String, wanted: WantedCertificate) {
+        let view = self.cluster.snapshot();
+        self.http = AcmeHttp::default();
+        self.holders = PortHolders::new(&view);
+        self.first_chain = view.web_certificate(&name).map(|it| it.current.chain.clone());
+        drop(view);
+
         if let Err(error) = self.try_attempt(&name, &wanted).await {
             tracing::warn!(name, error = %base::chain(&error), "cannot update a certificate");
             tokio::time::sleep(STORE_RETRY).await;
@@ -91,7 +119,7 @@ impl Issuer {
         let now = self.cluster.now();
         let view = self.cluster.snapshot();
         let policy = KeyPolicy::new(&view);
-        let next = match issued {
+        let mut next = match issued {
             Ok(pair) => {
                 let expires = pair.not_after;
                 tracing::info!(name, issuer = pair.issuer, %expires, "got a certificate");
@@ -120,11 +148,39 @@ impl Issuer {
                 }
             }
         };
+
+        certificates::honour_waits(&mut next, &view.web_settings());
+        if view.format_level() >= limits::WEB_SAFETY_LEVEL {
+            next.awaits_port = next.failures > 0 && !self.holders.names.is_empty();
+        } else {
+            next.ca_waits.clear();
+        }
         self.store(&next).await.map(drop)
+    }
+
+    /// Replaces a record between attempts, unless it has changed or an attempt is due anyway.
+    pub(crate) async fn reschedule(&self, known: &WebCertificate, next: WebCertificate) {
+        let is_unchanged = self.cluster.snapshot().web_certificate(&known.name) == Some(known);
+        if is_unchanged
+            && known.due > self.cluster.now()
+            && let Err(error) = self.store_record(Record::Certificate(next)).await
+        {
+            tracing::warn!(name = known.name, %error, "cannot reschedule a certificate");
+        }
     }
 
     /// Returns the Raft index of the change.
     pub(crate) async fn store(&self, record: &WebCertificate) -> Result<u64, IssueError> {
+        let is_superseded =
+            self.cluster.snapshot().web_certificate(&record.name).is_some_and(|it| {
+                it.current.issuer == IssuedPair::IMPORTED
+                    && self.first_chain.as_ref() != Some(&it.current.chain)
+            });
+        if is_superseded {
+            let message = "a certificate was imported meanwhile";
+            return Err(IssueError::Store(Fault::new(ErrorCode::Conflict, message)));
+        }
+
         self.store_record(Record::Certificate(record.clone())).await
     }
 

@@ -7,6 +7,9 @@ mod acme;
 mod dns_hook;
 mod http_client;
 mod issuer;
+mod port_watch;
+mod renewal_info;
+mod self_check;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -21,6 +24,8 @@ use web::certificates::WantedCertificate;
 use web::{KeyPolicy, WebPlan, WebWatch};
 
 use crate::issuer::Issuer;
+use crate::port_watch::PortWatch;
+use crate::renewal_info::RenewalChecks;
 
 /// The most orders in progress. Names that need no CA don't wait for them.
 const ORDERS_AT_ONCE: usize = 4;
@@ -55,7 +60,7 @@ impl IssueError {
 
 /// Runs until the manager stops. `dns_hook` is the program that publishes DNS challenges.
 pub async fn run(cluster: ClusterApi, dns_hook: Option<PathBuf>) {
-    let issuer = Issuer { cluster: cluster.clone(), dns_hook };
+    let issuer = Issuer::new(cluster.clone(), dns_hook);
     let restarts = || cluster.restarts("certificates", StoredObject::Cluster);
     cluster.while_leading(|| restarts().run(|| lead(issuer.clone()))).await;
 }
@@ -66,6 +71,8 @@ async fn lead(issuer: Issuer) {
     let mut tasks = JoinSet::new();
     // The name that each task works on, and whether it is an order.
     let mut busy: BTreeMap<String, (Id, bool)> = BTreeMap::new();
+    let mut port = PortWatch::default();
+    let mut checks = RenewalChecks::default();
     loop {
         let view = cluster.snapshot();
         let now = cluster.now();
@@ -73,6 +80,9 @@ async fn lead(issuer: Issuer) {
         let watch = WebWatch::new(&view);
         let settings = view.web_settings();
         let mut next = remove_unused(cluster, &view, &plan).await;
+        port.update(&issuer, &view, &plan).await;
+        next = next.into_iter().chain(checks.start(&issuer, &view, &plan)).min();
+
         let policy = KeyPolicy::new(&view);
         for (name, wanted) in plan.certificates {
             let record = view.web_certificate(&name);
@@ -86,7 +96,8 @@ async fn lead(issuer: Issuer) {
             if due > now {
                 next = next.into_iter().chain([due]).min();
             } else if !must_wait && !busy.contains_key(&name) {
-                let task = tasks.spawn(issue(issuer.clone(), name.clone(), wanted));
+                let issuer = Issuer { freed_nodes: port.freed_nodes(now), ..issuer.clone() };
+                let task = tasks.spawn(issue(issuer, name.clone(), wanted));
                 busy.insert(name, (task.id(), is_order));
             }
         }
@@ -108,6 +119,8 @@ async fn lead(issuer: Issuer) {
                 busy.retain(|_, task| task.0 != id);
             }
             () = affected => {}
+            () = port.changed(cluster) => {}
+            () = checks.finished() => {}
             () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
         }
     }
