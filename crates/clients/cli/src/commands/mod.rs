@@ -51,6 +51,7 @@ mod wait_for_nodes;
 pub(crate) mod web;
 mod web_keys;
 mod web_logs;
+mod web_migration;
 
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -191,6 +191,12 @@ pub(crate) struct Settings {
     /// Contact address for a new ACME account
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) acme_email: Option<String>,
+    /// Comma-separated secrets with `KEY_ID:HMAC_KEY`, for external account binding
+    #[arg(long, value_name = "[CA=]SECRET")]
+    pub(crate) acme_eab: Option<String>,
+    /// Comma-separated certificate profiles to ask CAs for; use "" for their defaults
+    #[arg(long, value_name = "[CA=]PROFILE")]
+    pub(crate) acme_profile: Option<String>,
 }
 
 impl Settings {
@@ -208,7 +214,7 @@ impl Settings {
             && self.web_labels().iter().all(|(_, value)| value.is_none())
     }
 
-    fn web_labels(&self) -> [(&'static str, Option<&String>); 8] {
+    fn web_labels(&self) -> [(&'static str, Option<&String>); 10] {
         [
             (types::labels::CLUSTER_NAME, self.cluster_name.as_ref()),
             (types::web::API_NAME, self.api_name.as_ref()),
@@ -218,6 +224,8 @@ impl Settings {
             (types::web::TRAEFIK_MIDDLEWARES, self.traefik_middlewares.as_ref()),
             (types::web::ACME_URL, self.acme_url.as_ref()),
             (types::web::ACME_EMAIL, self.acme_email.as_ref()),
+            (types::web::ACME_EAB, self.acme_eab.as_ref()),
+            (types::web::ACME_PROFILE, self.acme_profile.as_ref()),
         ]
     }
 }
@@ -493,6 +501,9 @@ async fn update(daemon: &mut Daemon, args: &Update) -> Result<(), CliError> {
     print_line("Swarm updated.")?;
     if args.settings.autolock == Some(true) {
         print_unlock_key(daemon).await?;
+    }
+    if args.settings.traefik_labels.as_deref() == Some("off") {
+        super::web_migration::wait_for_ports(daemon).await?;
     }
     args.floating_ips.wait(daemon).await
 }

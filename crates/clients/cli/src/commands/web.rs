@@ -1,5 +1,6 @@
 //! `shoal web`: the host names that the cluster serves, and their certificates.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use docker_api::object::WebRouteSummary;
@@ -7,7 +8,7 @@ use docker_api::percent_encode;
 use http::Method;
 use serde_json::{Value as Json, json};
 
-use super::{print_line, web_keys, web_logs};
+use super::{print_line, web_keys, web_logs, web_migration};
 use crate::args::ListFormat;
 use crate::client::Daemon;
 use crate::error::CliError;
@@ -29,8 +30,16 @@ pub(crate) enum Command {
     /// Get a new certificate for a name now, and wait for the result
     Renew {
         /// Host name
-        name: String,
+        #[arg(required_unless_present = "failed")]
+        name: Option<String>,
+        /// Renew every certificate whose last attempt has failed
+        #[arg(long, conflicts_with = "name")]
+        failed: bool,
     },
+    /// Show which Traefik routers would be served, without changing anything
+    Preview(web_migration::Preview),
+    /// Import the certificates in Traefik's acme.json
+    Import(web_migration::Import),
     /// Replace the private keys of all names, and wait until every node has switched
     RotateKeys(web_keys::RotateKeys),
 }
@@ -62,13 +71,49 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
                     .ok_or_else(|| CliError::failed("the daemon's response has no certificate"))?,
             )
         }
-        Command::Renew { name } => renew(daemon, &name.to_ascii_lowercase()).await,
+        Command::Renew { name: Some(name), failed: false } => {
+            let name = name.to_ascii_lowercase();
+            start_renewal(daemon, &name).await?;
+            wait_for_renewal(daemon, &name).await
+        }
+        Command::Renew { .. } => renew_failed(daemon).await,
+        Command::Preview(args) => web_migration::preview(daemon, args).await,
+        Command::Import(args) => web_migration::import(daemon, args).await,
         Command::RotateKeys(args) => web_keys::rotate(daemon, args).await,
     }
 }
 
-async fn renew(daemon: &mut Daemon, name: &str) -> Result<(), CliError> {
-    daemon.execute(Method::POST, &format!("/shoal/web/{}/renew", percent_encode(name))).await?;
+async fn renew_failed(daemon: &mut Daemon) -> Result<(), CliError> {
+    let mut routes: Vec<WebRouteSummary> = daemon.get("/shoal/web").await?;
+    let mut seen = BTreeSet::new();
+    routes.retain(|route| {
+        // An older daemon doesn't name the certificate.
+        let name = if route.certificate.is_empty() { &route.host } else { &route.certificate };
+        !route.error.is_empty() && seen.insert(name.clone())
+    });
+    if routes.is_empty() {
+        return print_line("No certificate has failed.");
+    }
+
+    let mut failures = Vec::new();
+    let mut started = Vec::new();
+    for route in &routes {
+        match start_renewal(daemon, &route.host).await {
+            Ok(()) => started.push(&route.host),
+            Err(error) => failures.push(error.message),
+        }
+    }
+    for name in started {
+        failures.extend(wait_for_renewal(daemon, name).await.err().map(|error| error.message));
+    }
+    if failures.is_empty() { Ok(()) } else { Err(CliError::failed(failures.join("\n"))) }
+}
+
+async fn start_renewal(daemon: &mut Daemon, name: &str) -> Result<(), CliError> {
+    daemon.execute(Method::POST, &format!("/shoal/web/{}/renew", percent_encode(name))).await
+}
+
+async fn wait_for_renewal(daemon: &mut Daemon, name: &str) -> Result<(), CliError> {
     let deadline = Instant::now() + RENEWAL_TIMEOUT;
     while Instant::now() < deadline {
         let routes: Vec<WebRouteSummary> = daemon.get("/shoal/web").await?;

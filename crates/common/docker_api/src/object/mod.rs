@@ -61,7 +61,7 @@ pub use swarm::{
 pub use task::{AttachedNetwork, Attachment, ContainerStatus, PortStatus, Task, TaskStatus};
 pub use types::{container_id, container_id_for_name, task_of_container};
 pub use volume::{ClusterBackupStatus, ClusterVolume, UNREADABLE_HEADER};
-pub use web::{TokenRequest, TokenSummary, WebKeys, WebRouteSummary};
+pub use web::{TokenRequest, TokenSummary, WebImport, WebKeys, WebPorts, WebRouteSummary};
 
 /// The version of an object, which an update must specify.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -17,7 +17,9 @@ pub struct WebRouteSummary {
     pub service: String,
     /// Such as `port 8000`, `redirect to shop.example.com`, `API` or `blocked`.
     pub target: String,
-    /// `cluster`, `secret`, the URL of an ACME directory, or empty without a certificate.
+    /// The name whose certificate is renewed for this host, which may be a wildcard.
+    pub certificate: String,
+    /// `cluster`, `secret`, `imported`, an ACME directory, or empty without a certificate.
     pub issuer: String,
     #[serde(with = "time")]
     pub expires_at: Timestamp,
@@ -25,6 +27,24 @@ pub struct WebRouteSummary {
     pub is_pending: bool,
     /// Why the last attempt to get a certificate has failed, if it has.
     pub error: String,
+}
+
+/// The body of `POST /shoal/web/import`.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct WebImport {
+    /// The text of Traefik's `acme.json`.
+    pub content: String,
+    pub dry_run: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct WebPorts {
+    /// The nodes whose proxy has port 80 or 443.
+    pub listening: Vec<String>,
+    /// The nodes that haven't responded, each with the reason.
+    pub missing: Vec<String>,
 }
 
 /// The proxy's private keys, and whether the nodes have switched to them.

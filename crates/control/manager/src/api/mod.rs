@@ -38,6 +38,7 @@ mod tokens;
 mod unknown_tasks;
 mod volumes;
 mod web;
+mod web_import;
 
 use std::sync::Arc;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use state::{Change, Snapshot};
-use types::web::{CertificateSource, HTTP_CERT, key_id};
+use types::web::{CertificateSource, HTTP_CERT, TRAEFIK_LABELS, WebPreview, key_id};
 use types::{
     ClusterSpec, ErrorCode, Fault, Record, RecordKind, SecretOrConfigId, ServiceId, ServiceSpec,
     WebCertificate, labels, limits,
@@ -14,7 +14,7 @@ use types::{
 use super::ClusterRequest;
 
 /// A certificate's record has a few kilobytes, so this many fit into one proposal.
-const RECORDS_PER_WRITE: usize = 32;
+pub(super) const RECORDS_PER_WRITE: usize = 32;
 
 impl ClusterRequest {
     /// Checks a service's routes and followed tag, and returns the warnings about them.
@@ -70,6 +70,16 @@ impl ClusterRequest {
             });
         }
 
+        if secret.kind == types::SecretOrConfigKind::Secret
+            && self.view.web_settings().acme_eab.entries().any(|(_, it)| it == name)
+        {
+            let content = content.ok_or_else(|| "change that setting first".to_owned());
+            content.and_then(::web::AccountBinding::parse).map_err(|reason| {
+                let message = format!("secret {name} is in use as --acme-eab: {reason}");
+                Fault::new(ErrorCode::FailedPrecondition, message)
+            })?;
+        }
+
         let text = content.map(|bytes| base::decode_text(bytes).unwrap_or_default());
         for spec in self.view.services().map(|service| &service.spec) {
             let is_this =
@@ -97,9 +107,28 @@ impl ClusterRequest {
         Ok(())
     }
 
+    /// Reports what would be served with Traefik's labels on, and these cluster labels changed. An
+    /// empty value removes its label.
+    pub fn preview_web(&self, changes: BTreeMap<String, String>) -> Result<WebPreview, Fault> {
+        let mut spec = super::cluster_record(&self.view)?.spec.clone();
+        spec.labels.insert(TRAEFIK_LABELS.to_owned(), "on".to_owned());
+        for (label, value) in changes {
+            match value.is_empty() {
+                true => spec.labels.remove(&label),
+                false => spec.labels.insert(label, value),
+            };
+        }
+
+        types::validate_cluster_spec(&spec, self.view.format_level())?;
+        follow_settings(&self.view, &spec)?;
+        Ok(::web::preview(&self.view, &spec, self.api.now()))
+    }
+
     /// Makes a new certificate for this name due now.
     pub async fn renew_certificate(&self, name: &str) -> Result<(), Fault> {
-        let is_served = ::web::WebPlan::new(&self.view).certificates.contains_key(name);
+        let plan = ::web::WebPlan::new(&self.view);
+        let name = plan.certificate_name(name);
+        let is_served = plan.certificates.contains_key(name);
         let mut record =
             self.view.web_certificate(name).filter(|_| is_served).cloned().ok_or_else(|| {
                 let fault = Fault::new(ErrorCode::NotFound, format!("no certificate for {name}"));
@@ -142,7 +171,14 @@ impl ClusterRequest {
     /// The ID of each name's current key.
     #[must_use]
     pub fn web_key_ids(&self) -> BTreeMap<String, String> {
-        self.view.web_certificates().map(|it| (it.name.clone(), key_id(&it.current.key))).collect()
+        let own = self.view.web_certificates().map(|it| (it.name.clone(), key_id(&it.current.key)));
+        let mut ids: BTreeMap<_, _> = own.collect();
+        for (host, wildcard) in ::web::WebPlan::new(&self.view).covered {
+            ids.extend(
+                self.view.web_certificate(&wildcard).map(|it| (host, key_id(&it.current.key))),
+            );
+        }
+        ids
     }
 }
 
@@ -178,6 +214,10 @@ pub(super) fn follow_settings(view: &Snapshot, spec: &ClusterSpec) -> Result<Vec
     }
     ::web::load_traefik_file(view, &spec.web_settings())
         .map_err(|reason| Fault::invalid("--traefik-file", reason))?;
+    for (_, secret) in spec.web_settings().acme_eab.entries() {
+        ::web::AccountBinding::load(view, secret)
+            .map_err(|reason| Fault::invalid("--acme-eab", reason))?;
+    }
 
     let dialect = spec.label_dialect(view.format_level());
     let is_in_mesh =

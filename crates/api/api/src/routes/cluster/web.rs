@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use docker_api::object::{WebKeys, WebRouteSummary};
+use docker_api::object::{WebImport, WebKeys, WebPorts, WebRouteSummary};
 use docker_api::{ApiRequest, ApiResult};
 use futures::StreamExt as _;
 use manager::ClusterRequest;
@@ -21,14 +21,26 @@ pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
     let plan = WebPlan::new(view);
     let settings = view.web_settings();
     let policy = KeyPolicy::new(view);
+    let certificate = |host: &str| {
+        let name = plan.certificate_name(host);
+        let wanted = plan.certificates.get(name).map(|wanted| wanted.request(&settings));
+        let record = view.web_certificate(name).filter(|_| wanted.is_some());
+        let served = plan.served_certificate(view, host);
+        WebRouteSummary {
+            host: host.to_owned(),
+            certificate: name.to_owned(),
+            issuer: served.map(|it| it.current.issuer.clone()).unwrap_or_default(),
+            expires_at: served.map(|it| it.current.not_after).unwrap_or_default(),
+            is_pending: wanted.is_some_and(|it| policy.due(record, &it) <= cluster.api.now()),
+            error: record.map(|it| it.error.clone()).unwrap_or_default(),
+            ..WebRouteSummary::default()
+        }
+    };
+
     let summaries = plan.listed_routes().filter_map(|planned| {
         let route = &planned.route;
         let spec = planned.service.and_then(|id| view.service(id)).map(|service| &service.spec);
-        let wanted = plan.certificates.get(&route.host).map(|wanted| wanted.request(&settings));
-        let record = view.web_certificate(&route.host).filter(|_| wanted.is_some());
-        let is_current = |request: &String| policy.due(record, request) > cluster.api.now();
         spec.is_none_or(|spec| is_visible(&cluster.caller, &spec.labels)).then(|| WebRouteSummary {
-            host: route.host.clone(),
             path: route.path.clone(),
             service: spec.map(|spec| spec.name.clone()).unwrap_or_default(),
             target: match &route.target {
@@ -38,13 +50,49 @@ pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
                 RouteTarget::Noop => "middlewares only".to_owned(),
                 RouteTarget::Blocked => "blocked".to_owned(),
             },
-            issuer: record.map(|it| it.current.issuer.clone()).unwrap_or_default(),
-            expires_at: record.map(|it| it.current.not_after).unwrap_or_default(),
-            is_pending: wanted.as_ref().is_some_and(|request| !is_current(request)),
-            error: record.map(|it| it.error.clone()).unwrap_or_default(),
+            ..certificate(&route.host)
         })
     });
-    Ok(docker_api::json(&summaries.collect::<Vec<_>>()))
+
+    let sees_all = is_visible(&cluster.caller, &types::Labels::default());
+    let wildcards = plan.certificates.keys().filter(|name| sees_all && !plan.has_routes(name));
+    let wildcards = wildcards
+        .map(|name| WebRouteSummary { target: "certificate only".to_owned(), ..certificate(name) });
+    Ok(docker_api::json(&summaries.chain(wildcards).collect::<Vec<_>>()))
+}
+
+pub(crate) async fn preview(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let labels = Some(request.query.get("labels")).filter(|it| !it.is_empty()).unwrap_or("{}");
+    let labels = serde_json::from_str(labels)
+        .map_err(|_| Fault::invalid("labels", "use a JSON object whose values are strings"))?;
+    Ok(docker_api::json(&cluster.preview_web(labels)?))
+}
+
+pub(crate) async fn import(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
+    let body: WebImport = request.json().await?;
+    Ok(docker_api::json(&cluster.import_certificates(&body.content, body.dry_run).await?))
+}
+
+pub(crate) async fn node_ports(node: Arc<node::Node>, _: ApiRequest) -> ApiResult {
+    let ports = node.network.web().listening_ports().borrow().clone();
+    let unknown = || Fault::new(ErrorCode::Unavailable, "its proxy is not up to date");
+    Ok(docker_api::json(&ports.ok_or_else(unknown)?))
+}
+
+pub(crate) async fn ports(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
+    let mut responses = ask_nodes::<Vec<u16>>(&cluster, "", "/shoal/node/web/ports".to_owned())?;
+    let mut found = WebPorts::default();
+    while let Some(response) = responses.next().await {
+        match response {
+            Ok((_, ports)) if ports.is_empty() => {}
+            Ok((node, _)) => found.listening.push(cluster.view.node_name(node)),
+            Err(reason) => found.missing.push(reason.to_string()),
+        }
+    }
+
+    found.listening.sort();
+    found.missing.sort();
+    Ok(docker_api::json(&found))
 }
 
 pub(crate) async fn ca(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
