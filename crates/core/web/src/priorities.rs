@@ -57,7 +57,8 @@ impl Candidate<'_> {
 
     /// Returns `true` if it comes first for some of the requests that the other route would serve.
     pub(crate) fn outranks(&self, other: &Self) -> bool {
-        let (own, theirs) = (&self.route, &other.route);
+        let own = &self.route;
+        let theirs = &other.route;
         let competes = match own.options.entry_points {
             EntryPoints::Plain => theirs.options.allows_http,
             EntryPoints::Tls => theirs.options.entry_points != EntryPoints::Plain,

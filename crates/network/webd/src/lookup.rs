@@ -29,7 +29,8 @@ pub(crate) fn find_route<'a>(
         }
     };
 
-    let (route, given) = (found.1, uri.path());
+    let route = found.1;
+    let given = uri.path();
     if (route.reads_path || route.is_traefik())
         && !request::is_plain_path(given)
         && (route.reads_path || request::has_parent_segment(given))
@@ -63,7 +64,8 @@ fn find_unambiguous<'a>(
     }
 
     if is_inspected || routes().any(|it| it.is_traefik()) {
-        let (canonical, decoded) = (path::canonical(given), path::decode(given));
+        let canonical = path::canonical(given);
+        let decoded = path::decode(given);
         if differs(&canonical, &path::readable(&canonical)) || differs(&decoded, &decoded) {
             return Err(AMBIGUOUS);
         }

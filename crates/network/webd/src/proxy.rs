@@ -170,7 +170,8 @@ impl Proxy {
             return Ok(text_response(StatusCode::OK, response.clone()));
         }
 
-        let (is_tls, is_trusted) = (client.tls_name.is_some(), table.trusts(client.address));
+        let is_tls = client.tls_name.is_some();
+        let is_trusted = table.trusts(client.address);
         let is_secure = is_tls
             || is_trusted && head.headers.get(FORWARDED_PROTO).is_some_and(|it| it == "https");
         // Rules must not see forged headers either.

@@ -118,7 +118,8 @@ impl Routed<'_> {
     }
 
     pub(crate) async fn serve_target(mut self, record: &mut LogRecord) -> Outcome {
-        let (client, route) = (self.client, self.route);
+        let client = self.client;
+        let route = self.route;
         let (service, port) = match (&route.spec.target, &route.service) {
             (RouteTarget::Service { port, .. }, Some(service)) => (&**service, *port),
             // A worker must neither handle a token, nor choose the address in the audit log.

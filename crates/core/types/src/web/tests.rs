@@ -173,7 +173,8 @@ fn random_rule(random: &mut IdGenerator, depth: u32) -> (String, bool) {
         return (text.to_owned(), is_match);
     }
 
-    let (a, b) = (random_rule(random, depth - 1), random_rule(random, depth - 1));
+    let a = random_rule(random, depth - 1);
+    let b = random_rule(random, depth - 1);
     match random.random_below(3) {
         0 => (format!("!{}", a.0), !a.1),
         1 => (format!("({} && {})", a.0, b.0), a.1 && b.1),

@@ -19,7 +19,8 @@ const READ_AHEAD_BYTES: u64 = 32 << 10;
 
 impl Passage<'_> {
     pub(super) async fn limit_body(&mut self, limit: u64) -> Verdict {
-        let (route, body) = (self.request.route, &mut self.request.body);
+        let route = self.request.route;
+        let body = &mut self.request.body;
         if let Some(length) = body.size_hint().exact() {
             return if length > limit { Err(TOO_LARGE) } else { Ok(None) };
         }

@@ -53,7 +53,8 @@ pub(super) fn finish(
 }
 
 fn is_suitable(response: &Response<ResponseBody>, options: &Compression) -> bool {
-    let (headers, body) = (response.headers(), response.body());
+    let headers = response.headers();
+    let body = response.body();
     let content_type = headers.get(header::CONTENT_TYPE).and_then(|it| it.to_str().ok());
     let media_type = content_type.and_then(|it| it.split(';').next()).unwrap_or_default();
     let media_type = media_type.trim().to_ascii_lowercase();

@@ -90,7 +90,8 @@ impl Login {
             return None;
         }
 
-        let (host, path) = (&self.spec.authority, self.target.path());
+        let host = &self.spec.authority;
+        let path = self.target.path();
         let base = match location.as_bytes() {
             [b'/', b'/', ..] => "http:".to_owned(),
             [b'/', ..] => format!("http://{host}"),
@@ -142,7 +143,8 @@ impl Passage<'_> {
     }
 
     fn question(&self, login: &Login) -> Option<Parts> {
-        let (spec, request) = (&login.spec, &self.request);
+        let spec = &login.spec;
+        let request = &self.request;
         let (mut head, ()) = Request::new(()).into_parts();
         head.uri = login.target.clone();
         head.headers = request.head.headers.clone();
@@ -150,7 +152,8 @@ impl Passage<'_> {
             head.method = request.head.method.clone();
         }
 
-        let (headers, wanted) = (&mut head.headers, &spec.request_headers);
+        let headers = &mut head.headers;
+        let wanted = &spec.request_headers;
         if spec.omits_proxy_headers {
             remove_where(headers, is_about_origin);
         } else if !spec.trusts_forwarded_headers {

@@ -18,7 +18,8 @@ impl Passage<'_> {
         let host = request.head.headers.get(header::HOST);
         let host = host.and_then(|it| Authority::try_from(it.as_bytes()).ok());
         let host = host.ok_or((StatusCode::BAD_REQUEST, "the host is missing or invalid"))?;
-        let (scheme, target) = (request.scheme(), request.target());
+        let scheme = request.scheme();
+        let target = request.target();
 
         let (own, location) = match to {
             Redirect::Scheme(wanted, port) => (

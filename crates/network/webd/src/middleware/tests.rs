@@ -58,7 +58,8 @@ async fn listen() -> (TcpListener, u16) {
 
 impl Site {
     async fn start() -> Self {
-        let ((front, port), (task, task_port)) = (listen().await, listen().await);
+        let (front, port) = listen().await;
+        let (task, task_port) = listen().await;
         let proxy = Proxy::new("unused".into());
         tokio::spawn(Arc::clone(&proxy).serve(front, false));
         tokio::spawn(async move {
