@@ -108,9 +108,9 @@ fn check_commands_and_ports(ci: &Remote<'_>, viewer: &Remote<'_>) {
 
 fn check_own_stack_only(ci: &Remote<'_>, viewer: &Remote<'_>) {
     assert!(!ci.docker("ps -a").ok().unwrap().contains("bank"));
-    assert!(ci.shoal("stack config shop").ok().unwrap().contains("MODE=live"));
-    assert_denied(ci.shoal("stack config bank"), "Permission denied");
-    assert_denied(viewer.shoal("stack config shop"), "Permission denied");
+    assert!(ci.shoal("stack config --stored shop").ok().unwrap().contains("MODE=live"));
+    assert_denied(ci.shoal("stack config --stored bank"), "Permission denied");
+    assert_denied(viewer.shoal("stack config --stored shop"), "Permission denied");
 }
 
 #[test]
@@ -127,6 +127,9 @@ fn a_preview_is_edited_within_its_quota_and_expires_with_its_volume() {
     deploy("--if-version 0 --expires 3d").ok().unwrap();
     lab.host(1).wait_for_running("pr-1_web", 1, LONG).unwrap();
     assert_eq!(ci.shoal("stack config pr-1").ok().unwrap().trim(), text);
+    std::fs::write(lab.folder().join("compose.yaml"), "services: {local: {image: a}}").unwrap();
+    assert!(ci.shoal("stack config pr-1").ok().unwrap().contains("local:"));
+    assert_eq!(ci.shoal("stack config --stored pr-1").ok().unwrap().trim(), text);
     assert!(ci.shoal("stack ls").ok().unwrap().contains("EXPIRES"));
     assert_denied(deploy("--if-version 0"), "is at version");
     assert_denied(ci.shoal("service update -d --force --if-version 1 pr-1_web"), "out of sequence");

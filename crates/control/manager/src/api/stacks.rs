@@ -36,7 +36,7 @@ impl ClusterRequest {
             let version = record.version;
             if let Some(expected) = request.if_version.filter(|expected| *expected != version) {
                 let message = format!("stack {name} is at version {version}, not {expected}");
-                let hint = format!("nothing was changed; see `shoal stack config {name}`");
+                let hint = format!("nothing was changed; see `shoal stack config --stored {name}`");
                 return Err(Fault::new(ErrorCode::Conflict, message).hint(hint));
             }
 

@@ -41,6 +41,9 @@ pub(crate) struct Config {
     /// Merge the files, but leave their variables in place
     #[arg(long)]
     skip_interpolation: bool,
+    /// Print the files that the cluster has stored, even if there is a local Compose file
+    #[arg(long, requires = "stack", conflicts_with = "compose_file")]
+    stored: bool,
     /// Print the stored files of the deploy before the last one
     #[arg(long, requires = "stack", conflicts_with = "compose_file")]
     previous: bool,
@@ -151,7 +154,7 @@ async fn uses_swarm_rules(daemon: &mut Daemon, stack: &str) -> Result<bool, CliE
 
 pub(super) async fn config(host: &Host, args: &Config) -> Result<(), CliError> {
     let files = &args.files;
-    let needs_stored = args.previous || args.json;
+    let needs_stored = args.stored || args.previous || args.json;
     let is_local = !files.compose_file.is_empty()
         || files.options != ProjectOptions::default()
         || files.swarm_rules.is_some()
@@ -160,21 +163,18 @@ pub(super) async fn config(host: &Host, args: &Config) -> Result<(), CliError> {
         return print_resolved(host, args).await;
     };
 
-    let lookup = async { record::files(&mut connect(host).await?, stack, args.previous).await };
-    let error = match tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await {
-        Ok(Ok(Some(stored))) if args.json => return print_line(serde_json::json!(stored)),
-        Ok(Ok(Some(stored))) => return record::print_files(&stored),
-        Ok(Ok(None)) => CliError::failed(format!("no files are stored for this deploy of {stack}"))
-            .hint("only `shoal stack deploy` stores them; to print local files, use -c"),
-        Ok(Err(error)) => error,
-        Err(_) => CliError::failed("the daemon didn't respond"),
-    };
-    if needs_stored || files.options.find(&[], None)?.files.is_empty() {
-        return Err(error);
+    if !needs_stored && !files.options.find(&[], None)?.files.is_empty() {
+        return print_resolved(host, args).await;
     }
 
-    eprintln!("WARNING: printing the local files: {}", error.message);
-    print_resolved(host, args).await
+    let lookup = async { record::files(&mut connect(host).await?, stack, args.previous).await };
+    let found = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
+    match found.map_err(|_| CliError::failed("the daemon didn't respond"))?? {
+        Some(stored) if args.json => print_line(serde_json::json!(stored)),
+        Some(stored) => record::print_files(&stored),
+        None => Err(CliError::failed(format!("no files are stored for this deploy of {stack}"))
+            .hint("only `shoal stack deploy` stores them; to print local files, use -c")),
+    }
 }
 
 async fn print_resolved(host: &Host, args: &Config) -> Result<(), CliError> {
