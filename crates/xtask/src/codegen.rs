@@ -50,6 +50,7 @@ fn generate(protos: &Path) -> Result<BTreeMap<String, String>> {
         .emit_rerun_if_changed(false)
         .bytes(".")
         .btree_map(".")
+        .boxed(".shoal.store.v1.NamedRecord.record.git_follow")
         // The contents must never be logged, so the crate implements `Debug` without them.
         .skip_debug([".shoal.v1.PullImageRequest"])
         .compile_fds(descriptors)

@@ -8,6 +8,7 @@ mod caller;
 mod confined;
 mod connections;
 mod forward;
+mod git_sync;
 mod legacy_grpc;
 mod router;
 mod routes;

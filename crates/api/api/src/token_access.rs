@@ -97,6 +97,9 @@ fn rule(route: &Route) -> Option<Rule> {
         "/shoal/stacks/{}/rollback"
         | "/shoal/stacks/{}"
         | "/shoal/stacks/{}/source"
+        | "/shoal/stacks/{}/follow"
+        | "/shoal/stacks/{}/unfollow"
+        | "/shoal/stacks/{}/sync"
         | "/shoal/stacks/{}/begin"
         | "/shoal/stacks/{}/finish" => Rule::Stack,
         _ => return None,
@@ -297,6 +300,8 @@ mod tests {
         deploy GET /containers/json /shoal/stacks/{}/source
         deploy POST /auth /shoal/web/{}/renew /shoal/stacks/{}/begin /shoal/stacks/{}/finish
         deploy DELETE /shoal/stacks/{}
+        view GET /shoal/stacks/{}/follow
+        deploy POST /shoal/stacks/{}/sync /shoal/stacks/{}/unfollow
         deploy PUT /containers/{}/archive
         deploy POST /containers/{}/exec /exec/{}/start /exec/{}/resize
         deploy POST /services/create /services/{}/update /networks/create /shoal/stacks/{}/rollback

@@ -111,6 +111,7 @@ async fn run(mut config: DaemonConfig, kept: api::InheritedSocket) -> Result<()>
     }
     serving.spawn("api-socket", server.clone().serve(listener));
     serving.spawn("api-tokens", server.clone().serve_tokens(proxied));
+    serving.spawn("git-stacks", server.clone().sync_stacks_from_git());
     serving.spawn("rebooted-nodes", server.clone().restore_rebooted_nodes());
     if let Some(port) = port {
         serving.spawn("api-port", server.clone().serve_port(port));

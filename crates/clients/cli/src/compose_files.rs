@@ -127,7 +127,7 @@ pub(crate) fn read_file(path: &str) -> Result<Option<Vec<u8>>, String> {
         false => std::fs::File::open(path).and_then(|mut file| read(&mut file)),
     };
     match result {
-        Ok(..=FILE_BYTES_MAX) => Ok(Some(bytes)),
+        Ok(..=FILE_BYTES_MAX) => crate::decryption::decrypt(path, bytes).map(Some),
         Ok(_) => Err(format!("it is larger than {FILE_BYTES_MAX} bytes")),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory) => {
             Ok(None)

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use base64::Engine;
@@ -35,11 +36,26 @@ impl fmt::Debug for Credentials {
     }
 }
 
+/// Replaces the user's file in a confined process, which has neither that nor any helpers.
+static GIVEN_CONFIG: OnceLock<DockerConfig> = OnceLock::new();
+
+pub(crate) fn set_config(text: &str) -> Result<(), CliError> {
+    let config = serde_json::from_str(if text.is_empty() { "{}" } else { text });
+    let invalid = |_| CliError::usage("--registry-secret", "not a valid Docker config.json");
+    let _ = GIVEN_CONFIG.set(config.map_err(invalid)?);
+    Ok(())
+}
+
 /// The user's credentials for `registry` (`docker.io`, `host:port`), where there are any.
 pub(crate) async fn find(registry: &str) -> Result<Option<Credentials>, CliError> {
+    let server = if registry == DOCKER_HUB { DOCKER_HUB_KEY } else { registry };
+    if let Some(config) = GIVEN_CONFIG.get() {
+        let source = Path::new("--registry-secret");
+        return config.entry(server).map_or(Ok(None), |(key, auth)| auth.credentials(source, key));
+    }
+
     let Some(path) = config_path() else { return Ok(None) };
     let Some(config) = DockerConfig::read(&path)? else { return Ok(None) };
-    let server = if registry == DOCKER_HUB { DOCKER_HUB_KEY } else { registry };
     match config.helper(registry, server) {
         Some(helper) => ask_helper(helper, server).await,
         None => config.entry(server).map_or(Ok(None), |(key, auth)| auth.credentials(&path, key)),

@@ -57,6 +57,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
         "shoal stack deploy",
         &["shoal stack deploy -c compose.yaml shop", "shoal stack deploy --build shop"],
     ),
+    ("shoal stack follow", &["shoal stack follow shop https://git.example.com/shop.git#main"]),
     ("shoal stack diff", &["shoal stack diff -c compose.yaml shop"]),
     ("shoal compose up", &["shoal compose up --detach --build"]),
     ("shoal compose exec", &["shoal compose exec web sh"]),

@@ -10,6 +10,7 @@ mod commands;
 mod complete;
 mod compose_files;
 mod credentials;
+mod decryption;
 mod detach_keys;
 mod error;
 mod examples;

@@ -4,6 +4,7 @@
 //! detected by re-encoding: the result must be as long as the input.
 
 mod alerts;
+mod git_follows;
 mod history;
 mod network;
 mod records;

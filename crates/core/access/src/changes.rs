@@ -146,7 +146,11 @@ impl<'a> Deployer<'a> {
                 Record::Certificate(certificate) => self.check_renewal(&certificate.name),
                 _ => Err("cannot make this change".to_owned()),
             },
-            Change::RemoveRecord((RecordKind::Stack, name)) if covers(self.stacks, name) => Ok(()),
+            Change::RemoveRecord((RecordKind::Stack | RecordKind::GitFollow, name))
+                if covers(self.stacks, name) =>
+            {
+                Ok(())
+            }
             _ => Err("cannot make this change".to_owned()),
         }
     }

@@ -66,13 +66,14 @@ pub enum ProblemKind {
     TagCheckFailed,
     TokenExpiring,
     ExpiryOverdue,
+    SyncFailed,
     ImportUnfinished,
     MaintenanceUnfinished,
     AlertUndelivered,
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 31] = [
+    pub const ALL: [Self; 32] = [
         Self::NoLeader,
         Self::Rehearsal,
         Self::NodeDown,
@@ -101,6 +102,7 @@ impl ProblemKind {
         Self::TagCheckFailed,
         Self::TokenExpiring,
         Self::ExpiryOverdue,
+        Self::SyncFailed,
         Self::ImportUnfinished,
         Self::MaintenanceUnfinished,
         Self::AlertUndelivered,
@@ -138,6 +140,7 @@ impl ProblemKind {
             Self::TagCheckFailed => "tag-check-failed",
             Self::TokenExpiring => "token-expiring",
             Self::ExpiryOverdue => "expiry-overdue",
+            Self::SyncFailed => "sync-failed",
             Self::ImportUnfinished => "import-unfinished",
             Self::MaintenanceUnfinished => "maintenance-unfinished",
             Self::AlertUndelivered => "alert-undelivered",
@@ -237,7 +240,8 @@ pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<
         found.extend(view.tokens().filter_map(|token| tokens::expiry(token, now)))
     });
     add("stack-problems", &|found| {
-        found.extend(view.stacks().filter_map(|stack| stacks::overdue(view, stack, now)))
+        found.extend(view.stacks().filter_map(|stack| stacks::overdue(view, stack, now)));
+        found.extend(view.git_follows().filter_map(|follow| stacks::sync_failure(view, follow)));
     });
     add("import-problems", &|found| imports::add(view, found));
     add("maintenance-problems", &|found| found.extend(maintenance::find(view, now)));

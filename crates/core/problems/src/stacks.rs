@@ -1,7 +1,8 @@
-//! Reports stacks that still exist although they have expired.
+//! Reports stacks that still exist although they have expired, or that can't follow Git.
 
 use base::{Millis, Timestamp};
 use state::Snapshot;
+use types::git_follow::GitFollow;
 use types::stack::StackRecord;
 
 use crate::{Problem, ProblemKind, Subject};
@@ -25,5 +26,30 @@ pub(crate) fn overdue(view: &Snapshot, stack: &StackRecord, now: Timestamp) -> O
         Subject::named("stack", name),
         format!("stack {name} expired at {}, but {reason}", expiry.at),
         format!("{step}, or run `shoal stack rm {name}`"),
+    ))
+}
+
+/// The error itself is left out, because it may quote a decrypted value.
+pub(crate) fn sync_failure(view: &Snapshot, follow: &GitFollow) -> Option<Problem> {
+    let GitFollow { name, commit, rejected_commit, .. } = follow;
+    let (reason, command) = if view.is_rehearsal() {
+        return None;
+    } else if view.is_follow_paused(follow) {
+        ("a restore of the cluster has paused it".to_owned(), "sync")
+    } else if !rejected_commit.is_empty() {
+        (format!("commit {rejected_commit:.12} was rejected"), "status")
+    } else if !follow.error.is_empty() {
+        ("its repository can't be fetched".to_owned(), "status")
+    } else if !follow.deploy.error.is_empty() {
+        (format!("the deploy of commit {commit:.12} has failed"), "status")
+    } else {
+        return None;
+    };
+
+    Some(Problem::new(
+        ProblemKind::SyncFailed,
+        Subject::named("stack", name),
+        format!("stack {name} is not in sync with Git: {reason}"),
+        format!("run `shoal stack {command} {name}`"),
     ))
 }

@@ -94,6 +94,7 @@ impl Snapshot {
             .and_then(|()| next.check_quota(self, origin.caller, &change_set.changes))
             .and_then(|()| next.track_stacks(self, (stamp, origin), change_set, events))
             .inspect_err(|_| events.truncate(before))?;
+        next.unfollow_removed_stacks(self, origin.deploy, &change_set.changes, events);
 
         next.index = stamp.index.max(self.index);
         next.time = stamp.time.max(self.time);

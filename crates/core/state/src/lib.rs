@@ -12,6 +12,7 @@ mod error;
 mod event;
 mod external_endpoints;
 mod force_new_cluster;
+mod git_follows;
 mod history;
 mod holds;
 mod images;

@@ -106,6 +106,7 @@ impl Snapshot {
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
         match &**record {
+            Record::GitFollow(follow) => return self.set_git_follow(index, follow, events),
             Record::Stack(stack) => return self.set_stack(index, stack, events),
             Record::Token(token) if self.token(&token.name).is_some() => {
                 let name = &token.name;

@@ -24,6 +24,7 @@ mod fault;
 pub mod floating_ip;
 pub mod foreign_text;
 mod generic_resources;
+pub mod git_follow;
 mod history;
 mod ids;
 mod image_index;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use base::Timestamp;
 
+use crate::git_follow::GitFollow;
 use crate::stack::{StackQuota, StackRecord};
 use crate::{AccessRole, RedactedString, ServiceId};
 
@@ -16,6 +17,7 @@ pub enum Record {
     WebCa(WebCa),
     FollowedTag(FollowedTag),
     Stack(Box<StackRecord>),
+    GitFollow(Box<GitFollow>),
 }
 
 /// The numbers are stored.
@@ -27,16 +29,18 @@ pub enum RecordKind {
     WebCa = 4,
     FollowedTag = 5,
     Stack = 6,
+    GitFollow = 7,
 }
 
 impl RecordKind {
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::Token,
         Self::Certificate,
         Self::AcmeAccount,
         Self::WebCa,
         Self::FollowedTag,
         Self::Stack,
+        Self::GitFollow,
     ];
 }
 
@@ -51,6 +55,7 @@ impl Record {
             Self::AcmeAccount(account) => (RecordKind::AcmeAccount, account.directory.clone()),
             Self::WebCa(_) => (RecordKind::WebCa, String::new()),
             Self::FollowedTag(tag) => (RecordKind::FollowedTag, tag.service.to_string()),
+            Self::GitFollow(follow) => (RecordKind::GitFollow, follow.name.clone()),
             Self::Stack(stack) => (RecordKind::Stack, stack.name.clone()),
         }
     }

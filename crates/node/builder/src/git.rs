@@ -5,6 +5,7 @@
 
 mod command;
 mod login;
+mod remote;
 
 use std::collections::BTreeMap;
 
@@ -13,6 +14,7 @@ use dockerfile::{GitSource, is_url, split_login};
 
 use self::command::{Git, GitError};
 use self::login::Login;
+pub use self::remote::GitRemote;
 use crate::context::host_of;
 use crate::run::AgentSocket;
 use crate::tree::Tree;
@@ -32,6 +34,7 @@ impl Build<'_> {
             dir: &tree.root,
             login: self.git_login(&remote, url_login).await?,
             agent: agent.as_ref().map(AgentSocket::short_path),
+            ssh: None,
             has_disk_space: &|| self.runtime().images().free_bytes() > 0,
         };
         git.check_out(&remote, source).await?;

@@ -12,6 +12,8 @@ pub const ROOT: &str = in_checkout!("target/tools/servers");
 pub const NGINX: &str = in_checkout!("target/tools/servers/usr/sbin/nginx");
 pub const REGISTRY: &str = in_checkout!("target/tools/servers/usr/bin/docker-registry");
 pub const KEEPALIVED: &str = in_checkout!("target/tools/keepalived/run");
+pub const GIT_HTTP: &str = in_checkout!("tests/tools/git-http");
+pub const SOPS: &str = in_checkout!("target/tools/sops/bin/sops");
 pub const SSHD: &str = in_checkout!("tests/tools/sshd");
 
 /// The reason to give if they aren't there.

@@ -8,6 +8,7 @@ pub(crate) mod cluster_backup;
 pub(crate) mod containers;
 mod delivery;
 pub(crate) mod explain;
+pub(crate) mod git_follows;
 pub(crate) mod history;
 pub(crate) mod imports;
 pub(crate) mod logs;

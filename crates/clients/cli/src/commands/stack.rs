@@ -4,6 +4,7 @@
 mod bind_sources;
 mod deploy;
 mod files;
+mod follow;
 mod plan;
 mod record;
 mod redeploy;
@@ -38,6 +39,20 @@ pub(crate) enum Command {
     Diff(deploy::Diff),
     /// Undo the last deploy of a stack, and wait until it is running
     Rollback(rollback::Rollback),
+    /// Deploy a stack from a Git repository, and again whenever its files there change
+    Follow(follow::Follow),
+    /// Deploy the latest commit of a stack that follows Git, and wait until it is running
+    Sync(follow::SyncOptions),
+    /// Show the commit, drift and age recipient of a stack that follows Git
+    Status(follow::Status),
+    /// Stop following Git, and leave the stack running
+    Unfollow {
+        /// Stack name
+        stack: String,
+    },
+    /// Plan or deploy a checkout for the leader
+    #[command(hide = true)]
+    FromGit(deploy::Deploy),
     /// Show the logs of all services in a stack
     Logs(Logs),
     /// List stacks
@@ -104,7 +119,12 @@ pub(super) async fn run(host: &Host, command: Command) -> Result<(), CliError> {
     match command {
         Command::Config(args) => files::config(host, &args).await,
         Command::Check(args) => files::check(&args),
-        Command::Deploy(args) => deploy::deploy(host, &args).await,
+        Command::Deploy(args) => deploy::deploy(host, &args, None).await,
+        Command::FromGit(args) => deploy::from_git::run(host, &args).await,
+        Command::Follow(args) => follow::follow(&mut connect(host).await?, args).await,
+        Command::Sync(args) => follow::sync(&mut connect(host).await?, &args).await,
+        Command::Status(args) => follow::status(&mut connect(host).await?, &args).await,
+        Command::Unfollow { stack } => follow::unfollow(&mut connect(host).await?, &stack).await,
         Command::Rollback(args) => rollback::run(&mut connect(host).await?, &args).await,
         Command::Logs(args) => logs(&mut connect(host).await?, args).await,
         Command::Diff(args) => deploy::diff(&mut connect(host).await?, &args).await,
@@ -178,18 +198,36 @@ async fn ls(daemon: &mut Daemon, format: &ListFormat) -> Result<(), CliError> {
         *counts.entry(name).or_default() += 1;
     }
     let records = record::list(daemon).await?;
-    let mut table = "{{.Name}}\t{{.Services}}";
-    for stack in records.iter().filter(|stack| !stack.expires.is_empty()) {
+    for stack in records.iter().filter(|stack| !stack.expires.is_empty() || stack.git.is_some()) {
         counts.entry(&stack.name).or_default();
-        table = "{{.Name}}\t{{.Services}}\t{{.Expires}}";
     }
+    let has_expiry = records.iter().any(|stack| !stack.expires.is_empty());
+    let table = match (has_expiry, records.iter().any(|stack| stack.git.is_some())) {
+        (false, false) => "{{.Name}}\t{{.Services}}",
+        (true, false) => "{{.Name}}\t{{.Services}}\t{{.Expires}}",
+        (false, true) => "{{.Name}}\t{{.Services}}\t{{.Commit}}\t{{.Sync}}",
+        (true, true) => "{{.Name}}\t{{.Services}}\t{{.Expires}}\t{{.Commit}}\t{{.Sync}}",
+    };
 
     let row = |(name, count): (&str, u64)| {
         let stack = records.iter().find(|stack| stack.name == name);
-        let expires = stack.map_or("", |stack| stack.expires.as_str());
-        row_of(json!({ "Name": name, "Services": count.to_string(), "Expires": expires }))
+        let git = stack.and_then(|stack| stack.git.as_ref());
+        let drift = if git.is_some_and(|git| !git.drift.is_empty()) { ", drifted" } else { "" };
+        row_of(json!({
+            "Name": name,
+            "Services": count.to_string(),
+            "Expires": stack.map_or("", |stack| stack.expires.as_str()),
+            "Commit": git.map(|git| format!("{:.12}", git.commit)).unwrap_or_default(),
+            "Sync": git.map(|git| format!("{}{drift}", git.state.name())).unwrap_or_default(),
+        }))
     };
-    let headers = &[("Name", "NAME"), ("Services", "SERVICES"), ("Expires", "EXPIRES")];
+    let headers = &[
+        ("Name", "NAME"),
+        ("Services", "SERVICES"),
+        ("Expires", "EXPIRES"),
+        ("Commit", "COMMIT"),
+        ("Sync", "SYNC"),
+    ];
     let list = ListLayout { table, headers, id: "Name" };
     list.print(format, &counts.into_iter().map(row).collect::<Vec<_>>())
 }
@@ -197,6 +235,12 @@ async fn ls(daemon: &mut Daemon, format: &ListFormat) -> Result<(), CliError> {
 async fn remove(daemon: &mut Daemon, stack: &str, is_detached: bool) -> Result<(), CliError> {
     let board = ProgressBoard::new(Progress::Auto);
     let mut count = 0;
+    // First, so that no sync creates the objects again.
+    if record::list(daemon).await?.iter().any(|it| it.name == stack && it.git.is_some()) {
+        follow::unfollow(daemon, stack).await?;
+        count += 1;
+    }
+
     let mut stopped = Ok(());
     for kind in ["service", "secret", "config", "network"] {
         let all: Vec<Json> = daemon.list(&format!("/{kind}s"), &stack_filter(stack)).await?;

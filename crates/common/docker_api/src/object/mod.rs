@@ -6,6 +6,7 @@ mod container;
 pub mod create;
 mod delivery;
 mod event;
+mod git_follow;
 mod history;
 mod image;
 mod info;
@@ -32,6 +33,7 @@ use serde::{Deserialize, Serialize};
 pub use container::{ContainerState, ContainerSummary, HostSummary, add_settings};
 pub use delivery::{Decision, Delivery, HoldStatus, JudgedTraffic, ScaleStatus};
 pub use event::{Actor, Event};
+pub use git_follow::{CommitJob, CommitPlan, FollowStatus, SyncState};
 pub use history::{DEPLOY_HEADER, FileRevision, ServiceHistory, ServiceVersion, StackRollback};
 pub use image::{
     Descriptor, Distribution, History, Image, ImageSummary, ProgressLine, RootFs, familiar_name,

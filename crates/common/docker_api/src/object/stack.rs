@@ -13,6 +13,8 @@ pub struct Stack {
     /// A time in RFC 3339, `paused` or `removing`. Empty if the stack doesn't expire.
     pub expires: String,
     pub removes_volumes: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub git: Option<super::FollowStatus>,
 }
 
 /// The files of one deploy.

@@ -792,7 +792,7 @@ pub struct AlertRecord {
 /// Tokens, certificates and other small records, from format level 4 on. Keys are in PEM format.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NamedRecord {
-    #[prost(oneof = "named_record::Record", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "named_record::Record", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub record: ::core::option::Option<named_record::Record>,
 }
 /// Nested message and enum types in `NamedRecord`.
@@ -811,6 +811,8 @@ pub mod named_record {
         FollowedTag(super::FollowedTagRecord),
         #[prost(message, tag = "6")]
         Stack(super::StackRecord),
+        #[prost(message, tag = "7")]
+        GitFollow(::prost::alloc::boxed::Box<super::GitFollowRecord>),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -980,4 +982,80 @@ pub struct StackExpiryRecord {
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bytes = "bytes", repeated, tag = "8")]
     pub nodes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GitFollowRecord {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
+    #[prost(string, tag = "3")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub epoch: u64,
+    #[prost(message, optional, tag = "5")]
+    pub settings: ::core::option::Option<FollowSettingsRecord>,
+    #[prost(uint64, tag = "6")]
+    pub requested: u64,
+    #[prost(uint64, tag = "7")]
+    pub completed: u64,
+    #[prost(string, tag = "8")]
+    pub commit: ::prost::alloc::string::String,
+    #[prost(string, tag = "9")]
+    pub error: ::prost::alloc::string::String,
+    #[prost(string, tag = "10")]
+    pub rejected_commit: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "11")]
+    pub deploy: ::core::option::Option<GitDeployRecord>,
+    #[prost(message, repeated, tag = "12")]
+    pub services: ::prost::alloc::vec::Vec<SyncedServiceRecord>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FollowSettingsRecord {
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub period_ms: u64,
+    #[prost(string, repeated, tag = "3")]
+    pub files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "4")]
+    pub profiles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "5")]
+    pub git_secret: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub registry_secret: ::prost::alloc::string::String,
+    #[prost(string, tag = "7")]
+    pub age_secret: ::prost::alloc::string::String,
+    #[prost(string, tag = "8")]
+    pub known_hosts: ::prost::alloc::string::String,
+    #[prost(bool, tag = "9")]
+    pub is_admin: bool,
+    #[prost(bool, tag = "10")]
+    pub prunes: bool,
+    #[prost(bool, tag = "11")]
+    pub builds: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GitDeployRecord {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub digest: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub request: u64,
+    #[prost(uint64, tag = "4")]
+    pub started: u64,
+    #[prost(bool, tag = "5")]
+    pub is_running: bool,
+    #[prost(string, tag = "6")]
+    pub error: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SyncedServiceRecord {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub spec_version: u64,
+    #[prost(string, tag = "3")]
+    pub fingerprint: ::prost::alloc::string::String,
 }

@@ -8,7 +8,7 @@ use types::{
     Record, RecordKey, RecordKind, RedactedString, WebCa, WebCertificate,
 };
 
-use super::{stacks, stored_fault};
+use super::{git_follows, stacks, stored_fault};
 use crate::store_v1::named_record::Record as Form;
 use crate::{id, id_bytes, store_v1 as form};
 
@@ -16,6 +16,7 @@ impl From<&Record> for form::NamedRecord {
     fn from(record: &Record) -> Self {
         let record = match record.clone() {
             Record::Token(token) => Form::Token(token_to_wire(token)),
+            Record::GitFollow(it) => Form::GitFollow(Box::new(git_follows::to_wire(*it))),
             Record::Stack(stack) => Form::Stack(stacks::to_wire(*stack)),
             Record::Certificate(it) => Form::Certificate(certificate_to_wire(it)),
             Record::AcmeAccount(AcmeAccount { directory, credentials }) => {
@@ -39,6 +40,7 @@ impl TryFrom<form::NamedRecord> for Record {
     fn try_from(record: form::NamedRecord) -> Result<Self, Fault> {
         Ok(match record.record.ok_or_else(|| stored_fault("has an unknown kind of record"))? {
             Form::Token(token) => Self::Token(token_from_wire(token)?),
+            Form::GitFollow(it) => Self::GitFollow(Box::new(git_follows::from_wire(*it))),
             Form::Stack(stack) => Self::Stack(Box::new(stacks::from_wire(stack)?)),
             Form::Certificate(it) => Self::Certificate(certificate_from_wire(it)),
             Form::AcmeAccount(it) => Self::AcmeAccount(AcmeAccount {

@@ -201,6 +201,16 @@ fn stack_record() -> types::stack::StackRecord {
     }
 }
 
+fn git_follow() -> types::git_follow::GitFollow {
+    let mut follow = types::git_follow::GitFollow::default();
+    follow.accept("good");
+    follow.reject("bad", "invalid", 2);
+    follow.settings.files.push("a.yml".into());
+    follow.deploy.started = Timestamp(3);
+    follow.services.entry("shop_web".into()).or_default().spec_version = 4;
+    follow
+}
+
 /// One record of each kind.
 pub(super) fn record_changes() -> Vec<Change> {
     use types::Record;
@@ -258,6 +268,7 @@ pub(super) fn record_changes() -> Vec<Change> {
         Record::WebCa(types::WebCa { certificate: "c".into(), key: secret("w") }),
         Record::FollowedTag(tag),
         Record::Stack(Box::new(stack_record())),
+        Record::GitFollow(Box::new(git_follow())),
     ];
     records.map(|record| Change::SetRecord(Arc::new(record))).to_vec()
 }

@@ -146,7 +146,7 @@ fn a_snapshot_keeps_histories_old_contents_alerts_and_records() {
     assert!(view.old_contents().count() == 1 && view.old_contents().eq(decoded.old_contents()));
     assert!(view.histories().count() == 2 && view.histories().eq(decoded.histories()));
     assert!(view.alerts().count() == 1 && view.alerts().eq(decoded.alerts()));
-    assert!(view.records().count() == 6 && view.records().eq(decoded.records()));
+    assert!(view.records().count() == 7 && view.records().eq(decoded.records()));
 }
 
 #[test]

@@ -167,6 +167,7 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
             with_token(now - Millis::from_secs(3_600), now + Millis::from_secs(600))
         }
         ProblemKind::ExpiryOverdue => expired_stack(),
+        ProblemKind::SyncFailed => failed_sync(),
         ProblemKind::SetAside => {
             let scene = healthy();
             Scene { view: scene.view.with_guard(Some(Arc::new(WebIsSetAside))), ..scene }
@@ -224,6 +225,12 @@ fn expired_stack() -> Scene {
     let expiry = Some(types::stack::StackExpiry::default());
     let stack = types::stack::StackRecord { name: "pr-1".into(), expiry, ..Default::default() };
     healthy().with(ChangeAuthor::Api, Change::set_stack(stack))
+}
+
+fn failed_sync() -> Scene {
+    let mut follow = types::git_follow::GitFollow { name: "shop".into(), ..Default::default() };
+    follow.reject("0123abcd", "invalid", 1);
+    healthy().with(ChangeAuthor::Cluster, Change::set_git_follow(follow))
 }
 
 fn failed_certificate() -> Scene {

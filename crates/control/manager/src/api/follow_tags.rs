@@ -15,7 +15,7 @@ use web::follow_tag::{decide, followed_name};
 use super::ClusterApi;
 
 /// The caller in the history of a service that was updated.
-const CALLER: &str = "follow-tag";
+pub const CALLER: &str = "follow-tag";
 const LOOKUPS_AT_ONCE: usize = 8;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The least time between two scans of the services.

@@ -13,6 +13,7 @@ pub mod find;
 mod floating_ips;
 mod follow_logs;
 mod follow_tags;
+mod git_follows;
 mod history;
 mod leading;
 mod load;
@@ -62,6 +63,7 @@ pub use cluster::{sole_images, sole_volumes};
 pub use dispatch::LiveLoad;
 pub use events::{ClusterEvent, ClusterEventLog, EventStream};
 pub use explain_delivery::{last_scaling, trial_lines};
+pub use follow_tags::CALLER as FOLLOW_TAG_CALLER;
 pub use history::{RollbackPreview, version_changes};
 pub use logs::{LogBroker, LogItem, LogRequest, LogStream, TaskLine};
 pub use network_check::{CheckItem, CheckStream, CheckedPath};
@@ -101,6 +103,8 @@ pub struct ClusterRequest {
     /// The client's ID for the deploy that this request belongs to, if any.
     pub deploy: String,
     legacy_leader: Option<Arc<dyn LegacyLeader>>,
+    /// In a dry run, the copy of the state that takes the writes.
+    dry_state: Option<Box<Mutex<Snapshot>>>,
 }
 
 /// A leader of the first release, which only accepts writes and node queries through its own gRPC
@@ -248,6 +252,7 @@ impl ClusterApi {
             caller,
             deploy: String::new(),
             legacy_leader: None,
+            dry_state: None,
         }
     }
 }
@@ -257,6 +262,14 @@ impl ClusterRequest {
     #[must_use]
     pub fn with_legacy_leader(self, older: Arc<dyn LegacyLeader>) -> Self {
         Self { legacy_leader: Some(older), ..self }
+    }
+
+    /// Turns this request into a dry run, whose writes only reach a copy of the state. Each call
+    /// makes the earlier steps visible in `view`.
+    pub fn next_dry_step(&mut self) -> &Self {
+        let state = self.dry_state.get_or_insert_with(|| Box::new(Mutex::new(self.view.clone())));
+        self.view = state.lock().clone();
+        self
     }
 
     /// Rejects a feature that some manager could not store.
@@ -283,6 +296,13 @@ impl ClusterRequest {
         if self.view.format_level() >= limits::HISTORY_LEVEL {
             proposal.deploy.clone_from(&self.deploy);
         }
+        if let Some(state) = &self.dry_state {
+            let index = self.view.index() + 1;
+            let results = state.lock().apply_proposal(index, &proposal, &mut Vec::new());
+            results.into_iter().try_for_each(|result| result.map_err(|it| it.to_fault()))?;
+            return Ok(None);
+        }
+
         crate::proposals::dry_run(self.api.snapshot(), &proposal);
         let applied = match self.api.store.propose(proposal).await {
             Err(ProposeError::NotLeader { .. }) => return Err(self.api.leader.redirection().await),

@@ -18,6 +18,8 @@ pub(super) struct Git<'a> {
     pub(super) login: Option<Login>,
     /// The socket of the client's SSH agent.
     pub(super) agent: Option<String>,
+    /// Replaces the default ssh command.
+    pub(super) ssh: Option<String>,
     /// Returns `false` once only the node's reserve is left on the disk.
     pub(super) has_disk_space: &'a (dyn Fn() -> bool + Sync),
 }
@@ -120,6 +122,7 @@ impl Git<'_> {
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.envs(std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_passed)));
         command.envs(ENV).envs(self.agent.iter().map(|socket| ("SSH_AUTH_SOCK", socket)));
+        command.envs(self.ssh.iter().map(|ssh| ("GIT_SSH_COMMAND", ssh)));
         command.envs(self.login.iter().flat_map(|login| login.environment(delivery)));
         command
     }
@@ -161,7 +164,8 @@ mod tests {
     #[tokio::test]
     async fn git_cannot_clone_a_repository_of_the_host() {
         let dir = tempfile::tempdir().unwrap();
-        let git = Git { dir: dir.path(), login: None, agent: None, has_disk_space: &|| true };
+        let git =
+            Git { dir: dir.path(), login: None, agent: None, ssh: None, has_disk_space: &|| true };
         git.run(&["init", "-q", "local"]).await.unwrap();
 
         let error = git.run(&["clone", "local", "copy"]).await.unwrap_err().to_string();
@@ -173,8 +177,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let pid_file = dir.path().join("pid");
         let has_disk_space = || !pid_file.exists();
-        let git =
-            Git { dir: dir.path(), login: None, agent: None, has_disk_space: &has_disk_space };
+        let git = Git {
+            dir: dir.path(),
+            login: None,
+            agent: None,
+            ssh: None,
+            has_disk_space: &has_disk_space,
+        };
         let helper = "alias.fill=!sleep 600 & echo $! >new && mv new pid; wait";
         let error = git.succeeds(&["-c", helper, "fill"]).await.unwrap_err();
         assert!(matches!(error, GitError::DiskFull), "{error}");

@@ -4,6 +4,7 @@ use base64::Engine as _;
 
 use crate::context::host_of;
 
+#[derive(Clone)]
 pub(super) struct Login {
     /// `SCHEME://HOST[:PORT]`. Submodules on other servers do not get the login.
     origin: String,

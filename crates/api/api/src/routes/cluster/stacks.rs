@@ -6,7 +6,16 @@ use manager::ClusterRequest;
 use types::stack::StackRecord;
 
 pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
-    let visible = cluster.view.stacks().filter(|stack| cluster.caller.role.covers(&stack.name));
+    // A stack whose first sync has failed has no record of a deploy.
+    let view = &cluster.view;
+    let undeployed: Vec<_> = view
+        .git_follows()
+        .filter(|follow| view.stack(&follow.name).is_none())
+        .map(|follow| StackRecord { name: follow.name.clone(), ..StackRecord::default() })
+        .collect();
+
+    let visible =
+        view.stacks().chain(&undeployed).filter(|stack| cluster.caller.role.covers(&stack.name));
     Ok(docker_api::json(&visible.map(|stack| summary(&cluster, stack)).collect::<Vec<_>>()))
 }
 
@@ -45,6 +54,7 @@ fn summary(cluster: &ClusterRequest, stack: &StackRecord) -> Stack {
         version: stack.version,
         has_source: stack.deploys().next().is_some_and(|it| !it.source.files.is_empty()),
         expires,
+        git: cluster.view.git_follow(&stack.name).map(|it| super::git_follows::status(cluster, it)),
         removes_volumes: stack.expiry.as_ref().is_some_and(|expiry| expiry.removes_volumes),
     }
 }

@@ -1,5 +1,7 @@
 //! `stack deploy` and `stack diff`: applies or prints a plan. Unchanged objects get no request.
 
+pub(super) mod from_git;
+
 use std::time::Instant;
 
 use base::Timestamp;
@@ -149,7 +151,7 @@ async fn prepare(
     Ok((project, plan))
 }
 
-pub(super) async fn deploy(host: &Host, args: &Deploy) -> Result<(), CliError> {
+pub(super) async fn deploy(host: &Host, args: &Deploy, id: Option<&str>) -> Result<(), CliError> {
     let daemon = &mut connect(host).await?;
     let progress = if args.waiting.quiet { Progress::Quiet } else { Progress::Auto };
     let (project, mut plan) = prepare(host, daemon, args, progress).await?;
@@ -160,7 +162,10 @@ pub(super) async fn deploy(host: &Host, args: &Deploy) -> Result<(), CliError> {
     }
 
     let since = now();
-    daemon.begin_deploy();
+    match id {
+        Some(id) => daemon.continue_deploy(id),
+        None => daemon.begin_deploy(),
+    }
     let is_recorded = record::begin(daemon, &board, &project, &args.record).await?;
 
     // First, because a renamed service wants its ports again.

@@ -27,6 +27,9 @@ pub(crate) struct Files {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true")]
     swarm_rules: Option<bool>,
+    /// Decrypt secret, config and env files from age or SOPS with the key in this file
+    #[arg(long, value_name = "FILE")]
+    age_key: Option<std::path::PathBuf>,
     /// Stack name, as an alternative to the STACK argument
     #[arg(short, long, value_name = "NAME", conflicts_with = "stack")]
     project_name: Option<String>,
@@ -60,6 +63,11 @@ pub(super) struct StackReader {
 }
 
 impl Files {
+    /// Returns `true` if the command line names no file.
+    pub(super) fn is_default(&self) -> bool {
+        self.compose_file.is_empty()
+    }
+
     /// Opens the files with the rules of the running stack, unless the command line chooses any.
     pub(super) async fn open(&self, daemon: &mut Daemon) -> Result<StackReader, CliError> {
         let mut reader = self.open_offline()?;
@@ -71,6 +79,10 @@ impl Files {
     }
 
     fn open_offline(&self) -> Result<StackReader, CliError> {
+        let keys = self.age_key.as_ref().map(std::fs::read_to_string).transpose();
+        let keys = keys.map_err(|error| CliError::usage("--age-key", error.to_string()))?;
+        crate::decryption::set_keys(keys.as_deref())?;
+
         let name = self.stack.as_deref().or(self.project_name.as_deref());
         let options =
             LoadOptions { is_stack: true, ..self.options.find(&self.compose_file, name)? };
@@ -91,6 +103,7 @@ impl StackReader {
     /// Loads the project, and prints its warnings.
     pub(super) fn load(&self) -> Result<Project, CliError> {
         let mut project = self.load_as_written()?;
+        crate::decryption::reject_encrypted_documents(&project)?;
         project.warnings.iter().for_each(|warning| eprintln!("WARNING: {warning}"));
         compose_files::warn_of_fields(&project, DeployTarget::Stack);
 
@@ -158,6 +171,7 @@ pub(super) async fn config(host: &Host, args: &Config) -> Result<(), CliError> {
     let is_local = !files.compose_file.is_empty()
         || files.options != ProjectOptions::default()
         || files.swarm_rules.is_some()
+        || files.age_key.is_some()
         || args.skip_interpolation;
     let Some(stack) = files.stack.as_ref().filter(|_| needs_stored || !is_local) else {
         return print_resolved(host, args).await;

@@ -34,7 +34,7 @@ fn parse_expiry(text: &str) -> Result<u64, String> {
     }
 }
 
-fn path(stack: &str, rest: &str) -> String {
+pub(super) fn path(stack: &str, rest: &str) -> String {
     format!("/shoal/stacks/{}{rest}", percent_encode(stack))
 }
 
@@ -75,6 +75,9 @@ pub(super) async fn begin(
     };
     let Some(stack) = stored else { return Ok(false) };
 
+    if stack.git.is_some_and(|git| git.state != docker_api::object::SyncState::Syncing) {
+        board.warn("this stack follows Git, so the next deploy from there will undo your changes");
+    }
     if !stack.has_source {
         board.warn("the files weren't stored: the limit is 256 KiB, and 64 MiB for all stacks");
     }

@@ -1,0 +1,66 @@
+//! Tries a whole deploy on a copy of the state. Otherwise, a commit whose last service the managers
+//! reject would already have changed the others.
+
+use docker_api::decode_value;
+use docker_api::object::{CommitPlan, NetworkRequest, SecretOrConfigRequest};
+use manager::api::find;
+use manager::{ClusterApi, ClusterRequest};
+use serde_json::Value;
+use types::SecretOrConfigKind::{Config, Secret};
+use types::{Caller, Fault, ServiceSpec};
+
+pub(super) async fn check(
+    cluster: &ClusterApi,
+    caller: Caller,
+    plan: &CommitPlan,
+) -> Result<(), Fault> {
+    let mut request = cluster.request(cluster.snapshot(), caller);
+    request.deploy = cluster.new_id().to_string();
+
+    for name in &plan.pruned {
+        let step = request.next_dry_step();
+        step.remove_service(find::service(&step.view, name)?.id).await?;
+    }
+    for (kind, body) in &plan.resources {
+        store_resource(request.next_dry_step(), kind, body.clone()).await?;
+    }
+    for (spec, is_changed) in &plan.services {
+        if *is_changed {
+            let stored = store_service(request.next_dry_step(), spec.clone()).await;
+            stored.map_err(|it| Fault::new(it.code, format!("service {}: {it}", spec.name)))?;
+        }
+    }
+    Ok(())
+}
+
+async fn store_resource(step: &ClusterRequest, kind: &str, body: Value) -> Result<(), Fault> {
+    if kind == "networks" {
+        let mut network: NetworkRequest = decode_value(body)?;
+        let _warnings = network.normalize();
+        return step.create_network(network.spec()?).await.map(drop);
+    }
+
+    let kind = if kind == "secrets" { Secret } else { Config };
+    let spec = decode_value::<SecretOrConfigRequest>(body)?.into_spec(None)?;
+    match step.view.secret_or_config_by_name(kind, &spec.name) {
+        Some(old) => step.update_secret_or_config(old.id, old.meta.spec_version, spec).await,
+        None => step.create_secret_or_config(kind, spec).await.map(drop),
+    }
+}
+
+async fn store_service(step: &ClusterRequest, mut spec: ServiceSpec) -> Result<(), Fault> {
+    let _warnings = spec.adapt_swarm_settings();
+    let container = &mut spec.task.container;
+    for (kind, files) in [(Secret, &mut container.secrets), (Config, &mut container.configs)] {
+        for file in files {
+            if let Some(stored) = step.view.secret_or_config_by_name(kind, &file.name) {
+                file.id = stored.id;
+            }
+        }
+    }
+
+    match step.view.service_by_name(&spec.name).filter(|old| old.spec.stack() == spec.stack()) {
+        Some(old) => step.update_service(old.id, old.meta.spec_version, spec).await,
+        None => step.create_service(spec).await.map(drop),
+    }
+}

@@ -1,0 +1,252 @@
+//! Syncs one stack: polls its repository, checks a new commit, and deploys it if the resolved
+//! project has changed. A deploy is stored before it starts, so the next leader can repeat it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use builder::GitRemote;
+use buildkit::BuildError;
+use docker_api::object::{CommitJob, CommitPlan};
+use manager::ClusterApi;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use types::git_follow::{GitDeploy, GitFollow};
+use types::{ErrorCode, Fault, RedactedString};
+
+use super::secrets::FollowSecrets;
+use super::{drift, dry_run, is_relevant};
+use crate::confined::ConfinedCli;
+use crate::server::ApiServer;
+
+const POLL_LIMIT: Duration = Duration::from_secs(30);
+const FETCH_LIMIT: Duration = Duration::from_secs(600);
+const CHECK_LIMIT: Duration = Duration::from_secs(60);
+/// Allows for builds, migrations and canaries. The CLI gives up much earlier on a stuck service.
+const DEPLOY_LIMIT: Duration = Duration::from_secs(6 * 3_600);
+const STORE_RETRY: Duration = Duration::from_secs(1);
+const ERROR_BYTES_MAX: usize = 2_048;
+
+pub(super) struct SyncWorker {
+    pub(super) server: ApiServer,
+    pub(super) cluster: ClusterApi,
+    pub(super) stack: String,
+    pub(super) id: String,
+    pub(super) checks: Arc<Semaphore>,
+}
+
+struct Checkout {
+    cli: ConfinedCli,
+    commit: String,
+    secrets: FollowSecrets,
+}
+
+impl SyncWorker {
+    pub(super) async fn run(&self) {
+        let mut changes = self.cluster.watch();
+        let mut last_poll = None;
+        while let Some(follow) = self.record() {
+            let next = Instant::now() + Duration::from_millis(follow.settings.period_ms);
+            self.sync(&follow, &mut last_poll).await;
+
+            let requested = async {
+                while self.record().is_some_and(|it| it.requested <= it.completed) {
+                    changes.wait_for(is_relevant).await;
+                }
+            };
+            let _ = timeout_at(next, requested).await;
+        }
+    }
+
+    fn record(&self) -> Option<GitFollow> {
+        self.cluster.snapshot().git_follow(&self.stack).filter(|it| it.id == self.id).cloned()
+    }
+
+    async fn sync(&self, follow: &GitFollow, last_poll: &mut Option<String>) {
+        let is_forced = follow.requested > follow.completed || follow.deploy.is_running;
+        // The cause of a rejection may be outside the repository, such as a missing secret.
+        if is_forced || !follow.error.is_empty() {
+            *last_poll = None;
+        }
+        let mut checkout = match self.fetch(follow, last_poll).await {
+            Ok(Some(checkout)) => checkout,
+            Ok(None) => return,
+            Err(fault) => return self.reject(follow, "", &fault).await,
+        };
+
+        match self.check(follow, &mut checkout, is_forced).await {
+            Ok(Some(plan)) => self.deploy(follow, checkout, plan).await,
+            Ok(None) => _ = self.store(follow, |it| it.accept(&checkout.commit)).await,
+            Err(fault) => self.reject(follow, &checkout.commit, &fault).await,
+        }
+    }
+
+    /// Returns `None` if the reference hasn't moved since the last poll.
+    async fn fetch(
+        &self,
+        follow: &GitFollow,
+        last_poll: &mut Option<String>,
+    ) -> Result<Option<Checkout>, Fault> {
+        let settings = &follow.settings;
+        let (url, reference, _) = settings.source();
+        let secrets = FollowSecrets::read(&self.cluster.snapshot(), settings)?;
+        let remote = GitRemote::new(url, &secrets.git, &settings.known_hosts).map_err(failed)?;
+        let polled = Some(within(POLL_LIMIT, remote.poll(reference)).await?);
+        if polled == *last_poll {
+            return Ok(None);
+        }
+
+        // An interrupted deploy comes first, unless its commit is gone or has been rejected since.
+        if follow.deploy.is_running
+            && follow.rejected_commit.is_empty()
+            && let Ok((cli, commit)) = self.check_out(&remote, &follow.commit).await
+        {
+            return Ok(Some(Checkout { cli, commit, secrets }));
+        }
+        let (cli, commit) = self.check_out(&remote, reference).await?;
+        *last_poll = polled;
+        Ok(Some(Checkout { cli, commit, secrets }))
+    }
+
+    async fn check_out(
+        &self,
+        remote: &GitRemote,
+        reference: &str,
+    ) -> Result<(ConfinedCli, String), Fault> {
+        let cli = ConfinedCli::new(&self.server)?;
+        let dir = cli.files();
+        let runtime = &self.server.node().runtime;
+        let commit = within(FETCH_LIMIT, remote.check_out(reference, &dir, runtime)).await?;
+        Ok((cli, commit))
+    }
+
+    /// Changes nothing. Returns `None` if the commit needs no deploy.
+    async fn check(
+        &self,
+        follow: &GitFollow,
+        checkout: &mut Checkout,
+        is_forced: bool,
+    ) -> Result<Option<CommitPlan>, Fault> {
+        let _turn = self.checks.acquire().await;
+        let printed = checkout.run(follow, None).await?;
+        let mut plan: CommitPlan = docker_api::decode_json(printed.as_bytes())?;
+        // Only the build can tell whether a commit changes an image.
+        if follow.settings.builds {
+            plan.digest.push_str(&checkout.commit);
+            checkout.cli.allow_builds()?;
+        }
+        if !is_forced && plan.digest == follow.deploy.digest {
+            return Ok(None);
+        }
+
+        dry_run::check(&self.cluster, follow.caller(&checkout.commit), &plan).await?;
+        Ok(Some(plan))
+    }
+
+    async fn deploy(&self, follow: &GitFollow, mut checkout: Checkout, plan: CommitPlan) {
+        let mut deploy = follow.deploy.clone();
+        if !deploy.is_running || checkout.commit != follow.commit {
+            deploy = GitDeploy {
+                id: self.cluster.new_id().to_string(),
+                digest: plan.digest,
+                request: follow.requested,
+                started: self.cluster.now(),
+                is_running: true,
+                error: String::new(),
+            };
+        }
+        let begin = |stored: &mut GitFollow| {
+            stored.accept(&checkout.commit);
+            stored.deploy.clone_from(&deploy);
+        };
+        if !self.store(follow, begin).await {
+            return;
+        }
+
+        tracing::info!(stack = self.stack, commit = checkout.commit, "deploying a commit");
+        if let Err(fault) = checkout.run(follow, Some(deploy.id.clone())).await {
+            deploy.error = summary(&fault);
+        }
+        deploy.is_running = false;
+
+        let services = drift::baseline(&self.cluster.snapshot(), &plan.services, deploy.started);
+        let finish = |stored: &mut GitFollow| {
+            stored.completed = stored.completed.max(deploy.request);
+            stored.deploy.clone_from(&deploy);
+            stored.services.clone_from(&services);
+        };
+        self.store(follow, finish).await;
+    }
+
+    async fn reject(&self, follow: &GitFollow, commit: &str, fault: &Fault) {
+        let error = summary(fault);
+        self.store(follow, |it| it.reject(commit, &error, follow.requested)).await;
+    }
+
+    /// Keeps trying for the rest of the term, because a lost result would repeat a failed deploy.
+    /// Returns `false` if the stack no longer follows with these settings.
+    async fn store(&self, follow: &GitFollow, edit: impl Fn(&mut GitFollow) + Copy) -> bool {
+        while let Err(fault) = self.cluster.update_git_follow(follow, edit).await {
+            if fault.code == ErrorCode::NotFound {
+                return false;
+            }
+            tracing::debug!(stack = self.stack, %fault, "cannot store the progress of a sync yet");
+            sleep(STORE_RETRY).await;
+        }
+        true
+    }
+}
+
+impl Checkout {
+    /// Deploys the commit with this ID, or only plans it. Returns the command's output.
+    async fn run(&mut self, follow: &GitFollow, deploy: Option<String>) -> Result<String, Fault> {
+        let settings = &follow.settings;
+        let (limit, resolve) = match deploy {
+            Some(_) => (DEPLOY_LIMIT, "--resolve-image=changed"),
+            None => (CHECK_LIMIT, "--resolve-image=never"),
+        };
+        let mut args = vec!["stack", "from-git", "--quiet", "--with-registry-auth", resolve];
+        args.extend(settings.prunes.then_some("--prune"));
+        args.extend(settings.builds.then_some("--build"));
+        args.extend(settings.files.iter().flat_map(|file| ["--compose-file", file.as_str()]));
+        args.extend(settings.profiles.iter().flat_map(|name| ["--profile", name.as_str()]));
+        args.push(&follow.name);
+
+        let job = CommitJob {
+            directory: settings.source().2.to_owned(),
+            age_keys: RedactedString(self.secrets.age.clone()),
+            registry_logins: RedactedString(self.secrets.registry.clone()),
+            deploy,
+        };
+        let input = serde_json::to_vec(&job).map_err(failed)?;
+        let output = self.cli.run(follow.caller(&self.commit), &args, &input, limit).await?;
+        match output.stderr.trim() {
+            _ if output.status.success() => Ok(output.stdout),
+            "" => Err(failed(format!("the deploy command ended with {}", output.status))),
+            text => Err(failed(text.strip_prefix("shoal: ").unwrap_or(text))),
+        }
+    }
+}
+
+async fn within(
+    limit: Duration,
+    git: impl Future<Output = Result<String, BuildError>>,
+) -> Result<String, Fault> {
+    match timeout(limit, git).await {
+        Ok(result) => result.map_err(|error| failed(error.message)),
+        Err(_) => Err(failed(format!("git didn't finish within {limit:?}"))),
+    }
+}
+
+fn failed(reason: impl ToString) -> Fault {
+    Fault::new(ErrorCode::FailedPrecondition, reason.to_string())
+}
+
+/// Keeps the end of a message, since warnings come before the error.
+fn summary(fault: &Fault) -> String {
+    let mut text = fault.to_string().replace(&format!("{}/", types::limits::CONFINED_DIR), "");
+    text.retain(|it| it == '\n' || !it.is_control());
+    if text.is_empty() {
+        return "the command failed without a message".to_owned();
+    }
+    text[text.ceil_char_boundary(text.len().saturating_sub(ERROR_BYTES_MAX))..].to_owned()
+}

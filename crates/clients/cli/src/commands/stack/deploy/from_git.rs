@@ -1,0 +1,77 @@
+//! The hidden `stack from-git`, which the leader runs in a confined checkout to plan or deploy it.
+
+use std::path::Path;
+
+use compose::Project;
+use docker_api::object::{CommitJob, CommitPlan};
+use serde_json::json;
+use sha2::{Digest as _, Sha256};
+use types::limits::{CONFINED_DIR, CONFINED_PREFIX};
+
+use super::Deploy;
+use crate::client::{Host, connect};
+use crate::commands::print_line;
+use crate::commands::stack::plan::{self, DeployPlan};
+use crate::compose_files::read_file;
+use crate::error::CliError;
+
+pub(in crate::commands::stack) async fn run(host: &Host, args: &Deploy) -> Result<(), CliError> {
+    let job: CommitJob = serde_json::from_reader(std::io::stdin())
+        .map_err(|_| CliError::failed("this command is internal: use `shoal stack follow`"))?;
+    crate::decryption::set_keys(Some(&job.age_keys.0))?;
+    crate::credentials::set_config(&job.registry_logins.0)?;
+    let directory = Path::new(CONFINED_DIR).join(&job.directory);
+    std::env::set_current_dir(directory).map_err(|error| {
+        CliError::failed(format!("cannot open {} in the repository: {error}", job.directory))
+    })?;
+    if job.deploy.is_some() {
+        return super::deploy(host, args, job.deploy.as_deref()).await;
+    }
+
+    let daemon = &mut connect(host).await?;
+    let project = args.files.open(daemon).await?.load()?;
+    // The search for a default file continues in the parents, which may hold another stack's.
+    if args.files.is_default() && !Path::new(&project.dir).starts_with(std::env::current_dir()?) {
+        return Err(CliError::failed(format!("no compose.yaml found in {}", job.directory)));
+    }
+    let digest = checked_digest(&project)?;
+    let plan = DeployPlan::new(daemon, &project, &args.plan, &[]).await?;
+
+    let pruned = super::pruned(&plan, &args.plan);
+    let resources = plan.resources.into_iter().map(|it| (it.kind.to_owned(), it.body)).collect();
+    let services = plan.services.into_iter();
+    let services = services.map(|it| (it.spec, it.old.is_none() || !it.differences.is_empty()));
+    let plan = CommitPlan { digest, pruned, resources, services: services.collect() };
+    print_line(json!(plan))
+}
+
+/// Rejects a project that can't be deployed from a checkout, and identifies any other.
+fn checked_digest(project: &Project) -> Result<String, CliError> {
+    let specs = plan::specs(project)?;
+    if specs.is_empty() {
+        return Err(CliError::failed("the Compose files define no services")
+            .hint("to remove the stack, use `shoal stack rm`"));
+    }
+    for (name, spec) in &specs {
+        let mut sources = spec.task.container.bind_sources();
+        if sources.any(|(_, path, _)| Path::new(&path).starts_with(CONFINED_PREFIX)) {
+            return Err(CliError::failed(format!("service {name} has a relative bind mount"))
+                .hint("the nodes don't have the repository's files: use a config or a volume"));
+        }
+    }
+
+    // Specs would gain fields with an upgrade, and the resulting deploy would undo a rollback.
+    let mut parts = vec![project.root["services"].to_json()];
+    for kind in ["volumes", "networks", "secrets", "configs"] {
+        parts.push(project.root[kind].to_json());
+    }
+    for kind in ["secrets", "configs"] {
+        for (key, _) in project.root[kind].entries().filter(|(_, it)| !it["external"].is_set()) {
+            let request = compose::stack::resource_request(project, kind, key, &read_file)?;
+            parts.push(request["Data"].clone());
+        }
+    }
+    // These may come from files that are only read for the spec.
+    parts.extend(specs.iter().map(|(_, spec)| json!(spec.task.container.privileges)));
+    Ok(hex::encode(Sha256::digest(json!(parts).to_string())))
+}

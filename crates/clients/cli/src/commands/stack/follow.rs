@@ -1,0 +1,183 @@
+//! `stack follow`, `sync`, `status` and `unfollow`, for stacks that the leader deploys from Git.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use base::Millis;
+use docker_api::object::{FollowStatus, SyncState};
+use http::Method;
+use serde_json::json;
+use types::ErrorCode;
+use types::git_follow::FollowSettings;
+
+use super::POLL_PERIOD;
+use super::record::path;
+use crate::args::service_options::Waiting;
+use crate::client::Daemon;
+use crate::commands::{print_line, print_one};
+use crate::error::CliError;
+use crate::output::board::{Progress, ProgressBoard};
+
+/// Longer than the leader allows for a running deploy and the requested one.
+const WAIT_MAX: Duration = Duration::from_secs(13 * 3_600);
+const ELECTION_MAX: Duration = Duration::from_secs(60);
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Follow {
+    /// How often to check the repository
+    #[arg(long, value_name = "DURATION", default_value = "1m")]
+    #[arg(value_parser = types::parse_duration)]
+    every: Millis,
+    /// Compose file in the repository's directory; if repeated, later files override earlier ones
+    #[arg(short = 'c', long, value_name = "FILE")]
+    compose_file: Vec<String>,
+    /// Enable the services in this profile
+    #[arg(long, value_name = "NAME")]
+    profile: Vec<String>,
+    /// Secret with USER:PASSWORD or a token for HTTPS, or with a private key for SSH
+    #[arg(long, value_name = "SECRET")]
+    git_secret: Option<String>,
+    /// File with the SSH server's host keys, as ssh-keyscan prints them
+    #[arg(long, value_name = "FILE")]
+    known_hosts: Option<PathBuf>,
+    /// Secret with a Docker config.json that has the logins for private registries
+    #[arg(long, value_name = "SECRET")]
+    registry_secret: Option<String>,
+    /// Secret with the age key for encrypted files [default: generate STACK-age-key]
+    #[arg(long, value_name = "SECRET")]
+    age_secret: Option<String>,
+    /// What commits may do; with admin, anyone who can push has root access to every node
+    #[arg(long, default_value = "deploy", value_parser = ["deploy", "admin"])]
+    role: String,
+    /// Remove services that are no longer in the Compose files
+    #[arg(long)]
+    prune: bool,
+    /// Build the images of services that have a `build` section; needs --role admin
+    #[arg(long)]
+    build: bool,
+    #[command(flatten)]
+    sync: SyncOptions,
+    /// Repository, optionally followed by #BRANCH or #BRANCH:DIRECTORY
+    url: String,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct SyncOptions {
+    #[command(flatten)]
+    waiting: Waiting,
+    /// Stack name
+    stack: String,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Status {
+    /// Output format: `json` or a Go template
+    #[arg(short, long, value_name = "TEMPLATE")]
+    format: Option<String>,
+    /// Only print the age recipient that the stack's files must be encrypted for
+    #[arg(long, conflicts_with = "format")]
+    recipient: bool,
+    /// Stack name
+    stack: String,
+}
+
+pub(super) async fn follow(daemon: &mut Daemon, args: Follow) -> Result<(), CliError> {
+    let known_hosts = args.known_hosts.map(std::fs::read_to_string).transpose();
+    let known_hosts = known_hosts.map_err(|it| CliError::usage("--known-hosts", it.to_string()))?;
+    let settings = FollowSettings {
+        url: args.url,
+        period_ms: args.every.0,
+        files: args.compose_file,
+        profiles: args.profile,
+        git_secret: args.git_secret.unwrap_or_default(),
+        registry_secret: args.registry_secret.unwrap_or_default(),
+        age_secret: args.age_secret.unwrap_or_default(),
+        known_hosts: known_hosts.unwrap_or_default(),
+        is_admin: args.role == "admin",
+        prunes: args.prune,
+        builds: args.build,
+    };
+
+    match daemon.post(&path(&args.sync.stack, "/follow"), &settings).await {
+        Ok(status) => wait(daemon, &args.sync, status).await,
+        Err(error) if error.is_not_found() => Err(error.hint("upgrade all managers first")),
+        Err(error) => Err(error),
+    }
+}
+
+pub(super) async fn sync(daemon: &mut Daemon, args: &SyncOptions) -> Result<(), CliError> {
+    let status = daemon.post(&path(&args.stack, "/sync"), &json!({})).await?;
+    wait(daemon, args, status).await
+}
+
+pub(super) async fn unfollow(daemon: &mut Daemon, stack: &str) -> Result<(), CliError> {
+    daemon.execute(Method::POST, &path(stack, "/unfollow")).await
+}
+
+async fn wait(
+    daemon: &mut Daemon,
+    SyncOptions { waiting, stack }: &SyncOptions,
+    mut status: FollowStatus,
+) -> Result<(), CliError> {
+    if waiting.detach {
+        return Ok(());
+    }
+    let board = ProgressBoard::new(if waiting.quiet { Progress::Quiet } else { Progress::Auto });
+    let line = format!("stack {stack}");
+    let limit = waiting.wait_timeout.map_or(WAIT_MAX, Millis::as_duration);
+    let started = Instant::now();
+    let mut responded = started;
+    let request = status.requested;
+
+    // If the next deploy has already begun, it has replaced this one's result.
+    while status.completed < request || status.state == SyncState::Syncing {
+        if started.elapsed() >= limit {
+            return Err(CliError::timed_out(format!("{line} is still syncing")));
+        }
+        board.working(&line, "Syncing");
+        tokio::time::sleep(POLL_PERIOD).await;
+        match daemon.get(&path(stack, "/follow")).await {
+            Ok(current) => {
+                status = current;
+                responded = Instant::now();
+            }
+            Err(CliError { code: Some(ErrorCode::Unavailable | ErrorCode::NoQuorum), .. })
+                if responded.elapsed() < ELECTION_MAX => {}
+            Err(error) => return Err(error),
+        }
+    }
+
+    if status.state != SyncState::Synced {
+        board.failed(&line, "Failed");
+        let hint =
+            format!("the stack still follows its repository; see `shoal stack status {stack}`");
+        return Err(CliError::failed(format!("cannot sync {line}: {}", status.error)).hint(hint));
+    }
+    board.done(&line, &format!("Synced to {:.12}", status.commit));
+    Ok(())
+}
+
+pub(super) async fn status(daemon: &mut Daemon, args: &Status) -> Result<(), CliError> {
+    let status: FollowStatus = daemon.get(&path(&args.stack, "/follow")).await?;
+    if let Some(format) = &args.format {
+        return print_one(format, &json!(status));
+    }
+    if args.recipient {
+        let secret = &status.settings.age_secret;
+        let missing = || CliError::failed(format!("secret {secret} is missing, or has no age key"));
+        return print_line(status.recipients.first().ok_or_else(missing)?);
+    }
+
+    let drift: Vec<_> = status.drift.iter().map(|(name, how)| format!("{name} {how}")).collect();
+    let lines = [
+        ("Repository:", status.settings.url),
+        ("State:", status.state.name().to_owned()),
+        ("Commit:", status.commit),
+        ("Drift:", drift.join(", ")),
+        ("Recipient:", status.recipients.join(", ")),
+        ("Rejected:", status.rejected_commit),
+        ("Error:", status.error),
+    ];
+    let mut shown = lines.iter().filter(|(_, value)| !value.is_empty());
+    shown.try_for_each(|(label, value)| print_line(format!("{label:<12}{value}")))
+}

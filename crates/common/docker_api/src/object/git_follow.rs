@@ -1,0 +1,69 @@
+//! The state of a stack that follows Git, and what the leader exchanges with the CLI process that
+//! deploys a commit.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use types::git_follow::FollowSettings;
+use types::{RedactedString, ServiceSpec};
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct FollowStatus {
+    pub settings: FollowSettings,
+    pub state: SyncState,
+    pub commit: String,
+    pub rejected_commit: String,
+    pub error: String,
+    /// `changed`, `added` or `removed`, by the name of the service.
+    pub drift: BTreeMap<String, String>,
+    pub recipients: Vec<String>,
+    pub requested: u64,
+    pub completed: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum SyncState {
+    #[default]
+    Syncing,
+    Synced,
+    Failed,
+    Paused,
+}
+
+impl SyncState {
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Syncing => "syncing",
+            Self::Synced => "synced",
+            Self::Failed => "failed",
+            Self::Paused => "paused",
+        }
+    }
+}
+
+/// The input of `stack from-git`.
+#[derive(Default, Serialize, Deserialize)]
+pub struct CommitJob {
+    pub directory: String,
+    pub age_keys: RedactedString,
+    /// The content of Docker's `config.json`, if any.
+    pub registry_logins: RedactedString,
+    /// Without an ID, the command changes nothing and prints a [`CommitPlan`].
+    pub deploy: Option<String>,
+}
+
+/// The requests that a deploy would send, in their order.
+#[derive(Default, Serialize, Deserialize)]
+pub struct CommitPlan {
+    /// Depends on the resolved files, but not on what is running.
+    pub digest: String,
+    pub pruned: Vec<String>,
+    /// `networks`, `secrets` or `configs`, each with the body of its request.
+    pub resources: Vec<(String, Value)>,
+    /// All services of the project, and whether the deploy creates or updates them.
+    pub services: Vec<(ServiceSpec, bool)>,
+}
