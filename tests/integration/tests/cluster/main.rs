@@ -31,6 +31,7 @@ mod encryption;
 mod engine_details;
 mod floating_ip;
 mod follow_tag;
+mod git_stacks;
 mod harness;
 mod host_changes;
 mod hostile;
