@@ -174,6 +174,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The stack {{ $labels.object }} has expired but has not been removed"
+      - alert: ShoalSyncFailed
+        expr: max by (job, object) (shoal_problem{kind="sync-failed"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The stack {{ $labels.object }} is not in sync with its Git repository"
       - alert: ShoalImportUnfinished
         expr: max by (job, object) (shoal_problem{kind="import-unfinished"}) > 0
         for: 30s
