@@ -51,7 +51,6 @@ fn rule(route: &Route) -> Option<Rule> {
         | "/shoal/web/ca"
         | "/distribution/{}/json" => Rule::Public,
         "/events"
-        | "/shoal/overview"
         | "/shoal/usage"
         | "/shoal/volumes"
         | "/shoal/web/stats"
@@ -60,7 +59,7 @@ fn rule(route: &Route) -> Option<Rule> {
         "/services" | "/services/create" | "/tasks" | "/networks" | "/networks/"
         | "/networks/create" | "/secrets" | "/secrets/create" | "/configs" | "/configs/create"
         | "/shoal/web" => Rule::InHandler,
-        "/shoal/web/logs" => Rule::InHandler,
+        "/shoal/web/logs" | "/shoal/overview" | "/shoal/overview/tasks" => Rule::InHandler,
         "/shoal/problems" | "/shoal/stacks" | "/shoal/web/{}/renew" | "/containers/json" => {
             Rule::InHandler
         }
@@ -290,7 +289,8 @@ mod tests {
         view GET /networks /networks/ /networks/{} /secrets /secrets/{} /configs /configs/{}
         view GET /containers/{}/logs /containers/{}/stats /shoal/web/logs
         view GET /shoal/problems /shoal/stacks
-        all GET /events /shoal/overview /shoal/usage /shoal/volumes
+        view GET /shoal/overview /shoal/overview/tasks
+        all GET /events /shoal/usage /shoal/volumes
         all GET /shoal/web/stats /shoal/explain/node/{} /shoal/nodes/{}/paths
         deploy GET /shoal/services/{}/history /distribution/{}/json
         deploy GET /containers/{}/json /containers/{}/archive /exec/{}/json

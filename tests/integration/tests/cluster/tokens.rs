@@ -107,6 +107,11 @@ fn check_commands_and_ports(ci: &Remote<'_>, viewer: &Remote<'_>) {
 }
 
 fn check_own_stack_only(ci: &Remote<'_>, viewer: &Remote<'_>) {
+    let overview = ci.curl("/shoal/overview", &[]).ok().unwrap();
+    assert!(overview.contains("shop_web") && !overview.contains("bank_web"), "{overview}");
+    let tasks = ci.curl("/shoal/overview/tasks?service=bank_web", &[]).ok().unwrap();
+    assert!(tasks.contains("Permission denied"), "{tasks}");
+
     assert!(!ci.docker("ps -a").ok().unwrap().contains("bank"));
     assert!(ci.shoal("stack config --stored shop").ok().unwrap().contains("MODE=live"));
     assert_denied(ci.shoal("stack config --stored bank"), "Permission denied");

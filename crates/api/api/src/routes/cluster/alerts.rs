@@ -17,7 +17,9 @@ pub(crate) async fn problems(cluster: ClusterRequest, _: ApiRequest) -> ApiResul
 
 /// A follower only answers by itself if it can't reach a leader.
 pub(super) fn current_problems(cluster: &ClusterRequest) -> Vec<Problem> {
-    present(cluster.api.problems(&cluster.view, !cluster.api.is_leader()))
+    let mut found = cluster.api.problems(&cluster.view, !cluster.api.is_leader());
+    found.retain(|problem| crate::token_access::sees_problem(cluster, problem));
+    present(found)
 }
 
 fn present(found: Vec<manager::api::Problem>) -> Vec<Problem> {

@@ -10,23 +10,36 @@ use docker_api::{ApiRequest, ApiResult};
 use manager::ClusterRequest;
 use manager::api::{completed, find, sole_volumes, task_counts};
 use serde_json::{Value as Json, json};
-use state::Snapshot;
 use types::{
     Fault, MountKind, Network, Node, SecretOrConfig, Service, ServiceMode, ServiceReason, Task,
     TaskState,
 };
 
+use crate::token_access::{check_stack, check_task, is_visible, is_visible_or_shared};
+
 pub(crate) async fn cluster(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
     let view = &cluster.view;
     let problems = cluster.reachability_problems();
-    let services = view.services().map(|item| service(&cluster, item, &problems.reasons(item)));
-    let parts: [(&str, Json); 6] = [
+    let caller = &cluster.caller;
+    let identity = json!({
+        "Name": caller.token_name().unwrap_or(&caller.name),
+        "Role": caller.role.permission.name(),
+        "Stacks": caller.role.stacks,
+    });
+
+    let networks = view.networks().filter(|it| is_visible_or_shared(caller, &it.spec.labels));
+    let files =
+        view.secrets_and_configs().filter(|it| is_visible_or_shared(caller, &it.spec.labels));
+    let services = view.services().filter(|it| is_visible(caller, &it.spec.labels));
+    let services = services.map(|item| service(&cluster, item, &problems.reasons(item)));
+    let parts: [(&str, Json); 7] = [
+        ("Caller", identity),
         ("Now", cluster.api.now().0.into()),
         ("Problems", json!(super::alerts::current_problems(&cluster))),
         ("Services", services.collect()),
         ("Nodes", view.nodes().map(|item| node(&cluster, item)).collect()),
-        ("Networks", view.networks().map(|item| network(view, item)).collect()),
-        ("Files", view.secrets_and_configs().map(|item| secret_or_config(item)).collect()),
+        ("Networks", networks.map(|item| network(&cluster, item)).collect()),
+        ("Files", files.map(|item| secret_or_config(item)).collect()),
     ];
     Ok(docker_api::json(&Json::from_iter(parts)))
 }
@@ -34,12 +47,20 @@ pub(crate) async fn cluster(cluster: ClusterRequest, _: ApiRequest) -> ApiResult
 /// The tasks of a service or of a node, each with its explanation.
 pub(crate) async fn tasks(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let view = &cluster.view;
-    let tasks: Vec<Arc<Task>> = match (request.query.get("service"), request.query.get("node")) {
+    let mut tasks: Vec<Arc<Task>> = match (request.query.get("service"), request.query.get("node"))
+    {
         ("", "") => return Err(Fault::invalid("service", "specify a service or a node")),
-        (name, "") => view.tasks_of_service(find::service(view, name)?.id).cloned().collect(),
+        (name, "") => {
+            let service = find::service(view, name)?;
+            check_stack(&cluster.caller, name, service.spec.stack())?;
+            view.tasks_of_service(service.id).cloned().collect()
+        }
         ("", name) => view.tasks_on_node(find::node(view, name)?.id).cloned().collect(),
         _ => return Err(Fault::invalid("node", "specify a service or a node, not both")),
     };
+    if cluster.caller.role.stacks.is_some() {
+        tasks.retain(|task| check_task(&cluster, task).is_ok());
+    }
     Ok(docker_api::list(tasks.into_iter().map(move |item| task(&cluster, &item))))
 }
 
@@ -116,6 +137,7 @@ fn slow_start(cluster: &ClusterRequest, service: &Service) -> Option<Json> {
 
 fn node(cluster: &ClusterRequest, node: &Node) -> Json {
     let facts = cluster.api.node_facts(&cluster.view, node);
+    let lists_volumes = node.is_lost() && cluster.caller.role.stacks.is_none();
     let described = &node.description;
     let conditions = facts.conditions.iter();
     let conditions =
@@ -135,15 +157,16 @@ fn node(cluster: &ClusterRequest, node: &Node) -> Json {
         "Memory": described.resources.memory_bytes,
         "Labels": node.spec.labels,
         "Tasks": cluster.view.tasks_on_node(node.id).filter(|task| task.is_active()).count(),
-        "OnlyCopies": if node.is_lost() { sole_volumes(&cluster.view, node) } else { Vec::new() },
+        "OnlyCopies": if lists_volumes { sole_volumes(&cluster.view, node) } else { Vec::new() },
         "Site": node.site().unwrap_or(types::site::NO_SITE),
         "Certificate": facts.tls_status,
         "Conditions": conditions.collect::<Json>(),
     })
 }
 
-fn network(view: &Snapshot, network: &Network) -> Json {
-    let services = view.services_on_network(network.id);
+fn network(cluster: &ClusterRequest, network: &Network) -> Json {
+    let services = cluster.view.services_on_network(network.id);
+    let services = services.filter(|it| is_visible(&cluster.caller, &it.spec.labels));
     json!({
         "ID": network.id.to_string(),
         "Name": network.spec.name,
