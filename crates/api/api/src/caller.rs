@@ -111,6 +111,11 @@ pub(crate) fn client_address(headers: &HeaderMap) -> String {
     hops.join(", ")
 }
 
+/// Returns only the header that [`client_address`] reads.
+pub(crate) fn client_header(headers: &HeaderMap) -> HeaderMap {
+    headers.get(FORWARDED_FOR).map(|list| (FORWARDED_FOR, list.clone())).into_iter().collect()
+}
+
 fn encode(caller: &Caller) -> String {
     let mut pairs = vec![("name", caller.name.as_str()), ("via", caller.via.name())];
     pairs.push(("right", caller.role.permission.name()));

@@ -12,6 +12,8 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
+use docker_api::dashboard::OutputSink;
+use http::HeaderMap;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixListener;
 use tokio::process::Command;
@@ -28,6 +30,8 @@ const STDERR_BYTES_MAX: usize = 64 << 10;
 pub(crate) struct ConfinedCli {
     server: ApiServer,
     root: PathBuf,
+    headers: HeaderMap,
+    sink: Option<OutputSink>,
     _scratch: Box<dyn Any + Send + Sync>,
 }
 
@@ -42,7 +46,13 @@ impl ConfinedCli {
     pub(crate) fn new(server: &ApiServer) -> Result<Self, Fault> {
         let scratch = server.node().runtime.images().scratch().map_err(cannot_run)?;
         let root = scratch.path().to_owned();
-        let cli = Self { server: server.clone(), root, _scratch: Box::new(scratch) };
+        let cli = Self {
+            server: server.clone(),
+            root,
+            headers: HeaderMap::new(),
+            sink: None,
+            _scratch: Box::new(scratch),
+        };
 
         // The socket admits anyone who can reach it, so the directory is closed to other users.
         let top = safefs::open(&cli.root).map_err(cannot_run)?;
@@ -64,6 +74,13 @@ impl ConfinedCli {
         self.set_mode("tmp", 0o1777).map_err(cannot_run)
     }
 
+    /// Adds `headers` to the command's requests, and streams its output to `sink` instead of
+    /// returning it.
+    pub(crate) fn attach_client(&mut self, headers: HeaderMap, sink: OutputSink) {
+        self.headers = headers;
+        self.sink = Some(sink);
+    }
+
     /// Runs `shoal ARGS`. Other users can read the arguments, so secrets belong in `stdin`.
     pub(crate) async fn run(
         &mut self,
@@ -76,7 +93,7 @@ impl ConfinedCli {
         tokio::select! {
             biased;
             output = self.run_process(args, stdin) => output.map_err(cannot_run),
-            () = self.server.clone().serve_as(Arc::new(caller), listener) => {
+            () = self.server.clone().serve_as(Arc::new(caller), self.headers.clone(), listener) => {
                 Err(cannot_run("its socket has closed"))
             }
             () = tokio::time::sleep(limit) => {
@@ -117,10 +134,25 @@ impl ConfinedCli {
                 let _ = stdin.write_all(input).await;
             }
         };
-        let stdout = read_end(child.stdout.take(), STDOUT_BYTES_MAX);
-        let stderr = read_end(child.stderr.take(), STDERR_BYTES_MAX);
+        let stdout = self.read_output(child.stdout.take(), STDOUT_BYTES_MAX);
+        let stderr = self.read_output(child.stderr.take(), STDERR_BYTES_MAX);
         let ((), stdout, stderr) = tokio::join!(write, stdout, stderr);
         Ok(CliOutput { status: child.wait().await?, stdout: stdout?, stderr: stderr? })
+    }
+
+    async fn read_output(
+        &self,
+        mut pipe: Option<impl AsyncRead + Unpin>,
+        bytes_max: usize,
+    ) -> io::Result<String> {
+        if let (Some(sink), Some(pipe)) = (&self.sink, &mut pipe) {
+            let mut buffer = vec![0; 16 << 10];
+            while let count @ 1.. = pipe.read(&mut buffer).await? {
+                sink(&buffer[..count]);
+            }
+            return Ok(String::new());
+        }
+        read_end(pipe, bytes_max).await
     }
 }
 

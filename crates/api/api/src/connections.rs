@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use docker_api::Body;
-use http::{Request, Response};
+use docker_api::dashboard::DashboardHandler;
+use http::{HeaderMap, Request, Response};
 use pki::{ClientAcceptor, ClientTlsFiles};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, UnixListener};
@@ -23,9 +24,9 @@ use types::{Caller, CallerTransport};
 
 use crate::caller::{UserCache, administrator};
 use crate::server::ApiServer;
-use crate::token_auth;
 use crate::token_connection::TokenConnection;
 use crate::token_rejections::RejectionLog;
+use crate::{dashboard, token_auth};
 
 /// Callers at a time; more wait in the kernel's queue.
 const CALLERS_MAX: usize = 2_048;
@@ -50,7 +51,8 @@ impl ApiServer {
             let span = tracing::info_span!("connection", via = CallerTransport::Socket.name(), uid);
             let speaking = async move {
                 let caller = users.caller(uid).await;
-                server.serve_connection(caller, PermittedStream { stream, _place: place }).await;
+                let stream = PermittedStream { stream, _place: place };
+                server.serve_connection(caller, HeaderMap::new(), stream).await;
             };
             speaking.instrument(span)
         };
@@ -58,11 +60,17 @@ impl ApiServer {
     }
 
     /// Serves a private socket, whose clients all act as `caller`, until the future is dropped.
-    pub(crate) async fn serve_as(self, caller: Arc<Caller>, listener: UnixListener) {
+    /// Every request gets `headers`.
+    pub(crate) async fn serve_as(
+        self,
+        caller: Arc<Caller>,
+        headers: HeaderMap,
+        listener: UnixListener,
+    ) {
         let accept = |cx: &mut TaskContext<'_>| listener.poll_accept(cx);
         let speak = |(stream, _), place| {
             let stream = PermittedStream { stream, _place: place };
-            self.clone().serve_connection(Arc::clone(&caller), stream)
+            self.clone().serve_connection(Arc::clone(&caller), headers.clone(), stream)
         };
         accept_loop(accept, speak).await;
     }
@@ -80,7 +88,7 @@ impl ApiServer {
                         let caller =
                             administrator(client.name, client.groups, CallerTransport::Tls);
                         let stream = PermittedStream { stream, _place: place };
-                        server.serve_connection(Arc::new(caller), stream).await;
+                        server.serve_connection(Arc::new(caller), HeaderMap::new(), stream).await;
                     }
                     Err(error) => tracing::debug!(%error, "rejected an API connection"),
                 }
@@ -91,7 +99,8 @@ impl ApiServer {
     }
 
     /// Serves the requests that the HTTP proxy forwards, until the future is dropped.
-    pub async fn serve_tokens(self, listener: UnixListener) {
+    pub async fn serve_tokens(self, listener: UnixListener, dashboard: Arc<DashboardHandler>) {
+        self.set_dashboard(&dashboard);
         let rejections = Arc::<RejectionLog>::default();
         let accept = |cx: &mut TaskContext<'_>| {
             listener.poll_accept(cx).map(|accepted| {
@@ -118,11 +127,12 @@ impl ApiServer {
         accept_loop(accept, speak).await;
     }
 
-    async fn serve_connection<S>(self, caller: Arc<Caller>, stream: S)
+    async fn serve_connection<S>(self, caller: Arc<Caller>, headers: HeaderMap, stream: S)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let response = move |request: Request<Body>| {
+        let response = move |mut request: Request<Body>| {
+            request.headers_mut().extend(headers.clone());
             let server = self.clone();
             let caller = Arc::clone(&caller);
             async move { server.handle(caller, request).await }
@@ -164,6 +174,9 @@ impl ApiServer {
                 let server = forwarded.upgrade();
                 Box::pin(async move {
                     match server {
+                        Some(server) if dashboard::is_requested(&request) => {
+                            dashboard::handle(server, request, true).await
+                        }
                         Some(server) => server.handle_forwarded(manager, request).await,
                         None => Response::default(),
                     }

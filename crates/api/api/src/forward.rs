@@ -181,7 +181,7 @@ async fn write_once(
 }
 
 /// Copies a request without its body.
-fn clone_request(request: &Request<Body>) -> Request<Body> {
+pub(crate) fn clone_request(request: &Request<Body>) -> Request<Body> {
     let mut copy = Request::new(Body::default());
     *copy.method_mut() = Method::clone(request.method());
     *copy.uri_mut() = request.uri().clone();

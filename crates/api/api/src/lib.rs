@@ -7,6 +7,7 @@ mod attach;
 mod caller;
 mod confined;
 mod connections;
+mod dashboard;
 mod forward;
 mod git_sync;
 mod legacy_grpc;

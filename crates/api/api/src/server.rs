@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use base::IdGenerator;
 use bytes::Bytes;
+use docker_api::dashboard::DashboardHandler;
 use docker_api::{
     ApiRequest, ApiResult, Body, ErrorOrigin, downgrade_for_managers, error_response,
     parse_error_response, strip_version,
@@ -42,6 +43,8 @@ struct Shared {
     /// Managers may enter containers of this node.
     remote_exec: bool,
     numbers: Mutex<IdGenerator>,
+    /// This is weak, because the dashboard's sessions refer to the server.
+    dashboard: OnceLock<Weak<DashboardHandler>>,
 }
 
 /// What the managers may do on this node.
@@ -84,6 +87,7 @@ impl ApiServer {
             host_maintenance,
             remote_exec: remote.exec,
             numbers,
+            dashboard: OnceLock::new(),
         }))
     }
 
@@ -106,6 +110,14 @@ impl ApiServer {
 
     pub(crate) fn host_maintenance(&self) -> &HostMaintenance {
         &self.0.host_maintenance
+    }
+
+    pub(crate) fn set_dashboard(&self, handler: &Arc<DashboardHandler>) {
+        self.0.dashboard.get_or_init(|| Arc::downgrade(handler));
+    }
+
+    pub(crate) fn dashboard(&self) -> Option<Arc<DashboardHandler>> {
+        self.0.dashboard.get()?.upgrade()
     }
 
     pub(crate) fn downgrade(&self) -> WeakServer {
@@ -452,7 +464,7 @@ fn not_found() -> Fault {
     Fault::new(ErrorCode::NotFound, "page not found")
 }
 
-fn is_below(path: &str, root: &str) -> bool {
+pub(crate) fn is_below(path: &str, root: &str) -> bool {
     path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 

@@ -8,6 +8,7 @@ use docker_api::{Body, ErrorOrigin, error_response, strip_version};
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use types::{AccessRole, Caller, CallerTransport, ErrorCode, Fault, Permission};
 
+use crate::dashboard;
 use crate::server::ApiServer;
 use crate::token_connection::TokenConnection;
 use crate::token_rejections::RejectionLog;
@@ -23,6 +24,10 @@ pub(crate) async fn handle(
 ) -> Response<Body> {
     // The token must not travel on to the leader or to a worker.
     let credentials = request.headers_mut().remove(header::AUTHORIZATION);
+    if dashboard::is_requested(&request) {
+        return dashboard::handle_client(server, &rejections, request).await;
+    }
+
     let path = strip_version(request.uri().path()).unwrap_or_default();
     // A token that revokes itself must still get the response.
     let is_revocation = request.method() == Method::DELETE && path.starts_with("/shoal/tokens/");
@@ -54,7 +59,7 @@ pub(crate) async fn handle(
     response
 }
 
-fn anonymous() -> Caller {
+pub(crate) fn anonymous() -> Caller {
     let role = AccessRole { permission: Permission::Open, stacks: Some(BTreeSet::new()) };
     Caller { name: "anonymous".to_owned(), groups: Vec::new(), via: CallerTransport::Token, role }
 }
@@ -68,7 +73,7 @@ fn bearer_token(credentials: Option<&HeaderValue>) -> Result<&str, Fault> {
     Ok(token.trim())
 }
 
-async fn authenticate(server: &ApiServer, token: &str) -> Result<Caller, Fault> {
+pub(crate) async fn authenticate(server: &ApiServer, token: &str) -> Result<Caller, Fault> {
     let cluster = server.cluster().await?;
     // A manager that is cut off can't know whether the token has been removed.
     if matches!(cluster.leader().locate().await, manager::leader::LeaderLocation::NoLeader) {

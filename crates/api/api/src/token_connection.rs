@@ -10,6 +10,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use manager::ClusterApi;
 use manager::leader::LeaderLocation;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -46,7 +47,7 @@ impl TokenConnection {
         let (first, _) = self.bound.get_or_init(|| {
             let socket = Arc::clone(&self.socket);
             let caller = caller.name.clone();
-            let invalid = until_invalid(server.clone(), token.to_owned());
+            let invalid = until_invalid(server.clone(), token.to_owned(), |_| Ok(()));
             let close = async move {
                 let reason = invalid.await.to_string();
                 // This fails only if the proxy has already disconnected.
@@ -66,13 +67,19 @@ impl TokenConnection {
     }
 }
 
-async fn until_invalid(server: ApiServer, token: String) -> Fault {
+/// Waits until the token is no longer valid, or `condition` fails.
+pub(crate) async fn until_invalid(
+    server: ApiServer,
+    token: String,
+    condition: fn(&ClusterApi) -> Result<(), Fault>,
+) -> Fault {
     let mut leaderless_since = None;
     loop {
         sleep(CHECK_PERIOD).await;
         let has_leader = async {
             let Ok(cluster) = server.cluster().await else { return Ok(false) };
             cluster.authenticate(&token)?;
+            condition(&cluster)?;
             Ok(!matches!(cluster.leader().locate().await, LeaderLocation::NoLeader))
         };
 

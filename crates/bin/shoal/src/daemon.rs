@@ -110,8 +110,8 @@ async fn run(mut config: DaemonConfig, kept: api::InheritedSocket) -> Result<()>
         measuring.spawn("metrics", crate::metrics::serve(Arc::clone(&node), server));
     }
     serving.spawn("api-socket", server.clone().serve(listener));
-    serving.spawn("api-tokens", server.clone().serve_tokens(proxied));
     serving.spawn("git-stacks", server.clone().sync_stacks_from_git());
+    serving.spawn("api-tokens", server.clone().serve_tokens(proxied, dashboard::shared_handler()));
     serving.spawn("rebooted-nodes", server.clone().restore_rebooted_nodes());
     if let Some(port) = port {
         serving.spawn("api-port", server.clone().serve_port(port));

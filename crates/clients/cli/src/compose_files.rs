@@ -6,6 +6,7 @@ use std::path::Path;
 use compose::{DeployTarget, Environment, LoadOptions, Project, path};
 
 use crate::error::CliError;
+use crate::supplied_inputs;
 
 /// Options that `compose` and `stack` share.
 #[derive(clap::Args, Debug, Default, PartialEq)]
@@ -34,7 +35,10 @@ impl ProjectOptions {
         files: &[String],
         name: Option<&str>,
     ) -> Result<LoadOptions, CliError> {
-        let here = std::env::current_dir();
+        let here = match supplied_inputs::get() {
+            Some(_) => Ok(Path::new(types::limits::CONFINED_DIR).to_owned()),
+            None => std::env::current_dir(),
+        };
         let here = here.map_err(|error| {
             CliError::failed(format!("cannot determine the current directory: {error}"))
         })?;
@@ -62,6 +66,10 @@ impl ProjectOptions {
 }
 
 pub(crate) fn process_environment() -> Environment {
+    if let Some(inputs) = supplied_inputs::get() {
+        return inputs.variables.clone();
+    }
+
     let text = |(key, value): (std::ffi::OsString, std::ffi::OsString)| {
         Some((key.into_string().ok()?, value.into_string().ok()?))
     };
@@ -117,8 +125,22 @@ pub(crate) fn reject_unsupported(
     if lines.is_empty() { Ok(()) } else { Err(CliError::failed(lines.join("\nshoal: "))) }
 }
 
+pub(crate) fn is_missing(path: &str) -> bool {
+    match supplied_inputs::get() {
+        Some(inputs) => supplied_inputs::file(inputs, path).is_none(),
+        None => matches!(Path::new(path).try_exists(), Ok(false)),
+    }
+}
+
 /// `-` means standard input. A directory counts as missing, since Python's `.env` often is one.
 pub(crate) fn read_file(path: &str) -> Result<Option<Vec<u8>>, String> {
+    if let Some(inputs) = supplied_inputs::get() {
+        let content = supplied_inputs::file(inputs, path);
+        if content.is_some() || !path.ends_with("/-") {
+            return Ok(content.map(<[u8]>::to_vec));
+        }
+    }
+
     let mut bytes = Vec::new();
     let mut read =
         |file: &mut dyn Read| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes);

@@ -19,6 +19,7 @@ mod output;
 mod records;
 pub mod reference;
 mod service_progress;
+mod supplied_inputs;
 mod trial_progress;
 mod wait;
 
@@ -165,7 +166,8 @@ impl Client {
     pub fn run(self, build: BuildInfo) -> ExitCode {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let result = match runtime {
-            Ok(runtime) => runtime.block_on(commands::run(build, self.options, self.command)),
+            Ok(runtime) => supplied_inputs::read_if(self.options.supplied_inputs)
+                .and_then(|()| runtime.block_on(commands::run(build, self.options, self.command))),
             Err(source) => Err(CliError::failed(format!("cannot start: {source}"))),
         };
         match result {

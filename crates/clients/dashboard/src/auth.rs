@@ -9,8 +9,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::HeaderMap;
+use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
 use types::{ErrorCode, Fault};
+
+pub(crate) const COOKIE_ATTRIBUTES: &str = "Path=/; Secure; HttpOnly; SameSite=Strict";
 
 pub(crate) struct SessionAuth {
     pub(crate) port: u16,
@@ -19,7 +22,7 @@ pub(crate) struct SessionAuth {
     pub(crate) single_use_key: String,
     is_spent: AtomicBool,
     cookie: String,
-    token: String,
+    token: Mutex<String>,
 }
 
 impl SessionAuth {
@@ -30,7 +33,7 @@ impl SessionAuth {
             single_use_key: secret()?,
             is_spent: AtomicBool::new(false),
             cookie: format!("__Host-shoal-{port}={}", secret()?),
-            token: secret()?,
+            token: Mutex::new(secret()?),
         })
     }
 
@@ -48,32 +51,41 @@ impl SessionAuth {
     }
 
     /// Trades the key of a link for the value of `Set-Cookie` and the token.
-    pub(crate) fn open_session(&self, headers: &HeaderMap) -> Result<(String, &str), Fault> {
+    pub(crate) fn open_session(&self, headers: &HeaderMap) -> Result<(String, String), Fault> {
         check_origin(headers)?;
         let key = text(headers, "shoal-key");
         let is_valid = constant_time_eq(key, &self.key)
             || constant_time_eq(key, &self.single_use_key)
                 && !self.is_spent.swap(true, Ordering::SeqCst);
-        let cookie = format!("{}; Path=/; Secure; HttpOnly; SameSite=Strict", self.cookie);
-        is_valid.then_some((cookie, self.token.as_str())).ok_or_else(unauthenticated)
+        let cookie = format!("{}; {COOKIE_ATTRIBUTES}", self.cookie);
+        is_valid.then_some((cookie, self.token.lock().clone())).ok_or_else(unauthenticated)
+    }
+
+    /// Signs out every tab. The printed link still opens a new session.
+    pub(crate) fn close_session(&self) -> io::Result<()> {
+        *self.token.lock() = secret()?;
+        Ok(())
     }
 
     pub(crate) fn check_session(&self, headers: &HeaderMap) -> Result<(), Fault> {
         check_origin(headers)?;
-        // As bytes: cookies of other programs on localhost need not be ASCII.
-        let cookies = headers.get_all("cookie").iter();
-        let mut cookies = cookies.flat_map(|value| value.as_bytes().split(|byte| *byte == b';'));
-        let is_valid = cookies.any(|cookie| constant_time_eq(cookie.trim_ascii(), &self.cookie))
-            && constant_time_eq(text(headers, "shoal-token"), &self.token);
+        let is_valid = cookies(headers).any(|cookie| constant_time_eq(cookie, &self.cookie))
+            && constant_time_eq(text(headers, "shoal-token"), &self.token.lock());
         is_valid.then_some(()).ok_or_else(unauthenticated)
     }
 }
 
-fn check_origin(headers: &HeaderMap) -> Result<(), Fault> {
+pub(crate) fn check_origin(headers: &HeaderMap) -> Result<(), Fault> {
     let foreign = || {
         Fault::new(ErrorCode::PermissionDenied, "this request must come from the dashboard itself")
     };
     (text(headers, "sec-fetch-site") == "same-origin").then_some(()).ok_or_else(foreign)
+}
+
+/// Returns bytes, because the cookies of other programs need not be ASCII.
+pub(crate) fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
+    let lines = headers.get_all("cookie").into_iter();
+    lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';')).map(<[u8]>::trim_ascii)
 }
 
 fn unauthenticated() -> Fault {
@@ -84,11 +96,11 @@ pub(crate) fn text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
-fn constant_time_eq(given: impl AsRef<[u8]>, secret: &str) -> bool {
+pub(crate) fn constant_time_eq(given: impl AsRef<[u8]>, secret: &str) -> bool {
     given.as_ref().ct_eq(secret.as_bytes()).into()
 }
 
-fn secret() -> io::Result<String> {
+pub(crate) fn secret() -> io::Result<String> {
     let bytes = ring::rand::generate::<[u8; 32]>(&ring::rand::SystemRandom::new());
     Ok(URL_SAFE_NO_PAD
         .encode(bytes.map_err(|_| io::Error::other("cannot generate random numbers"))?.expose()))
@@ -110,7 +122,7 @@ mod tests {
             ("host", "localhost:7000"),
             ("sec-fetch-site", "same-origin"),
             ("cookie", &cookies),
-            ("shoal-token", &guard.token),
+            ("shoal-token", guard.token.lock().as_str()),
         ]);
         let passes = |all: &HeaderMap| guard.check_host(all).and(guard.check_session(all)).is_ok();
         assert!(passes(&good));
@@ -127,6 +139,9 @@ mod tests {
             bad.remove(name);
             assert!(!passes(&bad), "without {name}");
         }
+
+        guard.close_session().unwrap();
+        assert!(!passes(&good));
     }
 
     #[test]

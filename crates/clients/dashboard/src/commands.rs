@@ -8,20 +8,34 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use docker_api::dashboard::{CliRun, OutputSink};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
-use tokio::process::{Child, Command};
+use tokio::process::Command;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
-use types::{ErrorCode, Fault};
+use types::Fault;
 
+use crate::site::Backend;
 use crate::{allowed, unavailable};
 
 /// The program `shoal`, and the value of its `--host`.
+#[derive(Clone)]
 pub struct CliProgram {
     pub path: PathBuf,
     pub host: String,
+}
+
+/// The only files and variables that a command with `--supplied-inputs` may use. They are the first
+/// line of its standard input, so they are never on a disk or in a real environment.
+#[derive(Default, Deserialize, Serialize)]
+pub struct SuppliedInputs {
+    /// The contents, by relative path.
+    pub files: BTreeMap<String, String>,
+    pub variables: BTreeMap<String, String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -29,12 +43,20 @@ pub struct CliProgram {
 pub(crate) struct Invocation {
     words: Vec<String>,
     input: String,
+    files: Option<Vec<File>>,
+    variables: Option<BTreeMap<String, String>>,
+}
+
+#[derive(Deserialize)]
+struct File {
+    name: String,
+    content: String,
 }
 
 #[derive(Default)]
 pub(crate) struct Commands {
     runs: BTreeMap<u64, Arc<Mutex<Run>>>,
-    running: JoinSet<()>,
+    pub(crate) running: JoinSet<()>,
 }
 
 #[derive(Default)]
@@ -43,30 +65,48 @@ struct Run {
     code: Option<i32>,
 }
 
+impl Invocation {
+    fn into_run(self, is_shared: bool, output: OutputSink) -> Result<CliRun, Fault> {
+        let Self { words: mut args, input, files, variables } = self;
+        if !allowed::is_command(&args) {
+            let message = format!("`{}` cannot be run from the dashboard", args.join(" "));
+            return Err(Fault::invalid("words", message));
+        }
+        if !is_shared && files.is_none() && variables.is_none() {
+            return Ok(CliRun { args, stdin: input.into_bytes(), output });
+        }
+
+        let variables = variables.unwrap_or_default();
+        let mut supplied = SuppliedInputs { files: BTreeMap::new(), variables };
+        for File { name, content } in files.unwrap_or_default() {
+            if name.split('/').any(|part| matches!(part, "" | "." | "..")) {
+                let message = format!("`{name}`: use a relative path without `.` or `..`");
+                return Err(Fault::invalid("files", message));
+            }
+            supplied.files.insert(name, content);
+        }
+
+        args.insert(0, "--supplied-inputs".to_owned());
+        Ok(CliRun { args, stdin: format!("{}\n{input}", json!(supplied)).into_bytes(), output })
+    }
+}
+
 impl Commands {
     /// Starts a command, and returns its number.
     pub(crate) fn start(
         &mut self,
-        program: &CliProgram,
+        backend: &Backend,
         requested: Invocation,
+        slot: OwnedSemaphorePermit,
     ) -> Result<u64, Fault> {
-        if !allowed::is_command(&requested.words) {
-            let message =
-                format!("`{}` cannot be run from the dashboard", requested.words.join(" "));
-            return Err(Fault::invalid("words", message));
-        }
+        let run = Arc::<Mutex<Run>>::default();
+        let written = Arc::clone(&run);
+        let output: OutputSink = Arc::new(move |bytes: &[u8]| written.lock().append(bytes));
+        let process = (backend.runner)(requested.into_run(backend.is_shared, output)?);
+
         while self.running.try_join_next().is_some() {}
-        if self.running.len() >= RUNNING_MAX {
-            let message =
-                format!("{RUNNING_MAX} commands are already running: wait for one to finish");
-            return Err(Fault::new(ErrorCode::Unavailable, message));
-        }
-        let mut command = Command::new(&program.path);
-        command.args(["--host", &program.host]).args(&requested.words).kill_on_drop(true);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let child = command.spawn().map_err(unavailable)?;
-        let run = Arc::default();
-        self.running.spawn(supervise(child, requested.input, Arc::clone(&run)));
+        self.running.spawn(supervise(process, Arc::clone(&run), slot));
+
         let number = self.runs.last_key_value().map_or(1, |(last, _)| last + 1);
         self.runs.retain(|old, run| old + ENDED_KEPT > number || run.lock().code.is_none());
         self.runs.insert(number, run);
@@ -80,35 +120,84 @@ impl Commands {
     }
 }
 
-async fn supervise(mut child: Child, input: String, run: Arc<Mutex<Run>>) {
-    let stdin = child.stdin.take();
-    let stdout = child.stdout.take();
-    let stderr = child.stderr.take();
-    // A command that doesn't read its input reports its own error.
-    let feed = async { stdin?.write_all(input.as_bytes()).await.ok() };
-    let all = async {
-        tokio::join!(child.wait(), feed, collect_output(stdout, &run), collect_output(stderr, &run))
-            .0
+impl Run {
+    fn append(&mut self, bytes: &[u8]) {
+        self.output.extend(bytes);
+        self.output.drain(..self.output.len().saturating_sub(OUTPUT_BYTES_MAX));
+    }
+}
+
+async fn supervise(
+    process: BoxFuture<'static, Result<i32, Fault>>,
+    run: Arc<Mutex<Run>>,
+    _slot: OwnedSemaphorePermit,
+) {
+    let (code, note) = match tokio::time::timeout(RUN_TIMEOUT, process).await {
+        Ok(Ok(code)) => (code, String::new()),
+        Ok(Err(fault)) => (1, format!("\n{fault}\n")),
+        Err(_) => (1, "\nNot finished after 15 minutes. The cluster keeps trying.\n".to_owned()),
     };
-    let ended = tokio::time::timeout(RUN_TIMEOUT, all).await;
+
     let mut run = run.lock();
-    if ended.is_err() {
-        run.output.extend(b"\nNot finished after 15 minutes. The cluster keeps trying.\n");
-    }
-    run.code = Some(ended.ok().and_then(|status| status.ok()?.code()).unwrap_or(1));
+    run.append(note.as_bytes());
+    run.code = Some(code);
 }
 
-async fn collect_output(pipe: Option<impl AsyncRead + Unpin>, run: &Mutex<Run>) {
-    let (Some(mut pipe), mut buffer) = (pipe, [0; 4_096]) else { return };
+impl CliProgram {
+    /// Runs a command as this user, and returns its exit code.
+    pub(crate) async fn run(self, run: CliRun) -> Result<i32, Fault> {
+        let mut command = Command::new(&self.path);
+        command.args(["--host", &self.host]).args(&run.args).kill_on_drop(true);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().map_err(unavailable)?;
+
+        let stdin = child.stdin.take();
+        // A command that doesn't read its input reports its own error.
+        let feed = async { stdin?.write_all(&run.stdin).await.ok() };
+        let stdout = collect_output(child.stdout.take(), &run.output);
+        let stderr = collect_output(child.stderr.take(), &run.output);
+        let (status, ..) = tokio::join!(child.wait(), feed, stdout, stderr);
+        Ok(status.map_err(unavailable)?.code().unwrap_or(1))
+    }
+}
+
+async fn collect_output(pipe: Option<impl AsyncRead + Unpin>, output: &OutputSink) {
+    let Some(mut pipe) = pipe else { return };
+    let mut buffer = [0; 4_096];
     while let Ok(count @ 1..) = pipe.read(&mut buffer).await {
-        let output = &mut run.lock().output;
-        output.extend(&buffer[..count]);
-        output.drain(..output.len().saturating_sub(OUTPUT_BYTES_MAX));
+        output(&buffer[..count]);
     }
 }
 
-const RUNNING_MAX: usize = 16;
-const ENDED_KEPT: u64 = 32;
+const ENDED_KEPT: u64 = 16;
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 /// A command waits for its service, which may never find a node.
 const RUN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn prepare(mut fields: Json, is_shared: bool) -> Result<CliRun, Fault> {
+        fields["words"] = json!(["stack", "deploy", "-c", "-", "shop"]);
+        let requested: Invocation = serde_json::from_value(fields).unwrap();
+        requested.into_run(is_shared, Arc::new(|_: &[u8]| {}))
+    }
+
+    #[test]
+    fn only_a_file_pasted_locally_sees_the_shells_directory_and_environment() {
+        let first_arg = |fields, is_shared| prepare(fields, is_shared).unwrap().args.remove(0);
+        assert_eq!(first_arg(json!({}), false), "stack");
+        assert_eq!(first_arg(json!({}), true), "--supplied-inputs");
+        assert_eq!(first_arg(json!({ "files": [] }), false), "--supplied-inputs");
+        assert_eq!(first_arg(json!({ "variables": {} }), false), "--supplied-inputs");
+    }
+
+    #[test]
+    fn file_names_must_be_relative() {
+        for name in ["", "/a.yml", "../a.yml", "a/../../b.yml"] {
+            let fields = json!({ "files": [{ "name": name, "content": "" }] });
+            assert_eq!(prepare(fields, true).err().unwrap().field, "files");
+        }
+    }
+}

@@ -1,5 +1,5 @@
-//! The web dashboard, which `shoal ui` serves on the administrator's own machine. Its files are in
-//! `page/`.
+//! The web dashboard, which `shoal ui` serves on the administrator's own machine, and the managers
+//! serve to a team. Its files are in `page/`.
 //!
 //! The dashboard only changes the cluster by running the CLI command that it displays.
 
@@ -10,11 +10,15 @@ mod commands;
 mod daemon;
 mod screen;
 mod server;
+mod sessions;
+mod shared;
 mod shells;
+mod site;
 
-pub use commands::CliProgram;
+pub use commands::{CliProgram, SuppliedInputs};
 pub use daemon::Dialer;
 pub use server::{DashboardOptions, DashboardServer};
+pub use shared::shared_handler;
 
 fn unavailable(error: impl std::error::Error + 'static) -> types::Fault {
     types::Fault::new(types::ErrorCode::Unavailable, base::chain(&error).to_string())

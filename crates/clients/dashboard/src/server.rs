@@ -1,27 +1,22 @@
 //! The dashboard's HTTP server on the loopback address. Without a session it only serves the static
 //! files.
 
-use std::io::{self, Write};
+use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use docker_api::{ApiRequest, ApiResult, Body, ErrorOrigin};
-use flate2::Compression;
-use flate2::write::GzEncoder;
-use http::{HeaderMap, HeaderValue, Request, Response, header};
-use parking_lot::Mutex;
-use serde_json::json;
+use docker_api::{ApiResult, Body};
+use http::{Request, Response};
+use serde_json::{Value as Json, json};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
-use types::{ErrorCode, Fault};
 
-use crate::allowed::{self, Read};
 use crate::auth::{SessionAuth, text};
-use crate::commands::{CliProgram, Commands};
+use crate::commands::CliProgram;
 use crate::daemon::{Daemon, Dialer};
-use crate::shells::Shells;
-use crate::{assets, unavailable};
+use crate::site::{self, Backend, Runner, Slots, Workspace};
+use crate::unavailable;
 
 pub struct DashboardOptions {
     /// Zero: any free one.
@@ -31,6 +26,8 @@ pub struct DashboardOptions {
     /// Beginning of the commands that the page shows, such as `shoal -H ssh://m1`.
     pub prefix: String,
     pub program: CliProgram,
+    /// The `Caller` of `/shoal/overview`, which older managers leave out.
+    pub caller: Json,
 }
 
 pub struct DashboardServer {
@@ -41,9 +38,8 @@ pub struct DashboardServer {
 struct Site {
     options: DashboardOptions,
     guard: SessionAuth,
-    daemon: Arc<Daemon>,
-    commands: Mutex<Commands>,
-    shells: Shells,
+    backend: Backend,
+    workspace: Workspace,
 }
 
 impl DashboardServer {
@@ -53,8 +49,11 @@ impl DashboardServer {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, options.port)).await?;
         let guard = SessionAuth::new(listener.local_addr()?.port())?;
         let daemon = Arc::new(Daemon::new(dialer));
-        let (commands, shells) = Default::default();
-        Ok(Self { listener, site: Arc::new(Site { options, guard, daemon, commands, shells }) })
+        let program = options.program.clone();
+        let runner: Runner = Box::new(move |run| Box::pin(program.clone().run(run)));
+        let backend = Backend { daemon, runner, is_shared: false };
+        let workspace = Workspace::new(Slots::new(COMMANDS_MAX, SHELLS_MAX));
+        Ok(Self { listener, site: Arc::new(Site { options, guard, backend, workspace }) })
     }
 
     /// The URL with its key. The key follows a `#`, so browsers don't send it.
@@ -94,96 +93,53 @@ impl DashboardServer {
             }));
         }
         connections.shutdown().await;
-        let _ = tokio::time::timeout(HANG_UP_TIMEOUT, self.site.shells.join()).await;
+        self.site.workspace.close_shells().await;
     }
 }
 
 impl Site {
     async fn handle(self: Arc<Self>, request: Request<Body>) -> Response<Body> {
-        let answer = self.route(request).await;
-        let mut response =
-            answer.unwrap_or_else(|fault| docker_api::error_response(&fault, ErrorOrigin::Node));
-        for (name, value) in HEADERS {
-            response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
-        }
-        response
+        site::with_security_headers(self.route(request).await)
     }
 
     async fn route(&self, request: Request<Body>) -> ApiResult {
-        let method = request.method().clone();
-        let uri = request.uri().clone();
-        let headers = request.headers().clone();
-        self.guard.check_host(&headers)?;
-        if let Some((kind, content)) = assets::find(uri.path()).filter(|_| method == "GET") {
-            let keep = if uri.path() == "/" { "no-store" } else { "max-age=31536000, immutable" };
-            let response = Response::builder().header(header::CONTENT_TYPE, kind);
-            let response = response.header(header::CACHE_CONTROL, keep).body(content);
-            return compressed(response.map_err(unavailable)?, &headers);
+        self.guard.check_host(request.headers())?;
+        if let Some(asset) = site::asset(&request) {
+            return asset;
         }
-        if method == "POST" && uri.path() == "/session" {
-            return self.open_session(&headers);
+
+        let is_session = request.uri().path() == "/session";
+        if is_session && request.method() == "POST" {
+            let (cookie, token) = self.guard.open_session(request.headers())?;
+            return site::with_cookie(self.describe_session(&token), &cookie);
         }
-        self.guard.check_session(&headers)?;
-        let mut request = ApiRequest::new(String::new(), request);
-        let absent = || Fault::new(ErrorCode::NotFound, "page not found");
-        let target = uri.path_and_query().map_or("", |target| target.as_str());
-        let segments: Vec<_> = uri.path().split('/').skip(1).collect();
-        match (method.as_str(), &segments[..]) {
-            ("POST", ["commands"]) => {
-                let requested = request.json().await?;
-                Ok(docker_api::json(&self.commands.lock().start(&self.options.program, requested)?))
-            }
-            ("GET", ["commands", number]) => {
-                Ok(docker_api::json(&self.commands.lock().status(number).ok_or_else(absent)?))
-            }
-            ("POST", ["shells"]) => {
-                self.shells.open(Arc::clone(&self.daemon), request.json().await?).await
-            }
-            ("POST", ["shells", id]) => self.shells.send(id, request.json().await?).await,
-            ("GET", path) => match allowed::read(path).ok_or_else(absent)? {
-                Read::Stream => self.daemon.follow(target).await,
-                Read::Whole => compressed(self.daemon.send(target, None).await?, &headers),
-            },
-            _ => Err(absent()),
+
+        self.guard.check_session(request.headers())?;
+        if is_session && request.method() == "GET" {
+            return Ok(self.describe_session(text(request.headers(), "shoal-token")));
         }
+        if is_session && request.method() == "DELETE" {
+            self.guard.close_session().map_err(unavailable)?;
+            return Ok(docker_api::no_content());
+        }
+        self.workspace.route(&self.backend, request).await
     }
 
-    fn open_session(&self, headers: &HeaderMap) -> ApiResult {
-        let (cookie, token) = self.guard.open_session(headers)?;
-        let DashboardOptions { title, prefix, .. } = &self.options;
-        let mut response =
-            docker_api::json(&json!({ "token": token, "title": title, "prefix": prefix }));
-        response.headers_mut().insert(header::SET_COOKIE, cookie.parse().map_err(unavailable)?);
-        Ok(response)
+    fn describe_session(&self, token: &str) -> Response<Body> {
+        let DashboardOptions { title, prefix, caller, .. } = &self.options;
+        docker_api::json(&json!({
+            "token": token,
+            "title": title,
+            "prefix": prefix,
+            "shared": false,
+            "name": caller["Name"].as_str().unwrap_or_default(),
+            "role": caller["Role"].as_str().unwrap_or("admin"),
+            "stacks": caller["Stacks"],
+        }))
     }
 }
 
-/// For a port that is forwarded to another machine.
-fn compressed(response: Response<impl AsRef<[u8]>>, requested: &HeaderMap) -> ApiResult {
-    let (mut head, content) = response.into_parts();
-    head.headers.remove(header::CONTENT_LENGTH);
-    head.headers.remove(header::TRANSFER_ENCODING);
-    if !text(requested, "accept-encoding").contains("gzip") {
-        return Ok(Response::from_parts(head, docker_api::full(content.as_ref().to_vec())));
-    }
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::new(2));
-    let bytes = encoder.write_all(content.as_ref()).and_then(|()| encoder.finish());
-    head.headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    Ok(Response::from_parts(head, docker_api::full(bytes.map_err(unavailable)?)))
-}
-
-const HEADERS: [(&str, &str); 6] = [
-    (
-        "content-security-policy",
-        "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
-         object-src 'none'; require-trusted-types-for 'script'",
-    ),
-    ("cache-control", "no-store"),
-    ("cross-origin-opener-policy", "same-origin"),
-    ("cross-origin-resource-policy", "same-origin"),
-    ("referrer-policy", "no-referrer"),
-    ("x-content-type-options", "nosniff"),
-];
+const COMMANDS_MAX: usize = 16;
+const SHELLS_MAX: usize = 16;
 const CONNECTIONS_MAX: usize = 128;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-const HANG_UP_TIMEOUT: Duration = Duration::from_secs(3);

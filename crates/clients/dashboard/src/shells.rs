@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use tokio_stream::wrappers::ReceiverStream;
@@ -62,12 +62,9 @@ impl Shells {
         &self,
         daemon: Arc<Daemon>,
         OpenRequest { task, size }: OpenRequest,
+        slot: OwnedSemaphorePermit,
     ) -> ApiResult {
         self.inputs.lock().retain(|_, input| !input.is_closed());
-        if self.inputs.lock().len() >= SHELLS_MAX {
-            let message = format!("{SHELLS_MAX} shells are already open: close one first");
-            return Err(Fault::new(ErrorCode::Unavailable, message));
-        }
         let size = Size::clamped(size);
         let exec = json!({
             "AttachStdin": true, "AttachStdout": true, "AttachStderr": true, "Tty": true,
@@ -86,7 +83,10 @@ impl Shells {
         let shell = Shell { daemon, task, id, pid, screen: Screen::new(size), inputs, frames };
         let mut running = self.running.lock();
         while running.try_join_next().is_some() {}
-        running.spawn(shell.run(stream));
+        running.spawn(async move {
+            shell.run(stream).await;
+            drop(slot);
+        });
         Ok(docker_api::json_lines(ReceiverStream::new(output)))
     }
 
@@ -186,6 +186,5 @@ async fn read_pid(stream: &mut BufReader<HijackedStream>) -> Result<u32, Fault> 
 }
 
 const START: &str = "echo $$; command -v bash >/dev/null && exec bash; exec sh";
-const SHELLS_MAX: usize = 16;
 const KEYS_BYTES_MAX: usize = 64 << 10;
 const FRAME_PERIOD: Duration = Duration::from_millis(25);

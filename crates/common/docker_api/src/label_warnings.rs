@@ -23,7 +23,7 @@ const ON_VOLUMES: &str = "
 const ON_NODES: &str = "builder drain-deadline floating-ip relay site web";
 const ON_CLUSTERS: &str = "
     acme-eab acme-email acme-profile acme-url
-    api-name floating-ips remove-down-nodes traefik-constraint traefik-labels
+    api-name dashboard floating-ips remove-down-nodes traefik-constraint traefik-labels
     traefik-file traefik-middlewares worker-images cluster-name
 ";
 const SET_BY_SHOAL: &str = "

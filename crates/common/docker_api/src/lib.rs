@@ -6,6 +6,7 @@
 
 mod client;
 mod client_stream;
+pub mod dashboard;
 mod decode;
 pub mod detach_keys;
 mod error;
@@ -39,7 +40,7 @@ pub use request::ApiRequest;
 pub use response::{
     Body, BodyError, WARNING_HEADER, boxed, created, empty, full, json, json_lines, json_lines_as,
     json_lines_content_type, list, no_content, pruned, read_body, read_body_limited, stream, text,
-    with_warning,
+    until, with_warning,
 };
 pub use serve::{is_grpc, serve};
 

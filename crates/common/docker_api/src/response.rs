@@ -46,6 +46,11 @@ where
     body.map_err(Into::into).boxed_unsync()
 }
 
+/// Ends a body early when `end` finishes.
+pub fn until(body: Body, end: impl Future<Output = ()> + Send + 'static) -> Body {
+    StreamBody::new(http_body_util::BodyStream::new(body).take_until(end)).boxed_unsync()
+}
+
 pub fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }

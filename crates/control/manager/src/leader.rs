@@ -131,6 +131,11 @@ impl LeaderClient {
         Ok(Self { store, tls, channel: Arc::default(), pool, given_up: Arc::default() })
     }
 
+    #[must_use]
+    pub fn own_raft_id(&self) -> u64 {
+        self.store.raft_id()
+    }
+
     /// Address of the last known leader.
     #[must_use]
     pub fn address(&self) -> Option<String> {

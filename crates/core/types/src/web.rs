@@ -37,7 +37,7 @@ pub use self::parts::{
     ANY_HOST, EntryPoints, Passthrough, ProxyRoute, RouteTarget, WebChanges, WebPart, key_id,
 };
 pub use self::settings::{
-    ACME_EAB, ACME_EMAIL, ACME_PROFILE, ACME_URL, API_NAME, PerCa, TRAEFIK_CONSTRAINT,
+    ACME_EAB, ACME_EMAIL, ACME_PROFILE, ACME_URL, API_NAME, DASHBOARD, PerCa, TRAEFIK_CONSTRAINT,
     TRAEFIK_FILE, TRAEFIK_LABELS, TRAEFIK_MIDDLEWARES, WebSettings,
 };
 pub use self::traefik::file::{TlsOptions, TraefikFile};

@@ -43,6 +43,9 @@ pub(crate) struct Global {
     #[arg(short = 'H', long, env = "SHOAL_HOST", value_name = "URL")]
     #[arg(default_value = DEFAULT_HOST, hide_env_values = true)]
     pub(crate) host: String,
+    /// Use only the files and variables that the dashboard writes to standard input
+    #[arg(long, hide = true)]
+    pub(crate) supplied_inputs: bool,
 }
 
 #[derive(Subcommand, Debug)]

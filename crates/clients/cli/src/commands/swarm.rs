@@ -172,6 +172,9 @@ pub(crate) struct Settings {
     /// this off
     #[arg(long, value_name = "NAME")]
     pub(crate) api_name: Option<String>,
+    /// Whether the managers serve the dashboard at /ui/ under --api-name [default: off]
+    #[arg(long, value_name = "MODE", value_parser = ["on", "off"])]
+    pub(crate) dashboard: Option<String>,
     /// Whether services' Traefik labels are read as routes [default: off]
     #[arg(long, value_name = "MODE", value_parser = ["on", "off"])]
     pub(crate) traefik_labels: Option<String>,
@@ -214,10 +217,11 @@ impl Settings {
             && self.web_labels().iter().all(|(_, value)| value.is_none())
     }
 
-    fn web_labels(&self) -> [(&'static str, Option<&String>); 10] {
+    fn web_labels(&self) -> [(&'static str, Option<&String>); 11] {
         [
             (types::labels::CLUSTER_NAME, self.cluster_name.as_ref()),
             (types::web::API_NAME, self.api_name.as_ref()),
+            (types::web::DASHBOARD, self.dashboard.as_ref()),
             (types::web::TRAEFIK_LABELS, self.traefik_labels.as_ref()),
             (types::web::TRAEFIK_CONSTRAINT, self.traefik_constraint.as_ref()),
             (types::web::TRAEFIK_FILE, self.traefik_file.as_ref()),

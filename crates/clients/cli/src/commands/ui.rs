@@ -24,9 +24,11 @@ pub(crate) struct Ui {
 
 /// `url` is the host as the user has written it.
 pub(super) async fn run(host: Host, url: String, args: &Ui) -> Result<(), CliError> {
+    let (title, caller) = manager_and_caller(&host).await?;
     let options = dashboard::DashboardOptions {
         port: args.port,
-        title: manager_name(&host).await?,
+        title,
+        caller,
         prefix: if url == DEFAULT_HOST { "shoal".to_owned() } else { format!("shoal -H {url}") },
         program: dashboard::CliProgram { path: own_executable()?, host: url },
     };
@@ -69,14 +71,16 @@ fn own_executable() -> std::io::Result<PathBuf> {
     std::env::current_exe()
 }
 
-async fn manager_name(host: &Host) -> Result<String, CliError> {
+async fn manager_and_caller(host: &Host) -> Result<(String, serde_json::Value), CliError> {
     let mut daemon = connect(host).await?;
-    daemon.get_raw("/shoal/overview").await.map_err(|error| match error.is_not_found() {
+    let overview = daemon.get_raw("/shoal/overview").await;
+    let overview = overview.map_err(|error| match error.is_not_found() {
         true => CliError::failed("the managers run a release that does not support the dashboard")
             .hint("upgrade the managers"),
         false => error,
     })?;
-    Ok(daemon.get_raw("/info").await?["Name"].as_str().unwrap_or("Shoal").to_owned())
+    let name = daemon.get_raw("/info").await?["Name"].as_str().unwrap_or("Shoal").to_owned();
+    Ok((name, overview["Caller"].clone()))
 }
 
 async fn open_browser(link: &str) {

@@ -5,6 +5,8 @@ use crate::{ClusterSpec, Fault, limits};
 
 /// The host name under which the managers serve the API to callers with a token.
 pub const API_NAME: &str = "shoal.api-name";
+/// `on`: the managers serve the dashboard at the API's host name.
+pub const DASHBOARD: &str = "shoal.dashboard";
 /// `on`: services' Traefik labels are read.
 pub const TRAEFIK_LABELS: &str = "shoal.traefik-labels";
 /// The `LABEL=VALUE` pairs, separated by commas, that mark the services of the public Traefik.
@@ -27,6 +29,7 @@ const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WebSettings {
     pub api_name: Option<String>,
+    pub has_dashboard: bool,
     /// In the order in which they are tried. There is always at least one.
     pub acme_urls: Vec<String>,
     pub acme_email: Option<String>,
@@ -76,6 +79,7 @@ impl ClusterSpec {
         let middlewares = self.labels.get(TRAEFIK_MIDDLEWARES).map_or("", String::as_str);
         WebSettings {
             api_name: self.labels.get(API_NAME).and_then(|name| parse_host(name).ok()),
+            has_dashboard: self.labels.get(DASHBOARD).is_some_and(|value| value == "on"),
             acme_urls: urls.split(',').map(|url| url.trim().to_owned()).collect(),
             acme_email: self.labels.get(ACME_EMAIL).cloned(),
             acme_eab: PerCa(self.labels.get(ACME_EAB).cloned().unwrap_or_default()),
@@ -100,7 +104,13 @@ impl ClusterSpec {
             let problem = match label.as_str() {
                 API_NAME if value.starts_with('*') => Some("cannot be a wildcard".to_owned()),
                 API_NAME => parse_host(value).err(),
-                TRAEFIK_LABELS => {
+                DASHBOARD if level < limits::WEB_SAFETY_LEVEL => {
+                    return Err(crate::validate::needs_upgrade("--dashboard"));
+                }
+                DASHBOARD if value == "on" && !self.labels.contains_key(API_NAME) => {
+                    Some("needs a host name: set --api-name, or use --dashboard off".to_owned())
+                }
+                TRAEFIK_LABELS | DASHBOARD => {
                     (value != "on" && value != "off").then(|| format!("`{value}`: use on or off"))
                 }
                 TRAEFIK_CONSTRAINT => parse_constraints(value).is_none().then(|| {
@@ -139,4 +149,21 @@ fn parse_constraints(list: &str) -> Option<Vec<(String, String)>> {
         is_valid.then(|| (label.trim().to_owned(), value.trim().to_owned()))
     };
     list.split(',').map(parse).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_dashboard_needs_an_api_name_and_upgraded_managers() {
+        let mut spec = ClusterSpec::default();
+        assert!(!spec.web_settings().has_dashboard);
+        spec.labels.insert(DASHBOARD.into(), "on".into());
+        assert!(spec.validate_web_settings(5).is_err());
+
+        spec.labels.insert(API_NAME.into(), "api.example.com".into());
+        assert!(spec.validate_web_settings(4).is_err());
+        assert!(spec.validate_web_settings(5).is_ok() && spec.web_settings().has_dashboard);
+    }
 }

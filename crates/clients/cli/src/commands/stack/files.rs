@@ -104,6 +104,7 @@ impl StackReader {
     pub(super) fn load(&self) -> Result<Project, CliError> {
         let mut project = self.load_as_written()?;
         crate::decryption::reject_encrypted_documents(&project)?;
+        crate::supplied_inputs::check_mounts(&project)?;
         project.warnings.iter().for_each(|warning| eprintln!("WARNING: {warning}"));
         compose_files::warn_of_fields(&project, DeployTarget::Stack);
 

@@ -2,7 +2,6 @@
 //! without losing any value that came from there.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use compose::{Project, YamlNode, YamlValue};
 use serde_json::Value as Json;
@@ -60,7 +59,7 @@ pub(super) async fn keep_missing(
 fn missing_content(project: &Project, node: &YamlNode) -> Option<String> {
     let file = node["file"].text();
     let variable = node["environment"].text();
-    if !file.is_empty() && matches!(Path::new(file).try_exists(), Ok(false)) {
+    if !file.is_empty() && crate::compose_files::is_missing(file) {
         return Some(format!("file {}", relative_name(project, file)));
     }
     let is_unset = !variable.is_empty() && !project.environment.contains_key(variable);

@@ -27,7 +27,7 @@ pub(crate) fn resolve(entry: &str) -> Option<String> {
     if entry.contains('=') {
         return Some(entry.to_owned());
     }
-    std::env::var(entry).ok().map(|value| format!("{entry}={value}"))
+    crate::compose_files::process_environment().get(entry).map(|value| format!("{entry}={value}"))
 }
 
 /// The variables in the file `path`.
