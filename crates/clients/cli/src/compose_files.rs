@@ -137,7 +137,7 @@ pub(crate) fn read_file(path: &str) -> Result<Option<Vec<u8>>, String> {
     if let Some(inputs) = supplied_inputs::get() {
         let content = supplied_inputs::file(inputs, path);
         if content.is_some() || !path.ends_with("/-") {
-            return Ok(content.map(<[u8]>::to_vec));
+            return content.map(|it| crate::decryption::decrypt(path, it.to_vec())).transpose();
         }
     }
 
