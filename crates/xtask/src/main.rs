@@ -38,7 +38,7 @@ enum Chore {
     },
     /// Generate the command line reference from the definitions in clients/cli
     Docs {
-        /// Only check that the generated file is up to date
+        /// Only check that the generated files are up to date
         #[arg(long)]
         check: bool,
     },

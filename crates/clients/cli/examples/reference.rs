@@ -1,4 +1,4 @@
-//! Prints the command line reference; `cargo xtask docs` writes it to its file.
+//! Prints the command line reference; `cargo xtask docs` splits it into pages.
 
 fn main() {
     let build = cli::BuildInfo { version: env!("CARGO_PKG_VERSION"), commit: "" };

@@ -7,19 +7,27 @@ use std::path::Path;
 use anyhow::{Context, Result};
 
 use super::Finding;
+use super::links::collect_files;
 
 pub(super) fn check(root: &Path) -> Result<Vec<Finding>> {
-    let read = |path: &str| {
-        std::fs::read_to_string(root.join(path)).with_context(|| format!("cannot read {path}"))
+    let read = |path: &Path| {
+        std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
     };
-    let problems = differences(&read(ROUTE_TABLE)?, &read(REFERENCE)?);
+    let mut pages = Vec::new();
+    collect_files(root, &root.join(REFERENCE), &mut pages)?;
+    let mut reference = String::new();
+    for page in &pages {
+        reference.push_str(&read(page)?);
+    }
+
+    let problems = differences(&read(&root.join(ROUTE_TABLE))?, &reference);
     Ok(problems.into_iter().map(|text| Finding::whole(Path::new(REFERENCE), text)).collect())
 }
 
 fn differences(table: &str, reference: &str) -> Vec<String> {
     let served: BTreeSet<String> = table.split(".on(").skip(1).filter_map(served_route).collect();
     let documented: BTreeSet<String> =
-        reference.split("\n### `").skip(1).filter_map(documented_route).collect();
+        reference.split("\n## `").skip(1).filter_map(documented_route).collect();
     let missing = served.difference(&documented).map(|route| format!("describe {route}"));
     let stale = documented.difference(&served).map(|route| format!("there is no route {route}"));
     missing.chain(stale).collect()
@@ -50,7 +58,7 @@ fn documented_route(section: &str) -> Option<String> {
 }
 
 const ROUTE_TABLE: &str = "crates/api/api/src/routes.rs";
-const REFERENCE: &str = "docs/reference/api.md";
+const REFERENCE: &str = "docs/reference/api";
 
 #[cfg(test)]
 mod tests {
@@ -65,7 +73,7 @@ mod tests {
             Deploy,
             volumes::relocate,
         )"#;
-    const PAGE: &str = "# API\n\n### `POST /shoal/volumes/{name}/move`\n\n\
+    const PAGE: &str = "# API\n\n## `POST /shoal/volumes/{name}/move`\n\n\
                         Permission: deploy. Served by: the leader.\n";
 
     #[test]
