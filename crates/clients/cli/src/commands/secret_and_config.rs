@@ -62,6 +62,9 @@ pub(crate) struct Update {
     /// File to read the content from, or - for standard input
     #[arg(value_name = "FILE")]
     pub(crate) file: String,
+    /// Change nothing unless its `Version.Index` still has this value
+    #[arg(long, value_name = "N")]
+    pub(crate) if_version: Option<u64>,
     #[command(flatten)]
     pub(crate) waiting: Waiting,
 }
@@ -138,7 +141,8 @@ async fn update(daemon: &mut Daemon, kind: &str, args: &Update) -> Result<(), Cl
     let known: SecretOrConfigObject =
         daemon.get(&format!("/{kind}s/{}", percent_encode(&args.name))).await?;
     let spec = SecretOrConfigRequest { data: Some(content(&args.file)?), ..known.spec };
-    let path = format!("/{kind}s/{}/update?version={}", known.id, known.version.index);
+    let version = args.if_version.unwrap_or(known.version.index);
+    let path = format!("/{kind}s/{}/update?version={version}", known.id);
     let mut users: Vec<docker_api::object::Service> = Vec::new();
     if !args.waiting.detach {
         users = daemon.get("/services").await?;
