@@ -3,6 +3,7 @@
 import { changeButton, rollBack, runJob } from './changes.js';
 import { h } from './dom.js';
 import { href, localTimes, number } from './format.js';
+import { isAdmin, mayDeploy, seesCluster } from './roles.js';
 import { update, use } from './store.js';
 import { command, prose } from './widgets.js';
 
@@ -15,13 +16,17 @@ const WARNINGS = new Set([
 ]);
 
 /** @param {import('./changes.js').Change} change */
-const changeStep = (change) => [command(change.words()), changeButton(change, 'primary')];
+const changeStep = (change) => mayDeploy() && [command(change.words()), changeButton(change, 'primary')];
 /** @type {(label: string, link: string) => Child} */
 const linkStep = (label, link) => h('a.button', { href: link }, label);
 
 /** @param {Problem} problem */
 function linkOf({ ObjectType, Object, ObjectID }) {
   if (ObjectType === 'service') return href('services', Object);
+  if (ObjectType === 'stack') return href('stacks', Object);
+  if (ObjectType === 'certificate') return href('web');
+  if (isAdmin() && ['token', 'alert'].includes(ObjectType)) return href('admin', `${ObjectType}s`);
+  if (!seesCluster()) return href('stacks');
   if (ObjectType === 'node') return href('nodes', ObjectID);
   return href(ObjectType === 'volume' ? 'volumes' : 'nodes');
 }

@@ -1,25 +1,64 @@
-// Requests to `shoal ui`.
+// The session, and requests to the dashboard's server.
 
-/** @type {{ token: string, title: string, prefix: string }} */
-export const session = { token: '', title: 'Shoal', prefix: 'shoal', ...JSON.parse(localStorage.session ?? '{}') };
+/** Managers serve the dashboard under /ui/, and `shoal ui` serves it at the root. */
+export const isShared = location.pathname.endsWith('/ui/');
+const SESSION_TIMEOUT_MS = 30_000;
+
+/** `token` protects against CSRF. The API token is never stored in the browser. @type {Session} */
+export const session = { token: '', title: 'Shoal', prefix: 'shoal', name: '', role: 'admin', stacks: null, ...JSON.parse(localStorage.session ?? '{}') };
+
+/** @param {Partial<Session>} next */
+function adopt(next) {
+  // One person's drafts and data must not be shown to the next.
+  if (session.name && next.name !== session.name) {
+    session.token = '';
+    location.reload();
+  } else Object.assign(session, next);
+  dispatchEvent(new Event('session'));
+}
+
+// All tabs share one cookie, so they must share its session too.
+addEventListener('storage', ({ key, newValue }) => key === 'session' && adopt(JSON.parse(newValue ?? '{}')));
+
+/** @param {string} key An API token, or the key from the link of `shoal ui`. */
+export async function signIn(key) {
+  const answer = await request('/session', { method: 'POST', headers: { 'shoal-key': key }, signal: AbortSignal.timeout(SESSION_TIMEOUT_MS) });
+  const next = await answer.json();
+  localStorage.session = JSON.stringify(next);
+  adopt(next);
+}
+
+export async function signOut() {
+  await request('/session', { method: 'DELETE', signal: AbortSignal.timeout(SESSION_TIMEOUT_MS) });
+  localStorage.removeItem('session');
+  adopt({});
+}
 
 /** Trades the key in the address, if there is one, for a session. */
 export async function openSession() {
   const key = location.hash.match(/^#key=([\w-]+)$/)?.[1];
   if (!key) return;
   history.replaceState(null, '', '#/');
-  const answer = await fetch('/session', { method: 'POST', headers: { 'shoal-key': key } });
-  if (answer.ok) localStorage.session = JSON.stringify(Object.assign(session, await answer.json()));
+  // A link must not sign anyone in to a shared dashboard. After a wrong key, the next request says what to do.
+  if (!isShared) await signIn(key).catch(() => {});
 }
 
-/** A GET, or a POST of `body`; a refusal is thrown. @param {string} path @param {{ body?: object, signal?: AbortSignal }} options */
-export async function request(path, { body, signal } = {}) {
-  const headers = { 'shoal-token': session.token, 'content-type': 'application/json' };
-  const answer = await fetch(path, { method: body ? 'POST' : 'GET', headers, body: JSON.stringify(body), signal }).catch(() => {
-    throw new Error(signal?.aborted ? 'the request timed out' : '`shoal ui` is not responding: start it again');
+/**
+ * Sends a GET, or a POST if there is a body. An error response is thrown, with its status as the cause.
+ * @param {string} path @param {{ body?: object, signal?: AbortSignal, method?: string, headers?: Record<string, string> }} options
+ */
+export async function request(path, { body, signal, method = body ? 'POST' : 'GET', headers } = {}) {
+  const { token } = session;
+  headers = { 'shoal-token': token, 'content-type': 'application/json', ...headers };
+  const answer = await fetch(`.${path}`, { method, headers, body: JSON.stringify(body), signal }).catch(() => {
+    throw new Error(signal?.aborted ? 'the request timed out' : isShared ? 'the cluster is not responding' : '`shoal ui` is not responding: start it again');
   });
-  if (!answer.ok) throw new Error((await answer.json()).message);
-  return answer;
+  if (answer.ok) return answer;
+
+  if (isShared && answer.status === 401 && token === session.token) adopt({ ...session, token: '' });
+  // A proxy's error page is not JSON.
+  const { message } = await answer.json().catch(() => ({}));
+  throw new Error(message ?? `the server responded with status ${answer.status}`, { cause: answer.status });
 }
 
 /** @param {Response} answer */

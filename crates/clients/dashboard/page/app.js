@@ -1,23 +1,42 @@
 // The frame of every screen, and the way from an address to its screen.
 
-import { openSession, session } from './api.js';
+import { isShared, openSession, session } from './api.js';
 import { changeViews } from './changes.js';
-import { deploy } from './deploy.js';
 import { h, render } from './dom.js';
 import { followEvents } from './events.js';
 import { byName, compare, href } from './format.js';
 import { nodes } from './nodes.js';
 import { overview } from './overview.js';
-import { networks, secrets, volumes } from './resources.js';
+import { isAdmin, mayDeploy, seesCluster } from './roles.js';
 import { search } from './search.js';
 import { serviceScreen } from './service.js';
+import { account, signInScreen } from './signin.js';
 import { invalidate, load, mount, redraw, staleAge } from './store.js';
-import { web } from './web.js';
-import { heading, prose, staleWarning, warning } from './widgets.js';
+import { heading, lazy, prose, staleWarning, warning } from './widgets.js';
 
-/** @type {Map<string, (cluster: Cluster, ...parts: string[]) => Child>} */
-const SCREENS = new Map(Object.entries({ '': overview, services: serviceScreen, nodes, networks, web, volumes, secrets, deploy }));
-const MENU = [['', 'Overview'], ['nodes', 'Nodes'], ['networks', 'Networks'], ['web', 'Web'], ['volumes', 'Volumes'], ['secrets', 'Secrets']];
+/** @typedef {(cluster: Cluster, ...parts: string[]) => Child} View */
+
+/** @type {<K extends string>(name: K, source: () => Promise<Record<NoInfer<K>, View>>) => View} */
+const deferred = (name, source) => (...args) => lazy(source, (module) => module[name](...args));
+
+/** A screen with a `label` is in the menu. `under` names the entry to highlight for the others.
+ * @type {{ id: string, label?: string, under?: string, needs?: () => boolean, view: View }[]} */
+const SCREENS = [
+  { id: '', label: 'Overview', view: overview },
+  { id: 'stacks', label: 'Stacks', view: deferred('stacks', () => import('./stacks.js')) },
+  { id: 'deploy', under: 'stacks', needs: mayDeploy, view: deferred('deploy', () => import('./deploy.js')) },
+  { id: 'services', view: serviceScreen },
+  { id: 'nodes', label: 'Nodes', needs: seesCluster, view: nodes },
+  { id: 'containers', under: 'nodes', needs: isAdmin, view: deferred('containers', () => import('./host.js')) },
+  { id: 'images', under: 'nodes', needs: isAdmin, view: deferred('images', () => import('./host.js')) },
+  { id: 'networks', label: 'Networks', view: deferred('networks', () => import('./resources.js')) },
+  { id: 'web', label: 'Web', view: deferred('web', () => import('./web.js')) },
+  { id: 'volumes', label: 'Volumes', needs: seesCluster, view: deferred('volumes', () => import('./volumes.js')) },
+  { id: 'secrets', label: 'Secrets', view: deferred('secrets', () => import('./resources.js')) },
+  { id: 'configs', under: 'secrets', needs: mayDeploy, view: deferred('configScreen', () => import('./edit-config.js')) },
+  { id: 'admin', label: 'Admin', needs: isAdmin, view: deferred('admin', () => import('./admin.js')) },
+];
+const screenOf = (/** @type {string} */ section) => SCREENS.find(({ id }) => id === section);
 const root = document.documentElement;
 let hasNavigated = false;
 
@@ -53,14 +72,18 @@ const header = (section, cluster) =>
   h('header', {},
     h('button.skip', { onclick: () => document.querySelector('main')?.focus() }, 'Skip to content'),
     h('a.brand', { href: '#/' }, h('span.fish'), session.title),
-    h('nav.menu', { 'aria-label': 'Main' }, MENU.map(([id, label]) => h('a', { href: href(id), 'aria-current': id === section && 'page' }, label))),
+    h('nav.menu', { 'aria-label': 'Main' }, SCREENS.map(({ id, label, needs }) => label && needs?.() !== false &&
+      h('a', { href: href(id), 'aria-current': id === (screenOf(section)?.under ?? section) && 'page' }, label))),
     search(cluster), h('button.theme', { 'aria-label': 'Switch between light and dark', onclick: toggleTheme }));
 
 /** @param {Remote<Cluster>} cluster @param {string[]} path */
 function content(cluster, [section, ...parts]) {
   const { value, error, headers } = cluster;
-  if (!value) return error ? heading('No connection', prose(error)) : h('p.note', { 'aria-busy': 'true' }, 'Loading…');
-  followEvents();
+  if (!value) return error ? heading(cluster.isDenied ? 'No access' : 'No connection', prose(error)) : h('p.note', { 'aria-busy': 'true' }, 'Loading…');
+  if (seesCluster()) followEvents();
+  const screen = screenOf(section);
+  if (screen?.needs?.() === false) return heading('No access', "Your token doesn't allow this screen. Choose another from the menu.");
+
   const isLeaderless = headers?.get('shoal-leader') === 'none';
   const isStale = staleAge(cluster) !== undefined;
   return [
@@ -68,7 +91,7 @@ function content(cluster, [section, ...parts]) {
     warning(isLeaderless && 'The swarm has no leader, so this view may be out of date and changes will fail. Bring a majority of the managers back online.'),
     section === '' && (isStale || isLeaderless)
       ? overview(value, 'The cluster is not responding')
-      : SCREENS.get(section)?.(value, ...(section ? parts : [])) ?? heading('Page not found', 'Choose a page from the menu.'),
+      : screen?.view(value, ...(section ? parts : [])) ?? heading('Page not found', 'Choose a page from the menu.'),
   ];
 }
 
@@ -79,19 +102,25 @@ function created(main) {
   scrollTo(0, 0);
 }
 
-function draw() {
+function signedInPage() {
   const [cluster, path] = [load('/shoal/overview', { prepare }), route()];
   const isOutdated = staleAge(cluster) !== undefined || cluster.headers?.get('shoal-leader') === 'none';
-  render(/** @type {Element} */ (document.getElementById('app')), [
+  return [
     header(path[0], cluster.value),
     h('main', { key: path.slice(0, 2).join('/'), class: isOutdated && 'stale', tabindex: -1, created }, content(cluster, path)),
+    isShared && account(),
     changeViews(),
-  ]);
+  ];
+}
+
+function draw() {
+  render(/** @type {Element} */ (document.getElementById('app')), isShared && !session.token ? [signInScreen()] : signedInPage());
   document.title = `${document.querySelector('h1')?.textContent ?? 'Shoal'} – ${session.title}`;
 }
 
 root.dataset.theme = localStorage.theme ?? '';
 await openSession();
+addEventListener('session', redraw);
 addEventListener('resize', redraw);
 document.addEventListener('visibilitychange', redraw);
 addEventListener('hashchange', async () => {

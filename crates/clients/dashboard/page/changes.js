@@ -2,8 +2,9 @@
 
 import { messageOf, request, sleep } from './api.js';
 import { h } from './dom.js';
+import { mayRun } from './roles.js';
 import { lastChange } from './spec.js';
-import { invalidate, update } from './store.js';
+import { invalidate, update, use } from './store.js';
 import { bound, command, commandLine, pairs, warning } from './widgets.js';
 
 /**
@@ -14,29 +15,39 @@ import { bound, command, commandLine, pairs, warning } from './widgets.js';
  * @property {() => Child} effect
  * @property {string} result
  * @property {string} [next] The screen to go to once the object is gone.
+ * @property {string} [label] The text of its button and the title of its form, if the verb isn't enough.
+ * @property {() => string} [input] Standard input, for values that must not be on the command line.
+ * @property {RegExp} [copies] The part of the output to offer for copying.
  * @property {Run} [run]
  */
 
 /** @type {{ open?: Change, ended?: Change }} */
 const state = {};
 
-/** Runs a command of `shoal`, and keeps `run` current. @param {Run} run @param {string[]} words */
-export async function execute(run, words, input = '') {
+/** Runs a command of `shoal`, and keeps `run` current. @param {Run} run @param {string[]} words @param {Inputs} inputs
+ * @param {() => Promise<void>} [refresh] Runs before the result is shown. */
+export async function execute(run, words, inputs, refresh) {
+  let number;
   try {
-    const number = await (await request('/commands', { body: { words, input } })).json();
+    number = await (await request('/commands', { body: { words, ...inputs } })).json();
     while (run.code === null) {
       await sleep(200);
-      update(run, await (await request(`/commands/${number}`)).json());
+      const status = await (await request(`/commands/${number}`)).json();
+      if (status.code !== null) await refresh?.();
+      update(run, status);
     }
   } catch (error) {
-    update(run, { code: 1, output: `${run.output}${messageOf(error)}` });
+    update(run, { code: 1, isUnknown: number !== undefined, output: `${run.output}${messageOf(error)}` });
   }
   invalidate();
 }
 
 /** @type {(verb: string, name: string, words: string[], effect: string, result: string) => Change} */
-const simple = (verb, name, words, effect, result) =>
+export const simple = (verb, name, words, effect, result) =>
   ({ verb, name, words: () => words, effect: () => h('p', {}, effect), result: `${name} ${result}.` });
+
+/** @type {(kind: string, change: Pick<Change, 'words' | 'effect'> & Partial<Change>) => Change} */
+export const creation = (kind, change) => ({ verb: 'Create', name: kind, label: `Create ${kind}`, result: `The ${kind} was created.`, ...change });
 
 /** @type {(service: Service) => Change} */
 export function scale({ Name, Replicas }) {
@@ -87,6 +98,10 @@ export const start = ({ Name }) =>
 export const remove = (kind, name, effect, next) =>
   ({ ...simple('Remove', name, [kind, 'rm', name], `${effect} This cannot be undone.`, 'was removed'), next });
 
+/** @param {string} stack */
+export const removeStack = (stack) => remove('stack', stack,
+  'All services, networks, secrets and configs in this stack will be removed. Secrets cannot be read back, and the stored files and version history are lost. Volumes are kept.');
+
 /** @param {Cluster} cluster @param {ClusterNode} node */
 export function nodeChanges(cluster, { ID, Name, Role, OnlyCopies = [] }) {
   // A machine that has joined again has its name twice.
@@ -96,6 +111,7 @@ export function nodeChanges(cluster, { ID, Name, Role, OnlyCopies = [] }) {
   const loss = OnlyCopies.length > 0 &&
     `${Name} has the only copy of ${OnlyCopies.length > 1 ? 'the volumes' : 'the volume'} ${OnlyCopies.join(', ')}. The swarm cannot use that data again unless the machine rejoins.`;
   return {
+    target,
     drain: simple('Drain', Name, [...set, 'drain', target],
       'Its tasks will move to other nodes, and it will accept no new ones. Its volumes are kept.', 'is set to drain; its page shows the remaining tasks'),
     activate: simple('Activate', Name, [...set, 'active', target], 'It will accept new tasks again.', 'is active'),
@@ -105,12 +121,12 @@ export function nodeChanges(cluster, { ID, Name, Role, OnlyCopies = [] }) {
   };
 }
 
-/** @type {(change: Change, look?: string) => VNode} */
+/** @type {(change: Change, look?: string) => Child} */
 export const changeButton = (change, look) =>
-  h('button', {
-    class: look, title: commandLine(change.words()), 'aria-label': `${change.verb} ${change.name}`,
+  mayRun(change.words()) && h('button', {
+    class: look, title: commandLine(change.words()), 'aria-label': change.label ?? `${change.verb} ${change.name}`,
     onclick: () => update(state, { open: { ...change } }),
-  }, change.verb);
+  }, change.label ?? change.verb);
 
 /** @param {Change} change */
 async function carryOut(change) {
@@ -118,31 +134,41 @@ async function carryOut(change) {
   /** @type {Run} */
   const run = { output: '', code: null };
   update(change, { run });
-  await execute(run, change.words());
+  await execute(run, change.words(), { input: change.input?.() });
   if (state.open !== change) update(state, { ended: change });
   else if (run.code === 0 && change.next) location.hash = change.next;
 }
 
 /** @type {(run: Run, result: string) => Child} */
-export const outcome = ({ code, output }, result) => [
+export const outcome = ({ code, output, isUnknown }, result) => [
   h('p.outcome', { role: 'status', class: code === null ? 'soft' : code ? 'bad' : 'ok' },
-    code === null ? 'In progress. It will continue if you leave this page.' : code ? 'The command failed.' : result),
+    code === null ? 'In progress. It will continue if you leave this page.'
+      : isUnknown ? 'The result is unknown. The command may still be running.' : code ? 'The command failed.' : result),
   output && h('div.output', { tabindex: 0, role: 'group', 'aria-label': 'Command output' }, h('pre', {}, output)),
 ];
+
+/** @param {string} text */
+function copyButton(text) {
+  const button = use('copy button', { label: 'Copy' });
+  const onclick = async () => update(button, { label: await navigator.clipboard.writeText(text).then(() => 'Copied', () => 'Cannot copy: select the text') });
+  return h('button', { type: 'button', onclick, 'aria-live': 'polite' }, button.label);
+}
 
 /** @param {Change} change */
 function dialog(change) {
   const onsubmit = (/** @type {Event} */ event) => (event.preventDefault(), carryOut(change));
   const onclick = () => document.querySelector('dialog')?.close();
+  const copied = change.run?.code === 0 && change.copies?.exec(change.run.output)?.[0];
+  const back = h('button', { type: 'button', onclick: () => update(change, { run: undefined }) }, 'Back');
   return h('dialog', {
     'aria-labelledby': 'question', onclose: () => update(state, { open: undefined }),
     created: (/** @type {HTMLDialogElement} */ element) => element.showModal(),
   },
     h('form.stack', { onsubmit },
-      h('h2', { id: 'question' }, `${change.verb} ${change.name}${change.run ? '' : '?'}`),
+      h('h2', { id: 'question' }, change.label ?? `${change.verb} ${change.name}${change.run ? '' : '?'}`),
       change.run ? outcome(change.run, change.result) : change.effect(),
       command(change.words()),
-      h('div.actions', {}, change.run
+      h('div.actions', {}, copied && copyButton(copied), Boolean(change.run?.code) && back, change.run
         ? h('button', { type: 'button', onclick, created: (/** @type {HTMLElement} */ element) => element.focus() }, 'Close')
         : [h('button', { type: 'button', onclick }, 'Cancel'),
           h('button.primary', { class: change.verb === 'Remove' && 'danger' }, change.verb)])));

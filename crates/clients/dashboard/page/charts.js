@@ -2,6 +2,7 @@
 
 import { h } from './dom.js';
 import { ago, bytes, clock, rounded } from './format.js';
+import { seesCluster } from './roles.js';
 import { load, update, use } from './store.js';
 import { loaded, panel, withoutNodes } from './widgets.js';
 
@@ -17,13 +18,13 @@ const FIGURES = [
 const choice = { span: 'day' };
 
 /** @type {(scope?: string) => Remote<Usage>} */
-export const loadUsage = (scope = '') => load(`/shoal/usage?span=${choice.span}&${scope}`, { periodic: true });
+export const loadUsage = (scope = '') => (seesCluster() ? load(`/shoal/usage?span=${choice.span}&${scope}`, { periodic: true }) : {});
 
 /** @param {Remote<Usage>} usage */
 export function charts(usage) {
   const spans = [['hour', 'Hour'], ['day', 'Day']].map(([span, label]) =>
     h('button', { 'aria-pressed': String(span === choice.span), onclick: () => update(choice, { span }) }, label));
-  return panel('Usage', h('div.switch', { role: 'group', 'aria-label': 'Time range' }, spans),
+  return seesCluster() && panel('Usage', h('div.switch', { role: 'group', 'aria-label': 'Time range' }, spans),
     h('div.usage', {}, loaded(usage, ({ Usage, Missing }) =>
       [h('div.charts', {}, FIGURES.map((figure) => chart(figure, Usage))), withoutNodes(Missing)])));
 }

@@ -1,57 +1,91 @@
 // Deploying a Compose file. Only the text whose difference is on the screen can be deployed.
 
+import { isShared, session } from './api.js';
 import { execute, outcome } from './changes.js';
 import { h } from './dom.js';
-import { update } from './store.js';
-import { bound, command, heading, panel, prose } from './widgets.js';
+import { href } from './format.js';
+import { PAIRS, STACK_NAME, checkbox, field, option, parsePairs, repeated } from './forms.js';
+import { load, update } from './store.js';
+import { command, heading, panel, prose } from './widgets.js';
+
+export const deployOptions = () => ({ variables: '', profiles: '', expires: '', prune: false });
+/** @typedef {ReturnType<typeof deployOptions>} Options */
 
 // Outside the store, so that a look at another screen does not lose the text.
-const form = { stack: '', text: '', prune: false, logins: false };
-/** @type {{ reviewed?: string, diff?: Run, deploy?: Run }} */
+const form = { stack: '', text: '', logins: false, ...deployOptions() };
+/** @type {{ reviewed?: string, version?: number, diff?: Run, deploy?: Run }} */
 const runs = {};
+
+/** @type {(verb: string, options: Options) => string[]} */
+export const optionWords = (verb, { prune, profiles, expires }) =>
+  [...option('--prune', prune), ...repeated('--profile', profiles), ...option('--expires', verb === 'deploy' && expires)];
+
+/** @param {Options} options */
+export const optionFields = (options) => [
+  h('div.columns', {},
+    field('Profiles', options, 'profiles', { hint: 'Optional, separated by commas.' }),
+    field('Expires after', options, 'expires', { hint: 'Optional, such as `3d` or `never`.' })),
+  checkbox('Remove services that are not in the file (services in inactive profiles are kept)', options, 'prune'),
+];
+
+/** @param {Options} options @param {string[]} needed */
+export const variablesField = (options, needed) => field('Variables', options, 'variables', {
+  ...PAIRS, hint: `One per line, without quotes. Values aren't stored with the file.${needed.length ? ` Enter these again: ${needed.join(', ')}.` : ''}`,
+});
 
 /** @param {'diff' | 'deploy'} verb */
 const words = (verb) => [
-  'stack', verb, '-c', '-', form.stack, ...(form.prune ? ['--prune'] : []), ...(form.logins && verb === 'deploy' ? ['--with-registry-auth'] : []),
+  'stack', verb, ...(isShared ? [form.stack, '-c', 'compose.yaml', '--keep-missing'] : ['-c', '-', form.stack]), ...optionWords(verb, form),
+  ...(verb === 'deploy' ? [...option('--with-registry-auth', form.logins), ...option('--if-version', String(runs.version ?? ''))] : []),
 ];
 
 /** @param {'diff' | 'deploy'} verb */
 function begin(verb) {
   const run = { output: '', code: null };
   update(runs, { reviewed: JSON.stringify(form), deploy: undefined, [verb]: run });
-  execute(run, words(verb), form.text);
+  const files = [{ name: 'compose.yaml', content: form.text }];
+  execute(run, words(verb), isShared ? { files, variables: parsePairs(form.variables) } : { input: form.text });
 }
 
 /** @type {Record<string, string>} */
 const TONES = { '+': 'ok', '-': 'bad', '~': 'warn' };
 
-/** @param {Run} diff */
-function review(diff) {
-  if (diff.code !== 0) return outcome(diff, '');
-  return [
-    h('pre', {}, diff.output.trimEnd().split('\n').map((line) => h('div', { class: TONES[line[0]] }, line))),
-    !runs.deploy && h('div.between', {}, command(words('deploy')), h('button.primary', { onclick: () => begin('deploy') }, `Deploy ${form.stack}`)),
-  ];
+/** Shows the output of `stack diff`, and the next step if it succeeded. @param {Run | false | undefined} diff @param {Child} next */
+export function review(diff, next) {
+  if (!diff) return h('p.soft', {}, 'Preview the changes here before you deploy them.');
+  const created = (/** @type {Element} */ element) => element.scrollIntoView({ block: 'nearest' });
+  return h('div.stack', { created, 'aria-live': 'polite' }, diff.code === 0
+    ? [h('pre', {}, diff.output.trimEnd().split('\n').map((line) => h('div', { class: TONES[line[0]] }, line))), next]
+    : outcome(diff, ''));
 }
 
 export function deploy() {
-  const onsubmit = (/** @type {Event} */ event) => (event.preventDefault(), begin('diff'));
+  /** @type {Remote<Stack[]>} */
+  const stacks = load('/shoal/stacks');
+  /** @param {Event} event */
+  function onsubmit(event) {
+    event.preventDefault();
+    // A cluster without any record may be too old to check versions.
+    runs.version = stacks.value?.find(({ Name }) => Name === form.stack)?.Version ?? (isShared || stacks.value?.length ? 0 : undefined);
+    begin('diff');
+  }
   const onchange = async (/** @type {any} */ { target }) => target.files[0] && update(form, { text: await target.files[0].text() });
-  const created = (/** @type {Element} */ element) => element.scrollIntoView({ block: 'nearest' });
   return [
-    heading('Deploy a Compose file', prose('Variables and relative paths are resolved where `shoal ui` is running.')),
+    heading('Deploy a Compose file', prose(isShared
+      ? 'The file cannot refer to other files. Create its secrets first, or take them from variables.'
+      : 'Variables and relative paths are resolved where `shoal ui` is running.')),
     h('div.halves', {},
       h('form.panel.stack.padded', { onsubmit },
-        h('label.field', {}, 'Stack name', h('input', { required: true, pattern: '[a-z0-9][a-z0-9_\\-]*', title: 'Lowercase letters, digits, - and _', ...bound(form, 'stack') })),
-        h('label.field', {}, 'Compose file', h('textarea', { required: true, rows: 14, spellcheck: 'false', ...bound(form, 'text') })),
+        field('Stack name', form, 'stack', { ...STACK_NAME, hint: session.stacks && `Your token covers ${session.stacks.join(', ')}.` }),
+        field('Compose file', form, 'text', { required: true, rows: 14, wrap: 'off' }),
         h('input', { type: 'file', accept: '.yml,.yaml', 'aria-label': 'Load from a file', onchange }),
-        h('label', {}, h('input', { type: 'checkbox', ...bound(form, 'prune') }), ' Remove services that are not in the file (services in inactive profiles are kept)'),
-        h('label', {}, h('input', { type: 'checkbox', ...bound(form, 'logins') }), ' Send my registry credentials to the nodes'),
+        isShared && variablesField(form, []), optionFields(form),
+        !isShared && checkbox('Send my registry credentials to the nodes', form, 'logins'),
         h('div.actions', {}, h('button', {}, 'Preview changes'))),
-      panel('Changes', null, h('div.stack.padded', { 'aria-live': 'polite' },
-        runs.diff && runs.reviewed === JSON.stringify(form)
-          ? h('div.stack', { created }, review(runs.diff))
-          : h('p.soft', {}, 'Preview the changes here before you deploy them.'),
+      panel('Changes', null, h('div.stack.padded', {},
+        review(runs.reviewed === JSON.stringify(form) && runs.diff, h('div.between', {}, command(words('deploy')), runs.deploy
+          ? h('a.button', { href: href('stacks', form.stack) }, 'Open the stack')
+          : h('button.primary', { onclick: () => begin('deploy') }, `Deploy ${form.stack}`))),
         runs.deploy && outcome(runs.deploy, 'The stack is deployed.')))),
   ];
 }

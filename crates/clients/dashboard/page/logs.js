@@ -1,10 +1,10 @@
 // Live logs of all tasks of a service, or of one.
 
-import { chunks, request, sleep } from './api.js';
+import { chunks, messageOf, request, sleep } from './api.js';
 import { h } from './dom.js';
 import { clock, count, href } from './format.js';
 import { keepFollowing, redraw, update, use } from './store.js';
-import { command, filterField, panel, warning } from './widgets.js';
+import { command, commandLine, filterField, panel, warning } from './widgets.js';
 
 /** @typedef {{ id: number, time: string, source: string, text: string, folded: string, view?: VNode, query?: string }} Line */
 /** `held`: the lines in sight while the reader has scrolled up.
@@ -12,6 +12,8 @@ import { command, filterField, panel, warning } from './widgets.js';
 
 const LINES_MAX = 10_000;
 const LINE_CHARS_MAX = 4000;
+const DOWNLOAD_LINES = 100_000;
+const DOWNLOAD_TIMEOUT_MS = 120_000;
 const PAGE_LINES = 150;
 const SYSTEM_STREAM = 3;
 let lastId = 0;
@@ -33,13 +35,13 @@ async function* frames(answer) {
   }
 }
 
-/** @type {(frame: string) => Line} */
-function parse(frame) {
+/** @type {(frame: string, charsMax?: number) => Line} */
+function parse(frame, charsMax = LINE_CHARS_MAX) {
   const [time, details] = frame.split(' ', 2);
   const names = new URLSearchParams(details.replaceAll(',', '&'));
   const source = `${names.get('shoal.task.name')?.split('.', 2).join('.')}@${names.get('shoal.node.name')}`;
   const whole = frame.slice(time.length + details.length + 2).replace(/\x1b\[[\d;?]*[A-Za-z]/g, '').trimEnd();
-  const text = whole.length > LINE_CHARS_MAX ? `${whole.slice(0, LINE_CHARS_MAX)}…` : whole;
+  const text = whole.length > charsMax ? `${whole.slice(0, charsMax)}…` : whole;
   return { id: ++lastId, time, source, text, folded: `${source} ${text}`.toLowerCase() };
 }
 
@@ -63,6 +65,38 @@ async function follow(log, query, signal) {
   }
   // The log of an ended task has an end, and little reason to be read again soon.
   await sleep(30_000);
+}
+
+/** @param {string} target @param {number} tail */
+async function download(target, tail) {
+  const path = `/shoal/logs?stdout=1&stderr=1&timestamps=1&details=1&target=${encodeURIComponent(target)}&tail=${tail}`;
+  const lines = [];
+  let problem = '';
+  for await (const frame of frames(await request(path, { signal: AbortSignal.timeout(DOWNLOAD_TIMEOUT_MS) }))) {
+    if (frame.stream === SYSTEM_STREAM) problem = frame.text;
+    else {
+      const { time, source, text } = parse(frame.text, Infinity);
+      lines.push(`${time} ${source} | ${text}\n`);
+    }
+  }
+
+  const url = URL.createObjectURL(new Blob(lines, { type: 'text/plain' }));
+  Object.assign(document.createElement('a'), { href: url, download: `${target}.log` }).click();
+  setTimeout(() => URL.revokeObjectURL(url), DOWNLOAD_TIMEOUT_MS);
+  if (problem) throw new Error(problem);
+}
+
+/** @param {Log} log @param {string} target @param {number} tasks */
+function downloadButton(log, target, tasks) {
+  const state = use(`download ${target}`, { isBusy: false });
+  const tail = Math.ceil(DOWNLOAD_LINES / Math.max(tasks, 1));
+  async function onclick() {
+    if (state.isBusy) return;
+    update(state, { isBusy: true });
+    await download(target, tail).catch((error) => update(log, { error: `The download is incomplete: ${messageOf(error)}` }));
+    update(state, { isBusy: false });
+  }
+  return h('button', { onclick, title: commandLine(['service', 'logs', '-t', '--tail', String(tail), target]) }, state.isBusy ? 'Downloading…' : 'Download');
 }
 
 /** @param {Line} line @param {string} query */
@@ -91,6 +125,7 @@ export function logs(service, task) {
   return panel(task ? 'Logs of one task' : 'Logs of all tasks', [
     task && h('a', { href: href('services', service.Name, 'logs') }, 'All tasks'),
     filterField('Search the log', log), h('button', { onclick: log.held ? resume : hold }, log.held ? 'Follow' : 'Pause'),
+    downloadButton(log, task || service.Name, task ? 1 : service.Desired),
   ],
     warning(log.error),
     h('div.console.log', { role: 'log', 'aria-label': 'Log', 'aria-live': 'off', tabindex: 0, onscroll, drawn, onselectstart: hold },

@@ -5,12 +5,14 @@ import { charts, loadUsage } from './charts.js';
 import { h } from './dom.js';
 import { eventTable } from './events.js';
 import { bytes, count, href, percent } from './format.js';
-import { volumeTable } from './resources.js';
+import { PAIRS, choice, field, parsePairs } from './forms.js';
+import { isAdmin } from './roles.js';
 import { load } from './store.js';
 import { table } from './table.js';
 import { explanation, taskPanel } from './tasks.js';
-import { heading, loaded, pairs, panel, tag } from './widgets.js';
+import { heading, lazy, loaded, pairs, panel, tabBar, tag } from './widgets.js';
 
+const volumesModule = () => import('./volumes.js');
 const CARDS_MAX = 8;
 const METERS = /** @type {const} */ (['Processor', 'Memory', 'Disk']);
 const meterLabel = (/** @type {string} */ field) => (field === 'Processor' ? 'CPU' : field);
@@ -53,13 +55,45 @@ export const nodeList = (cluster, usage) => panel('Nodes', null, cluster.Nodes.l
   ? nodeTable(cluster, usage)
   : h('div.cards', {}, cluster.Nodes.map((node) => card(node, usage?.Hosts[node.ID]))));
 
+/** @param {string} current */
+export const nodeTabs = (current) => isAdmin() && tabBar('Nodes', [], [['nodes', 'Nodes'], ['containers', 'Containers'], ['images', 'Images']], current);
+
+/** @returns {import('./changes.js').Change} */
+function joinCommand() {
+  const form = { role: 'worker' };
+  return {
+    verb: 'Show command', name: 'to join', label: 'Add a node', copies: /\S+ swarm join .*/,
+    result: 'Keep this command secret, because anyone who has it can join.',
+    words: () => ['swarm', 'join-token', form.role],
+    effect: () => [h('p', {}, 'Install Shoal on the new machine, then run the join command there.'), choice('Role', form, 'role', { worker: 'Worker', manager: 'Manager' })],
+  };
+}
+
+/** Only the edited labels are sent, so other people's changes to the rest are kept.
+ * @type {(node: ClusterNode, target: string) => import('./changes.js').Change} */
+function editLabels({ Name, Labels }, target) {
+  const old = Object.entries(Labels).filter((pair) => !/[\r\n]/.test(pair.join()));
+  const form = { text: old.map((pair) => pair.join('=')).join('\n') };
+  return {
+    verb: 'Save', name: `the labels of ${Name}`, label: 'Edit labels', result: 'The labels were saved.',
+    words() {
+      const now = parsePairs(form.text);
+      const added = Object.entries(now).flatMap(([key, value]) => (Labels[key] === value ? [] : ['--label-add', `${key}=${value}`]));
+      return ['node', 'update', target, ...added, ...old.flatMap(([key]) => (Object.hasOwn(now, key) ? [] : ['--label-rm', key]))];
+    },
+    effect: () => field(`Labels of ${Name}`, form, 'text', { ...PAIRS, rows: 6, hint: 'One per line. Tasks whose constraints no longer match will leave this node.' }),
+  };
+}
+
 /** @param {Cluster} cluster @param {string} [id] */
 export function nodes(cluster, id) {
   if (id) return nodeScreen(cluster, id);
   const voters = cluster.Nodes.filter((node) => node.Reachable !== null);
   const spare = voters.filter((node) => node.Reachable).length - Math.floor(voters.length / 2) - 1;
   return [
-    heading('Nodes', `${count(voters.length, 'manager')}; the swarm ${spare > 0 ? `can lose ${spare} more and keep` : 'cannot lose any without losing'} its quorum`),
+    heading('Nodes', `${count(voters.length, 'manager')}; the swarm ${spare > 0 ? `can lose ${spare} more and keep` : 'cannot lose any without losing'} its quorum`,
+      changeButton(joinCommand())),
+    nodeTabs('nodes'),
     h('div.panel', {}, nodeTable(cluster, loadUsage().value)),
   ];
 }
@@ -82,14 +116,15 @@ function pathPanel(id) {
 function nodeScreen(cluster, id) {
   const node = cluster.Nodes.find((one) => one.ID === id);
   if (!node) return heading('No such node', 'It may have been removed.');
-  const { drain, activate, retire } = nodeChanges(cluster, node);
+  const { target, drain, activate, retire } = nodeChanges(cluster, node);
   return [
     heading(node.Name, [nodeState(node), ` ${node.Role} · ${node.Address} · ${count(node.Cores, 'core')} · ${bytes(node.Memory)}`],
+      changeButton(editLabels(node, target)),
       node.Availability !== 'active' && changeButton(activate), node.Availability !== 'drain' && changeButton(drain),
       node.State === 'down' && changeButton(retire, 'danger')),
     explanation('node', node), charts(loadUsage(`node=${id}`)), taskPanel(cluster, `node=${id}`),
     cluster.Nodes.some((other) => other !== node && (other.Site !== node.Site || node.Site === 'none')) && pathPanel(id),
-    panel('Volumes', null, volumeTable(cluster, id)),
+    panel('Volumes', null, lazy(volumesModule, ({ volumeTable }) => volumeTable(cluster, id))),
     panel('Events', null, eventTable((event) => event.Actor.ID === id)),
     panel('Details', null, pairs([
       ['ID', id], ['Version', node.Version], ['Site', node.Site], ['Certificate', node.Certificate],

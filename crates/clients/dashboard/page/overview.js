@@ -1,14 +1,26 @@
 // The first screen.
 
 import { alertList, findAlerts } from './alerts.js';
-import { changeButton, remove } from './changes.js';
+import { changeButton, removeStack } from './changes.js';
 import { charts, loadUsage } from './charts.js';
 import { h } from './dom.js';
 import { bytes, count, href, rounded } from './format.js';
 import { nodeList } from './nodes.js';
+import { mayDeploy, seesCluster } from './roles.js';
 import { use } from './store.js';
 import { table } from './table.js';
 import { filterField, heading, panel, school, serviceState } from './widgets.js';
+
+/** @type {Column<Service>[]} */
+export const serviceColumns = [
+  { head: 'Service', cell: ({ Name }) => h('a.name', { href: href('services', Name) }, Name) },
+  { head: 'State', class: 'narrow', cell: serviceState },
+  { head: 'Tasks', class: 'school', cell: school },
+  { head: 'Image', class: 'soft wide', cell: ({ Image }) => Image },
+  { head: 'Ports', class: 'number wide', cell: ({ Ports }) => Ports.slice(0, 2).join(', ') + (Ports.length > 2 ? ', …' : '') },
+];
+
+export const deployLink = () => mayDeploy() && h('a.button', { href: '#/deploy' }, 'Deploy a Compose file');
 
 /** @param {Cluster} cluster */
 export function overview(cluster, trouble = '') {
@@ -18,8 +30,8 @@ export function overview(cluster, trouble = '') {
   const title = alerts.length ? `${count(alerts.length, 'problem')} need${alerts.length > 1 ? '' : 's'} attention` : 'No problems found';
   return [
     heading(trouble || title, `${count(cluster.Services.length, 'service')} with ${count(tasks, 'running task')} on ${count(cluster.Nodes.length, 'node')}`,
-      h('a.button', { href: '#/deploy' }, 'Deploy a Compose file')),
-    alertList(cluster, alerts), charts(usage), services(cluster, usage.value), nodeList(cluster, usage.value),
+      deployLink()),
+    alertList(cluster, alerts), charts(usage), services(cluster, usage.value), seesCluster() && nodeList(cluster, usage.value),
   ];
 }
 
@@ -34,21 +46,14 @@ function services(cluster, usage) {
   const figure = (head, index, text) => ({
     head, class: 'number wide', cell: ({ ID }) => (usage?.Usage.Services[ID] ? text(usage.Usage.Services[ID][index]) : '–'),
   });
-  /** @type {Column<Service>[]} */
-  const columns = [
-    { head: 'Service', cell: ({ Name }) => h('a.name', { href: href('services', Name) }, Name) },
-    { head: 'State', class: 'narrow', cell: serviceState },
-    { head: 'Tasks', class: 'school', cell: school },
-    { head: 'Image', class: 'soft wide', cell: ({ Image }) => Image },
-    { head: 'Ports', class: 'number wide', cell: ({ Ports }) => Ports.slice(0, 2).join(', ') + (Ports.length > 2 ? ', …' : '') },
-    figure('Connections/s', 2, rounded), figure('Cores', 0, rounded), figure('Memory', 1, bytes),
-  ];
+  const figures = [figure('Connections/s', 2, rounded), figure('Cores', 0, rounded), figure('Memory', 1, bytes)];
+  const columns = [...serviceColumns, ...(seesCluster() ? figures : [])];
   return panel('Services', filterField('Filter services', filter),
     table('Services', columns, rows, query ? 'No service name or image matches the filter.' : 'No services yet. Deploy a Compose file to get started.'));
 }
 
 /** @type {(stack: string, members: Service[]) => Child} */
 const banner = (stack, members) => [
-  h('b', {}, stack || 'Not in a stack'), h('small', {}, count(members.length, 'service')),
-  stack && changeButton(remove('stack', stack, 'All services, networks, secrets and configs in this stack will be removed. Secrets cannot be read back, and the version history is lost. Volumes are kept.'), 'quiet'),
+  stack ? h('a.name', { href: href('stacks', stack) }, stack) : h('b', {}, 'Not in a stack'), h('small', {}, count(members.length, 'service')),
+  stack && changeButton(removeStack(stack), 'quiet'),
 ];

@@ -1,24 +1,75 @@
-// Networks, volumes, secrets and configs.
+// Networks, secrets and configs.
 
-import { changeButton, remove } from './changes.js';
+import { changeButton, creation, remove } from './changes.js';
 import { h } from './dom.js';
-import { ago, byName } from './format.js';
-import { load } from './store.js';
+import { ago, href } from './format.js';
+import { checkbox, field, option } from './forms.js';
+import { isOwn, naming } from './ownership.js';
+import { isAdmin, mayDeploy } from './roles.js';
+import { load, update } from './store.js';
 import { table } from './table.js';
-import { heading, loaded, nodeLink, serviceLinks, tag, withoutNodes } from './widgets.js';
+import { heading, loaded, serviceLinks, tag, warning } from './widgets.js';
 
 const CONTENT_LOSS = 'Its content will be deleted, and services cannot be rolled back to a version that used it.';
 
 /** @type {Column<Named>} */
 const NAME = { head: 'Name', cell: ({ Name }) => h('span.name', {}, Name) };
 
-/** @type {(cluster: Cluster, list: 'Files' | 'Volumes', key: string) => string[]} */
-const users = (cluster, list, key) => cluster.Services.filter((service) => service[list].includes(key)).map(({ Name }) => Name);
+/** @type {(cluster: Cluster, id: string) => string[]} */
+const users = (cluster, id) => cluster.Services.filter(({ Files }) => Files.includes(id)).map(({ Name }) => Name);
 
-/** @type {(names: string[], kind: string, name: string) => Child} */
-const usersOrRemoval = (names, kind, name) => names.length
-  ? serviceLinks(names)
-  : [h('span.soft', {}, 'no service'), changeButton(remove(kind, name, `No service uses this ${kind}. ${kind === 'network' ? '' : CONTENT_LOSS}`), 'quiet')];
+/** @param {string[]} names */
+const userLinks = (names) => (names.length ? serviceLinks(names) : h('span.soft', {}, 'no service'));
+
+/** @type {(kind: string, name: string) => Child} */
+const removal = (kind, name) => changeButton(remove(kind, name, `No service uses this ${kind}. ${kind === 'network' ? '' : CONTENT_LOSS}`), 'quiet');
+
+function createNetwork() {
+  const { name, label, fields } = naming();
+  const form = { subnet: '', encrypted: false, internal: false, attachable: false };
+  return creation('network', {
+    words: () => [
+      'network', 'create', name(), '--driver', 'overlay', ...label(), ...option('--subnet', form.subnet),
+      ...option('--opt', form.encrypted && 'encrypted'), ...option('--internal', form.internal), ...option('--attachable', form.attachable),
+    ],
+    effect: () => [
+      fields(), isAdmin() && field('Subnet', form, 'subnet', { placeholder: 'automatic' }), checkbox('Encrypt traffic between nodes', form, 'encrypted'),
+      checkbox('Block traffic to and from the outside', form, 'internal'), checkbox('Let standalone containers attach', form, 'attachable'),
+    ],
+  });
+}
+
+/** @type {(kind: string, form: { content: string, isVisible: boolean }) => Child} */
+const contentField = (kind, form) => [
+  field('Content', form, 'content', { required: true, rows: 5, class: kind === 'secret' && !form.isVisible && 'masked' }),
+  kind === 'secret' && checkbox('Show what I type', form, 'isVisible'),
+];
+
+/** @param {string} kind */
+function createFile(kind) {
+  const { name, label, fields } = naming();
+  const form = { content: '', isVisible: false };
+  return creation(kind, { words: () => [kind, 'create', name(), '-', ...label()], input: () => form.content, effect: () => [fields(), contentField(kind, form)] });
+}
+
+/** @type {(secret: DataFile) => import('./changes.js').Change} */
+function replaceSecret({ ID, Name }) {
+  const form = { content: '', isVisible: false, version: '' };
+  /** @param {{ Version: { Index: number } }} secret */
+  function fields({ Version }) {
+    const version = String(Version.Index);
+    form.version ||= version;
+    return [
+      form.version !== version && [warning('This secret was changed while you were editing.'),
+        h('button', { type: 'button', onclick: () => update(form, { version }) }, 'Continue with my text')],
+      h('p', {}, 'The services that use this secret will be updated.'), contentField('secret', form),
+    ];
+  }
+  return {
+    verb: 'Replace', name: Name, result: `${Name} was replaced.`, input: () => form.content,
+    words: () => ['secret', 'update', Name, '-', ...option('--if-version', form.version)], effect: () => loaded(load(`/secrets/${ID}`), fields),
+  };
+}
 
 /** The search leads to a list of the one object that was found. @type {<T extends Named>(rows: T[], name?: string) => T[]} */
 const only = (rows, name) => (name ? rows.filter((row) => row.Name === name) : rows);
@@ -30,9 +81,10 @@ export function networks(cluster, name) {
     NAME,
     { head: 'Driver', class: 'wide', cell: ({ Driver, Encrypted }) => [Driver, ' ', Encrypted && tag('encrypted')] },
     { head: 'Subnets', class: 'soft', cell: ({ Subnets }) => Subnets.join(', ') },
-    { head: 'Used by', class: 'text', cell: ({ Ingress, Services, Name }) => (Ingress ? 'published ports' : usersOrRemoval(Services, 'network', Name)) },
+    { head: 'Used by', class: 'text', cell: ({ Ingress, Services, ID, Name }) =>
+      (Ingress ? 'published ports' : [userLinks(Services), !Services.length && isOwn('network', ID) && removal('network', Name)]) },
   ];
-  return [heading('Networks', 'Services on the same network find each other by name.'),
+  return [heading('Networks', 'Services on the same network find each other by name.', changeButton(createNetwork())),
     h('div.panel', {}, table('Networks', columns, only(cluster.Networks, name), 'No networks.'))];
 }
 
@@ -40,39 +92,17 @@ export function networks(cluster, name) {
 export function secrets(cluster, name) {
   /** @type {Column<DataFile>[]} */
   const columns = [
-    NAME,
+    { head: 'Name', cell: (file) => (file.Kind === 'config' && mayDeploy() ? h('a.name', { href: href('configs', file.Name) }, file.Name) : NAME.cell(file)) },
     { head: 'Kind', class: 'narrow', cell: ({ Kind }) => Kind },
     { head: 'Changed', class: 'soft wide', cell: ({ Updated }) => ago(cluster.Now - Updated) },
-    { head: 'Used by', class: 'text', cell: ({ ID, Kind, Name }) => usersOrRemoval(users(cluster, 'Files', ID), Kind, Name) },
+    { head: 'Used by', class: 'text', cell: ({ ID }) => userLinks(users(cluster, ID)) },
   ];
-  return [heading('Secrets and configs', 'Their content is never shown here.'),
+  /** @param {DataFile} file */
+  const actions = (file) => isOwn(file.Kind, file.ID) && [
+    file.Kind === 'secret' ? changeButton(replaceSecret(file), 'quiet') : h('a.button.quiet', { href: href('configs', file.Name), 'aria-label': `Edit ${file.Name}` }, 'Edit'),
+    !users(cluster, file.ID).length && removal(file.Kind, file.Name),
+  ];
+  if (mayDeploy()) columns.push({ head: 'Actions', class: 'number buttons', cell: actions });
+  return [heading('Secrets and configs', "A secret's content can be replaced, but never read.", changeButton(createFile('secret')), changeButton(createFile('config'))),
     h('div.panel', {}, table('Secrets and configs', columns, only(cluster.Files, name), 'No secrets or configs.'))];
 }
-
-/** @typedef {Volumes['Nodes'][''][0] & { ID: string, Node: string }} VolumeRow */
-
-/** @param {Volumes & { rows: VolumeRow[] }} answer */
-function prepare(answer) {
-  const rows = Object.entries(answer.Nodes).sort().flatMap(([Node, all]) => all.map((one) => ({ ...one, Node, ID: Node + one.Name })));
-  answer.rows = rows.sort(byName);
-}
-
-/** @param {Cluster} cluster */
-export function volumeTable(cluster, node = '') {
-  /** @type {Column<VolumeRow>[]} */
-  const columns = [
-    NAME,
-    { head: 'Node', cell: ({ Node }) => nodeLink(cluster, Node) },
-    { head: 'State', class: 'narrow', cell: ({ InUse, Created }) => (!Created ? tag('node down', 'bad') : InUse ? tag('in use') : tag('unused', 'idle')) },
-    { head: 'Created', class: 'soft wide', cell: ({ Created }) => (Created ? ago(cluster.Now - Created) : '–') },
-    { head: 'Used by', class: 'wide', cell: ({ Name }) => serviceLinks(users(cluster, 'Volumes', Name)) },
-  ];
-  // A node that is down can't list its volumes, but the managers remember those that only it has.
-  const unreachable = cluster.Nodes.filter(({ ID }) => !node || ID === node).flatMap(({ ID, OnlyCopies = [] }) =>
-    OnlyCopies.map((Name) => ({ Name, Node: ID, ID: `down ${ID}${Name}`, Created: 0, InUse: false })));
-  return loaded(load(`/shoal/overview/volumes?node=${node}`, { periodic: true, prepare }), ({ rows, Missing }) =>
-    [table('Volumes', columns, [...rows, ...unreachable].sort(byName), 'No volumes.'), withoutNodes(Missing)]);
-}
-
-/** @param {Cluster} cluster */
-export const volumes = (cluster) => [heading('Volumes', 'Volumes and the nodes that store their data.'), h('div.panel', {}, volumeTable(cluster))];

@@ -2,6 +2,7 @@
 
 import { h } from './dom.js';
 import { href } from './format.js';
+import { seesCluster } from './roles.js';
 import { update } from './store.js';
 
 const HITS_MAX = 8;
@@ -19,7 +20,8 @@ function find(cluster) {
   if (!query || !cluster) return [];
   const all = [
     ...cluster.Services.map(({ Name, Image, Ports }) => ({ Name, kind: 'service', more: `${Image} ${Ports}`, path: ['services', Name] })),
-    ...cluster.Nodes.map(({ ID, Name, Address }) => ({ Name, kind: 'node', more: Address, path: ['nodes', ID] })),
+    ...[...new Set(cluster.Services.map(({ Stack }) => Stack))].map((Name) => ({ Name, kind: 'stack', more: '', path: ['stacks', Name] })),
+    ...cluster.Nodes.filter(seesCluster).map(({ ID, Name, Address }) => ({ Name, kind: 'node', more: Address, path: ['nodes', ID] })),
     ...cluster.Networks.map(({ Name, Subnets }) => ({ Name, kind: 'network', more: Subnets, path: ['networks', Name] })),
     ...cluster.Files.map(({ Name, Kind }) => ({ Name, kind: Kind, more: '', path: ['secrets', Name] })),
   ];
@@ -43,7 +45,7 @@ export function search(cluster) {
   return h('div.search', { role: 'search' },
     h('input', {
       id: 'search', type: 'search', role: 'combobox', placeholder: 'Find anything  /', autocomplete: 'off', value: state.query,
-      'aria-label': 'Find a service, node, network or secret', 'aria-keyshortcuts': '/', 'aria-controls': 'hits',
+      'aria-label': 'Find a stack, service, node, network or secret', 'aria-keyshortcuts': '/', 'aria-controls': 'hits',
       'aria-expanded': String(hits.length > 0), 'aria-activedescendant': hits.length > 0 && `hit-${state.chosen}`,
       oninput: (/** @type {any} */ event) => update(state, { query: event.target.value, chosen: 0 }), onkeydown, onblur: close,
     }),

@@ -2,15 +2,16 @@
 
 import { changeButton, promote, remove, restart, rollBack, runJob, scale, start } from './changes.js';
 import { charts, loadUsage } from './charts.js';
-import { h } from './dom.js';
 import { eventTable } from './events.js';
-import { href } from './format.js';
 import { logs } from './logs.js';
-import { shell } from './shell.js';
+import { mayDeploy, seesCluster } from './roles.js';
 import { lastChange, settings } from './spec.js';
 import { explanation, taskPanel } from './tasks.js';
 import { versions } from './versions.js';
-import { command, heading, panel, school, serviceState } from './widgets.js';
+import { command, heading, lazy, panel, school, serviceState, tabBar } from './widgets.js';
+
+const editorModule = () => import('./edit-service.js');
+const shellModule = () => import('./shell.js');
 
 /** @param {Cluster} cluster @param {string} name */
 export function serviceScreen(cluster, name, tab = 'tasks', task = '') {
@@ -20,16 +21,18 @@ export function serviceScreen(cluster, name, tab = 'tasks', task = '') {
   const isPlain = !service.Reasons.length && !service.Stopped && service.Running === service.Desired && /^$|completed$/.test(service.Update);
   const isOwn = (/** @type {ClusterEvent} */ { Type, Actor }) =>
     Actor.ID === service.ID || (Type === 'task' && Actor.Attributes.name.startsWith(`${name}.`));
-  /** @type {[string, string, () => Child][]} */
-  const tabs = [
+  /** @type {[string, string, () => Child, isAllowed?: boolean][]} */
+  const all = [
     ['tasks', 'Tasks', () => [(!isPlain || service.HasDelivery) && explanation('service', service), taskPanel(cluster, scope), charts(loadUsage(scope))]],
     ['logs', 'Logs', () => logs(service, task)],
-    ['shell', 'Shell', () => shell(service, task)],
-    ['events', 'Events', () => panel('Events', command(['events', '--filter', `service=${name}`]), eventTable(isOwn))],
-    ['versions', 'Versions', () => versions(cluster, service)],
+    ['shell', 'Shell', () => lazy(shellModule, ({ shell }) => shell(service, task)), mayDeploy()],
+    ['events', 'Events', () => panel('Events', command(['events', '--filter', `service=${name}`]), eventTable(isOwn)), seesCluster()],
+    ['versions', 'Versions', () => versions(cluster, service), mayDeploy()],
     ['change', 'Last deploy', () => panel('Changes in the last deploy', null, lastChange(service))],
-    ['settings', 'Settings', () => panel('Settings', command(['service', 'inspect', name]), settings(service))],
+    ['settings', 'Settings', () => settings(service)],
+    ['edit', 'Edit', () => lazy(editorModule, ({ editService }) => editService(service)), mayDeploy()],
   ];
+  const tabs = all.filter(([, , , isAllowed = true]) => isAllowed);
   const current = tabs.find(([id]) => id === tab) ?? tabs[0];
   return [
     heading(name, [serviceState(service), ' ', school(service), ` ${service.Mode} · ${service.Image}`],
@@ -38,8 +41,7 @@ export function serviceScreen(cluster, name, tab = 'tasks', task = '') {
       service.AwaitsPromotion && changeButton(promote(service)),
       service.HasPrevious && changeButton(rollBack(service)),
       changeButton(remove('service', name, 'Its tasks will stop, and their logs and its version history will be deleted. Named volumes are kept.', '#/'), 'danger')),
-    h('nav.tabs', { 'aria-label': 'Service' }, tabs.map(([id, label]) =>
-      h('a', { href: href('services', name, id), 'aria-current': id === current[0] && 'page' }, label))),
+    tabBar('Service', ['services', name], tabs, current[0]),
     current[2](),
   ];
 }

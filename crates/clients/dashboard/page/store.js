@@ -1,6 +1,7 @@
 // State that lives for as long as a view uses it, and the schedule of redraws.
 
 import { messageOf, request, sleep } from './api.js';
+import { seesCluster } from './roles.js';
 
 /** @type {Map<string, { state: any, stop: AbortController, frame: number }>} */
 const entries = new Map();
@@ -71,9 +72,10 @@ export function invalidate() {
 
 /**
  * An answer that is kept current: every ten seconds, and after each change unless it is `periodic`.
- * @type {(path: string, options?: { periodic?: boolean, prepare?: (value: any) => unknown }) => Remote<any>}
+ * A token that gets no events polls more often.
+ * @type {(path: string, options?: { periodic?: boolean, periodMs?: number, prepare?: (value: any) => unknown }) => Remote<any>}
  */
-export const load = (path, { periodic, prepare } = {}) =>
+export const load = (path, { periodic, periodMs = periodic || seesCluster() ? 10_000 : 3000, prepare } = {}) =>
   use(path, /** @type {Remote<any>} */ ({}), async (remote, signal) => {
     while (!signal.aborted) {
       const [begun, seen] = [performance.now(), generation];
@@ -85,13 +87,13 @@ export const load = (path, { periodic, prepare } = {}) =>
         prepare?.(value);
         update(remote, { value, headers: answer.headers, error: undefined, loadedAt: Date.now() });
       } catch (error) {
-        update(remote, { error: messageOf(error) });
+        update(remote, { error: messageOf(error), isDenied: error instanceof Error && error.cause === 403 });
       }
       clearInterval(showsAge);
       remote.waitingSince = undefined;
       // The leader of a busy cluster works for this page a quarter of its time at most.
       await sleep(Math.min(3 * (performance.now() - begun), 30_000));
-      const isDue = () => performance.now() - begun > (remote.error ? 2000 : 10_000) || (!periodic && seen !== generation);
+      const isDue = () => performance.now() - begun > (remote.error && !remote.isDenied ? 2000 : periodMs) || (!periodic && seen !== generation);
       do await sleep(250);
       while (!signal.aborted && (document.hidden || !isDue()));
     }

@@ -2,6 +2,7 @@
 
 import { h } from './dom.js';
 import { ago, byName, count, href, localTimes, moment } from './format.js';
+import { mayDeploy } from './roles.js';
 import { load, update, use } from './store.js';
 import { table } from './table.js';
 import { command, filterField, loaded, nodeLink, note, panel, prose, tag } from './widgets.js';
@@ -42,7 +43,7 @@ export function taskPanel(cluster, scope) {
     { head: 'Node', class: 'narrow wide', cell: ({ Node }) => nodeLink(cluster, Node) },
     { head: 'Since', class: 'narrow soft wide', cell: ({ Since }) => h('span', { title: moment(Since) }, ago(cluster.Now - Since)) },
     { head: 'Reason', class: 'text', cell: ({ Why }) => Why },
-    { head: 'Open', class: 'narrow links', cell: (task) => [task.Node && !['rejected', 'unknown'].includes(task.State) && link(task, 'logs', 'Log'), task.State === 'running' && link(task, 'shell', 'Shell')] },
+    { head: 'Open', class: 'narrow links', cell: (task) => [task.Node && !['rejected', 'unknown'].includes(task.State) && link(task, 'logs', 'Log'), task.State === 'running' && mayDeploy() && link(task, 'shell', 'Shell')] },
   ];
   const matches = (/** @type {Task} */ { Name, State, Why }) => `${Name} ${State} ${Why}`.toLowerCase().includes(query);
   /** @param {Task[]} tasks */

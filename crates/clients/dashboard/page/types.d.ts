@@ -30,7 +30,24 @@ interface Version {
   Files: { Kind: string; Name: string; Revision: number | null }[];
 }
 interface Volumes { Nodes: Record<string, { Name: string; Created: number; InUse: boolean }[]>; Missing: string[] }
+interface VolumeDetails {
+  Name: string; Node: string; SizeBytes: number | null; Holder: string | null;
+  BackupTarget: string | null; BackupAgeMs: number | null; Kept: string | null; Status: string;
+}
 
+interface Stack { Name: string; Version: number; HasSource: boolean; Expires: string; RemovesVolumes: boolean; Git?: GitStatus }
+interface GitStatus {
+  Settings: { Url: string }; State: 'syncing' | 'synced' | 'failed' | 'paused';
+  Commit: string; RejectedCommit: string; Error: string; Drift: Record<string, string>;
+}
+interface StackFiles {
+  Version: number; IsFinished: boolean; IsModified: boolean;
+  Source: { Files: { Name: string; Content: string; IsIncluded: boolean }[]; Variables: string[]; EnvFiles: string[] };
+}
+interface Token extends Named { Role: string; Stacks: string[]; Hosts: string[]; ExpiresAt: string; Quota?: { Tasks: number; MemoryBytes: number; CpuNanos: number } }
+interface Webhook extends Named { Format: string; Origin: string; LastSentAgeMs: number | null; Error: string }
+
+interface WebRequest { ID: string; Time: string; Method: string; Host: string; Path: string; Status: number; Service: string; Reason: string }
 interface WebRoute { Host: string; Path: string; Service: string; Target: string; Issuer: string; ExpiresAt: string; IsPending: boolean; Error: string }
 interface WebTraffic { Requests: number; Errors: number; MedianMs: number | null; P99Ms: number | null }
 interface WebStats { Names: Record<string, WebTraffic>; Missing: string[] }
@@ -51,6 +68,11 @@ interface ClusterEvent {
 
 interface VNode { tag: string; props: Record<string, any>; children: Child[] }
 type Child = VNode | string | number | false | null | undefined | Child[];
-interface Remote<T> { value?: T; error?: string; headers?: Headers; loadedAt?: number; waitingSince?: number }
+interface Remote<T> { value?: T; error?: string; isDenied?: boolean; headers?: Headers; loadedAt?: number; waitingSince?: number }
 interface Column<T> { head: string; cell: (row: T) => Child; class?: string }
-interface Run { output: string; code: number | null }
+interface Run { output: string; code: number | null; isUnknown?: boolean }
+interface Inputs { input?: string; files?: { name: string; content: string }[]; variables?: Record<string, string> }
+interface Session { token: string; title: string; prefix: string; name: string; role: string; stacks: string[] | null }
+type Texts = Map<string, string>;
+/** The editable parts of an object. `spec` is set if a change of status alone also raises the version. */
+interface Snapshot<T> { value: T; version: number; texts: Texts; spec?: string }

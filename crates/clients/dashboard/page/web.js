@@ -1,10 +1,11 @@
 // The host names that the cluster serves, with their certificates and traffic.
 
 import { h } from './dom.js';
-import { number } from './format.js';
+import { localTimes, number } from './format.js';
+import { seesCluster } from './roles.js';
 import { load } from './store.js';
 import { table } from './table.js';
-import { heading, loaded, serviceLinks, tag, withoutNodes } from './widgets.js';
+import { command, heading, loaded, panel, serviceLinks, tag, withoutNodes } from './widgets.js';
 
 /** @param {WebRoute} route */
 function certificate({ IsPending, Error, Issuer, ExpiresAt }) {
@@ -16,14 +17,38 @@ function certificate({ IsPending, Error, Issuer, ExpiresAt }) {
 /** @type {(traffic: WebTraffic | undefined, key: 'MedianMs' | 'P99Ms') => string} */
 const latency = (traffic, key) => (!traffic?.Requests ? '–' : traffic[key] === null ? 'over 10 s' : `≤ ${traffic[key]} ms`);
 
+const firstName = () => h('div.stack.padded', {},
+  h('p', {}, "To serve a service over HTTPS, point a DNS name at your nodes, and add the name and the container's port to its Compose file:"),
+  h('pre.output', {}, 'deploy:\n  labels:\n    shoal.http: shop.example.com:8000'),
+  h('p', {}, 'For a service without a stack, run:'), command(['service', 'update', '--http', 'shop.example.com:8000', 'SERVICE']));
+
+/** @type {Column<WebRequest>[]} */
+const REQUESTS = [
+  { head: 'Request', cell: ({ Method, Host, Path }) => `${Method} ${Host}${Path}` },
+  { head: 'Status', class: 'narrow', cell: ({ Status }) => tag(String(Status || 'none'), Status >= 500 ? 'bad' : 'warn') },
+  { head: 'Time', class: 'narrow soft wide', cell: ({ Time }) => localTimes(Time) },
+  { head: 'Service', class: 'narrow wide', cell: ({ Service }) => Service && serviceLinks([Service]) },
+  { head: 'Reason', class: 'text', cell: ({ Reason }) => Reason },
+];
+
+function failedRequests() {
+  /** @type {Remote<{ Entries: WebRequest[], Missing: string[] }>} */
+  const log = load('/shoal/web/logs?errors=1&tail=30', { periodic: true });
+  return panel('Recent failed requests', command(['web', 'logs', '--errors']), loaded(log, ({ Entries, Missing }) =>
+    [table('Failed requests', REQUESTS, Entries.map((entry) => ({ ...entry, ID: entry.Time })).reverse(), 'No recent request has failed.'), withoutNodes(Missing)]));
+}
+
 export function web() {
   /** @type {Remote<WebStats>} */
-  const { value: stats } = load('/shoal/web/stats', { periodic: true });
+  const { value: stats } = seesCluster() ? load('/shoal/web/stats', { periodic: true }) : {};
   /** @type {Column<WebRoute & { ID: string }>[]} */
   const columns = [
-    { head: 'Name', cell: ({ ID }) => h('span.name', {}, ID) },
+    { head: 'Name', cell: ({ Host, Path }) => h('span.name', {}, Host + Path) },
     { head: 'Service', cell: ({ Service, Target }) => (Service ? serviceLinks([Service]) : Target) },
     { head: 'Certificate', class: 'text wide', cell: certificate },
+  ];
+  /** @type {typeof columns} */
+  const traffic = [
     { head: 'Requests', class: 'narrow', cell: ({ Host }) => (stats ? number(stats.Names[Host]?.Requests ?? 0) : '–') },
     { head: 'Errors', class: 'narrow', cell: ({ Host }) => (stats ? number(stats.Names[Host]?.Errors ?? 0) : '–') },
     { head: 'Median', class: 'soft wide', cell: ({ Host }) => latency(stats?.Names[Host], 'MedianMs') },
@@ -31,9 +56,10 @@ export function web() {
   ];
   /** @param {WebRoute[]} routes */
   const list = (routes) => [
-    table('Host names', columns, routes.map((route, at) => ({ ...route, ID: `${route.Host}${route.Path} ${at}` })), 'No service has a host name.'),
+    table('Host names', seesCluster() ? [...columns, ...traffic] : columns, routes.map((route, at) => ({ ...route, ID: `${route.Host}${route.Path} ${at}` })), 'No service has a host name.'),
+    !routes.some(({ Service }) => Service) && firstName(),
     withoutNodes(stats?.Missing ?? []),
   ];
-  return [heading('Host names', 'Requests and 5xx errors are counted for each host name, since the proxies were started.'),
-    h('div.panel', {}, loaded(load('/shoal/web', { periodic: true }), list))];
+  return [heading('Host names', seesCluster() && 'Requests and 5xx errors are counted for each host name, since the proxies were started.'),
+    h('div.panel', {}, loaded(load('/shoal/web', { periodic: true }), list)), failedRequests()];
 }

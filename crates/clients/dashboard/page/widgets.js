@@ -3,6 +3,7 @@
 import { session } from './api.js';
 import { h } from './dom.js';
 import { href, moment, number, quoted } from './format.js';
+import { seesCluster } from './roles.js';
 import { staleAge, update } from './store.js';
 
 /** @type {(title: string, note: Child, ...actions: Child[]) => VNode} */
@@ -35,7 +36,25 @@ export function staleWarning(remote) {
 
 /** @type {<T>(remote: Remote<T>, view: (value: T) => Child) => Child} */
 export const loaded = (remote, view) =>
-  [staleWarning(remote), remote.value ? view(remote.value) : !remote.error && h('p.note', { 'aria-busy': 'true' }, 'Loading…')];
+  [staleWarning(remote), remote.value !== undefined ? view(remote.value) : !remote.error && h('p.note', { 'aria-busy': 'true' }, 'Loading…')];
+
+/** @type {Map<() => Promise<unknown>, Remote<any>>} */
+const modules = new Map();
+
+/** Imports a module when it is first shown. `source` must be the same function on every draw.
+ * @type {<T>(source: () => Promise<T>, view: (module: T) => Child) => Child} */
+export function lazy(source, view) {
+  const remote = modules.get(source) ?? {};
+  if (!modules.has(source)) {
+    modules.set(source, remote);
+    source().then((value) => update(remote, { value }), () => update(remote, { error: 'Cannot load this screen. Shoal may have been upgraded: reload the page.' }));
+  }
+  return loaded(remote, view);
+}
+
+/** @type {(label: string, path: string[], tabs: [string, string, ...unknown[]][], current: string) => VNode} */
+export const tabBar = (label, path, tabs, current) =>
+  h('nav.tabs', { 'aria-label': label }, tabs.map(([id, text]) => h('a', { href: href(...path, id), 'aria-current': id === current && 'page' }, text)));
 
 /** @param {string[]} words */
 export const commandLine = (words) => `${session.prefix} ${words.map(quoted).join(' ')}`;
@@ -65,7 +84,7 @@ export const serviceLinks = (names) => [
 /** @type {(cluster: Cluster, id: string | null) => Child} */
 export function nodeLink(cluster, id) {
   const node = cluster.Nodes.find((one) => one.ID === id);
-  return node && h('a', { href: href('nodes', node.ID) }, node.Name);
+  return node && (seesCluster() ? h('a', { href: href('nodes', node.ID) }, node.Name) : node.Name);
 }
 
 /** A fish for each task: green swims, grey waits, red is upside down. @param {Service} service */

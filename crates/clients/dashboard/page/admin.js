@@ -1,0 +1,94 @@
+// Tokens and alerts, which only administrators manage.
+
+import { changeButton, creation, remove, simple } from './changes.js';
+import { h } from './dom.js';
+import { ago, bytes, count, localTimes } from './format.js';
+import { OBJECT_NAME, choice, field, option, repeated } from './forms.js';
+import { load } from './store.js';
+import { table } from './table.js';
+import { command, heading, loaded, panel, tabBar, tag } from './widgets.js';
+
+const ROLES = { view: 'view: read state and logs', deploy: 'deploy: change its own stacks', admin: 'admin: full control of all nodes' };
+const FORMATS = { json: 'JSON', slack: 'Slack', discord: 'Discord', ntfy: 'ntfy', heartbeat: 'Heartbeat for an outside monitor' };
+
+function createToken() {
+  const form = { name: '', role: 'view', stacks: '', hosts: '', expires: '90d', tasks: '', memory: '', cpu: '' };
+  const limits = () =>
+    [...repeated('--http', form.hosts), ...option('--max-tasks', form.tasks), ...option('--max-memory', form.memory), ...option('--max-cpu', form.cpu)];
+  return creation('token', {
+    result: 'Copy the token now. It cannot be shown again.', copies: /^\S+$/m,
+    words: () => [
+      'token', 'create', form.name || 'NAME', '--role', form.role, ...option('--expires', form.expires),
+      ...(form.role === 'admin' ? [] : repeated('--stack', form.stacks)), ...(form.role === 'deploy' ? limits() : []),
+    ],
+    effect: () => [
+      h('div.columns', {}, field('Name', form, 'name', OBJECT_NAME), field('Expires after', form, 'expires', { required: true })),
+      choice('Role', form, 'role', ROLES),
+      form.role !== 'admin' && field('Stacks', form, 'stacks', { required: form.role === 'deploy', hint: 'Names or patterns, such as `shop, pr-*`.' }),
+      form.role === 'deploy' && [
+        field('Host names', form, 'hosts', { placeholder: 'any' }),
+        h('div.columns', {}, field('Max. tasks', form, 'tasks'), field('Max. memory', form, 'memory'), field('Max. CPUs', form, 'cpu')),
+      ],
+    ],
+  });
+}
+
+function createAlert() {
+  const form = { name: '', url: '', format: 'json', period: '30s' };
+  const isHeartbeat = () => form.format === 'heartbeat';
+  return creation('alert', {
+    input: () => form.url,
+    words: () => ['alert', 'add', form.name || 'NAME', '--url', '-', ...(isHeartbeat() ? ['--heartbeat'] : ['--format', form.format, '--after']), form.period],
+    effect: () => [
+      field('Name', form, 'name', OBJECT_NAME),
+      field('Webhook URL', form, 'url', { type: 'url', required: true, hint: "It is stored like a secret, and isn't shown again." }),
+      h('div.columns', {}, choice('Format', form, 'format', FORMATS), field(isHeartbeat() ? 'Interval' : 'Send problems after', form, 'period', { required: true })),
+    ],
+  });
+}
+
+/** @param {Token} token */
+const scope = ({ Stacks, Hosts, Quota }) => [
+  Stacks.join(', ') || 'all stacks', Hosts.join(', '), Quota?.Tasks && count(Quota.Tasks, 'task'),
+  Quota?.MemoryBytes && bytes(Quota.MemoryBytes), Quota?.CpuNanos && count(Quota.CpuNanos / 1e9, 'CPU'),
+].filter(Boolean).join(' · ');
+
+/** @type {Column<Token>[]} */
+const TOKENS = [
+  { head: 'Name', cell: ({ Name }) => h('span.name', {}, Name) },
+  { head: 'Role', class: 'narrow', cell: ({ Role }) => tag(Role, Role === 'admin' ? 'warn' : '') },
+  { head: 'Scope', class: 'text', cell: scope },
+  { head: 'Expires', class: 'soft wide', cell: ({ ExpiresAt }) => (Date.parse(ExpiresAt) < Date.now() ? tag('expired', 'bad') : localTimes(ExpiresAt)) },
+  { head: 'Actions', class: 'number', cell: ({ Name }) => changeButton(remove('token', Name, 'Everyone who uses this token will lose access.'), 'quiet') },
+];
+
+/** @param {Webhook} alert */
+function delivery({ Error, LastSentAgeMs }) {
+  if (Error) return [tag('failed', 'bad'), ' ', Error];
+  return LastSentAgeMs === null ? 'nothing sent yet' : ago(LastSentAgeMs);
+}
+
+/** @type {Column<Webhook>[]} */
+const ALERTS = [
+  { head: 'Name', cell: ({ Name }) => h('span.name', {}, Name) },
+  { head: 'Format', class: 'narrow', cell: ({ Format }) => Format },
+  { head: 'Webhook', class: 'soft wide', cell: ({ Origin }) => Origin },
+  { head: 'Last delivery', class: 'text', cell: delivery },
+  { head: 'Actions', class: 'number', cell: ({ Name }) => [
+    changeButton(simple('Test', Name, ['alert', 'test', Name], 'The webhook will get a test message.', 'accepted the test message'), 'quiet'),
+    changeButton(remove('alert', Name, 'The webhook will get no more messages.'), 'quiet'),
+  ] },
+];
+
+/** @type {(title: string, kind: string, columns: Column<any>[], empty: string) => Child} */
+const list = (title, kind, columns, empty) => panel(title, command([kind, 'ls']),
+  loaded(load(`/shoal/${kind}s`), (/** @type {Named[]} */ all) => table(title, columns, all.map((one) => ({ ...one, ID: one.Name })), empty)));
+
+/** @param {Cluster} _ */
+export const admin = (_, tab = 'tokens') => [
+  heading('Administration', 'Who can use the cluster, and who is notified of its problems.', changeButton(tab === 'alerts' ? createAlert() : createToken())),
+  tabBar('Administration', ['admin'], [['tokens', 'Tokens'], ['alerts', 'Alerts']], tab),
+  tab === 'alerts'
+    ? list('Alerts', 'alert', ALERTS, 'No alerts. Create one to send problems to a chat or a webhook.')
+    : list('Tokens', 'token', TOKENS, 'No tokens. Create one for each colleague and each pipeline.'),
+];

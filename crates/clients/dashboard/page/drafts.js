@@ -1,0 +1,119 @@
+// Unsaved edits of a stack, service or config. A draft remembers the version that it started from,
+// and a newer version never replaces anything that the user has typed.
+
+import { request } from './api.js';
+import { execute } from './changes.js';
+import { changedNames, hunks, merge } from './diff.js';
+import { h } from './dom.js';
+import { VERBATIM } from './forms.js';
+import { redraw, update } from './store.js';
+
+/**
+ * @template T The API's response.
+ * @typedef {object} Draft
+ * @property {string} path
+ * @property {(value: T) => Snapshot<T>} parse
+ * @property {Snapshot<T>} base
+ * @property {Snapshot<T>} latest
+ * @property {Texts} texts
+ * @property {Texts} [sent] The texts that are being saved.
+ * @property {Run} [run]
+ */
+
+const CONTEXT_LINES = 2;
+/** Kept outside the store, so that drafts survive a visit to another screen. @type {Map<string, Draft<any>>} */
+const drafts = new Map();
+
+/** @type {(a: Texts, b: Texts) => boolean} */
+const areEqual = (a, b) => !changedNames(a, b).length;
+/** @param {Draft<any>} draft */
+export const isEdited = ({ base, texts }) => !areEqual(base.texts, texts);
+/** @param {Draft<any>} draft */
+export const hasConflict = ({ base, latest, texts, sent }) => latest.version !== base.version && !(sent && areEqual(sent, texts));
+/** @param {Draft<any>} draft */
+const reset = (draft) => update(draft, { base: draft.latest, texts: new Map(draft.latest.texts) });
+
+addEventListener('beforeunload', (event) => [...drafts.values()].some(isEdited) && event.preventDefault());
+
+/** @template T @param {Draft<T>} draft @param {T} value */
+function receive(draft, value) {
+  const latest = draft.parse(value);
+  if (latest.version <= draft.latest.version) return;
+  draft.latest = latest;
+
+  const isOwn = (draft.sent && areEqual(draft.sent, latest.texts)) || areEqual(draft.texts, latest.texts);
+  const isStatusOnly = latest.spec !== undefined && latest.spec === draft.base.spec;
+  if (isOwn || isStatusOnly) draft.base = latest;
+  else if (!isEdited(draft) && !draft.sent) {
+    reset(draft);
+    draft.run = undefined;
+  }
+}
+
+/** @type {<T>(path: string, value: T, parse: (value: T) => Snapshot<T>) => Draft<T>} */
+export function draftOf(path, value, parse) {
+  const base = parse(value);
+  const draft = drafts.get(path) ?? { path, parse, base, latest: base, texts: new Map(base.texts) };
+  drafts.set(path, draft);
+  receive(draft, value);
+  return draft;
+}
+
+/** @param {Draft<any>} draft @param {string[]} words @param {Inputs} inputs */
+export async function save(draft, words, inputs) {
+  /** @type {Run} */
+  const run = { output: '', code: null };
+  const sent = new Map(draft.texts);
+  update(draft, { run, sent });
+  const { version } = draft.base;
+
+  // Even a failed command may have changed the version. If this read fails, the next refresh reports it.
+  const refresh = () => request(draft.path, { signal: AbortSignal.timeout(10_000) }).then(async (answer) => receive(draft, await answer.json())).catch(() => {});
+  await execute(run, words, inputs, refresh);
+  if (draft.run !== run) return;
+  if (run.code === 0 && draft.latest.version > version && areEqual(sent, draft.texts)) reset(draft);
+  update(draft, { sent: undefined });
+}
+
+/** @param {Draft<any>} draft @param {string} name @param {Record<string, any>} props */
+export function textBox(draft, name, props) {
+  // Browsers turn CRLF into LF, which would change every line.
+  const newline = draft.base.texts.get(name)?.includes('\r\n') ? '\r\n' : '\n';
+  const oninput = (/** @type {any} */ { target }) => (draft.texts.set(name, target.value.replaceAll('\n', newline)), redraw());
+  return h(props.rows ? 'textarea' : 'input', { ...VERBATIM, value: draft.texts.get(name)?.replaceAll('\r\n', '\n'), oninput, ...props });
+}
+
+/** @param {Draft<any>} draft */
+export const discardButton = (draft) => isEdited(draft) && h('button', { type: 'button', onclick: () => reset(draft) }, 'Discard my edits');
+
+/** @param {string[]} old @param {string[]} now @param {boolean} isMasked */
+function changedLines(old, now, isMasked) {
+  /** @type {(tag: string, sign: string, lines: string[]) => Child} */
+  const show = (tag, sign, lines) => lines.map((line) => h(tag, {}, `${sign} ${isMasked ? '••••••' : line}`));
+  let shown = 0;
+  return hunks(old, now).map(({ from, to, lines }, index, all) => {
+    const start = Math.max(from - CONTEXT_LINES, shown);
+    const gap = start > shown && h('small', {}, `Line ${start + 1}`);
+    shown = Math.min(to + CONTEXT_LINES, all[index + 1]?.from ?? Infinity);
+    return [gap, show('span', ' ', old.slice(start, from)), show('del', '-', old.slice(from, to)), show('ins', '+', lines), show('span', ' ', old.slice(to, shown))];
+  });
+}
+
+/** @type {(before: Texts, after: Texts, isMasked?: (name: string) => boolean) => Child[]} */
+export const difference = (before, after, isMasked) => changedNames(before, after).map((name) =>
+  h('div.diff', { key: name }, h('b', {}, name),
+    changedLines(before.get(name)?.split('\n') ?? [], after.get(name)?.split('\n') ?? [], isMasked?.(name) ?? false)));
+
+/** @param {Draft<any>} draft @param {string} kind @param {(name: string) => boolean} [isMasked] */
+export function conflict(draft, kind, isMasked) {
+  const { base, latest } = draft;
+  const theirs = difference(base.texts, latest.texts, isMasked);
+  const merged = () => merge(base.texts, draft.texts, latest.texts);
+  const { overlaps } = merged();
+  const onclick = () => update(draft, { base: latest, texts: merged().texts, run: undefined, sent: undefined });
+  return h('div.stack', { role: 'group', 'aria-label': 'Conflict' },
+    h('p.warning', { role: 'alert' }, `This ${kind} was changed while you were editing. Your edits are still here, but they haven't been saved.`),
+    theirs.length ? [h('p', {}, 'This is the other change:'), theirs] : h('p', {}, `The other change is in another part of the ${kind}. Check the difference before you save.`),
+    overlaps.length > 0 && h('p', {}, `Both changes touch the same lines of ${overlaps.join(', ')}. Copy anything that you want to keep, because your text will replace theirs.`),
+    h('div.actions', {}, h('button.primary', { type: 'button', onclick }, overlaps.length ? 'Continue with my text' : 'Merge both changes')));
+}

@@ -1,0 +1,26 @@
+// The commit, state and drift of a stack that follows Git.
+
+import { changeButton, simple } from './changes.js';
+import { h } from './dom.js';
+import { command, pairs, panel, tag, warning } from './widgets.js';
+
+const TONES = { synced: '', syncing: 'warn', paused: 'warn', failed: 'bad' };
+
+/** @param {string} id */
+const commit = (id) => id && h('code', { title: id }, id.slice(0, 12));
+
+/** @param {GitStatus} git */
+const state = ({ State, Drift }) => (State === 'synced' && Object.keys(Drift).length ? tag('drifted', 'warn') : tag(State, TONES[State]));
+
+/** @param {GitStatus} git */
+export const gitSummary = (git) => ['Git ', commit(git.Commit), ' ', state(git)];
+
+/** @param {string} stack */
+export const syncButton = (stack) =>
+  changeButton(simple('Sync', stack, ['stack', 'sync', stack], 'The newest commit will be deployed now, which undoes manual changes to its services.', 'was synced'));
+
+/** @type {(stack: string, git: GitStatus) => VNode} */
+export const gitPanel = (stack, git) => panel('Git', command(['stack', 'status', stack]), warning(git.Error), pairs([
+  ['State', state(git)], ['Repository', git.Settings.Url], ['Commit', commit(git.Commit) || 'none yet'], ['Rejected commit', commit(git.RejectedCommit)],
+  ['Drift', Object.entries(git.Drift).map(([service, how]) => `${service} was ${how}`).join('\n') || 'none'],
+]));

@@ -1,0 +1,101 @@
+// Volumes, with their sizes and backups.
+
+import { changeButton, simple } from './changes.js';
+import { h } from './dom.js';
+import { ago, byName, bytes, href, moment } from './format.js';
+import { isAdmin } from './roles.js';
+import { load } from './store.js';
+import { table } from './table.js';
+import { command, heading, loaded, nodeLink, note, pairs, panel, prose, serviceLinks, tag, warning, withoutNodes } from './widgets.js';
+
+/** @typedef {Volumes['Nodes'][''][0] & { ID: string, Node: string }} VolumeRow */
+
+/** Nodes measure their volumes for this, so it is refreshed rarely. @type {() => Remote<VolumeDetails[]>} */
+const loadDetails = () => load('/shoal/volumes', { periodic: true, periodMs: 30_000 });
+
+/** @param {VolumeDetails} [volume] */
+const size = (volume) => (volume?.SizeBytes == null ? '–' : bytes(volume.SizeBytes));
+/** @param {VolumeDetails} [volume] */
+const lastBackup = (volume) => (!volume?.BackupTarget ? '–' : volume.BackupAgeMs === null ? tag('none yet', 'warn') : ago(volume.BackupAgeMs));
+/** @type {Column<Named>} */
+const NAME = { head: 'Name', cell: ({ Name }) => h('a.name', { href: href('volumes', Name) }, Name) };
+
+/** @param {Volumes & { rows: VolumeRow[] }} answer */
+function prepare(answer) {
+  const rows = Object.entries(answer.Nodes).sort().flatMap(([Node, all]) => all.map((one) => ({ ...one, Node, ID: Node + one.Name })));
+  answer.rows = rows.sort(byName);
+}
+
+/** @param {Cluster} cluster */
+export function volumeTable(cluster, node = '') {
+  const hosts = new Map(cluster.Nodes.map(({ ID, Name }) => [ID, Name]));
+  if (!isAdmin()) return detailTable(({ Node }) => !node || Node === hosts.get(node));
+
+  const known = new Map(loadDetails().value?.map((one) => [`${one.Node} ${one.Name}`, one]));
+  const details = (/** @type {VolumeRow} */ { Node, Name }) => known.get(`${hosts.get(Node)} ${Name}`);
+  /** @type {Column<VolumeRow>[]} */
+  const columns = [
+    NAME,
+    { head: 'Node', cell: ({ Node }) => nodeLink(cluster, Node) },
+    { head: 'State', class: 'narrow', cell: ({ InUse, Created }) => (!Created ? tag('node down', 'bad') : InUse ? tag('in use') : tag('unused', 'idle')) },
+    { head: 'Size', class: 'number', cell: (row) => size(details(row)) },
+    { head: 'Last backup', class: 'wide', cell: (row) => lastBackup(details(row)) },
+    { head: 'Created', class: 'soft wide', cell: ({ Created }) => (Created ? ago(cluster.Now - Created) : '–') },
+    { head: 'Used by', class: 'wide', cell: ({ Name }) => serviceLinks(cluster.Services.filter((one) => one.Volumes.includes(Name)).map((one) => one.Name)) },
+  ];
+  // A node that is down can't list its volumes, but the managers remember those that only it has.
+  const unreachable = cluster.Nodes.filter(({ ID }) => !node || ID === node).flatMap(({ ID, OnlyCopies = [] }) =>
+    OnlyCopies.map((Name) => ({ Name, Node: ID, ID: `down ${ID}${Name}`, Created: 0, InUse: false })));
+  return loaded(load(`/shoal/overview/volumes?node=${node}`, { periodic: true, prepare }), ({ rows, Missing }) =>
+    [table('Volumes', columns, [...rows, ...unreachable].sort(byName), 'No volumes.'), withoutNodes(Missing)]);
+}
+
+/** @param {(volume: VolumeDetails) => boolean} isWanted */
+function detailTable(isWanted) {
+  /** @type {Column<VolumeDetails & Named>[]} */
+  const columns = [
+    NAME,
+    { head: 'Node', cell: ({ Node }) => Node },
+    { head: 'Size', class: 'number', cell: size },
+    { head: 'Standby', class: 'wide', cell: ({ Holder }) => Holder || '–' },
+    { head: 'Last backup', class: 'wide', cell: lastBackup },
+    { head: 'Status', class: 'text', cell: ({ Status, Kept }) => prose(Status || Kept || '') },
+  ];
+  return loaded(loadDetails(), (all) => table('Volumes', columns, all.filter(isWanted).map((one) => ({ ...one, ID: `${one.Node} ${one.Name}` })), 'No named volumes found.'));
+}
+
+/** @type {Column<{ ID: string, TimeMs: number, SizeBytes: number, AddedBytes: number, IsAfterEmptyStart: boolean }>[]} */
+const BACKUPS = [
+  { head: 'Backup', cell: ({ ID, IsAfterEmptyStart }) => [h('code', {}, ID.slice(0, 8)), ' ', IsAfterEmptyStart && tag('after data loss', 'warn')] },
+  { head: 'Time', cell: ({ TimeMs }) => moment(TimeMs) },
+  { head: 'Size', class: 'number', cell: ({ SizeBytes }) => bytes(SizeBytes) },
+  { head: 'Added', class: 'number wide', cell: ({ AddedBytes }) => bytes(AddedBytes) },
+];
+
+/** @param {string} name */
+function backupList(name) {
+  const backups = load(`/shoal/volumes/${encodeURIComponent(name)}/backups`, { periodic: true, periodMs: 30_000 });
+  const unreadable = backups.headers?.get('shoal-unreadable');
+  return [unreadable && warning(`These backups cannot be read: ${unreadable}`), loaded(backups, (all) => table('Backups', BACKUPS, all.toReversed(), 'No backups yet.'))];
+}
+
+/** @param {string} name */
+function volumeScreen(name) {
+  const { value } = loadDetails();
+  const target = value?.find(({ Name, BackupTarget }) => Name === name && BackupTarget)?.BackupTarget;
+  return [
+    heading(name, target ? `Backed up to ${target}` : 'Volume',
+      target && changeButton(simple('Back up', name, ['volume', 'backup', name], 'The volume will be backed up now.', 'was backed up'))),
+    panel('Data', command(['volume', 'ls', '--cluster']), detailTable(({ Name }) => Name === name)),
+    value && isAdmin() && panel('Backups', command(['volume', 'backups', name]),
+      target ? backupList(name) : note(prose('This volume has no backups. To turn them on, give it a `shoal.backup` label.'))),
+  ];
+}
+
+const clusterBackup = () => panel("Backups of the cluster's state", null, loaded(load('/shoal/swarm/backup/schedule', { periodic: true }), (plan) => (plan
+  ? [warning(plan.Error), pairs([['Target', plan.Target], ['Schedule', plan.Schedule], ['Last backup', plan.File ? ago(plan.AgeMs) : 'none yet']])]
+  : note(prose('No backups are scheduled. See `shoal swarm backup --help`.')))));
+
+/** @param {Cluster} cluster @param {string} [name] */
+export const volumes = (cluster, name) => (name ? volumeScreen(name)
+  : [heading('Volumes', 'Volumes and the nodes that store their data.'), h('div.panel', {}, volumeTable(cluster)), isAdmin() && clusterBackup()]);
