@@ -23,11 +23,15 @@ export async function until(what, holds) {
   for (const begun = Date.now(); !(await holds()); await sleep(200)) assert(Date.now() - begun < PATIENCE_MS, `waited in vain for ${what}`);
 }
 
-export function deployShop() {
+export function loadImage(name) {
   execSync('mkdir -p image/bin && cp /bin/busybox image/bin && "$PWD/image/bin/busybox" --install image/bin && tar -C image -cf files.tar .');
-  shoal('import files.tar shop/app:2.14');
-  shoal('image save -o image.tar shop/app:2.14');
+  shoal('import files.tar', name);
+  shoal('image save -o image.tar', name);
   for (const socket of sockets.slice(1)) shoal('-H', `unix://${socket}`, 'image', 'load', '-i', 'image.tar');
+}
+
+export function deployShop() {
+  loadImage('shop/app:2.14');
   shoal('stack deploy --resolve-image never --wait-timeout 2m shop -c', `${root}tests/page/shop.yml`);
 }
 
@@ -51,11 +55,32 @@ export async function go(page, path) {
   await settled(page);
 }
 
+/** Turns the shared dashboard on, opens it in `page`, and returns its address. */
+export async function share(page) {
+  shoal('swarm update --api-name', env.ADDRESS);
+  shoal('swarm update --dashboard on');
+  const address = `https://${env.ADDRESS}/ui/`;
+  await until('the shared dashboard', () => page.request.get(address).then((response) => response.ok(), () => false));
+  await page.goto(address);
+  return address;
+}
+
+export const createToken = (name, options) => shoal(`token create ${name} ${options}`);
+
+export async function signIn(page, address, token) {
+  await page.goto(address);
+  await page.getByLabel('Token').fill(token);
+  await page.keyboard.press('Enter');
+  await button(page, 'Sign out').waitFor();
+  return page;
+}
+
 /** The paths of all screens, with a service and a node. */
 export const screens = (service) => Object.entries({
   overview: '', node: `nodes/${shoal('node inspect -f {{.ID}} h3')}`,
-  ...Object.fromEntries(['nodes', 'networks', 'web', 'volumes', 'secrets', 'deploy'].map((name) => [name, name])),
-  ...Object.fromEntries(['tasks', 'logs', 'shell', 'events', 'change', 'versions', 'settings'].map((tab) => [tab, `services/${service}/${tab}`])),
+  stack: `stacks/${service.split('_')[0]}`, files: `stacks/${service.split('_')[0]}/files`, tokens: 'admin/tokens', alerts: 'admin/alerts',
+  ...Object.fromEntries(['stacks', 'nodes', 'containers', 'images', 'networks', 'web', 'volumes', 'secrets', 'deploy'].map((name) => [name, name])),
+  ...Object.fromEntries(['tasks', 'logs', 'shell', 'events', 'change', 'versions', 'edit', 'settings'].map((tab) => [tab, `services/${service}/${tab}`])),
 });
 
 /** Keeps a picture; axe must find nothing, and nothing may stick out at the side. */
@@ -85,19 +110,28 @@ export async function drive(steps, command = [env.SHOAL_BIN, 'ui', '--no-browser
   const executablePath = execSync('command -v chromium', { encoding: 'utf8' }).trim();
   const browser = await require('playwright-core').chromium.launch({ executablePath, args: ['--disable-gpu', '--no-proxy-server'] });
   const server = spawn(command[0], command.slice(1), { env, stdio: ['ignore', 'pipe', 'inherit'] });
-  const page = await browser.newPage({ viewport: { width: 1280, height: 800 } });
   const errors = [];
-  page.setDefaultTimeout(PATIENCE_MS);
-  page.on('pageerror', (error) => errors.push(error.stack));
-  page.on('console', (message) => /Content Security/.test(message.text()) && errors.push(message.text()));
+  async function newPage() {
+    // The shared dashboard's certificate comes from the test cluster's own CA.
+    const page = await browser.newPage({ viewport: { width: 1280, height: 800 }, ignoreHTTPSErrors: true });
+    page.setDefaultTimeout(PATIENCE_MS);
+    page.on('pageerror', (error) => errors.push(error.stack));
+    page.on('console', (message) => /Content Security/.test(message.text()) && errors.push(message.text()));
+    return page;
+  }
+
+  const page = await newPage();
   try {
     const [address] = await once(createInterface(server.stdout), 'line', { signal: AbortSignal.timeout(PATIENCE_MS) });
     await page.goto(address);
-    await steps({ page, browser, address, server });
+    await steps({ page, newPage, browser, address, server });
     assert.deepEqual(errors, []);
   } catch (error) {
-    console.error(...errors, await page.locator('body').innerText());
-    await screenshot(page, 'failure');
+    console.error(...errors);
+    for (const [index, open] of browser.contexts().flatMap((context) => context.pages()).entries()) {
+      console.error(open.url(), await open.locator('body').innerText());
+      await screenshot(open, `failure-${index}`);
+    }
     throw error;
   } finally {
     server.kill();

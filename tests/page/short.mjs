@@ -1,6 +1,7 @@
 // A bad deploy: from the first screen to its cause, its log, a shell, and back to the old version.
 
 import assert from 'node:assert/strict';
+import { checkMerge } from './merge.mjs';
 import { checkRedraw } from './redraw.mjs';
 import { breakCheckout, button, confirm, deployShop, drive, go, inspect, link, screenshot, see, shoal, until } from './rig.mjs';
 
@@ -15,6 +16,7 @@ await drive(async ({ page, address }) => {
     assert.equal((await fetch(new URL('/shoal/overview', address), { headers: { 'sec-fetch-site': site } })).status, status);
   }
   assert.equal(await page.evaluate(checkRedraw), undefined);
+  assert.equal(await page.evaluate(checkMerge), undefined);
 
   breakCheckout();
   await see(alerts, /exit.*3/);

@@ -7,23 +7,35 @@ use std::process::Command;
 use integration::{IMAGE, LONG, joined, program, wait_until};
 use serde_json::Value as Json;
 
-/// `SHOAL_PAGE` names another script: `long`, `measure` or `picture`.
+/// `SHOAL_PAGE` names another script: `long`, `team`, `gallery`, `measure` or `picture`.
 #[test]
 fn chromium_drives_the_dashboard() {
+    run_script(&std::env::var("SHOAL_PAGE").unwrap_or_else(|_| "short".to_owned()));
+}
+
+#[test]
+fn each_role_works_through_the_shared_dashboard() {
+    if !testkit::is_long_run() {
+        return testkit::skip("it deploys many times in a browser: set SHOAL_LONG_TESTS=1");
+    }
+
+    run_script("team");
+}
+
+fn run_script(script: &str) {
     if Command::new("chromium").arg("--version").output().is_err() {
         return testkit::skip("chromium is not installed");
     }
 
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../page");
     assert!(Command::new(dir.join("tools")).status().unwrap().success());
-    let script = std::env::var("SHOAL_PAGE").unwrap_or_else(|_| "short".to_owned());
     let lab = joined(1, 2).unwrap();
     let sockets: Json =
         lab.hosts().iter().map(|host| host.socket().display().to_string()).collect();
     // In the host's namespace the browser reaches nothing but this cluster.
     let mut command = Command::new("nsenter");
     command.arg(format!("--net={}", lab.host(1).netns().display()));
-    command.args(["timeout", "20m", "node"]).arg(dir.join(script + ".mjs"));
+    command.args(["timeout", "20m", "node"]).arg(dir.join(format!("{script}.mjs")));
     command.env("SHOAL_BIN", program("shoal", "SHOAL_BIN", false).unwrap());
     command.env("SOCKETS", sockets.to_string()).env("ADDRESS", lab.host(1).address());
     let output = command.current_dir(lab.folder()).output().unwrap();
