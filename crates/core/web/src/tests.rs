@@ -1,6 +1,7 @@
 //! Tests how the labels of several services and Traefik's file become routes.
 
 mod migration;
+mod sharing;
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -26,10 +27,11 @@ fn spec(text: &str) -> ServiceSpec {
     let mut spec: ServiceSpec = serde_json::from_value(json).unwrap();
     let stack = name.split_once('_').map(|(stack, _)| (labels::STACK, stack));
     let given = text.split_whitespace().filter_map(|it| it.split_once('='));
-    for (key, value) in given.chain(stack).chain([("traefik.enable", "true")]) {
+    for (key, value) in std::iter::once(("traefik.enable", "true")).chain(given).chain(stack) {
         let key = key.replace("R.", "traefik.http.routers.");
         spec.labels.insert(key.replace("M.", "traefik.http.middlewares."), value.to_owned());
     }
+    spec.labels.retain(|_, value| !value.is_empty());
     spec
 }
 
@@ -47,6 +49,17 @@ fn cluster_at(level: u32, services: &[&str]) -> Snapshot {
         testkit::apply(&mut view, ChangeAuthor::Api, create);
     }
     view
+}
+
+fn store_file(view: &mut Snapshot, content: &[u8]) {
+    let mut config = SecretOrConfigSpec { name: "file".into(), ..Default::default() };
+    config.content.0.extend(content);
+    let create = Change::CreateSecretOrConfig {
+        id: SecretOrConfigId::MAX,
+        kind: SecretOrConfigKind::Config,
+        spec: Arc::new(config),
+    };
+    testkit::apply(view, ChangeAuthor::Api, create);
 }
 
 fn plan_of(services: &[&str]) -> WebPlan {
@@ -78,6 +91,7 @@ fn a_restriction_that_cannot_be_enforced_blocks_only_its_route() {
         ("R.b.middlewares=m M.m.chain.middlewares=m,m", "exceed"),
         ("R.b.tls.options=clients@file", "--traefik-file"),
         ("R.b.entrypoints=vpn", "may be private"),
+        ("R.b.entrypoints=web R.b.tls=true", "is for plain HTTP"),
         ("R.b.service=api@internal", "part of Traefik"),
     ] {
         let rules = "R.a.rule=Host(`a.test`) R.b.rule=Host(`a.test`)&&PathPrefix(`/b`)";
@@ -118,6 +132,15 @@ fn a_redirect_without_entry_points_opens_no_path_over_https() {
     ]));
     assert_eq!(all[0].options.entry_points, types::web::EntryPoints::Plain);
     assert!(all[0].sort_key < all[1].sort_key, "older nodes must try it last");
+}
+
+#[test]
+fn a_redirect_on_both_entry_points_serves_its_own_name_over_https() {
+    let all = routes(&plan_of(&[
+        "web R.a.rule=Host(`b.test`) R.a.tls=true R.b.entrypoints=web,websecure \
+         R.b.rule=Host(`a.test`) R.b.middlewares=m M.m.redirectscheme.scheme=https",
+    ]));
+    assert_eq!(all[0].options.entry_points, types::web::EntryPoints::Both);
 }
 
 #[test]
@@ -162,7 +185,7 @@ fn a_token_cannot_change_or_read_the_middlewares_of_other_stacks() {
         ("M.zip.compress=true", true),
         ("R.b.rule=Host(`b.test`) R.b.middlewares=zip", true),
         ("M.lan.ipallowlist.sourcerange=0.0.0.0/0", false),
-        ("M.zip.addprefix.prefix=/a", false),
+        ("M.zip.addprefix.prefix=/a", true),
         ("M.missing.compress=true", false),
         ("traefik.http.mistyped=1", false),
         ("R.b.rule=Host(`b.test`) R.b.middlewares=key", false),
@@ -196,14 +219,7 @@ fn the_file_is_read_in_both_formats_and_in_the_encodings_of_windows() {
             RouteTarget::Blocked
         );
 
-        let mut config = SecretOrConfigSpec { name: "file".into(), ..Default::default() };
-        config.content.0.extend(content);
-        let create = Change::CreateSecretOrConfig {
-            id: SecretOrConfigId::MAX,
-            kind: SecretOrConfigKind::Config,
-            spec: Arc::new(config),
-        };
-        testkit::apply(&mut view, ChangeAuthor::Api, create);
+        store_file(&mut view, content);
         let all = routes(&WebPlan::with_settings(&view, &settings));
         assert!(matches!(all[0].middlewares[..], [Middleware::AllowList { .. }]));
     }

@@ -2,10 +2,10 @@
 
 use base::Timestamp;
 use state::{Change, ChangeAuthor, Snapshot};
-use types::web::{API_NAME, PerCa, WebPart};
+use types::web::{API_NAME, PerCa, TRAEFIK_FILE, WebPart};
 use types::{IssuedPair, Record, WebCertificate};
 
-use super::cluster_at;
+use super::{LAN, YAML, cluster_at, store_file};
 use crate::{AccountBinding, WebAudience, WebPlan, preview};
 
 fn store_wildcard(view: &mut Snapshot, issuer: &str, failures: u32, due: u64) {
@@ -87,5 +87,39 @@ fn each_ca_has_its_own_account_binding() {
     }
     for text in ["", "id:", ":a2V5", "a2V5", "id:?"] {
         assert!(AccountBinding::parse(text.as_bytes()).is_err(), "{text}");
+    }
+}
+
+/// These are all the features that kept the routes of 15 public repositories from being served.
+#[test]
+fn the_labels_of_real_stacks_are_served_or_get_a_reason() {
+    let two_services = "traefik.http.services.x.loadbalancer.server.port=1 \
+                        traefik.http.services.y.loadbalancer.server.port=2";
+    for (labels, reason) in [
+        ("R.a.middlewares=all@file", ""),
+        ("R.a.middlewares=absent@file", "--traefik-file"),
+        ("R.a.middlewares=lan", ""),
+        ("R.a.rule=Host(`a.test`)&&Path(`/a`)", ""),
+        (r"R.a.rule=HostRegexp(`^.+\.a\.test$`)", ""),
+        ("R.a.rule=Host(`a.test`)&&ClientIP(`10.0.0.1`)", ""),
+        ("R.a.rule=Host(`a.test`)&&!PathPrefix(`/a`)", ""),
+        ("traefik.enable=", "traefik.enable=true"),
+        ("R.a.middlewares=m M.m.replacepathregex.regex=a M.m.replacepathregex.replacement=b", ""),
+        ("R.a.rule=PathPrefix(`/a`) R.a.entrypoints=web", ""),
+        ("R.a.middlewares=m M.m.replacepath.path=/a%20b", ""),
+        (two_services, "names no service"),
+        ("R.a.service=noop@internal", ""),
+        ("R.a.tls.options=default", ""),
+        ("R.a.tls.options=absent@file", "--traefik-file"),
+    ] {
+        let web = format!("web R.a.rule=Host(`a.test`) {labels}");
+        let mut view = cluster_at(5, &[&web, &format!("other {LAN}")]);
+        store_file(&mut view, YAML.as_bytes());
+        let mut settings = view.cluster().unwrap().spec.clone();
+        settings.labels.insert(TRAEFIK_FILE.into(), "file".into());
+
+        let router = preview(&view, &settings, Timestamp(1)).routers.remove(0);
+        assert_eq!(router.is_served, reason.is_empty(), "{labels}: {router:?}");
+        assert!(router.reason.contains(reason), "{labels}: {router:?}");
     }
 }

@@ -89,3 +89,25 @@ async fn a_blocked_route_is_logged_under_its_owner() {
     let log = site.proxy.requests(&RequestQuery { tail: 9, ..Default::default() });
     assert_eq!(log.entries[0].service, "shop");
 }
+
+#[tokio::test]
+async fn a_final_dot_must_not_change_the_result_of_a_pattern() {
+    let site = Site::start().await;
+    for (pattern, status) in [("^a", 200), ("test$", 400)] {
+        site.set_routes(vec![site.route(json!({"rule": {"HostRegexp": pattern}}))]);
+        site.expect("GET http://a.test.:80/", status, &[]).await;
+    }
+}
+
+#[tokio::test]
+async fn patterns_do_a_bounded_amount_of_work_for_one_request() {
+    let site = Site::start().await;
+    let long = format!("GET /{}", "a".repeat(5_000));
+    let patterns = vec![json!({"PathRegexp": "^/b"}); 16];
+    site.set_routes(vec![site.route(json!({"rule": {"Not": {"Any": patterns}}}))]);
+    site.expect("GET /a", 200, &[]).await;
+    site.expect(&long, 400, &["too long"]).await;
+
+    site.set(json!([{"ReplacePathRegex": {"pattern": "a", "replacement": "b".repeat(1_000)}}]));
+    site.expect(&long, 414, &[]).await;
+}
