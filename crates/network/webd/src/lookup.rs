@@ -20,15 +20,17 @@ pub(crate) fn find_route<'a>(
     subject: &Subject<'_>,
 ) -> Result<(Found<'a>, Option<Box<Uri>>), Rejection> {
     let uri = &subject.head.uri;
-    let (found, mut cleaned) = match find_unambiguous(table, subject, uri.path()) {
-        Ok(found) => (found, None),
-        // The task gets the shorter path too, so it can't read it differently.
-        Err(rejection) => {
-            let shorter = request::without_empty_segments(uri).ok_or(rejection)?;
-            (find_unambiguous(table, subject, shorter.path())?, Some(Box::new(shorter)))
-        }
-    };
+    let outcome = find_unambiguous(table, subject, uri.path()).map(|found| (found, None));
+    // The task gets the shorter path too, so it can't read it differently.
+    let outcome = outcome.or_else(|rejection| {
+        let shorter = request::without_empty_segments(uri).ok_or(rejection)?;
+        find_unambiguous(table, subject, shorter.path()).map(|it| (it, Some(Box::new(shorter))))
+    });
+    if let Some(rejection) = subject.scan.rejection.get() {
+        return Err(rejection);
+    }
 
+    let (found, mut cleaned) = outcome?;
     let route = found.1;
     let given = uri.path();
     if (route.reads_path || route.is_traefik())

@@ -40,6 +40,8 @@ use crate::table::TableBuilder;
 
 /// Longer URLs aren't matched against a middleware's patterns.
 const URL_BYTES_MAX: usize = 8 << 10;
+const REPLACED_BYTES_MAX: usize = 4 << 20;
+const TOO_LONG: Rejection = (StatusCode::URI_TOO_LONG, "the URL is too long");
 
 /// A response or a rejection ends the request. `None` passes it on.
 type Verdict = Result<Option<Response<ResponseBody>>, Rejection>;
@@ -232,9 +234,17 @@ fn patterns(all: &[String]) -> Result<Vec<Regex>, String> {
     all.iter().map(|pattern| compile_pattern(pattern)).collect()
 }
 
+/// A pattern may match at every byte, which multiplies the replacement.
+fn replace_all(pattern: &Regex, url: &str, replacement: &str) -> Result<String, Rejection> {
+    match url.len() * replacement.len() > REPLACED_BYTES_MAX {
+        true => Err(TOO_LONG),
+        false => Ok(pattern.replace_all(url, replacement).into_owned()),
+    }
+}
+
 fn check_length(url: &str) -> Result<(), Rejection> {
     match url.len() > URL_BYTES_MAX {
-        true => Err((StatusCode::URI_TOO_LONG, "the URL is too long")),
+        true => Err(TOO_LONG),
         false => Ok(()),
     }
 }

@@ -23,7 +23,7 @@ use crate::meter::Reading;
 use crate::request::{self, FORWARDED_PROTO, Origin};
 use crate::request_log::RequestLog;
 use crate::routed::{Outcome, Routed, rejection_response};
-use crate::rule::Subject;
+use crate::rule::{Scan, Subject};
 use crate::table::{Table, TableBuilder, service_id};
 use crate::{NameStats, ProxyUpdate, middleware};
 
@@ -163,10 +163,8 @@ impl Proxy {
         let (name, host) = request::check_head(&head, client.head.has_length())?;
         slot.record.set_host(&name);
 
-        let path = head.uri.path();
-        if let Some(response) =
-            path.strip_prefix(CHALLENGE_PATH).and_then(|it| table.challenges.get(it))
-        {
+        let token = head.uri.path().strip_prefix(CHALLENGE_PATH);
+        if let Some(response) = token.and_then(|it| table.challenges.get(it)) {
             return Ok(text_response(StatusCode::OK, response.clone()));
         }
 
@@ -178,7 +176,9 @@ impl Proxy {
         let address = client.address_header.clone();
         request::prepare_headers(&mut head.headers, host, &Origin { address, is_tls, is_trusted });
 
-        let subject = Subject { name: &name, head: &head, peer: client.address, is_tls, is_secure };
+        let scan = Scan::default();
+        let subject =
+            Subject { name: &name, head: &head, peer: client.address, is_tls, is_secure, scan };
         let ((entry, route), cleaned) = find_route(&table, &subject).inspect_err(|rejection| {
             if let Some(host) = table.hosts_for(&name).next() {
                 host.counters.record(rejection.0, started.elapsed());

@@ -4,7 +4,7 @@ use http::uri::Authority;
 use http::{Method, StatusCode, header};
 use regex_lite::Regex;
 
-use super::{Passage, Verdict, check_length};
+use super::{Passage, Verdict, check_length, replace_all};
 use crate::routed::redirect_response;
 
 pub(crate) enum Redirect {
@@ -33,7 +33,7 @@ impl Passage<'_> {
                 if !pattern.is_match(&own) {
                     own = url(scheme, &request.name, None, target);
                 }
-                let location = pattern.replace_all(&own, replacement.as_str()).into_owned();
+                let location = replace_all(pattern, &own, replacement)?;
                 (own, location)
             }
         };

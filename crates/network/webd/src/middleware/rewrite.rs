@@ -4,7 +4,7 @@ use http::{HeaderName, HeaderValue};
 use regex_lite::Regex;
 
 use super::headers::{is_same_name, remove_where};
-use super::{Passage, Verdict, check_length};
+use super::{Passage, Verdict, check_length, replace_all};
 use crate::path::{self, AMBIGUOUS};
 use crate::request::{FORWARDED_PREFIX, Rejection, has_parent_segment};
 
@@ -38,8 +38,7 @@ impl Passage<'_> {
             Rewrite::Replace(new) => Some(new.clone()),
             Rewrite::ReplaceMatch(pattern, replacement) => {
                 check_length(old)?;
-                let replace = || pattern.replace_all(old, replacement.as_str()).into_owned();
-                pattern.is_match(old).then(replace)
+                pattern.is_match(old).then(|| replace_all(pattern, old, replacement)).transpose()?
             }
         };
         let Some(new) = new else { return Ok(None) };
