@@ -8,7 +8,7 @@ use types::web::{
     ANY_HOST, CertificateSource, EntryPoints, LabelDialect, ProxyRoute, RouteAction, RouteTarget,
     WebRoute, WebSettings, WebSpec, is_private_name,
 };
-use types::{ClusterSpec, Fault, IssuedPair, ServiceId, ServiceSpec};
+use types::{ClusterSpec, Fault, IssuedPair, ServiceId, ServiceSpec, limits};
 
 use crate::catalog::Catalog;
 use crate::certificates::WantedCertificate;
@@ -131,6 +131,7 @@ impl WebPlan {
             plan.routes.insert(key, PlannedRoute { service: None, route, is_copy: false });
         }
         plan.report_certificates(view);
+        plan.report_outdated_nodes(view);
         plan
     }
 
@@ -199,6 +200,26 @@ impl WebPlan {
         let known = self.certificates.entry(route.host.clone()).or_insert_with(|| wanted.clone());
         if *known == automatic(&route.host) {
             *known = wanted;
+        }
+    }
+
+    fn report_outdated_nodes(&mut self, view: &Snapshot) {
+        let proxies = view.nodes().filter(|it| it.spec.serves_web() && !it.is_lost());
+        let outdated = proxies.filter(|it| it.description.format_level == limits::WEB_LEVEL);
+        let names: BTreeSet<_> = outdated.map(|it| it.hostname()).collect();
+        let Some(first) = names.first() else { return };
+        let nodes = match names.len() - 1 {
+            0 => format!("node {first}"),
+            more => format!("node {first} and {more} more"),
+        };
+
+        let routes = self.routes.values().filter(|it| !it.route.suits_older_nodes());
+        let hosts: BTreeMap<_, _> =
+            routes.filter_map(|it| Some((it.service?, it.route.host.clone()))).collect();
+        for (service, host) in hosts {
+            let message =
+                format!("a route of {host} is not served on {nodes}: upgrade Shoal there");
+            self.report(service, WebProblem::NOT_SERVED, message);
         }
     }
 

@@ -69,6 +69,7 @@ pub(super) fn changes_from_wire(changes: Vec<v1::WebChange>) -> WebChanges {
 
 fn route_to_wire(route: ProxyRoute) -> v1::WebRoute {
     let definition = route.to_json();
+    let is_simple = route.suits_older_nodes();
     let options = route.options;
     let mut wire = v1::WebRoute {
         definition,
@@ -82,9 +83,9 @@ fn route_to_wire(route: ProxyRoute) -> v1::WebRoute {
         ..v1::WebRoute::default()
     };
 
-    let is_simple = route.rule.is_none()
-        && !options.requires_tls13
-        && route.middlewares.into_iter().all(|it| add_for_older_nodes(&mut wire, it));
+    if is_simple {
+        route.middlewares.into_iter().for_each(|it| add_for_older_nodes(&mut wire, it));
+    }
     // An older node would serve HTTPS with a route that only exists to redirect plain HTTP.
     let only_redirects = options.entry_points == EntryPoints::Plain && !wire.allows_http;
     wire.target = match route.target {
@@ -99,11 +100,10 @@ fn route_to_wire(route: ProxyRoute) -> v1::WebRoute {
     wire
 }
 
-/// Returns `false` if release 0.2.0 must not serve a route with this middleware.
-fn add_for_older_nodes(wire: &mut v1::WebRoute, middleware: Middleware) -> bool {
+fn add_for_older_nodes(wire: &mut v1::WebRoute, middleware: Middleware) {
     let header = |(name, value): (String, String)| v1::WebHeader { name, value };
     match middleware {
-        Middleware::BasicAuth(auth) if auth.user_header.is_none() => {
+        Middleware::BasicAuth(auth) => {
             wire.users.push(auth.users.0);
             if auth.removes_header {
                 wire.request_headers.push(header(("authorization".to_owned(), String::new())));
@@ -114,16 +114,12 @@ fn add_for_older_nodes(wire: &mut v1::WebRoute, middleware: Middleware) -> bool 
             wire.response_headers.extend(response.into_iter().map(header));
         }
         Middleware::StripPrefix(prefixes) => wire.strip_prefixes.extend(prefixes),
-        Middleware::RedirectScheme { scheme, port: None | Some(443), .. } if scheme == "https" => {
-            wire.allows_http = false;
-        }
+        Middleware::RedirectScheme { .. } => wire.allows_http = false,
         Middleware::RedirectRegex(RegexRedirect { pattern, replacement, is_permanent }) => {
             wire.redirects.push(v1::WebRedirect { pattern, replacement, permanent: is_permanent });
         }
-        Middleware::Compress(_) | Middleware::Cors(_) => {}
-        _ => return false,
+        _ => {}
     }
-    true
 }
 
 fn route_from_wire(route: v1::WebRoute) -> ProxyRoute {
