@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use state::Snapshot;
+use types::stack::covers;
 use types::web::{
     BasicAuth, EntryPoints, ForwardAuth, HTTP, Middleware, MiddlewareDefinition, ProxyRoute,
     RouteStep, TraefikFile, WebRoute, WebSettings, WebSpec, parse_users,
 };
-use types::{Permission, RedactedString, ServiceSpec, labels};
+use types::{RedactedString, ServiceSpec, labels};
 
+use crate::delegation::delegated_stacks;
 use crate::plan::Owner;
 use crate::traefik_file::load_traefik_file;
 
@@ -30,6 +32,15 @@ impl From<String> for Unresolved {
     }
 }
 
+/// Where a middleware is defined, relative to the labels that name it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Distance {
+    SameService,
+    SameStack,
+    Elsewhere,
+    DelegatedStack,
+}
+
 /// Everything that routes can refer to.
 pub(crate) struct Catalog<'a> {
     view: &'a Snapshot,
@@ -38,8 +49,8 @@ pub(crate) struct Catalog<'a> {
     pub file: Result<TraefikFile, String>,
     /// The middlewares that come first on every Traefik router.
     pub common: Vec<RouteStep>,
-    /// The stacks that a deploy token can change.
-    pub delegated: BTreeSet<&'a str>,
+    /// The stacks that someone with the deploy role can change.
+    delegated: BTreeSet<&'a str>,
 }
 
 /// One route's middlewares, while its chains are being expanded.
@@ -63,16 +74,23 @@ impl<'a> Catalog<'a> {
             }
         }
 
-        let tokens = view.tokens().filter(|token| token.role.permission == Permission::Deploy);
-        let stacks = tokens.flat_map(|token| token.role.stacks.iter().flatten());
-        Self {
+        let mut catalog = Self {
             view,
             services,
             definitions,
             file: load_traefik_file(view, settings),
             common: settings.traefik_middlewares.clone(),
-            delegated: stacks.map(String::as_str).collect(),
-        }
+            delegated: BTreeSet::new(),
+        };
+        catalog.delegate(&delegated_stacks(view));
+        catalog
+    }
+
+    /// Applies the limits of the deploy role to the stacks that these names or patterns cover.
+    pub(crate) fn delegate(&mut self, patterns: &BTreeSet<String>) {
+        let services = self.services;
+        let stacks = services.iter().filter_map(|(owner, _)| owner.spec.stack());
+        self.delegated.extend(stacks.filter(|stack| covers(patterns, stack)));
     }
 
     /// Gives the route its restrictions and middlewares, and returns the warnings about them.
@@ -144,7 +162,7 @@ impl<'a> Catalog<'a> {
                     into.middlewares.push(self.complete(middleware.clone(), author)?);
                 }
                 RouteStep::Named(name) => {
-                    let (definer, definition) = self.find(name, author)?;
+                    let (definer, definition) = self.find(name, author, &mut into.warnings)?;
                     into.bytes += definition.bytes;
                     if depth == CHAIN_DEPTH_MAX || into.bytes > BYTES_MAX {
                         let limits = format!("{CHAIN_DEPTH_MAX} levels or {BYTES_MAX} bytes");
@@ -168,38 +186,58 @@ impl<'a> Catalog<'a> {
         Ok(())
     }
 
+    /// Only the nearest definitions count, so that stacks can't break each other by reusing a name.
     fn find(
         &self,
         name: &str,
         author: Option<&ServiceSpec>,
+        warnings: &mut Vec<String>,
     ) -> Result<(Option<&ServiceSpec>, &MiddlewareDefinition), String> {
         if name.ends_with("@file") {
             let found = self.file.as_ref().map_err(String::clone)?.middlewares.get(name);
             return Ok((None, found.ok_or_else(|| not_in_file("middleware", name))?));
         }
 
-        // Another stack's token can neither replace a definition, nor cause a conflict with it.
-        let stack = author.and_then(|spec| spec.stack());
-        let is_doubtful =
-            |owner: &Owner<'_>| owner.spec.stack() != stack && self.is_delegated(owner.spec);
-        let mut all = self.definitions.get(name).cloned().unwrap_or_default();
-        if !all.iter().all(|(owner, _)| is_doubtful(owner)) {
-            all.retain(|(owner, _)| !is_doubtful(owner));
-        }
-
-        let nearest =
-            all.iter().min_by_key(|(it, _)| (it.spec.stack() != stack, !is_shared(it.spec)));
+        let all = self.definitions.get(name).map(Vec::as_slice).unwrap_or_default();
+        let distance = |owner: &Owner<'_>| self.distance(author, owner.spec);
+        let nearest = all.iter().min_by_key(|(it, _)| (distance(it), !is_shared(it.spec)));
         let &(owner, definition) = nearest.ok_or_else(|| {
             format!(
                 "middleware {name} is not defined: add it to a service with traefik.enable=true"
             )
         })?;
-        match all.iter().find(|(_, other)| other.steps != definition.steps) {
-            Some((other, _)) => Err(format!(
-                "services {} and {} define middleware {name} differently: rename one of the two",
-                owner.spec.name, other.spec.name
+
+        let source = &owner.spec.name;
+        let rivals = all.iter().filter(|(_, other)| other.steps != definition.steps);
+        match rivals.map(|(rival, _)| *rival).min_by_key(distance) {
+            Some(rival) if distance(&rival) == distance(&owner) => {
+                return Err(format!(
+                    "services {source} and {} define middleware {name} differently: rename one of \
+                     the two",
+                    rival.spec.name
+                ));
+            }
+            Some(_) => warnings.push(format!(
+                "middleware {name} comes from service {source}; another service defines it \
+                 differently, which Traefik would reject"
             )),
-            None => Ok((Some(owner.spec), definition)),
+            None if distance(&owner) == Distance::DelegatedStack => warnings.push(format!(
+                "middleware {name} comes from service {source}, which the deploy role manages: \
+                 check its definition"
+            )),
+            None => {}
+        }
+        Ok((Some(owner.spec), definition))
+    }
+
+    fn distance(&self, author: Option<&ServiceSpec>, definer: &ServiceSpec) -> Distance {
+        match author {
+            Some(it) if it.name == definer.name => Distance::SameService,
+            Some(it) if it.stack().is_some() && it.stack() == definer.stack() => {
+                Distance::SameStack
+            }
+            _ if self.is_delegated(definer) => Distance::DelegatedStack,
+            _ => Distance::Elsewhere,
         }
     }
 
@@ -247,7 +285,7 @@ impl<'a> Catalog<'a> {
         }
     }
 
-    fn is_delegated(&self, spec: &ServiceSpec) -> bool {
+    pub(crate) fn is_delegated(&self, spec: &ServiceSpec) -> bool {
         spec.stack().is_some_and(|stack| self.delegated.contains(stack)) && !is_shared(spec)
     }
 

@@ -50,6 +50,7 @@ pub fn check_service(
         return Err(Fault::invalid(HTTP, message));
     }
     check_conflicts(view, &plan, id, &web)?;
+    crate::delegation::check_running_updates(view, id, spec, &web)?;
 
     let api_name = view.web_settings().api_name;
     for route in &web.routes {

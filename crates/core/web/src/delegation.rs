@@ -3,11 +3,19 @@
 use std::collections::BTreeSet;
 
 use state::Snapshot;
-use types::web::{LabelDialect, ProxyRoute, WebSpec, reachable_names};
-use types::{ServiceId, ServiceSpec};
+use types::stack::covers;
+use types::web::{LabelDialect, ProxyRoute, RouteStep, WebSpec, reachable_names};
+use types::{ErrorCode, Fault, Permission, ServiceId, ServiceSpec};
 
 use crate::catalog::{Catalog, Unresolved};
 use crate::plan::{Owner, has_labels};
+
+/// The names and patterns of the stacks that a token or a Git repository has the deploy role for.
+pub(crate) fn delegated_stacks(view: &Snapshot) -> BTreeSet<String> {
+    let tokens = view.tokens().filter(|token| token.role.permission == Permission::Deploy);
+    let followed = view.git_follows().filter(|it| !it.settings.is_admin).map(|it| &it.name);
+    tokens.flat_map(|token| token.role.stacks.iter().flatten()).chain(followed).cloned().collect()
+}
 
 /// Checks a change by a caller who is limited to `stacks`. `id` is `None` for a new service, and
 /// `spec` is `None` for a removal.
@@ -37,16 +45,28 @@ pub fn check_delegated_change(
         others.map(|it| (Owner { id: it.id, spec: &it.spec }, read(&it.spec))).collect();
     services.extend(spec.map(|spec| (Owner { id: ServiceId::MAX, spec }, new.clone())));
     let mut catalog = Catalog::new(view, &settings, &services);
-    catalog.delegated.extend(stacks.iter().map(String::as_str));
+    catalog.delegate(stacks);
 
-    let is_foreign = |spec: &ServiceSpec| spec.stack().is_none_or(|it| !stacks.contains(it));
-    let foreign: Vec<_> =
-        services.iter().filter(|it| is_foreign(it.0.spec)).map(|it| &it.1).collect();
-    let routes = foreign.iter().flat_map(|web| web.routes.iter().chain(&web.hostless));
-    let sources = services.iter().map(|(_, web)| &web.middlewares).chain([&old.middlewares]);
+    let (own, foreign): (Vec<&(Owner<'_>, WebSpec)>, _) = services
+        .iter()
+        .partition(|(owner, _)| owner.spec.stack().is_some_and(|it| covers(stacks, it)));
+    let sources = own.iter().map(|(_, web)| &web.middlewares).chain([&old.middlewares]);
     let sources: Vec<_> = sources.chain(catalog.file.iter().map(|it| &it.middlewares)).collect();
-    let used = reachable_names(routes.flat_map(|it| &it.steps).chain(&catalog.common), &sources);
-    if let Some(name) = used.into_iter().find(|name| is_changed(name, &old, &new, &foreign)) {
+    let used =
+        reachable_names(borrowed_steps(&foreign).into_iter().chain(&catalog.common), &sources);
+
+    let is_changed = |name: &str| {
+        let before = definition(&old, name);
+        let after = definition(&new, name);
+        // Other stacks keep their definition if this one is a copy, or if they already ignore it.
+        let has_substitute = foreign.iter().any(|(owner, web)| {
+            let is_preferred = before.is_some() && !catalog.is_delegated(owner.spec);
+            let theirs = definition(web, name);
+            theirs.is_some() && (is_preferred || theirs == after.or(before))
+        });
+        before != after && !has_substitute
+    };
+    if let Some(name) = used.into_iter().find(|name| is_changed(name)) {
         return Err(format!(
             "cannot define, change or remove middleware {name}, which another stack uses"
         ));
@@ -62,10 +82,69 @@ pub fn check_delegated_change(
     Ok(())
 }
 
-/// Many stacks repeat the same definition, so adding or removing such a copy isn't a change.
-fn is_changed(name: &str, old: &WebSpec, new: &WebSpec, foreign: &[&WebSpec]) -> bool {
-    let steps = |web: &WebSpec| web.middlewares.get(name).map(|it| it.steps.clone());
-    let after = steps(new);
-    let mut copies = foreign.iter().filter_map(|web| steps(web));
-    steps(old) != after && !copies.any(|copy| after.as_ref().is_none_or(|it| *it == copy))
+/// Rejects the first use of a middleware that another stack's running update has changed. An
+/// automatic rollback checks no permissions, so the deploy role could change it again that way.
+pub(crate) fn check_running_updates(
+    view: &Snapshot,
+    id: Option<ServiceId>,
+    spec: &ServiceSpec,
+    web: &WebSpec,
+) -> Result<(), Fault> {
+    let read = |spec: &ServiceSpec| spec.web(view.label_dialect()).unwrap_or_default();
+    let old = id.and_then(|id| view.service(id)).map(|it| read(&it.spec)).unwrap_or_default();
+    let known = reachable_names(all_steps(&old), &[]);
+    let mut names = reachable_names(all_steps(web), &[]);
+    names.retain(|name| !known.contains(name) && !web.middlewares.contains_key(*name));
+    if names.is_empty() {
+        return Ok(());
+    }
+
+    let delegated = delegated_stacks(view);
+    let services = view.services().filter(|it| has_labels(&it.spec));
+    let services: Vec<_> = services.map(|it| (it, read(&it.spec))).collect();
+    for name in names {
+        let mut definers = services.iter().filter(|(_, web)| web.middlewares.contains_key(name));
+        let Some((other, current)) = definers.next() else { continue };
+        let Some(previous) = &other.previous else { continue };
+        if definers.next().is_none()
+            && other.spec.stack() != spec.stack()
+            && other.spec.stack().is_some_and(|stack| covers(&delegated, stack))
+            && other.update.as_ref().is_some_and(|it| it.state.is_in_progress())
+            && definition(&read(previous), name)
+                .is_some_and(|it| Some(it) != definition(current, name))
+        {
+            let other = &other.spec.name;
+            let message = format!("a rollback of service {other} would change middleware {name}");
+            let fault = Fault::new(ErrorCode::FailedPrecondition, message);
+            return Err(fault.hint("wait until its update has finished"));
+        }
+    }
+    Ok(())
+}
+
+fn definition<'a>(web: &'a WebSpec, name: &str) -> Option<&'a Result<Vec<RouteStep>, String>> {
+    web.middlewares.get(name).map(|it| &it.steps)
+}
+
+/// The steps of a service's routes and of its chains.
+fn all_steps(web: &WebSpec) -> impl Iterator<Item = &RouteStep> {
+    let members = web.middlewares.values().flat_map(|it| it.steps.iter().flatten());
+    web.routes.iter().chain(&web.hostless).flat_map(|it| &it.steps).chain(members)
+}
+
+/// The references to middlewares that neither the service itself nor its stack defines.
+fn borrowed_steps<'a>(services: &[&'a (Owner<'a>, WebSpec)]) -> Vec<&'a RouteStep> {
+    let mut defined = BTreeSet::new();
+    for (owner, web) in services.iter().copied().filter(|it| it.0.spec.stack().is_some()) {
+        defined.extend(web.middlewares.keys().map(|name| (owner.spec.stack(), name)));
+    }
+
+    let mut borrowed = Vec::new();
+    for (owner, web) in services.iter().copied() {
+        borrowed.extend(all_steps(web).filter(|step| {
+            let RouteStep::Named(name) = *step else { return false };
+            !web.middlewares.contains_key(name) && !defined.contains(&(owner.spec.stack(), name))
+        }));
+    }
+    borrowed
 }
