@@ -146,6 +146,7 @@ pub struct TraefikRouter {
     /// `None` if it didn't compete with the public routers, so that it only keeps its own path.
     pub priority: Option<i64>,
     pub tls_options: Option<String>,
+    pub lists_entry_points: bool,
 }
 
 /// How the proxy treats a route's connections.

@@ -12,6 +12,8 @@ use crate::plan::Owner;
 
 /// The most routes that a host gets from rules that don't name it.
 const COPIES_PER_HOST_MAX: usize = 32;
+/// A host gets no further copies once they have this size, because every node is sent all of them.
+const COPIED_BYTES_MAX: usize = 32 << 10;
 
 pub(crate) type Hosts<'a> = BTreeMap<String, Vec<Candidate<'a>>>;
 
@@ -23,6 +25,8 @@ pub(crate) struct Candidate<'a> {
     pub route: ProxyRoute,
     /// Its rule matches this host without naming it.
     pub is_copy: bool,
+    /// The size of the route if it is a copy, and otherwise 0.
+    pub copied_bytes: usize,
 }
 
 impl Candidate<'_> {
@@ -75,14 +79,18 @@ impl Candidate<'_> {
 /// that had to be blocked instead.
 pub(crate) fn spread<'a>(source: &Candidate<'a>, hosts: &mut Hosts<'a>) -> Vec<Candidate<'a>> {
     let pattern = source.route.host.as_str();
-    let names = hosts.keys().map(String::as_str);
-    let names: Vec<_> =
-        names.filter(|it| pattern == ANY_HOST || host_matches(pattern, it)).collect();
+    // A stack's regular expressions must not cost time for every name in the cluster.
+    let reachable = hosts.iter().filter(|(host, list)| match pattern {
+        ANY_HOST => list.iter().any(|it| !it.is_copy && source.may_affect(it)),
+        _ => host_matches(pattern, host),
+    });
+    let names: Vec<_> = reachable.map(|(host, _)| host.as_str()).collect();
     let verdicts = source.route.rule.as_ref().map(|rule| rule.verdicts(&names)).unwrap_or_default();
     let matching =
         names.iter().enumerate().filter(|(at, _)| verdicts.get(*at) != Some(&Some(false)));
     let matching: Vec<String> = matching.map(|(_, name)| (*name).to_owned()).collect();
 
+    let copied_bytes = source.route.to_json().len();
     let mut blocked = Vec::new();
     for host in matching {
         let wildcard = host.split_once('.').and_then(|(_, rest)| hosts.get(&format!("*.{rest}")));
@@ -95,19 +103,24 @@ pub(crate) fn spread<'a>(source: &Candidate<'a>, hosts: &mut Hosts<'a>) -> Vec<C
             continue;
         }
 
-        let has_room = list.iter().filter(|it| it.is_copy).count() < COPIES_PER_HOST_MAX;
-        if has_room && owns_wildcard && list.iter().all(|it| source.may_affect(it)) {
+        let has_room = list.iter().filter(|it| it.is_copy).count() < COPIES_PER_HOST_MAX
+            && list.iter().map(|it| it.copied_bytes).sum::<usize>() < COPIED_BYTES_MAX;
+        let owns_host = owns_wildcard && list.iter().all(|it| source.may_affect(it));
+        if has_room && owns_host {
             let route = ProxyRoute { host, ..source.route.clone() };
             list.push(Candidate {
                 owner: source.owner,
                 wanted: source.wanted,
                 route,
                 is_copy: true,
+                copied_bytes,
             });
         } else if source.restricts() {
             // Unlike a rule without a host, a wildcard was checked when its service was deployed.
             let is_bypass = |it: &Candidate<'a>| {
-                source.outranks(it) && !it.is_copy && (pattern != ANY_HOST || source.may_affect(it))
+                source.outranks(it)
+                    && (owns_host || !it.is_copy)
+                    && (pattern != ANY_HOST || source.may_affect(it))
             };
             for other in list.iter_mut().filter(|it| is_bypass(it)) {
                 other.block();

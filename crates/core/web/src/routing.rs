@@ -1,8 +1,11 @@
 //! Collects the routes of all services by host, and says why some of them aren't served.
 
+use std::collections::BTreeMap;
+
 use state::Snapshot;
 use types::web::{
     ANY_HOST, EntryPoints, Middleware, ProxyRoute, RouteAction, RouteTarget, WebRoute, WebSpec,
+    hosts_overlap,
 };
 use types::{ServiceId, labels, limits};
 
@@ -17,6 +20,8 @@ pub(crate) struct Routing<'a> {
     /// The routes that may apply to more hosts than the one that they are listed under.
     patterns: Vec<Candidate<'a>>,
     count: usize,
+    /// The first service that has a Traefik router of each name.
+    routers: BTreeMap<&'a str, ServiceId>,
     pub hosts: Hosts<'a>,
     pub problems: Vec<(ServiceId, WebProblem)>,
 }
@@ -35,6 +40,7 @@ impl<'a> Routing<'a> {
             api_name,
             patterns,
             count: 0,
+            routers: BTreeMap::new(),
             hosts: Hosts::new(),
             problems: Vec::new(),
         }
@@ -50,6 +56,7 @@ impl<'a> Routing<'a> {
 
         for wanted in web.routes.iter().chain(&web.hostless) {
             let candidate = self.resolve(owner, web, wanted);
+            self.check_router_name(owner, wanted);
             if wanted.host.starts_with('*') && candidate.priority().is_some() {
                 self.patterns.push(candidate.clone());
             }
@@ -70,6 +77,17 @@ impl<'a> Routing<'a> {
         }
     }
 
+    fn check_router_name(&mut self, owner: Owner<'a>, wanted: &'a WebRoute) {
+        let Some(name) = wanted.router.as_ref().map(|it| it.name.as_str()) else { return };
+        if *self.routers.entry(name).or_insert(owner.id) != owner.id {
+            let message = format!(
+                "another service has a router named {name} too: Shoal keeps both, but Traefik \
+                 would drop them if they differ"
+            );
+            self.report(owner, WebProblem::IGNORED, message);
+        }
+    }
+
     /// A route stays blocked unless all of its restrictions can be enforced.
     fn resolve(&mut self, owner: Owner<'a>, web: &WebSpec, wanted: &'a WebRoute) -> Candidate<'a> {
         let mut candidate = blocked_candidate(Some(owner), wanted);
@@ -81,9 +99,7 @@ impl<'a> Routing<'a> {
             RouteAction::Noop => RouteTarget::Noop,
             RouteAction::Block => return candidate,
         };
-        let secure = web.routes.iter().filter(|it| it.options.entry_points == EntryPoints::Tls);
-        let secure: Vec<_> =
-            secure.filter(|_| wanted.options.entry_points != EntryPoints::Tls).collect();
+        let secure = secure_siblings(web, wanted);
         let has_twin = secure.iter().any(|it| it.has_same_requests(wanted));
         let is_outranked_by_twin = secure.iter().any(|it| {
             it.has_same_requests(wanted)
@@ -208,6 +224,20 @@ impl<'a> Routing<'a> {
     }
 }
 
+/// The service's routes for HTTPS that suggest that this route is only meant for plain HTTP. If its
+/// router asks for HTTPS by name, the routes of other hosts don't count.
+fn secure_siblings<'a>(web: &'a WebSpec, wanted: &WebRoute) -> Vec<&'a WebRoute> {
+    let is_tls = |route: &WebRoute| route.options.entry_points == EntryPoints::Tls;
+    if is_tls(wanted) {
+        return Vec::new();
+    }
+
+    let is_explicit = wanted.router.as_ref().is_some_and(|it| it.lists_entry_points);
+    let is_related =
+        |host: &str| !is_explicit || wanted.host == ANY_HOST || hosts_overlap(host, &wanted.host);
+    web.routes.iter().filter(|it| is_tls(it) && is_related(&it.host)).collect()
+}
+
 /// A name's routers for HTTP and HTTPS count as one route towards the cluster's limit.
 fn is_free_twin(list: &[Candidate<'_>], wanted: &WebRoute) -> bool {
     list.iter().filter(|it| it.wanted.has_same_requests(wanted)).count() == 1
@@ -225,7 +255,7 @@ fn blocked_candidate<'a>(owner: Option<Owner<'a>>, wanted: &'a WebRoute) -> Cand
         options: wanted.options.clone(),
         ..ProxyRoute::default()
     };
-    Candidate { owner, wanted, route, is_copy: false }
+    Candidate { owner, wanted, route, is_copy: false, copied_bytes: 0 }
 }
 
 fn describe(candidate: &Candidate<'_>) -> String {

@@ -43,6 +43,10 @@ pub(in crate::web) fn keep_public(
         "the service's labels do not match the cluster's --traefik-constraint, so it is not served"
             .to_owned()
     } else if let Some(label) = spec.selectors.iter().find(|label| !is_public(label)) {
+        for definition in spec.middlewares.values_mut() {
+            let fix = "set --traefik-constraint";
+            definition.steps = Err(format!("its service may be for an internal Traefik: {fix}"));
+        }
         format!(
             "label {label} may select an internal Traefik, so the service is not served: name the \
              public one with `shoal swarm update --traefik-constraint LABEL=VALUE`"

@@ -133,8 +133,8 @@ fn single(kind: &str, options: &mut Reader<'_>) -> Result<Option<Middleware>, St
             Middleware::StripPrefix(prefixes.collect::<Result<_, _>>()?)
         }
         "stripprefixregex" => Middleware::StripPrefixRegex(options.patterns("regex")?),
-        "addprefix" => Middleware::AddPrefix(path(options.required("prefix")?)?),
-        "replacepath" => Middleware::ReplacePath(path(options.required("path")?)?),
+        "addprefix" => Middleware::AddPrefix(new_path(options.required("prefix")?)?),
+        "replacepath" => Middleware::ReplacePath(new_path(options.required("path")?)?),
         "replacepathregex" => Middleware::ReplacePathRegex {
             pattern: checked_pattern(options.required("regex")?)?,
             replacement: options.required("replacement")?.to_owned(),
@@ -152,6 +152,14 @@ fn single(kind: &str, options: &mut Reader<'_>) -> Result<Option<Middleware>, St
         "compress" => Middleware::Compress(compression(options)?),
         _ => return Err(format!("{kind} is not supported: remove it if you don't need it")),
     }))
+}
+
+/// No request is matched against this path, so it may have escapes and any punctuation.
+fn new_path(text: &str) -> Result<String, String> {
+    match text.starts_with('/') && text.bytes().all(|byte| byte.is_ascii_graphic()) {
+        true => Ok(text.to_owned()),
+        false => Err(format!("`{text}` is not a percent-encoded path such as /a%20b")),
+    }
 }
 
 fn compression(options: &mut Reader<'_>) -> Result<Compression, String> {

@@ -40,13 +40,12 @@ impl<'a> Router<'a> {
             None | Some(Ok(0)) => i64::try_from(rule.len()).unwrap_or(i64::MAX),
             Some(parsed) => parsed.unwrap_or(i64::MAX),
         };
-        let listed = names(options, "entrypoints");
-        let is_public = |it: &&str| is_in(PLAIN_ENTRY_POINTS, it) || is_in(TLS_ENTRY_POINTS, it);
-        let is_private = !listed.is_empty() && !listed.iter().any(is_public);
+        let unreachable = check_entry_points(options).err();
 
         let router = TraefikRouter {
             name: name.to_owned(),
-            priority: (!is_private).then_some(priority),
+            priority: unreachable.is_none().then_some(priority),
+            lists_entry_points: !names(options, "entrypoints").is_empty(),
             tls_options: options.get("tls.options").map(|it| (*it).to_owned()),
         };
         let mut route = WebRoute { router: Some(router), ..WebRoute::default() };
@@ -60,11 +59,7 @@ impl<'a> Router<'a> {
 
         let mut router = Self { name, rule, route, warnings: Vec::new(), rejection: None };
         match router.apply(config, options) {
-            _ if is_private => {
-                let listed = listed.join(", ");
-                let fix = "use websecure, with an ipallowlist if it is";
-                router.rejection = Some(format!("entry point {listed} may be private ({fix})"));
-            }
+            _ if unreachable.is_some() => router.rejection = unreachable,
             Ok(action) => router.route.action = action,
             Err(reason) => router.rejection = Some(reason),
         }
@@ -163,6 +158,24 @@ fn cookie_attributes(mut cookie: Reader<'_>) -> Result<CookieAttributes, String>
         path: cookie.text("path").map(|it| check_path(it).map(|()| it.to_owned())).transpose()?,
         domain: cookie.text("domain").map(|it| parse_host(it.trim_matches('.'))).transpose()?,
     })
+}
+
+/// Fails if Traefik may not have served the router on the public ports.
+fn check_entry_points(router: &Options<'_>) -> Result<(), String> {
+    let listed = names(router, "entrypoints");
+    if listed.is_empty() || listed.iter().any(|it| is_in(TLS_ENTRY_POINTS, it)) {
+        return Ok(());
+    }
+
+    let plain = listed.iter().filter(|it| is_in(PLAIN_ENTRY_POINTS, it)).count();
+    let problem = if plain == 0 {
+        "may be private (use websecure, with an ipallowlist if it is)"
+    } else if plain == listed.len() && entry_points(router) == EntryPoints::Tls {
+        "is for plain HTTP (use websecure, or remove the tls labels)"
+    } else {
+        return Ok(());
+    };
+    Err(format!("entry point {} {problem}", listed.join(", ")))
 }
 
 fn entry_points(router: &Options<'_>) -> EntryPoints {
