@@ -14,18 +14,20 @@ from configuration import BATCH, Configuration
 from engine import Refused
 from proxies import Proxies
 from report import Report
-from verdict import Exchange
+from verdict import Exchange, is_left_to_https_routers, uses_own_definition
 
 
 def exercise(proxies: Proxies, configuration: Configuration, report: Report, trace: TextIO) -> None:
     for request in traffic.generate(configuration):
         traefik, shoal = proxies.traefik.send(request), proxies.shoal.send(request)
-        report.add(Exchange(configuration, request, traefik, shoal))
+        exchange = Exchange(configuration, request, traefik, shoal)
+        report.add(exchange)
         record = dict(seed=configuration.seed, request=request, traefik=traefik, shoal=shoal)
         print(json.dumps(record, default=vars), file=trace)
 
         # Once only Traefik has counted a request, the two rate limits are out of step.
         may_differ = traefik.status != shoal.status or shoal.status == 308
+        may_differ |= uses_own_definition(exchange) or is_left_to_https_routers(exchange)
         if "rateLimit" in configuration.kinds and traefik.status != 404 and may_differ:
             break
 

@@ -11,6 +11,7 @@ BATCH = 25
 SHARED = ["one", "two"]
 # Some mistakes disable all labels of a service, so only one seed in a batch uses this service.
 SOLO = "solo"
+AUTH = "auth"
 MATCHERS = [
     *(f"PathPrefix(`{path}`)" for path in ["/api", "/api/", "/api/v1", "/admin", "/docs", "/"]),
     *(f"Path(`{path}`)" for path in ["/", "/api", "/admin/users"]),
@@ -35,6 +36,7 @@ ENTRY_POINTS: list[Options] = [
     {"tls": True},
     {},
 ]
+RESTRICTIONS = set("basicAuth buffering forwardAuth ipAllowList rateLimit redirectRegex".split())
 BAD_MIDDLEWARES: dict[str, Options] = {
     "bad subnet": {"ipAllowList": {"sourceRange": ["10.0.0.0/33"]}},
     "bad regex": {"redirectRegex": {"regex": "(", "replacement": "/"}},
@@ -48,8 +50,12 @@ BAD_ROUTERS: dict[str, Options] = {
     "missing in file": {"middlewares": ["absent@file"]},
     "missing service": {"service": "absent"},
     "private entry point": {"entryPoints": ["private"]},
+    "TLS on the plain port": {"entryPoints": ["web"], "tls": True},
 }
-FLAWS = [*BAD_MIDDLEWARES, *BAD_ROUTERS, "conflict", "cycle"]
+# Traefik drops a router if two services define one of its names differently. Shoal uses the
+# definition in the router's own service, and the task's header X-Own shows that it did.
+REUSED_NAMES = ["reused middleware", "reused router", "reused service"]
+FLAWS = [*BAD_MIDDLEWARES, *BAD_ROUTERS, *REUSED_NAMES, "conflict", "cycle"]
 SOLO_FLAWS = ["unknown option", "bad number", "bad rule"]
 
 
@@ -79,10 +85,12 @@ class Configuration:
         self.seed = seed
         self.rng = Random(seed)
         self.host = f"c{seed}.test"
-        self.labels: dict[str, dict[str, str]] = {name: {} for name in [*SHARED, SOLO]}
+        self.labels: dict[str, dict[str, str]] = {name: {} for name in [*SHARED, SOLO, AUTH]}
         self.file: Options = {}
         self.routers: list[Options] = []
-        self.kinds: set[str] = set()
+        self.kinds: list[str] = []
+        # The routers that restrict nothing, with their service and whether they redirect to HTTPS.
+        self.open_routers: list[tuple[Options, str, bool]] = []
         self.flaw = ""
         self.names = 0
         self.entry = self.rng.choice(ENTRY_POINTS)
@@ -109,7 +117,7 @@ class Configuration:
             return self.define(owner, "middlewares", {"chain": {"middlewares": members}})
 
         options = middlewares.generate(self.rng)
-        self.kinds.update(options)
+        self.kinds.extend(options)
         place = self.rng.choice([owner, owner, owner, *SHARED, "file"])
         if place != "file":
             return self.define(place, "middlewares", options) + self.rng.choice(["", "", "@swarm"])
@@ -142,6 +150,7 @@ class Configuration:
     def add_router(self, index: int) -> None:
         rng = self.rng
         owner = rng.choice(SHARED)
+        first_kind = len(self.kinds)
         entry = self.entry if rng.random() < 0.8 else rng.choice(ENTRY_POINTS)
         router = entry | some(rng, priority=rng.choice([1, 1000]) + index)
         router["rule"] = self.rule(index)
@@ -149,11 +158,14 @@ class Configuration:
         if count := rng.choice([0, 1, 1, 2, 3]):
             router["middlewares"] = [self.add_middleware(owner) for _ in range(count)]
 
+        kinds = set(self.kinds[first_kind:])
+        if not kinds & RESTRICTIONS and router["service"] != "noop@internal":
+            self.open_routers.append((router, owner, "redirectScheme" in kinds))
         self.routers.append(router)
         self.define(owner, "routers", router)
 
     def add_flaw(self, owner: str, flaw: str) -> None:
-        """Adds a router for /admin that Shoal can't serve, above all other routers."""
+        """Adds a router for /admin that at least one proxy can't serve, above all other routers."""
         self.flaw = flaw
         name = self.new_name()
         rule = f"Host(`{self.host}`) && PathPrefix(`/admin`)"
@@ -161,10 +173,22 @@ class Configuration:
         router = {"rule": rule, "priority": 5000, "service": service, "middlewares": [name]}
         router = self.entry | router | BAD_ROUTERS.get(flaw, {})
         middleware = BAD_MIDDLEWARES.get(flaw, {"stripPrefix": {"prefixes": ["/admin"]}})
+        if flaw in REUSED_NAMES:
+            middleware = {"headers": {"customRequestHeaders": {"X-Own": self.host}}}
 
+        rival = {"stripPrefix": {"prefixes": ["/b"]}}
         match flaw:
+            case "reused middleware":
+                self.define(SHARED[1], "middlewares", rival, name)
+            case "reused router":
+                unused = {"rule": f"Host(`{name}.invalid.test`)", "service": SHARED[1]}
+                self.define(SHARED[1], "routers", unused, name)
+            case "reused service":
+                balancer = {"passHostHeader": False, "server": {"port": 8002}}
+                self.define(SHARED[1], "services", {"loadBalancer": balancer}, service)
             case "conflict":
-                self.define(SHARED[1], "middlewares", {"stripPrefix": {"prefixes": ["/b"]}}, name)
+                router["middlewares"] = [self.define(SHARED[1], "middlewares", rival)]
+                self.define(AUTH, "middlewares", middleware, router["middlewares"][0])
             case "cycle":
                 middleware = {"chain": {"middlewares": [name]}}
             case "unknown option":

@@ -10,7 +10,7 @@ import hosts
 import lab
 import sandbox
 from client import Client
-from configuration import SHARED, SOLO, Configuration, flatten
+from configuration import AUTH, SHARED, SOLO, Configuration, flatten
 from engine import Engine, Json, Refused
 from traffic import CLIENTS, Request
 
@@ -88,14 +88,17 @@ class Proxies:
         self.command(*create, "--name=traefik", *options, IMAGE, "/traefik", *TRAEFIK_OPTIONS)
 
         # With a route from the start, no later change of labels has to replace a task.
-        for name in ["auth", SOLO, *SHARED]:
+        for name in [AUTH, SOLO, *SHARED]:
             labels = [f"--label={key}={value}" for key, value in self.labels(name, "start").items()]
             program = ["/usr/bin/python3", "/shared/backend.py", name]
             self.command(*create, f"--name={name}", *labels, IMAGE, *program)
-        self.wait_for(["auth", SOLO, *SHARED], "start")
+        self.wait_for([AUTH, SOLO, *SHARED], "start")
 
     def labels(self, name: str, batch: str) -> dict[str, str]:
         labels = dict(flatten(f"traefik.http.middlewares.{name}", marker(batch)))
+        if name == AUTH:
+            # Shoal's proxy only connects to the ports that a service's labels name.
+            labels["shoal.http"] = ":9000,:9001"
         return labels | sentinel(name, name) | {"traefik.enable": "true"}
 
     def wait_for_sentinel(self, client: Client, name: str, batch: str) -> None:
@@ -152,8 +155,9 @@ class Proxies:
             self.add_accepted(name, self.labels(name, batch), configurations)
 
         # Both proxies read all services at once, so the last update vouches for the earlier ones.
-        self.set_labels("auth", self.labels("auth", batch) | sentinel("file", "marker@file"))
-        self.wait_for(["auth"], batch)
+        labels = self.labels(AUTH, batch) | sentinel("file", "marker@file")
+        self.add_accepted(AUTH, labels, configurations)
+        self.wait_for([AUTH], batch)
         self.wait_for_sentinel(self.traefik, "file", batch)
         if not self.file_error:
             self.wait_for_sentinel(self.shoal, "file", batch)

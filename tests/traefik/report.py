@@ -6,8 +6,6 @@ import verdict
 from configuration import Configuration
 from verdict import Difference, Exchange
 
-REJECTED = "a service update with an invalid label is rejected"
-
 
 class Report:
     def __init__(self) -> None:
@@ -31,11 +29,8 @@ class Report:
                 self.add_failure(exchange, difference)
 
     def add_rejection(self, configuration: Configuration, error: str) -> None:
-        if configuration.flaw.startswith("bad "):
-            self.intended[REJECTED] += 1
-        else:
-            example = f"--seed {configuration.seed} --count 1: {error}"
-            self.fail("Shoal rejects the labels", example, len(configuration.describe()))
+        example = f"--seed {configuration.seed} --count 1: {error}"
+        self.fail("Shoal rejects the labels", example, len(configuration.describe()))
 
     def add_failure(self, exchange: Exchange, it: Difference) -> None:
         values = f"Traefik {it.traefik!r}, Shoal {it.shoal!r}"
@@ -53,7 +48,7 @@ class Report:
             print(f"FAILED {count} times: {kind}\n    {self.examples[kind][1]}")
 
         print("Intended differences:")
-        for name in [*verdict.INTENDED, REJECTED]:
+        for name in [*verdict.INTENDED, verdict.OWN_DEFINITION]:
             print(f"{self.intended[name]:7} {name}")
         print(
             f"traefik: {self.requests} requests, {self.served} served by both, "

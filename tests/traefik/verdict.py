@@ -6,10 +6,11 @@ from dataclasses import dataclass
 from urllib.parse import unquote
 
 from client import NO_HANDSHAKE, NO_RESPONSE, Message, Outcome
-from configuration import Configuration
+from configuration import REUSED_NAMES, Configuration
 from traffic import Request
 
 EXPOSED = "SHOAL SERVES A REQUEST THAT TRAEFIK REFUSES"
+OWN_DEFINITION = "SERVED THOUGH TRAEFIK DROPS THE ROUTER: a service's own definition of a name wins"
 # Each hop chooses its own framing. The bodies themselves are compared.
 IGNORED = {"date", "connection", "content-length", "transfer-encoding"}
 
@@ -64,21 +65,61 @@ def blocks_flawed_router(exchange: Exchange, it: Difference) -> bool:
     flaw = exchange.configuration.flaw
     # Shoal can't tell which paths an invalid rule was meant to protect.
     is_affected = flaw == "bad rule" or "/admin" in unquote(exchange.request.target)
-    return it.fact == "status" and it.shoal == 503 and bool(flaw) and is_affected
+    if it.fact != "status" or not flaw or flaw in REUSED_NAMES or not is_affected:
+        return False
+    return it.shoal == 503 or is_https_redirect(exchange)
+
+
+def uses_own_definition(exchange: Exchange) -> bool:
+    configuration = exchange.configuration
+    marks = [seen.get("x-own") for seen in exchange.shoal.task]
+    return (
+        configuration.flaw in REUSED_NAMES
+        and "/admin" in unquote(exchange.request.target)
+        and marks == [configuration.host]
+        and not any("x-own" in seen for seen in exchange.traefik.task)
+    )
+
+
+def is_https_redirect(exchange: Exchange) -> bool:
+    request, shoal = exchange.request, exchange.shoal
+    location = rf"https://(?i:{re.escape(request.host)})\.?{re.escape(request.target)}"
+    is_redirect = request.scheme == "http" and shoal.status == 308
+    return is_redirect and bool(re.fullmatch(location, shoal.client.get("location", "")))
 
 
 def redirects_to_https(exchange: Exchange, it: Difference) -> bool:
-    request, shoal = exchange.request, exchange.shoal
-    entries = [router.get("entryPoints") for router in exchange.configuration.routers]
-    location = rf"https://(?i:{re.escape(request.host)})\.?{re.escape(request.target)}"
-    if request.scheme != "http" or shoal.status != 308:
-        return False
-    if not re.fullmatch(location, shoal.client.get("location", "")):
+    if not is_https_redirect(exchange):
         return False
 
+    entries = [router.get("entryPoints") for router in exchange.configuration.routers]
     if exchange.traefik.status == 404:
         return any(entry != ["web"] for entry in entries)
     return any(entry in (None, ["web", "websecure"]) for entry in entries)
+
+
+def is_left_to_https_routers(exchange: Exchange) -> bool:
+    """Whether Traefik may have used a router that Shoal only applies to plain HTTP."""
+    if exchange.request.scheme != "https" or exchange.traefik.status != 200:
+        return False
+
+    routers = exchange.configuration.routers
+    secure = [it for it in routers if "tls" in it or it.get("entryPoints") == ["websecure"]]
+    for router, owner, redirects in exchange.configuration.open_routers:
+        if router in secure or router.get("entryPoints") == ["web"]:
+            continue
+        # Without entry points, the HTTPS routers of other configurations count too.
+        has_sibling = secure or "entryPoints" not in router
+        has_twin = any(conditions(it["rule"]) == conditions(router["rule"]) for it in secure)
+        is_used = all(seen[":server"].startswith(owner) for seen in exchange.traefik.task)
+        if is_used and (has_twin or (redirects and has_sibling)):
+            return True
+    return False
+
+
+def conditions(rule: str) -> str:
+    """The parts of a rule that say more than the host's name."""
+    return re.sub(r"Host\(.*?\)|PathPrefix\(`/`\)|[()&| ]", "", rule)
 
 
 def refuses_handshake(exchange: Exchange, it: Difference) -> bool:
@@ -89,6 +130,12 @@ def refuses_ambiguous_path(exchange: Exchange, it: Difference) -> bool:
     path = exchange.request.target.partition("?")[0]
     is_ambiguous = re.search(r"(?i)//|\.(/|$)|%(00|2e|2f|5c|61)|;", path)
     return it.fact == "status" and it.shoal == 400 and bool(is_ambiguous)
+
+
+def refuses_ambiguous_host(exchange: Exchange, it: Difference) -> bool:
+    has_dot = exchange.request.headers["Host"].endswith(".")
+    has_pattern = any("HostRegexp" in router["rule"] for router in exchange.configuration.routers)
+    return it.fact == "status" and it.shoal == 400 and has_dot and has_pattern
 
 
 def respell(target: str) -> str:
@@ -107,11 +154,6 @@ def keeps_spelling(exchange: Exchange, it: Difference) -> bool:
 def spares_event_stream(exchange: Exchange, it: Difference) -> bool:
     is_stream = exchange.shoal.client.get("content-type") == "text/event-stream"
     return is_stream and it == Difference("client content-encoding", "gzip", None)
-
-
-def has_own_realm(exchange: Exchange, it: Difference) -> bool:
-    challenge = str(it.traefik).replace('"traefik"', '"restricted"') + ', charset="UTF-8"'
-    return it.fact == "client www-authenticate" and it.shoal == challenge
 
 
 def always_sends_port(exchange: Exchange, it: Difference) -> bool:
@@ -153,19 +195,24 @@ INTENDED: dict[str, Callable[[Exchange, Difference], bool]] = {
     "a router for HTTPS redirects plain HTTP": redirects_to_https,
     "a name without a route has no certificate": refuses_handshake,
     "an ambiguous path gets 400": refuses_ambiguous_path,
+    "a final dot that changes the result of HostRegexp gets 400": refuses_ambiguous_host,
     "the client's spelling of a URL is kept": keeps_spelling,
     "event streams aren't compressed": spares_event_stream,
-    "the password prompt has a charset and another default realm": has_own_realm,
     "the auth server always gets X-Forwarded-Port": always_sends_port,
     "the proxy's own responses have other text": words_own_responses,
     "X-Forwarded-Server isn't sent": omits_server_name,
     "a client's Forwarded header is dropped": drops_forwarded,
     "the default headers of Go's client aren't added": omits_go_defaults,
     "the time to wait after 429 depends on the clock": has_own_clock,
+    "an open router beside routers for HTTPS only gets plain HTTP": (
+        lambda exchange, _: is_left_to_https_routers(exchange)
+    ),
 }
 
 
 def intention(exchange: Exchange, difference: Difference) -> str | None:
+    if uses_own_definition(exchange):
+        return OWN_DEFINITION
     if difference.fact == EXPOSED:
         return None
     return next((name for name, holds in INTENDED.items() if holds(exchange, difference)), None)
