@@ -1,6 +1,7 @@
 //! Tests quotas, stack versions and expiry against the real state machine.
 
 use state::{ChangeSet, Proposal};
+use types::git_follow::GitFollow;
 use types::stack::{StackExpiry, StackQuota, StackRecord};
 
 use super::*;
@@ -51,6 +52,13 @@ fn expiring(service: Value) -> Snapshot {
 fn removal(view: &Snapshot) -> Result<Vec<Change>, Fault> {
     let stack = view.stack("shop").unwrap();
     begin_removal(view, stack, stack.expiry.as_ref().unwrap())
+}
+
+fn follow(view: &mut Snapshot) {
+    let epoch = view.cluster().unwrap().epoch;
+    let mut follow = GitFollow { name: "shop".into(), epoch, ..Default::default() };
+    follow.deploy.id = "sync".into();
+    write(view, vec![Change::set_git_follow(follow)]).unwrap();
 }
 
 #[test]
@@ -145,5 +153,89 @@ fn a_token_renews_only_the_certificates_of_its_stacks() {
         let renewal = Change::SetRecord(Arc::new(Record::Certificate(record)));
         let result = authorize_changes(&cluster_with(value), &deployer(), &[renewal]);
         assert_eq!(result.is_ok(), stack == "shop");
+    }
+}
+
+#[test]
+fn a_rollback_cannot_exceed_a_quota() {
+    let sized = |stack: &str, count: u64| {
+        let mut value = service(stack);
+        value["Mode"] = json!({ "Replicated": { "Replicas": count } });
+        value
+    };
+    let id = service_id("pr-1_web");
+    let mut view = with_token("pr-*", StackQuota { tasks: 3, ..Default::default() });
+    write(&mut view, create(sized("pr-1", 3))).unwrap();
+    let update = Change::UpdateService { id, expect: view.index(), spec: spec(sized("pr-1", 1)) };
+    write(&mut view, vec![update]).unwrap();
+
+    let status = types::UpdateStatus {
+        state: types::UpdateState::RollbackStarted,
+        started: view.time(),
+        completed: view.time(),
+        message: String::new(),
+        stated_detail: None,
+    };
+    let rollback = Change::RollBack { id, expect: view.index(), status, forget: false };
+    write(&mut view, create(sized("pr-2", 2))).unwrap();
+    let error = write(&mut view, vec![rollback]).unwrap_err();
+    assert!(error.contains("would use 5"), "{error}");
+}
+
+#[test]
+fn a_restore_pauses_expiry_and_following() {
+    let paused = |view: &Snapshot| {
+        let expiry = view.stack("shop").unwrap().expiry.as_ref().unwrap();
+        [view.is_expiry_paused(expiry), view.is_follow_paused(view.git_follow("shop").unwrap())]
+    };
+    let mut view = expiring(service("shop"));
+    follow(&mut view);
+    assert_eq!(paused(&view), [false; 2]);
+
+    let view = view.restored(1, view.time());
+    let manager = types::ManagerStatus { raft_id: 1, address: "a:2377".into() };
+    let view = view.with_one_manager(view.index() + 1, testkit::node_id("a"), &manager);
+    assert_eq!(paused(&view), [true; 2]);
+}
+
+#[test]
+fn only_a_sync_can_prune_the_last_service_and_keep_following() {
+    for deploy in ["sync", "other", ""] {
+        let mut view = cluster_with(service("shop"));
+        follow(&mut view);
+
+        let set = ChangeSet::one(ChangeAuthor::Api, Change::RemoveService(service_id("other")));
+        let prune = Proposal { deploy: deploy.into(), ..Proposal::new(view.time(), vec![set]) };
+        view.apply_proposal(view.index() + 1, &prune, &mut Vec::new()).remove(0).unwrap();
+        assert_eq!(view.git_follow("shop").is_some(), deploy == "sync", "{deploy}");
+    }
+}
+
+#[test]
+fn an_expiry_keeps_a_shared_service_and_ends_following() {
+    let mut shared = service("shop");
+    shared["Labels"][labels::SHARED] = json!("true");
+    let mut view = expiring(shared);
+    follow(&mut view);
+
+    let by_admin = StackExpiry::default();
+    let changes = begin_removal(&view, view.stack("shop").unwrap(), &by_admin).unwrap();
+    write(&mut view, changes).unwrap();
+    assert_eq!(view.service_count(), 1);
+    assert!(view.git_follow("shop").is_none());
+}
+
+#[test]
+fn a_stack_record_wakes_watchers_only_if_it_expires() {
+    for expiry in [None, Some(StackExpiry::default())] {
+        let mut view = cluster_with(service("shop"));
+        let expected = usize::from(expiry.is_some());
+        let record = StackRecord { name: "shop".into(), expiry, ..Default::default() };
+        let set = ChangeSet::one(ChangeAuthor::Api, Change::set_stack(record));
+
+        let mut events = Vec::new();
+        let proposal = Proposal::new(view.time(), vec![set]);
+        view.apply_proposal(view.index() + 1, &proposal, &mut events).remove(0).unwrap();
+        assert_eq!(events.len(), expected);
     }
 }
