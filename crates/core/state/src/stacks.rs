@@ -71,9 +71,10 @@ impl Snapshot {
     }
 
     fn store_stack(&mut self, stack: StackRecord, events: &mut Vec<StateEvent>) {
+        // Only the expiry watches these records, and the event also rebuilds all HTTP routes.
+        events.extend(stack.expiry.is_some().then_some(StateEvent::Records));
         let record = Record::Stack(Box::new(stack));
         self.records.insert(record.key(), Arc::new(record));
-        events.push(StateEvent::Records);
     }
 
     /// Updates the records of the stacks that a change set has changed since `old`.
