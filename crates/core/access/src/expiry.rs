@@ -4,7 +4,8 @@
 use state::{Change, Snapshot};
 use types::stack::{StackExpiry, StackRecord, StackRemoval};
 use types::{
-    AccessRole, Caller, CallerTransport, Fault, Labels, Mount, Permission, Service, labels,
+    AccessRole, Caller, CallerTransport, Fault, Labels, Mount, Permission, RecordKind, Service,
+    labels,
 };
 
 use crate::changes::{authorize_whole_stack, is_shared, names_secret, volumes};
@@ -32,12 +33,15 @@ pub fn begin_removal(
 
     let mut removal = StackRemoval::default();
     let mut changes = Vec::new();
-    for service in view.services_of_stack(&stack.name) {
+    for service in view.services_of_stack(&stack.name).filter(|it| !is_shared(&it.spec.labels)) {
         changes.push(Change::RemoveService(service.id));
         if expiry.removes_volumes {
             add_volumes(view, &stack.name, service, &mut removal);
         }
     }
+
+    // Otherwise, the next commit would create the stack again, without an expiry.
+    changes.push(Change::RemoveRecord((RecordKind::GitFollow, stack.name.clone())));
 
     let expiry = Some(StackExpiry { removal: Some(removal), ..expiry.clone() });
     changes.push(Change::set_stack(StackRecord { expiry, ..stack.clone() }));

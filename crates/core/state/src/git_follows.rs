@@ -56,7 +56,7 @@ impl Snapshot {
     }
 
     /// Ends following once something other than a sync has removed the stack's last service. That
-    /// covers `docker stack rm` and expiry, which the next commit must not undo.
+    /// covers `docker stack rm`, which the next commit must not undo.
     pub(crate) fn unfollow_removed_stacks(
         &mut self,
         old: &Self,
