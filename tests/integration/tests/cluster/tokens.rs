@@ -129,6 +129,12 @@ fn a_preview_is_edited_within_its_quota_and_expires_with_its_volume() {
     std::fs::write(lab.folder().join("key.txt"), "k").unwrap();
     let deploy = |options: &str| ci.shoal(&format!("stack deploy -d -c pr.yml {options} pr-1"));
 
+    std::fs::write(lab.folder().join("more.yml"), format!("services: {{zed: {service}}}")).unwrap();
+    assert_denied(deploy("-c more.yml"), "would use 2");
+    for kind in ["service", "secret", "network"] {
+        assert!(!lab.host(1).run(&format!("{kind} ls")).unwrap().contains("pr-1"), "{kind}");
+    }
+
     deploy("--if-version 0 --expires 3d").ok().unwrap();
     lab.host(1).wait_for_running("pr-1_web", 1, LONG).unwrap();
     assert_eq!(ci.shoal("stack config pr-1").ok().unwrap().trim(), text);
