@@ -2,7 +2,6 @@
 //! hangs delays no other.
 
 pub(crate) mod drift;
-mod dry_run;
 pub(crate) mod secrets;
 mod worker;
 

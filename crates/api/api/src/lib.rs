@@ -8,6 +8,7 @@ mod caller;
 mod confined;
 mod connections;
 mod dashboard;
+mod dry_run;
 mod forward;
 mod git_sync;
 mod legacy_grpc;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use builder::GitRemote;
 use buildkit::BuildError;
-use docker_api::object::{CommitJob, CommitPlan};
+use docker_api::object::{CommitJob, DeploySteps};
 use manager::ClusterApi;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -14,8 +14,9 @@ use types::git_follow::{GitDeploy, GitFollow};
 use types::{ErrorCode, Fault, RedactedString};
 
 use super::secrets::FollowSecrets;
-use super::{drift, dry_run, is_relevant};
+use super::{drift, is_relevant};
 use crate::confined::ConfinedCli;
+use crate::dry_run;
 use crate::server::ApiServer;
 
 const POLL_LIMIT: Duration = Duration::from_secs(30);
@@ -125,10 +126,10 @@ impl SyncWorker {
         follow: &GitFollow,
         checkout: &mut Checkout,
         is_forced: bool,
-    ) -> Result<Option<CommitPlan>, Fault> {
+    ) -> Result<Option<DeploySteps>, Fault> {
         let _turn = self.checks.acquire().await;
         let printed = checkout.run(follow, None).await?;
-        let mut plan: CommitPlan = docker_api::decode_json(printed.as_bytes())?;
+        let mut plan: DeploySteps = docker_api::decode_json(printed.as_bytes())?;
         // Only the build can tell whether a commit changes an image.
         if follow.settings.builds {
             plan.digest.push_str(&checkout.commit);
@@ -142,7 +143,7 @@ impl SyncWorker {
         Ok(Some(plan))
     }
 
-    async fn deploy(&self, follow: &GitFollow, mut checkout: Checkout, plan: CommitPlan) {
+    async fn deploy(&self, follow: &GitFollow, mut checkout: Checkout, plan: DeploySteps) {
         let mut deploy = follow.deploy.clone();
         if !deploy.is_running || checkout.commit != follow.commit {
             deploy = GitDeploy {

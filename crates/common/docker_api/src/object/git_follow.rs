@@ -52,13 +52,13 @@ pub struct CommitJob {
     pub age_keys: RedactedString,
     /// The content of Docker's `config.json`, if any.
     pub registry_logins: RedactedString,
-    /// Without an ID, the command changes nothing and prints a [`CommitPlan`].
+    /// Without an ID, the command changes nothing and prints a [`DeploySteps`].
     pub deploy: Option<String>,
 }
 
 /// The requests that a deploy would send, in their order.
 #[derive(Default, Serialize, Deserialize)]
-pub struct CommitPlan {
+pub struct DeploySteps {
     /// Depends on the resolved files, but not on what is running.
     pub digest: String,
     pub pruned: Vec<String>,

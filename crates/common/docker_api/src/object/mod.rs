@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize};
 pub use container::{ContainerState, ContainerSummary, HostSummary, add_settings};
 pub use delivery::{Decision, Delivery, HoldStatus, JudgedTraffic, ScaleStatus};
 pub use event::{Actor, Event};
-pub use git_follow::{CommitJob, CommitPlan, FollowStatus, SyncState};
+pub use git_follow::{CommitJob, DeploySteps, FollowStatus, SyncState};
 pub use history::{DEPLOY_HEADER, FileRevision, ServiceHistory, ServiceVersion, StackRollback};
 pub use image::{
     Descriptor, Distribution, History, Image, ImageSummary, ProgressLine, RootFs, familiar_name,

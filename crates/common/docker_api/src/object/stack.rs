@@ -30,7 +30,7 @@ pub struct StackFiles {
 }
 
 /// Announces a deploy, before it changes anything.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct StackDeployRequest {
     pub source: StackSource,
@@ -39,4 +39,6 @@ pub struct StackDeployRequest {
     /// 0 cancels the expiry. Without a value, the present lifetime starts again.
     pub lifetime_ms: Option<u64>,
     pub removes_volumes: bool,
+    /// A [`super::DeploySteps`], which is only decoded if the caller has a quota.
+    pub plan: Option<serde_json::Value>,
 }

@@ -1,9 +1,13 @@
 //! `/shoal/stacks`: the files, version and expiry of stacks.
 
-use docker_api::object::{Stack, StackDeployRequest};
+use docker_api::object::{DeploySteps, Stack, StackDeployRequest};
 use docker_api::{ApiRequest, ApiResult};
 use manager::ClusterRequest;
+use serde_json::Value;
 use types::stack::StackRecord;
+use types::{ErrorCode, Fault};
+
+use crate::dry_run;
 
 pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
     // A stack whose first sync has failed has no record of a deploy.
@@ -24,12 +28,27 @@ pub(crate) async fn source(cluster: ClusterRequest, request: ApiRequest) -> ApiR
 }
 
 pub(crate) async fn begin(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
-    let deploy: StackDeployRequest = request.json().await?;
+    let mut deploy: StackDeployRequest = request.json().await?;
+    check_quota(&cluster, deploy.plan.take()).await?;
     cluster.begin_deploy(&request.parameter, &deploy).await?;
 
     let view = cluster.api.snapshot();
     let stored = view.stack(&request.parameter).map(|stack| summary(&cluster, stack));
     Ok(docker_api::json(&stored.unwrap_or_default()))
+}
+
+/// Rejects a deploy that the caller's quota would stop halfway.
+async fn check_quota(cluster: &ClusterRequest, plan: Option<Value>) -> Result<(), Fault> {
+    let token = cluster.caller.token_name().and_then(|name| cluster.view.token(name));
+    let has_quota = token.is_some_and(|token| token.quota.is_set());
+    let Some(plan) = plan.filter(|_| has_quota) else { return Ok(()) };
+
+    let plan: DeploySteps = docker_api::decode_value(plan)?;
+    match dry_run::check(&cluster.api, cluster.caller.clone(), &plan).await {
+        Err(fault) if fault.code == ErrorCode::PermissionDenied => Err(fault),
+        // The deploy reports other errors itself. Here, some would look like an older cluster's.
+        _ => Ok(()),
+    }
 }
 
 pub(crate) async fn finish(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {

@@ -166,7 +166,8 @@ pub(super) async fn deploy(host: &Host, args: &Deploy, id: Option<&str>) -> Resu
         Some(id) => daemon.continue_deploy(id),
         None => daemon.begin_deploy(),
     }
-    let is_recorded = record::begin(daemon, &board, &project, &args.record).await?;
+    let steps = plan.steps(&args.plan);
+    let is_recorded = record::begin(daemon, &board, &project, steps, &args.record).await?;
 
     // First, because a renamed service wants its ports again.
     for name in pruned(&plan, &args.plan) {

@@ -180,6 +180,21 @@ impl DeployPlan {
         Ok(plan)
     }
 
+    /// The plan in the form that the leader can try on a copy of its state.
+    pub(super) fn steps(&self, options: &PlanOptions) -> object::DeploySteps {
+        let is_changed = |it: &ServiceChange| it.old.is_none() || !it.differences.is_empty();
+        object::DeploySteps {
+            digest: String::new(),
+            pruned: if options.prune { self.orphans.clone() } else { Vec::new() },
+            resources: self
+                .resources
+                .iter()
+                .map(|it| (it.kind.to_owned(), it.body.clone()))
+                .collect(),
+            services: self.services.iter().map(|it| (it.spec.clone(), is_changed(it))).collect(),
+        }
+    }
+
     /// One line for each field whose meaning changes, with the values as the specs spell them.
     pub(super) fn differences(
         &self,

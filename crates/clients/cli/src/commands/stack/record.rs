@@ -1,7 +1,7 @@
 //! Stores a deploy's files and expiry in the cluster, and reads them back.
 
 use compose::Project;
-use docker_api::object::{Stack, StackDeployRequest, StackFiles};
+use docker_api::object::{DeploySteps, Stack, StackDeployRequest, StackFiles};
 use docker_api::percent_encode;
 use http::Method;
 use types::stack::{SOURCE_BYTES_MAX, SourceFile, StackSource};
@@ -12,6 +12,9 @@ use crate::commands::{print, token};
 use crate::error::CliError;
 use crate::output::board::ProgressBoard;
 use crate::output::printable;
+
+/// A larger plan isn't checked in advance, so that the request stays within the daemon's limit.
+const PLAN_BYTES_MAX: usize = 4 << 20;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct RecordOptions {
@@ -52,17 +55,23 @@ pub(super) async fn begin(
     daemon: &mut Daemon,
     board: &ProgressBoard,
     project: &Project,
+    mut steps: DeploySteps,
     options: &RecordOptions,
 ) -> Result<bool, CliError> {
     let mut source = source_of(project);
     if source.size() > SOURCE_BYTES_MAX {
         source = StackSource::default();
     }
+
+    steps.services.retain(|(_, is_changed)| *is_changed);
+    let plan = serde_json::json!(steps);
+    let needs_check = !steps.services.is_empty() && plan.to_string().len() <= PLAN_BYTES_MAX;
     let request = StackDeployRequest {
         source,
         if_version: options.if_version,
         lifetime_ms: options.expires,
         removes_volumes: options.expire_volumes,
+        plan: needs_check.then_some(plan),
     };
 
     let is_required = options.expires.is_some() || options.if_version.is_some();

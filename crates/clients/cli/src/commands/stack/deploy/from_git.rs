@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use compose::Project;
-use docker_api::object::{CommitJob, CommitPlan};
+use docker_api::object::{CommitJob, DeploySteps};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use types::limits::{CONFINED_DIR, CONFINED_PREFIX};
@@ -36,12 +36,7 @@ pub(in crate::commands::stack) async fn run(host: &Host, args: &Deploy) -> Resul
     }
     let digest = checked_digest(&project)?;
     let plan = DeployPlan::new(daemon, &project, &args.plan, &[]).await?;
-
-    let pruned = super::pruned(&plan, &args.plan);
-    let resources = plan.resources.into_iter().map(|it| (it.kind.to_owned(), it.body)).collect();
-    let services = plan.services.into_iter();
-    let services = services.map(|it| (it.spec, it.old.is_none() || !it.differences.is_empty()));
-    let plan = CommitPlan { digest, pruned, resources, services: services.collect() };
+    let plan = DeploySteps { digest, ..plan.steps(&args.plan) };
     print_line(json!(plan))
 }
 

@@ -1,18 +1,18 @@
-//! Tries a whole deploy on a copy of the state. Otherwise, a commit whose last service the managers
+//! Tries a whole deploy on a copy of the state. Otherwise, a deploy whose last service the managers
 //! reject would already have changed the others.
 
 use docker_api::decode_value;
-use docker_api::object::{CommitPlan, NetworkRequest, SecretOrConfigRequest};
+use docker_api::object::{DeploySteps, NetworkRequest, SecretOrConfigRequest};
 use manager::api::find;
 use manager::{ClusterApi, ClusterRequest};
 use serde_json::Value;
 use types::SecretOrConfigKind::{Config, Secret};
 use types::{Caller, Fault, ServiceSpec};
 
-pub(super) async fn check(
+pub(crate) async fn check(
     cluster: &ClusterApi,
     caller: Caller,
-    plan: &CommitPlan,
+    plan: &DeploySteps,
 ) -> Result<(), Fault> {
     let mut request = cluster.request(cluster.snapshot(), caller);
     request.deploy = cluster.new_id().to_string();
@@ -23,11 +23,17 @@ pub(super) async fn check(
     }
     for (kind, body) in &plan.resources {
         store_resource(request.next_dry_step(), kind, body.clone()).await?;
+        // A dry step never waits, so a long plan would block the thread.
+        tokio::task::yield_now().await;
     }
     for (spec, is_changed) in &plan.services {
         if *is_changed {
             let stored = store_service(request.next_dry_step(), spec.clone()).await;
-            stored.map_err(|it| Fault::new(it.code, format!("service {}: {it}", spec.name)))?;
+            stored.map_err(|it| {
+                let message = format!("service {}: {it}", spec.name);
+                Fault { field: String::new(), message, ..it }
+            })?;
+            tokio::task::yield_now().await;
         }
     }
     Ok(())
