@@ -220,7 +220,9 @@ pub(crate) fn sees_problem(cluster: &ClusterRequest, problem: &Problem) -> bool 
     let name = problem.subject.name.as_str();
     let mut own = view.services().filter(|service| is_visible(caller, &service.spec.labels));
     match problem.subject.kind {
-        "service" => own.any(|service| service.spec.name == name),
+        "service" => {
+            view.service_by_name(name).is_some_and(|it| is_visible(caller, &it.spec.labels))
+        }
         "stack" => caller.role.covers(name),
         "token" => caller.token_name() == Some(name),
         "volume" => {
