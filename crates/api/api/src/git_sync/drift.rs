@@ -76,7 +76,50 @@ fn comparable(spec: &ServiceSpec) -> ServiceSpec {
 
 #[cfg(test)]
 mod tests {
+    use state::{Change, ChangeAuthor};
+    use testkit::service_id;
+
     use super::*;
+
+    fn spec(name: &str, image: &str) -> ServiceSpec {
+        let value = serde_json::json!({
+            "Name": name,
+            "Labels": { labels::STACK: "shop" },
+            "TaskTemplate": { "ContainerSpec": { "Image": image } },
+        });
+        serde_json::from_value(value).unwrap()
+    }
+
+    fn create(view: &mut Snapshot, name: &str, image: &str) {
+        let change = Change::CreateService {
+            id: service_id(&format!("{name}{image}")),
+            spec: spec(name, image).into(),
+        };
+        testkit::apply(view, ChangeAuthor::Api, change);
+    }
+
+    #[test]
+    fn added_changed_and_removed_services_are_drift() {
+        let mut view = testkit::fixture("node a ready").view;
+        let project = ["same", "changed", "removed"].map(|name| {
+            create(&mut view, name, "1");
+            (spec(name, "1"), true)
+        });
+        let services = baseline(&view, &project, view.time());
+        let mut follow = GitFollow { name: "shop".into(), services, ..Default::default() };
+        assert!(find(&view, &follow).is_empty());
+
+        for id in ["changed1", "removed1"].map(service_id) {
+            testkit::apply(&mut view, ChangeAuthor::Api, Change::RemoveService(id));
+        }
+        create(&mut view, "changed", "2");
+        create(&mut view, "added", "1");
+        let expected = ["added", "changed", "removed"].map(|it| (it.to_owned(), it.to_owned()));
+        assert_eq!(find(&view, &follow), BTreeMap::from(expected));
+
+        follow.deploy.is_running = true;
+        assert!(find(&view, &follow).is_empty());
+    }
 
     #[test]
     fn a_new_digest_is_drift_unless_the_tag_is_followed() {
