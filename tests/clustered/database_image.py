@@ -34,13 +34,17 @@ def programs_layer(programs: list[str]) -> bytes:
 
 
 def push(image: str, programs: list[str]) -> None:
+    layers = [images.layer({}), programs_layer(programs)]
+    push_layers(image, layers, {"Env": ["PATH=/usr/bin:/bin"]})
+
+
+def push_layers(image: str, layers: list[bytes], settings: dict) -> None:
     name, tag = image.split(":")
     repository = f"http://{sandbox.SWITCH}:5000/v2/library/{name}"
-    layers = [images.layer({}), programs_layer(programs)]
     config = {
         "architecture": images.ARCHITECTURE,
         "os": "linux",
-        "config": {"Env": ["PATH=/usr/bin:/bin"]},
+        "config": settings,
         "rootfs": {"type": "layers", "diff_ids": [images.digest(layer) for layer in layers]},
     }
 

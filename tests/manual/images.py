@@ -46,7 +46,7 @@ def layer(files: dict[str, str]) -> bytes:
     applets = subprocess.check_output([busybox, "--list"], text=True).split()
     contents = {name: text.encode() for name, text in files.items()}
     contents["bin/busybox"] = busybox.read_bytes()
-    contents["etc/passwd"] = b"root:x:0:0:root:/:/bin/sh\n"
+    contents.setdefault("etc/passwd", b"root:x:0:0:root:/:/bin/sh\n")
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as archive:
         for name, content in contents.items():

@@ -60,7 +60,7 @@ def run_isolated(name: str, script: Path, *arguments: str) -> bool:
         directory = work / "sandbox"
         environment = {
             "PATH": f"{ROOT}/target/tools/servers/usr/bin:{sandbox.SYSTEM_PATH}",
-            "PYTHONPATH": f"{HERE}:{ROOT}/tests/manual",
+            "PYTHONPATH": f"{HERE}:{ROOT}/tests/manual:{ROOT}/tests/clustered",
             "HOME": top,
             "SHOAL_BIN": str(SHOAL),
             "CARGO_TARGET_DIR": str(TARGET),

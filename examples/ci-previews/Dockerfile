@@ -1,0 +1,2 @@
+FROM nginx:alpine
+COPY site/ /usr/share/nginx/html/
