@@ -236,3 +236,23 @@ fn a_damaged_file_never_turns_an_allow_list_into_nothing() {
         assert_ne!(steps, Some(Ok(Vec::new())), "{bytes:?}");
     }
 }
+
+#[test]
+fn an_open_route_drops_the_identity_headers_of_its_names_login() {
+    let app = "app traefik.enable= shoal.http=a.test shoal.http-forward-auth=http://sso \
+               shoal.http-forward-auth-headers=x-team,authorization";
+    let open = "open traefik.enable= shoal.http=a.test/pub,b.test";
+    for login in ["sso traefik.enable= shoal.http=:80", "unrelated"] {
+        let plan = plan_of(&[app, open, login]);
+        let removing = |name: &str| {
+            let rule = (name.to_owned(), String::new());
+            let removes = |it: &Middleware| matches!(it, Middleware::Headers { request, .. } if request.contains(&rule));
+            let found = plan.routes.values().filter(|it| it.route.middlewares.iter().any(removes));
+            found.map(|it| it.route.path.clone()).collect::<Vec<_>>()
+        };
+
+        assert_eq!(removing("remote-user"), ["/pub"]);
+        assert_eq!(removing("x-team"), ["/pub"]);
+        assert!(removing("authorization").is_empty());
+    }
+}

@@ -156,6 +156,29 @@ mod tests {
     }
 
     #[test]
+    fn an_ordered_certificate_is_only_replaced_if_it_needs_renewal() {
+        for (failures, expected) in [(0, ImportOutcome::Kept), (1, ImportOutcome::Imported)] {
+            let mut view = testkit::fixture("node a ready").view;
+            let current = IssuedPair {
+                issuer: view.web_settings().acme_urls[0].clone(),
+                not_after: Timestamp(NOW.0 + 2),
+                ..IssuedPair::default()
+            };
+            let record = WebCertificate {
+                name: "blog.example.com".into(),
+                current,
+                failures,
+                due: Timestamp(NOW.0 + 1),
+                ..WebCertificate::default()
+            };
+            let change = Change::SetRecord(Arc::new(Record::Certificate(record)));
+            testkit::apply(&mut view, state::ChangeAuthor::Cluster, change);
+
+            assert_eq!(import(&mut view, FILE, NOW)[1], expected);
+        }
+    }
+
+    #[test]
     fn expired_staging_and_damaged_certificates_are_left_out() {
         let mut view = testkit::fixture("node a ready").view;
         let staging = FILE.replace("127.0.0.1:14000", "acme-staging-v02.api.letsencrypt.org");

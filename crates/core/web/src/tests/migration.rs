@@ -77,6 +77,22 @@ fn the_preview_lists_every_router_with_its_reason() {
 }
 
 #[test]
+fn the_preview_warns_about_middlewares_that_only_traefik_defines() {
+    for (other, count) in [("", 1), (LAN, 0)] {
+        let user = "a R.a.rule=Host(`a.test`) R.a.middlewares=lan";
+        let mut view = cluster_at(5, &[user, &format!("other {other}")]);
+        let mut spec = super::spec(&format!("edge {LAN}"));
+        spec.task.container.image = "mirror.test:5000/traefik:v3".into();
+        let create = Change::CreateService { id: testkit::service_id("edge"), spec: spec.into() };
+        testkit::apply(&mut view, ChangeAuthor::Api, create);
+
+        let warnings = preview(&view, &view.cluster().unwrap().spec, Timestamp(1)).warnings;
+        let found = warnings.iter().filter(|it| it.contains("once you remove edge"));
+        assert_eq!(found.count(), count, "{warnings:?}");
+    }
+}
+
+#[test]
 fn each_ca_has_its_own_account_binding() {
     let secrets = PerCa("other, a.test=own".into());
     assert_eq!(secrets.get("https://a.test:8/dir"), Some("own"));

@@ -122,3 +122,21 @@ impl Site {
         }
     }
 }
+
+#[tokio::test]
+async fn a_stalled_upload_is_reported_as_a_timeout() {
+    let site = Site::start().await;
+    site.set(json!([]));
+    let mut stream = site.send("PUT /|Content-Length: 4|Expect: 100-continue").await;
+    // The interim response shows that the proxy has started to wait for the body.
+    let mut interim = *b"HTTP/1.1 100 Continue\r\n\r\n";
+    timeout(PATIENCE, stream.read_exact(&mut interim)).await.unwrap().unwrap();
+
+    tokio::time::pause();
+    tokio::time::advance(crate::body::BODY_PAUSE_MAX).await;
+    tokio::time::resume();
+
+    let mut status = [0; 12];
+    timeout(PATIENCE, stream.read_exact(&mut status)).await.unwrap().unwrap();
+    assert_eq!(&status, b"HTTP/1.1 408");
+}
