@@ -160,6 +160,7 @@ impl Issuer {
 
     /// Replaces a record between attempts, unless it has changed or an attempt is due anyway.
     pub(crate) async fn reschedule(&self, known: &WebCertificate, next: WebCertificate) {
+        let _writing = self.cluster.lock_certificates().await;
         let is_unchanged = self.cluster.snapshot().web_certificate(&known.name) == Some(known);
         if is_unchanged
             && known.due > self.cluster.now()
@@ -171,6 +172,7 @@ impl Issuer {
 
     /// Returns the Raft index of the change.
     pub(crate) async fn store(&self, record: &WebCertificate) -> Result<u64, IssueError> {
+        let _writing = self.cluster.lock_certificates().await;
         let is_superseded =
             self.cluster.snapshot().web_certificate(&record.name).is_some_and(|it| {
                 it.current.issuer == IssuedPair::IMPORTED

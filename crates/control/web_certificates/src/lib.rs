@@ -146,9 +146,13 @@ async fn remove_unused(cluster: &ClusterApi, view: &Snapshot, plan: &WebPlan) ->
     let unused = || view.web_certificates().filter(|it| !plan.certificates.contains_key(&it.name));
     let now = cluster.now();
     let policy = KeyPolicy::new(view);
-    let due = unused().filter(|record| policy.removal_time(record) <= now);
-    let removals: Vec<_> =
-        due.map(|it| Change::RemoveRecord((RecordKind::Certificate, it.name.clone()))).collect();
+
+    let _writing = cluster.lock_certificates().await;
+    let removals: Vec<_> = unused()
+        .filter(|record| policy.removal_time(record) <= now)
+        .filter(|record| cluster.snapshot().web_certificate(&record.name) == Some(*record))
+        .map(|it| Change::RemoveRecord((RecordKind::Certificate, it.name.clone())))
+        .collect();
     if !removals.is_empty()
         && let Err(fault) = cluster.store_changes(ChangeAuthor::Cluster, "", removals).await
     {

@@ -92,6 +92,7 @@ pub struct ClusterApi {
     deliveries: ::alerts::DeliveryLog,
     floating: watch::Sender<floating_ips::FloatingStatuses>,
     one_off_leases: Arc<one_off::Leases>,
+    certificate_writes: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// One API request, with its caller and the snapshot it is answered from.
@@ -159,6 +160,7 @@ impl ClusterApi {
             events,
             floating: watch::Sender::default(),
             one_off_leases: Arc::default(),
+            certificate_writes: Arc::default(),
             deliveries,
         })
     }

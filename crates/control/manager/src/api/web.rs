@@ -129,11 +129,16 @@ impl ClusterRequest {
         let plan = ::web::WebPlan::new(&self.view);
         let name = plan.certificate_name(name);
         let is_served = plan.certificates.contains_key(name);
+
+        let _writing = self.api.lock_certificates().await;
         let mut record =
-            self.view.web_certificate(name).filter(|_| is_served).cloned().ok_or_else(|| {
-                let fault = Fault::new(ErrorCode::NotFound, format!("no certificate for {name}"));
-                fault.hint("run `shoal web ls` to see the names")
-            })?;
+            self.api.snapshot().web_certificate(name).filter(|_| is_served).cloned().ok_or_else(
+                || {
+                    let fault =
+                        Fault::new(ErrorCode::NotFound, format!("no certificate for {name}"));
+                    fault.hint("run `shoal web ls` to see the names")
+                },
+            )?;
         self.check_not_rehearsal("certificate renewals")?;
         record.due = Timestamp::ZERO;
         self.write(vec![Change::SetRecord(Arc::new(Record::Certificate(record)))]).await.map(drop)
@@ -183,6 +188,12 @@ impl ClusterRequest {
 }
 
 impl super::ClusterApi {
+    /// Certificate records have no version, and only the leader writes them. Hold this lock from
+    /// reading a record until its replacement is stored, but never while waiting for a CA.
+    pub async fn lock_certificates(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.certificate_writes.lock().await
+    }
+
     /// Returns the CA for private names, and creates it if this is its first use.
     pub async fn web_ca(&self) -> Result<types::WebCa, Fault> {
         let view = self.snapshot();

@@ -25,7 +25,9 @@ impl ClusterRequest {
     ) -> Result<Vec<ImportedName>, Fault> {
         self.require_level(limits::WEB_SAFETY_LEVEL, "web import")?;
         let entries = ::web::parse_acme_file(file).map_err(|it| Fault::invalid("acme.json", it))?;
-        let (report, changes) = plan_import(&self.view, &entries, self.api.now());
+
+        let _writing = self.api.lock_certificates().await;
+        let (report, changes) = plan_import(&self.api.snapshot(), &entries, self.api.now());
         if changes.len() > limits::WEB_ROUTES_MAX {
             let message =
                 format!("it has more than {} names: remove unused ones", limits::WEB_ROUTES_MAX);
@@ -68,7 +70,7 @@ fn plan_import(
     let policy = KeyPolicy::new(view);
     let mut changes = Vec::new();
     for (name, pair) in best {
-        if let Some(detail) = reason_to_keep(view, &plan, &name, pair) {
+        if let Some(detail) = reason_to_keep(view, &plan, &name, pair, now) {
             report.push(ImportedName { name, outcome: ImportOutcome::Kept, detail });
             continue;
         }
@@ -88,18 +90,29 @@ fn plan_import(
     (report, changes)
 }
 
-fn reason_to_keep(view: &Snapshot, plan: &WebPlan, name: &str, new: &IssuedPair) -> Option<String> {
-    let known = &view.web_certificate(name)?.current;
+fn reason_to_keep(
+    view: &Snapshot,
+    plan: &WebPlan,
+    name: &str,
+    new: &IssuedPair,
+    now: Timestamp,
+) -> Option<String> {
+    let record = view.web_certificate(name)?;
+    let known = &record.current;
     let has_other_source =
         plan.certificates.get(name).is_some_and(|it| *it != WantedCertificate::Acme);
     if has_other_source || known.issuer == IssuedPair::SECRET {
         return Some("it uses a secret or the cluster's CA".to_owned());
     }
 
+    // Nothing shows that clients trust the file's CA, so a longer lifetime isn't worth the risk.
+    let is_healthy = view.web_settings().acme_urls.contains(&known.issuer)
+        && record.failures == 0
+        && record.due > now;
     // A newer certificate with a shorter lifetime may have been ordered to replace this key.
     let is_better = known.not_after >= new.not_after
         || known.issuer != IssuedPair::IMPORTED && known.not_before >= new.not_before;
-    (known.is_from_acme() && is_better)
+    (known.is_from_acme() && (is_healthy || is_better))
         .then(|| format!("its current certificate is valid until {}", known.not_after))
 }
 
