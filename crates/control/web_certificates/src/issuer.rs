@@ -60,7 +60,8 @@ impl Issuer {
 
     async fn try_attempt(&self, name: &str, wanted: &WantedCertificate) -> Result<(), IssueError> {
         let view = self.cluster.snapshot();
-        let request = wanted.request(&view.web_settings());
+        let settings = view.web_settings();
+        let request = wanted.request(&settings);
         let mut known = view.web_certificate(name).cloned();
         if let Some(mut record) = known.take_if(|it| KeyPolicy::new(&view).lacks_names(&it.current))
         {
@@ -72,12 +73,14 @@ impl Issuer {
         drop(view);
         let mut record = match known {
             Some(known) if known.request == request => known,
-            Some(known) => WebCertificate {
-                name: known.name,
-                current: known.current,
-                request,
-                ..WebCertificate::default()
-            },
+            Some(known) => {
+                let now = self.cluster.now();
+                let record = certificates::restarted(known, wanted, &settings, now);
+                if record.due > now {
+                    return self.store(&record).await.map(drop);
+                }
+                record
+            }
             None => {
                 // Until a name has its real certificate, clients get one from the cluster's CA.
                 let current = self.issue_from_cluster_ca(name).await?;
@@ -149,6 +152,7 @@ impl Issuer {
             }
         };
 
+        certificates::describe_waits(&mut next, now);
         certificates::honour_waits(&mut next, &view.web_settings());
         if view.format_level() >= limits::WEB_SAFETY_LEVEL {
             next.awaits_port = next.failures > 0 && !self.holders.names.is_empty();

@@ -13,11 +13,16 @@ pub(crate) fn find(view: &Snapshot) -> Vec<Problem> {
     }
     let plan = WebPlan::new(view);
     let problem = |name: &String| {
+        let record = view.web_certificate(name)?;
+        let hint = match record.ca_waits.iter().any(|(_, end)| *end == record.due) {
+            true => "wait for the next attempt, or add another CA to --acme-url".to_owned(),
+            false => format!("fix the cause, then run `shoal web renew {name}`"),
+        };
         Some(Problem::new(
             ProblemKind::CertificateFailed,
             Subject::named("certificate", name),
             plan.certificate_problem(view, name)?,
-            format!("fix the cause, then run `shoal web renew {name}`"),
+            hint,
         ))
     };
     let shared = |name: &String| {

@@ -159,6 +159,39 @@ pub fn honour_waits(record: &mut WebCertificate, settings: &WebSettings) {
     }
 }
 
+/// Adds the end of each CA's `Retry-After` to the error of an attempt that has just failed.
+pub fn describe_waits(record: &mut WebCertificate, now: Timestamp) {
+    let waits = record.ca_waits.iter().filter(|it| it.1 > now);
+    record.error.extend(waits.map(|(ca, end)| format!("; {ca} has asked to wait until {end}")));
+}
+
+/// Returns the record with which a changed request starts. It is due at once, unless every CA has
+/// asked to wait.
+#[must_use]
+pub fn restarted(
+    known: WebCertificate,
+    wanted: &WantedCertificate,
+    settings: &WebSettings,
+    now: Timestamp,
+) -> WebCertificate {
+    let mut record = WebCertificate {
+        name: known.name,
+        current: known.current,
+        request: wanted.request(settings),
+        ..WebCertificate::default()
+    };
+    if *wanted == WantedCertificate::Acme {
+        record.ca_waits = known.ca_waits;
+        honour_waits(&mut record, settings);
+    }
+
+    if record.due > now {
+        record.failures = known.failures;
+        record.error = known.error;
+    }
+    record
+}
+
 /// Chooses a time in the renewal window that the CA suggests (RFC 9773). The certificate takes the
 /// place of a random number, so every check and every leader choose the same time.
 #[must_use]
@@ -196,6 +229,24 @@ mod tests {
             honour_waits(&mut record, &settings);
             assert_eq!(record.due, Timestamp(due));
             assert_eq!(open_directory(&settings, &record, record.due), Some(next));
+        }
+    }
+
+    #[test]
+    fn retry_after_is_shown_and_outlasts_a_change_of_settings() {
+        let now = Timestamp::ZERO;
+        let mut known = failed(&WebCertificate::default(), "limited", now);
+        note_wait(&mut known, "a", Millis(DAY), now);
+        describe_waits(&mut known, now);
+        assert!(known.error.ends_with(&format!("until {}", Timestamp(DAY))));
+
+        for (urls, due, next) in [("a", DAY, "a"), ("a,b", 0, "b")] {
+            let acme_urls = urls.split(',').map(str::to_owned).collect();
+            let settings = WebSettings { acme_urls, ..Default::default() };
+            let record = restarted(known.clone(), &WantedCertificate::Acme, &settings, now);
+            assert_eq!(record.due, Timestamp(due));
+            assert_eq!(record.error.is_empty(), due == 0);
+            assert_eq!(open_directory(&settings, &record, now), Some(next));
         }
     }
 
