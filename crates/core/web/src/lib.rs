@@ -11,6 +11,7 @@ mod checks;
 mod delegation;
 mod delivery;
 pub mod follow_tag;
+mod identity_headers;
 mod keys;
 mod parts;
 mod plan;

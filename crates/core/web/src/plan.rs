@@ -152,6 +152,7 @@ impl WebPlan {
 
         let is_plain = |it: &Candidate<'_>| it.route.options.entry_points == EntryPoints::Plain;
         let mut list = priorities::rank(list);
+        crate::identity_headers::strip(&mut list);
         // The route that best represents a path gets the key without a suffix.
         list.sort_by_key(|it| (it.is_copy, is_plain(it)));
         for mut candidate in list {
