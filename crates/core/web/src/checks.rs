@@ -171,7 +171,7 @@ fn taken(field: &str, message: String) -> Fault {
 }
 
 /// The ports of the proxy that a service publishes.
-fn proxy_ports(spec: &ServiceSpec) -> impl Iterator<Item = u16> {
+pub(crate) fn proxy_ports(spec: &ServiceSpec) -> impl Iterator<Item = u16> {
     let tcp = spec.ports().iter().filter(|port| port.protocol == PortProtocol::Tcp);
     tcp.map(|port| port.published).filter(|port| [HTTP_PORT, HTTPS_PORT].contains(port))
 }

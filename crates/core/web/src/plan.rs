@@ -79,7 +79,7 @@ impl WebPlan {
         Self::derive(view, view.label_dialect(), &view.web_settings(), change)
     }
 
-    fn derive(
+    pub(crate) fn derive(
         view: &Snapshot,
         dialect: LabelDialect,
         settings: &WebSettings,

@@ -10,6 +10,8 @@ use types::web::{
 use types::{ClusterSpec, Service, ServiceSpec};
 
 use crate::certificates::WantedCertificate;
+use crate::checks::proxy_ports;
+use crate::plan::Owner;
 use crate::{KeyPolicy, WebPlan, WebProblem};
 
 #[must_use]
@@ -27,6 +29,9 @@ pub fn preview(view: &Snapshot, spec: &ClusterSpec, now: Timestamp) -> WebPrevie
             .filter(|problem| !routers.iter().any(|it| it.reason.contains(&problem.message)));
         report.warnings.extend(others.map(|it| format!("{}: {}", service.spec.name, it.message)));
         report.routers.extend(routers);
+        if is_old_proxy(&service.spec) {
+            report.warnings.extend(removal_warnings(view, spec, &plan, service));
+        }
     }
     report.routers.sort_by(|a, b| a.service.cmp(&b.service));
     report.warnings.sort();
@@ -50,6 +55,35 @@ pub fn preview(view: &Snapshot, spec: &ClusterSpec, now: Timestamp) -> WebPrevie
         report.certificates.push(CertificateOutlook { name: name.clone(), needs_order, source });
     }
     report
+}
+
+fn is_old_proxy(spec: &ServiceSpec) -> bool {
+    let image = spec.task.container.image.rsplit('/').next().unwrap_or_default();
+    image.split([':', '@']).next() == Some("traefik") || proxy_ports(spec).next().is_some()
+}
+
+/// Describes what other services lose together with the middlewares in the old proxy's labels.
+fn removal_warnings(
+    view: &Snapshot,
+    cluster: &ClusterSpec,
+    plan: &WebPlan,
+    proxy: &Service,
+) -> Vec<String> {
+    let mut bare = ServiceSpec::clone(&proxy.spec);
+    bare.labels.clear();
+    let change = Some(Owner { id: proxy.id, spec: &bare });
+    let dialect = cluster.label_dialect(view.format_level());
+    let after = WebPlan::derive(view, dialect, &cluster.web_settings(), change);
+
+    let mut warnings = Vec::new();
+    for service in view.services() {
+        let known = plan.problems(service.id);
+        let new = after.problems(service.id).iter().filter(|it| !known.contains(it));
+        warnings.extend(new.map(|it| {
+            format!("{}: once you remove {}, {}", service.spec.name, bare.name, it.message)
+        }));
+    }
+    warnings
 }
 
 /// Returns each router's protocol and name. The plan lacks routers that can't be parsed.
