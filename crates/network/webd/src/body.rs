@@ -19,12 +19,14 @@ use crate::backend::Lease;
 use crate::connection::RequestSlot;
 use crate::h2c::Download;
 use crate::middleware::compressed_body::CompressedBody;
-use crate::request::remove_forged;
+use crate::request::{Rejection, remove_forged};
 
 pub(crate) type BodyError = Box<dyn std::error::Error + Send + Sync>;
 
 /// How long a client may pause in the middle of a body.
 pub(crate) const BODY_PAUSE_MAX: Duration = Duration::from_secs(60);
+pub(crate) const TOO_SLOW: Rejection =
+    (StatusCode::REQUEST_TIMEOUT, "the request's body is too slow");
 
 /// A client's body. The default is an empty one.
 #[derive(Default)]
@@ -35,9 +37,14 @@ pub(crate) struct RequestBody {
     is_http2: bool,
     may_pause: bool,
     deadline: Option<Pin<Box<Sleep>>>,
-    on_complete: Option<oneshot::Sender<()>>,
+    on_complete: Option<oneshot::Sender<UploadEnd>>,
     discards_trailers: bool,
     limit: Option<Box<SizeLimit>>,
+}
+
+pub(crate) enum UploadEnd {
+    Complete,
+    Stalled,
 }
 
 struct SizeLimit {
@@ -53,21 +60,21 @@ impl RequestBody {
         Self { inner, is_http2: version == Version::HTTP_2, may_pause, ..Self::default() }
     }
 
-    /// Resolves to `true` once the whole body has been read, or to `false` if it is dropped first.
-    pub(crate) fn completion(&mut self) -> impl Future<Output = bool> + use<> {
-        let (sender, receiver) = self.inner.is_some().then(oneshot::channel::<()>).unzip();
+    /// Resolves once the body has been read or has stalled, or to `None` if it is dropped first.
+    pub(crate) fn completion(&mut self) -> impl Future<Output = Option<UploadEnd>> + use<> {
+        let (sender, receiver) = self.inner.is_some().then(oneshot::channel::<UploadEnd>).unzip();
         self.on_complete = sender;
         async move {
             match receiver {
-                Some(receiver) => receiver.await.is_ok(),
-                None => true,
+                Some(receiver) => receiver.await.ok(),
+                None => Some(UploadEnd::Complete),
             }
         }
     }
 
-    fn complete(&mut self) {
+    fn report(&mut self, end: UploadEnd) {
         if let Some(sender) = self.on_complete.take() {
-            let _ = sender.send(());
+            let _ = sender.send(end);
         }
     }
 
@@ -120,7 +127,7 @@ impl Body for RequestBody {
         match Pin::new(&mut *inner).poll_frame(cx) {
             Poll::Ready(Some(frame)) => {
                 if frame.as_ref().is_ok_and(|it| it.is_trailers() || inner.is_end_stream()) {
-                    self.complete();
+                    self.report(UploadEnd::Complete);
                 }
                 self.deadline = None;
                 return Poll::Ready(Some(
@@ -135,7 +142,7 @@ impl Body for RequestBody {
             }
             Poll::Ready(None) => {
                 self.inner = None;
-                self.complete();
+                self.report(UploadEnd::Complete);
                 return Poll::Ready(None);
             }
             Poll::Pending => {}
@@ -145,6 +152,7 @@ impl Body for RequestBody {
         }
         let start = || Box::pin(tokio::time::sleep(BODY_PAUSE_MAX));
         ready!(self.deadline.get_or_insert_with(start).as_mut().poll(cx));
+        self.report(UploadEnd::Stalled);
         Poll::Ready(Some(Err(io::Error::from(io::ErrorKind::TimedOut).into())))
     }
 

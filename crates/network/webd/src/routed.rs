@@ -10,7 +10,7 @@ use types::request_log::Severity;
 use types::web::RouteTarget;
 
 use crate::backend::Dial;
-use crate::body::{RequestBody, ResponseBody, text_response};
+use crate::body::{RequestBody, ResponseBody, TOO_SLOW, UploadEnd, text_response};
 use crate::connection::Client;
 use crate::failures::PendingRequest;
 use crate::forward::Forwarding;
@@ -132,7 +132,11 @@ impl Routed<'_> {
             (RouteTarget::Noop, _) => {
                 return Err((StatusCode::IM_A_TEAPOT, "this route has no service"));
             }
-            _ => return Err((StatusCode::SERVICE_UNAVAILABLE, "this route is not served")),
+            _ => {
+                let reason = "this route is not served: `shoal explain SERVICE` shows why";
+                record.fail(Severity::ServerError, reason);
+                return Err((StatusCode::SERVICE_UNAVAILABLE, "this route is not served"));
+            }
         };
 
         let dial = Dial { source: self.table.source, port, is_h2c: route.spec.options.is_h2c };
@@ -149,10 +153,13 @@ impl Routed<'_> {
         let mut response = pin!(forwarding.send(self.head, self.body, record));
         let outcome = tokio::select! {
             biased;
-            true = uploaded => {
-                pending.start_waiting();
-                response.await
-            }
+            Some(end) = uploaded => match end {
+                UploadEnd::Complete => {
+                    pending.start_waiting();
+                    response.await
+                }
+                UploadEnd::Stalled => Err(TOO_SLOW),
+            },
             outcome = &mut response => outcome,
         };
         pending.set_status(outcome.as_ref().map_or_else(|rejection| rejection.0, Response::status));

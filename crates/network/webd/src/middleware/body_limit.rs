@@ -8,7 +8,7 @@ use hyper::body::Body as _;
 use tokio::time::timeout;
 
 use super::{Passage, Verdict};
-use crate::body::{BODY_PAUSE_MAX, RequestBody};
+use crate::body::{BODY_PAUSE_MAX, RequestBody, TOO_SLOW};
 use crate::request::Rejection;
 
 pub(super) const TOO_LARGE: Rejection =
@@ -28,7 +28,7 @@ impl Passage<'_> {
         body.set_limit(limit, Arc::clone(self.is_too_large.get_or_insert_default()));
         if route.is_traefik() && !route.spec.options.is_h2c {
             let read = timeout(BODY_PAUSE_MAX, read_ahead(body, limit)).await;
-            read.map_err(|_| (StatusCode::REQUEST_TIMEOUT, "the request's body is too slow"))??;
+            read.map_err(|_| TOO_SLOW)??;
         }
         Ok(None)
     }
