@@ -49,6 +49,7 @@ pub(crate) mod ui;
 pub(crate) mod volume;
 mod wait_for_nodes;
 pub(crate) mod web;
+mod web_blocked;
 mod web_keys;
 mod web_logs;
 mod web_migration;

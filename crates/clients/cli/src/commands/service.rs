@@ -575,6 +575,13 @@ async fn scale(daemon: &mut Daemon, args: &Scale) -> Result<(), CliError> {
 }
 
 async fn rm(daemon: &mut Daemon, args: &Rm) -> Result<(), CliError> {
+    let routes = super::web_blocked::routes(daemon).await;
     batch::remove_all(daemon, &args.services, IfMissing::Fail, &|name| format!("/services/{name}"))
-        .await
+        .await?;
+
+    // Other services may have used a removed one for their login or their middlewares.
+    if !routes.is_empty() {
+        super::web_blocked::warn(daemon, &routes).await;
+    }
+    Ok(())
 }

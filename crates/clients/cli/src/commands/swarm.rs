@@ -17,7 +17,7 @@ use docker_api::object::{self, Info};
 use docker_api::percent_encode;
 use types::{ClusterSpec, ErrorCode};
 
-use self::settings::Settings;
+pub(super) use self::settings::Settings;
 use super::{print, print_line};
 use crate::client::Daemon;
 use crate::error::CliError;
@@ -403,9 +403,7 @@ async fn update(daemon: &mut Daemon, args: &Update) -> Result<(), CliError> {
     if args.settings.autolock == Some(true) {
         print_unlock_key(daemon).await?;
     }
-    if args.settings.traefik_labels.as_deref() == Some("off") {
-        super::web_migration::wait_for_ports(daemon).await?;
-    }
+    super::web_migration::follow_up(daemon, &args.settings).await?;
     args.floating_ips.wait(daemon).await
 }
 

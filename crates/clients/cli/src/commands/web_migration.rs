@@ -16,6 +16,7 @@ use types::web::{
 
 use super::print_line;
 use super::service::warn;
+use super::swarm::Settings;
 use super::web::POLL_PERIOD;
 use crate::args::ListFormat;
 use crate::client::Daemon;
@@ -152,8 +153,20 @@ fn read_text(path: &str) -> Result<String, String> {
     base::decode_text(&bytes).map_err(|error| error.to_string())
 }
 
+/// Checks the effect of the Traefik settings that `swarm update` has changed.
+pub(super) async fn follow_up(daemon: &mut Daemon, changed: &Settings) -> Result<(), CliError> {
+    if changed.traefik_labels.as_deref() == Some("off") {
+        return wait_for_ports(daemon).await;
+    }
+
+    if changed.traefik_file.is_some() || changed.traefik_middlewares.is_some() {
+        super::web_blocked::warn(daemon, &[]).await;
+    }
+    Ok(())
+}
+
 /// Returns once Traefik can have ports 80 and 443 again, or says why it can't.
-pub(super) async fn wait_for_ports(daemon: &mut Daemon) -> Result<(), CliError> {
+async fn wait_for_ports(daemon: &mut Daemon) -> Result<(), CliError> {
     let routes: Vec<WebRouteSummary> = daemon.get("/shoal/web").await?;
     if let Some(route) = routes.first() {
         warn(&[format!(
