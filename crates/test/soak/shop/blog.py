@@ -22,6 +22,9 @@ def migrate() -> None:
 
 class Blog(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
+        if self.path == "/deny":
+            self.send_error(401)
+            return
         if self.path == "/slow":
             time.sleep(1)
 

@@ -48,6 +48,10 @@ pub(crate) enum Violation {
     TwoMigrations(String, String),
     #[error("a version that failed has replaced the stable task {0}")]
     StableTaskReplaced(String),
+    #[error("a request got past the restrictions of {0}")]
+    RouteOpen(String),
+    #[error("a broken commit has changed a stack that follows Git")]
+    BrokenCommitApplied,
     #[error("a problem stays after the recovery")]
     ProblemStays,
     #[error("a command reported success, but {0}")]

@@ -13,6 +13,7 @@ mod network;
 mod rolling;
 mod routine;
 mod stacks;
+mod team;
 
 use anyhow::{Context, Result};
 use base::IdGenerator;
@@ -71,6 +72,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Event> {
         bugs::EVENTS,
         stacks::EVENTS,
         delivery::EVENTS,
+        team::EVENTS,
         disasters::EVENTS,
     ]
     .into_iter()
