@@ -246,7 +246,10 @@ fn an_open_route_drops_the_identity_headers_of_its_names_login() {
         let plan = plan_of(&[app, open, login]);
         let removing = |name: &str| {
             let rule = (name.to_owned(), String::new());
-            let removes = |it: &Middleware| matches!(it, Middleware::Headers { request, .. } if request.contains(&rule));
+            let removes = |it: &Middleware| match it {
+                Middleware::Headers { request, .. } => request.contains(&rule),
+                _ => false,
+            };
             let found = plan.routes.values().filter(|it| it.route.middlewares.iter().any(removes));
             found.map(|it| it.route.path.clone()).collect::<Vec<_>>()
         };

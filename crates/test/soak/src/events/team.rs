@@ -117,7 +117,8 @@ fn check_commits(world: &World) -> Result<()> {
     wait_for_version(world, "wiki.test", "second")?;
 
     // The valid half of the commit must not be deployed either.
-    let services = json!({ "web": service("wiki.test", "half-deployed"), "worker": service("not a name", "") });
+    let valid = service("wiki.test", "half-deployed");
+    let services = json!({ "web": valid, "worker": service("not a name", "") });
     let broken = push(world, &services)?;
     wait_for_sync(world, "failed", "RejectedCommit", &broken)?;
     let spec = world.retry(PATIENCE_SECS, || {
