@@ -195,6 +195,10 @@ fn a_rule_is_listed_wherever_it_matches() {
         });
         match is_match {
             true => assert!(found.is_some(), "{rule}"),
+            // An unknown matcher blocks every request that it might match.
+            false if rule.contains("Unknown") => {
+                assert!(found.is_none_or(|it| it.action == RouteAction::Block), "{rule}");
+            }
             false => assert!(found.is_none_or(|it| it.rule.is_some()), "{rule}"),
         }
     }
