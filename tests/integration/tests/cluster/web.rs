@@ -75,7 +75,7 @@ fn a_name_is_served_by_every_node_until_its_service_is_removed() {
         listed,
         "shop.test,shop,cluster\nshop.test/admin,admin,cluster\nwww.shop.test,shop,cluster\n"
     );
-    assert_eq!(requests(), counted + 4, "rejected paths count too, and a renewal loses nothing");
+    assert_eq!(requests(), counted + 5, "rejected paths count too, and a renewal loses nothing");
 
     manager.run("service rm shop admin").unwrap();
     wait_until("the ports to close", LONG, || Ok(!lab.hosts().iter().any(is_listening))).unwrap();
