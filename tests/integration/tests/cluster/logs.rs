@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
-use integration::{LONG, in_namespace, running, wait_until};
+use integration::{IMAGE, LONG, in_namespace, running, wait_until};
 
 #[test]
 fn lines_of_all_tasks_are_shown_with_their_source() {
@@ -27,6 +27,10 @@ fn lines_of_all_tasks_are_shown_with_their_source() {
     assert_eq!(item.lines().unwrap().len(), 3);
     let stamped = lab.host(1).shoal(&["service", "logs", "-t", "web"]).unwrap().lines().unwrap();
     assert!(stamped.iter().all(|line| line.starts_with("20") && line.contains("Z web.")));
+
+    lab.host(1).run(&format!("service create -d --name idle --replicas 0 {IMAGE}")).unwrap();
+    let idle = lab.host(1).shoal(&["service", "logs", "idle"]).unwrap();
+    assert_eq!(idle.stderr, "", "a service without tasks is no reason for a warning");
 }
 
 #[test]

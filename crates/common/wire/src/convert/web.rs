@@ -203,6 +203,14 @@ mod tests {
     }
 
     #[test]
+    fn older_nodes_are_told_that_a_route_is_only_for_plain_http() {
+        let mut route = with_password();
+        route.options.entry_points = EntryPoints::Plain;
+        route.options.allows_http = true;
+        assert!(route_to_wire(route).skips_https);
+    }
+
+    #[test]
     fn a_route_with_an_option_from_a_later_release_is_blocked() {
         let mut wire = route_to_wire(with_password());
         wire.definition = wire.definition.replace("realm", "second_factor");
