@@ -97,6 +97,7 @@ fn route_to_wire(route: ProxyRoute) -> v1::WebRoute {
         RouteTarget::Api => Some(Target::Api(true)),
         RouteTarget::Noop | RouteTarget::Blocked => None,
     };
+    wire.skips_https = options.entry_points == EntryPoints::Plain && wire.target.is_some();
     wire
 }
 
