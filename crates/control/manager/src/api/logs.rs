@@ -227,7 +227,8 @@ impl ClusterApi {
     ) -> Id {
         let names = Arc::new(tasks.iter().filter_map(|id| names(view, *id)).collect());
         let id = self.new_id();
-        let nodes = tasks.iter().filter_map(|id| view.task(*id)?.node).collect();
+        let nodes: BTreeSet<_> = tasks.iter().filter_map(|id| view.task(*id)?.node).collect();
+        let has_nodes = !nodes.is_empty();
         self.broker.open(id, Reader { tx: tx.clone(), waiting: nodes, names, progress });
         let subscription = v1::LogSubscription {
             id: wire::id_bytes(id),
@@ -238,7 +239,7 @@ impl ClusterApi {
             until: request.until,
         };
         let reached = self.dispatcher.subscribe(subscription, tasks).await;
-        if reached.nodes.is_empty() && reached.unreachable.is_empty() {
+        if has_nodes && reached.nodes.is_empty() && reached.unreachable.is_empty() {
             let warning = "too many concurrent log requests: try again later".to_owned();
             let _ = tx.try_send(Ok(LogItem::Warning(warning)));
         }
