@@ -148,7 +148,10 @@ impl ClusterRequest {
     pub async fn rotate_web_keys(&self) -> Result<BTreeMap<String, String>, Fault> {
         self.require_level(limits::WEB_SAFETY_LEVEL, "web rotate-keys")?;
         self.check_not_rehearsal("certificate renewals")?;
-        let plan = ::web::WebPlan::new(&self.view);
+
+        let _writing = self.api.lock_certificates().await;
+        let view = self.api.snapshot();
+        let plan = ::web::WebPlan::new(&view);
         let change = |record: &WebCertificate| match plan.certificates.contains_key(&record.name) {
             true => {
                 let record = WebCertificate { due: Timestamp::ZERO, ..record.clone() };
@@ -158,8 +161,8 @@ impl ClusterRequest {
             false => Change::RemoveRecord((RecordKind::Certificate, record.name.clone())),
         };
 
-        let policy = ::web::KeyPolicy::new(&self.view);
-        let (kept, replaced): (Vec<_>, Vec<_>) = self.view.web_certificates().partition(|record| {
+        let policy = ::web::KeyPolicy::new(&view);
+        let (kept, replaced): (Vec<_>, Vec<_>) = view.web_certificates().partition(|record| {
             !plan.certificates.contains_key(&record.name) && policy.must_remember(record)
         });
 
@@ -168,7 +171,7 @@ impl ClusterRequest {
             self.write(batch.to_vec()).await?;
         }
 
-        let mut old_keys = self.web_key_ids();
+        let mut old_keys = key_ids(&view);
         old_keys.retain(|name, _| kept.iter().all(|record| record.name != *name));
         Ok(old_keys)
     }
@@ -176,15 +179,17 @@ impl ClusterRequest {
     /// The ID of each name's current key.
     #[must_use]
     pub fn web_key_ids(&self) -> BTreeMap<String, String> {
-        let own = self.view.web_certificates().map(|it| (it.name.clone(), key_id(&it.current.key)));
-        let mut ids: BTreeMap<_, _> = own.collect();
-        for (host, wildcard) in ::web::WebPlan::new(&self.view).covered {
-            ids.extend(
-                self.view.web_certificate(&wildcard).map(|it| (host, key_id(&it.current.key))),
-            );
-        }
-        ids
+        key_ids(&self.view)
     }
+}
+
+fn key_ids(view: &Snapshot) -> BTreeMap<String, String> {
+    let own = view.web_certificates().map(|it| (it.name.clone(), key_id(&it.current.key)));
+    let mut ids: BTreeMap<_, _> = own.collect();
+    for (host, wildcard) in ::web::WebPlan::new(view).covered {
+        ids.extend(view.web_certificate(&wildcard).map(|it| (host, key_id(&it.current.key))));
+    }
+    ids
 }
 
 impl super::ClusterApi {
