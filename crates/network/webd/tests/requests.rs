@@ -323,7 +323,8 @@ fn haproxy_names_the_client_with_both_versions() {
              tcp-request connection set-src ipv4(192.0.2.7)\n server a 127.0.0.1:{port} {option}\n"
         );
         std::fs::write(&path, config).unwrap();
-        let started = Command::new("haproxy").args(["-q", "-f"]).arg(&path).spawn();
+        let program = testkit::servers::path_or_name(testkit::servers::HAPROXY);
+        let started = Command::new(program).args(["-q", "-f"]).arg(&path).spawn();
         let Ok(mut haproxy) = started else { return testkit::skip("HAProxy is not installed") };
         for _ in (0..1_000).take_while(|_| TcpStream::connect(("127.0.0.1", front)).is_err()) {
             std::thread::sleep(Duration::from_millis(20));

@@ -11,6 +11,7 @@ use integration::{
     Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, import_machine, joined, wait_until,
 };
 use serde_json::json;
+use testkit::servers::{HAPROXY, TRAEFIK, path_or_name};
 
 use crate::cpu::exact_cpu_time;
 use crate::figure::{Figure, median};
@@ -109,20 +110,21 @@ fn start_peers(lab: &Lab) -> Result<Vec<Peer>> {
     });
     std::fs::write(file("traefik.yml"), traefik.to_string())?;
     let traefik = format!(
-        "traefik --global.checknewversion=false --entrypoints.https.address=:9443 \
+        "--global.checknewversion=false --entrypoints.https.address=:9443 \
          --global.sendanonymoususage=false --accesslog=true --providers.file.filename={}",
         file("traefik.yml")
     );
     let commands = [
-        ("HAProxy", 8443, format!("haproxy -f {}", file("haproxy.cfg"))),
-        ("Traefik", 9443, traefik),
+        ("HAProxy", 8443, path_or_name(HAPROXY), format!("-f {}", file("haproxy.cfg"))),
+        ("Traefik", 9443, path_or_name(TRAEFIK), traefik),
     ];
     let mut peers = Vec::new();
-    for (name, port, command) in commands {
-        if lab.host(2).inside("which", &[&name.to_lowercase()])?.code != 0 {
+    for (name, port, program, options) in commands {
+        if lab.host(2).inside("which", &[program])?.code != 0 {
             eprintln!("{name} is not installed, so it is left out");
             continue;
         }
+        let command = format!("{program} {options}");
         peers.push(Peer { name, port, process: spawn_in(lab.host(2), &command)? });
         wait_until_served(lab, port)?;
     }

@@ -1,14 +1,17 @@
 //! Deploys the labels in `web_traefik.txt`, and checks the statuses of Shoal's proxy and Traefik.
 
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Result, ensure};
 use integration::steps::login::{PASSWORD_HASH, USER};
 use integration::steps::web::{lab_with_client, status, wait_for_status};
 use integration::{Host, IMAGE, LONG, wait_until};
+use testkit::servers::TRAEFIK;
 
 /// It only listens on the loopback address of a test host.
-const TRAEFIK_OPTIONS: [&str; 9] = [
+const TRAEFIK_OPTIONS: [&str; 10] = [
+    "--global.sendAnonymousUsage=false",
     "--global.checkNewVersion=false",
     "--entryPoints.web.address=127.0.0.1:8080",
     "--entryPoints.websecure.address=127.0.0.1:8443",
@@ -119,8 +122,9 @@ fn no_request_that_traefik_would_reject_reaches_a_task() {
 
 #[test]
 fn traefik_responds_as_the_cases_say() {
-    let Some(program) = std::env::var_os("TRAEFIK_BIN") else {
-        return testkit::skip("TRAEFIK_BIN is not set");
+    let fetched = Path::new(TRAEFIK).exists().then(|| TRAEFIK.into());
+    let Some(program) = std::env::var_os("TRAEFIK_BIN").or(fetched) else {
+        return testkit::skip("Traefik is missing: run `./test packages traefik`");
     };
     let lab = lab_with_client(1, 0);
     let host = lab.host(1);
