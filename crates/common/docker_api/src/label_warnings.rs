@@ -37,7 +37,7 @@ const HOMES: [(&str, &str); 6] = [
     (ON_VOLUMES, "a volume, with volume-label= in --mount or `labels` under `volumes`"),
     (ON_NODES, "a node"),
     (ON_CLUSTERS, "the cluster"),
-    ("shared", "a network, secret, config or service"),
+    ("shared", "a network, secret, config, volume or service"),
 ];
 /// These limit the work that one request can cause.
 const WARNINGS_MAX: usize = 20;
@@ -97,7 +97,7 @@ fn misplaced(place: LabelPlace, key: &str) -> Option<String> {
         ));
     }
 
-    if matches!(place, LabelPlace::Service) && key == types::labels::SHARED {
+    if matches!(place, LabelPlace::Service | LabelPlace::Volume) && key == types::labels::SHARED {
         return None;
     }
 
@@ -164,6 +164,7 @@ mod tests {
         for (place, key) in [
             (LabelPlace::Service, "shoal.follow-volume"),
             (LabelPlace::Volume, "shoal.timezone"),
+            (LabelPlace::Volume, "shoal.shared"),
             (LabelPlace::TaskContainer, "shoal.one-off"),
             (LabelPlace::TaskContainer, "shoal.secret-env.PW"),
         ] {

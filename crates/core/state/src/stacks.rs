@@ -112,6 +112,10 @@ impl Snapshot {
                 continue;
             } else {
                 stack.is_modified = true;
+                // The deploy that asked for this expiry has created no service.
+                if old.services_of_stack(&stack.name).next().is_none() {
+                    stack.expiry = None;
+                }
             }
 
             // The rest of this deploy must not run into the stack's removal.

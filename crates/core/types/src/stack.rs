@@ -80,6 +80,17 @@ pub struct StackExpiry {
     pub token_stacks: BTreeSet<String>,
     /// Set in the change that removes the services.
     pub removal: Option<StackRemoval>,
+    /// Volumes that were created before this time are kept.
+    pub volumes_since: Timestamp,
+    /// Set if the current deploy has replaced the expiry.
+    pub before: Option<ExpiryTerms>,
+}
+
+/// The values of `--expires` and `--expire-volumes`. A lifetime of zero means never.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ExpiryTerms {
+    pub lifetime: Millis,
+    pub removes_volumes: bool,
 }
 
 /// The volumes to delete and the nodes that may have them, which the services can no longer tell.
@@ -119,6 +130,10 @@ impl StackRecord {
     /// Records that the pending deploy has changed something.
     pub fn apply_pending(&mut self) {
         let Some(pending) = self.pending.take() else { return };
+        if let Some(expiry) = &mut self.expiry {
+            expiry.before = None;
+        }
+
         // A rollback skips versions that have failed.
         if let Some(replaced) = self.current.replace(pending).filter(|it| it.is_finished) {
             self.previous = Some(replaced);
@@ -135,6 +150,38 @@ impl StackRecord {
         if let Some(current) = &mut self.current {
             current.is_finished = true;
         }
+    }
+
+    /// Starts the lifetime again, and applies the terms only as far as they remove less, or later.
+    pub fn relax_expiry(&mut self, terms: Option<ExpiryTerms>, now: Timestamp) {
+        self.expiry.take_if(|_| terms.is_some_and(|it| it.lifetime == Millis::ZERO));
+        let Some(expiry) = &mut self.expiry else { return };
+        if let Some(terms) = terms {
+            expiry.lifetime = expiry.lifetime.max(terms.lifetime);
+            expiry.removes_volumes &= terms.removes_volumes;
+        }
+        expiry.at = expiry.at.max(now + expiry.lifetime);
+    }
+
+    /// Sets the expiry of a successful deploy, and remembers the old terms for a rollback.
+    pub fn replace_expiry(&mut self, mut new: StackExpiry) {
+        let old = self.expiry.take().unwrap_or_default();
+        // A token keeps the volumes of its own preview, but doesn't take over anyone else's.
+        if old.token_stacks == new.token_stacks && old.volumes_since > Timestamp::ZERO {
+            new.volumes_since = new.volumes_since.min(old.volumes_since);
+        }
+
+        let terms = ExpiryTerms { lifetime: old.lifetime, removes_volumes: old.removes_volumes };
+        let mut before = old.before.unwrap_or(terms);
+        before.removes_volumes &= old.volumes_since <= new.volumes_since;
+        self.expiry = Some(StackExpiry { before: Some(before), ..new });
+    }
+
+    /// Returns to the terms before the current deploy, as far as they remove less, or later.
+    pub fn roll_back_expiry(&mut self, now: Timestamp) {
+        let Some(expiry) = self.expiry.as_mut().filter(|it| it.removal.is_none()) else { return };
+        let before = expiry.before.take();
+        self.relax_expiry(before, now);
     }
 
     /// Returns to the previous source, which is empty if it isn't known.
@@ -209,5 +256,40 @@ mod tests {
 
         record.roll_back("undo".into());
         assert!(record.deploys().map(|it| it.caller.as_str()).eq(["good", "unchanged"]));
+    }
+
+    #[test]
+    fn an_unfinished_deploy_or_a_rollback_never_removes_more() {
+        let harsh = Some(ExpiryTerms { lifetime: Millis(1), removes_volumes: true });
+        let long = StackExpiry { at: Timestamp(9), lifetime: Millis(9), ..Default::default() };
+        let short =
+            StackExpiry { lifetime: Millis(1), removes_volumes: true, ..Default::default() };
+        for expiry in [None, Some(long.clone())] {
+            let mut record = StackRecord { expiry: expiry.clone(), ..Default::default() };
+            record.relax_expiry(harsh, Timestamp::ZERO);
+            assert_eq!(record.expiry, expiry);
+
+            record.replace_expiry(short.clone());
+            record.roll_back_expiry(Timestamp::ZERO);
+            assert_eq!(record.expiry, expiry);
+        }
+
+        let mut record = StackRecord { expiry: Some(short), ..Default::default() };
+        record.replace_expiry(long.clone());
+        record.roll_back_expiry(Timestamp::ZERO);
+        assert_eq!(record.expiry, Some(long));
+    }
+
+    #[test]
+    fn a_token_only_expires_volumes_since_its_own_first_expiry() {
+        let mut record = StackRecord { expiry: Some(StackExpiry::default()), ..Default::default() };
+        for (pattern, now, since) in [("pr-*", 5, 5), ("pr-*", 6, 5), ("p*", 7, 7)] {
+            record.replace_expiry(StackExpiry {
+                token_stacks: [pattern.to_owned()].into(),
+                volumes_since: Timestamp(now),
+                ..Default::default()
+            });
+            assert_eq!(record.expiry.as_ref().unwrap().volumes_since, Timestamp(since));
+        }
     }
 }

@@ -134,9 +134,24 @@ fn a_stack_follows_its_repository_and_a_broken_commit_changes_nothing() {
     assert!(!format!("{}{}", host.log(), status(host)).contains("hunter2"));
 
     check_encrypted_files(&site);
+    check_expiry_is_cancelled(&site);
     host.run("stack rm -d other").unwrap();
     host.run("service rm shop_web").unwrap();
     assert!(sync_error(host).contains("doesn't follow"));
+}
+
+fn check_expiry_is_cancelled(site: &Site) {
+    let host = site.lab.host(1);
+    let file = site.lab.folder().join("other.yml");
+    let text = format!("services: {{web: {{image: '{IMAGE}', deploy: {{replicas: 0}}}}}}");
+    std::fs::write(&file, text).unwrap();
+    let deploy = format!("stack deploy -qd --resolve-image never -c {}", file.display());
+    host.run(&format!("{deploy} --expires 1h other")).unwrap();
+    assert!(host.attempt(&format!("{deploy} other")).unwrap().err.contains("other expires"));
+
+    let follow = host.attempt("stack follow -d other http://127.0.0.1:8418/hang").unwrap();
+    assert!(follow.err.contains("no longer expires"), "{}", follow.err);
+    assert!(!host.run("stack ls").unwrap().contains("EXPIRES"));
 }
 
 fn check_encrypted_files(site: &Site) {

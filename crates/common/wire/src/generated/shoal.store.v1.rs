@@ -982,6 +982,14 @@ pub struct StackExpiryRecord {
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bytes = "bytes", repeated, tag = "8")]
     pub nodes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(uint64, tag = "9")]
+    pub volumes_since: u64,
+    #[prost(bool, tag = "10")]
+    pub replaced: bool,
+    #[prost(uint64, tag = "11")]
+    pub lifetime_before: u64,
+    #[prost(bool, tag = "12")]
+    pub removed_volumes_before: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GitFollowRecord {

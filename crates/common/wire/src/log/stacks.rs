@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use base::{Millis, Timestamp};
-use types::stack::{SourceFile, StackDeploy, StackExpiry, StackRecord, StackRemoval, StackSource};
+use types::stack::{
+    ExpiryTerms, SourceFile, StackDeploy, StackExpiry, StackRecord, StackRemoval, StackSource,
+};
 use types::{Fault, RedactedString};
 
 use super::stored_fault;
@@ -78,6 +80,7 @@ fn deploy_from_wire(deploy: form::StackDeployRecord) -> StackDeploy {
 fn expiry_to_wire(expiry: StackExpiry) -> form::StackExpiryRecord {
     let removing = expiry.removal.is_some();
     let removal = expiry.removal.unwrap_or_default();
+    let before = expiry.before.unwrap_or_default();
     form::StackExpiryRecord {
         at: expiry.at.0,
         lifetime: expiry.lifetime.0,
@@ -87,6 +90,10 @@ fn expiry_to_wire(expiry: StackExpiry) -> form::StackExpiryRecord {
         removing,
         volumes: removal.volumes.into_iter().collect(),
         nodes: removal.nodes.into_iter().map(|node| id_bytes(node.0)).collect(),
+        volumes_since: expiry.volumes_since.0,
+        replaced: expiry.before.is_some(),
+        lifetime_before: before.lifetime.0,
+        removed_volumes_before: before.removes_volumes,
     }
 }
 
@@ -104,5 +111,10 @@ fn expiry_from_wire(expiry: form::StackExpiryRecord) -> Result<StackExpiry, Faul
         epoch: expiry.epoch,
         token_stacks: expiry.token_stacks.into_iter().collect(),
         removal: expiry.removing.then_some(removal),
+        volumes_since: Timestamp(expiry.volumes_since),
+        before: expiry.replaced.then_some(ExpiryTerms {
+            lifetime: Millis(expiry.lifetime_before),
+            removes_volumes: expiry.removed_volumes_before,
+        }),
     })
 }

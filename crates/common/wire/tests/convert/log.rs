@@ -189,6 +189,11 @@ fn stack_record() -> types::stack::StackRecord {
         epoch: 3,
         token_stacks: ["pr-*".into()].into(),
         removal: Some(removal),
+        volumes_since: Timestamp(4),
+        before: Some(types::stack::ExpiryTerms {
+            lifetime: base::Millis(5),
+            removes_volumes: true,
+        }),
     };
     StackRecord {
         name: "pr-1".into(),

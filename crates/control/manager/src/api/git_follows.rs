@@ -19,7 +19,7 @@ impl ClusterRequest {
         settings.validate(name)
     }
 
-    /// Starts following, or replaces the settings. Either requests a sync.
+    /// Starts following, or replaces the settings. Either requests a sync and cancels an expiry.
     pub async fn follow_git(&self, name: &str, settings: FollowSettings) -> Result<(), Fault> {
         self.check_follow(name, &settings)?;
         let mut follow = self.api.snapshot().git_follow(name).cloned().unwrap_or_default();
@@ -30,7 +30,14 @@ impl ClusterRequest {
         follow.requested += 1;
         follow.deploy.is_running = false;
         follow.deploy.digest.clear();
-        self.write(vec![Change::set_git_follow(follow)]).await.map(drop)
+
+        let mut changes = vec![Change::set_git_follow(follow)];
+        let view = self.api.snapshot();
+        if let Some(record) = view.stack(name).filter(|it| it.expiry.is_some()) {
+            view.check_not_expired(record)?;
+            changes.push(Change::set_stack(stack::StackRecord { expiry: None, ..record.clone() }));
+        }
+        self.write(changes).await.map(drop)
     }
 
     /// A deploy token may request a sync, although it can't write the record itself.
@@ -39,6 +46,12 @@ impl ClusterRequest {
         access::authorize(&self.caller, types::Permission::Deploy, target)?;
 
         let epoch = self.epoch_for_sync()?;
+        if self.view.is_follow_paused(self.git_follow(name)?) && !self.caller.is_admin() {
+            let message = format!("Permission denied: a restore has paused stack {name}");
+            let hint = format!("ask an administrator to run `shoal stack sync {name}`");
+            return Err(Fault::new(ErrorCode::PermissionDenied, message).hint(hint));
+        }
+
         let request = |follow: &mut GitFollow| {
             follow.requested += 1;
             follow.epoch = epoch;

@@ -96,7 +96,14 @@ impl ClusterApi {
         let name = stack.name.as_str();
         let Some(expiry) = &stack.expiry else { return Ok(()) };
         let Some(removal) = &expiry.removal else {
-            let changes = access::begin_removal(&self.snapshot(), stack, expiry)?;
+            let view = self.snapshot();
+            // A first deploy that was refused has created nothing but its record.
+            let changes = if stack.current.is_none() && view.services_of_stack(name).count() == 0 {
+                let removal = Change::RemoveRecord((RecordKind::Stack, name.to_owned()));
+                vec![Change::set_stack(stack.clone()), removal]
+            } else {
+                access::begin_removal(&view, stack, expiry)?
+            };
             self.store_changes(ChangeAuthor::Api, CALLER, changes).await?;
             tracing::info!(stack = name, "the stack has expired; removing it");
             return Ok(());
@@ -114,7 +121,8 @@ impl ClusterApi {
                     continue;
                 }
 
-                let deleted = timeout(NODE_TIMEOUT, self.delete_volume(*node, name, volume)).await;
+                let deletion = self.delete_volume(*node, name, volume, expiry.volumes_since);
+                let deleted = timeout(NODE_TIMEOUT, deletion).await;
                 if let Err(fault) = deleted.unwrap_or_else(|error| Err(unavailable(&error))) {
                     let node = view.node_name(*node);
                     outcome = Err(unavailable(&format!("volume {volume} on {node}: {fault}")));
@@ -131,8 +139,15 @@ impl ClusterApi {
         self.store_changes(ChangeAuthor::Api, CALLER, changes).await.map(drop)
     }
 
-    async fn delete_volume(&self, node: NodeId, stack: &str, volume: &str) -> Result<(), Fault> {
-        let path = format!("/shoal/node/volumes/{}?stack={stack}", percent_encode(volume));
+    async fn delete_volume(
+        &self,
+        node: NodeId,
+        stack: &str,
+        volume: &str,
+        since: Timestamp,
+    ) -> Result<(), Fault> {
+        let volume = percent_encode(volume);
+        let path = format!("/shoal/node/volumes/{volume}?stack={stack}&since={}", since.0);
         let request = http::Request::delete(path).body(Body::default());
         let request = request.map_err(|error| unavailable(&error))?;
         let stream = self.call_node(node).await.map_err(|error| unavailable(&error))?;

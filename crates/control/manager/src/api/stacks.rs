@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use base::Millis;
+use base::{Millis, Timestamp};
 use docker_api::object::{StackDeployRequest, StackFiles};
 use state::Change;
-use types::stack::{self, StackDeploy, StackExpiry, StackRecord, StackSource};
+use types::stack::{self, ExpiryTerms, StackDeploy, StackExpiry, StackRecord, StackSource};
 use types::{ErrorCode, Fault, RecordKind, limits};
 
 use super::tokens::LIFETIME_MAX;
@@ -14,8 +14,8 @@ use super::{ClusterRequest, cluster_record};
 const ATTEMPTS_MAX: u32 = 5;
 
 impl ClusterRequest {
-    /// Stores a deploy's files and expiry. Of several deploys that expect the same version, only
-    /// one succeeds.
+    /// Stores a deploy's files. Of several deploys that expect the same version, only one succeeds.
+    /// A new stack gets its expiry now, so that a preview whose tasks fail is removed too.
     pub async fn begin_deploy(
         &self,
         name: &str,
@@ -24,6 +24,10 @@ impl ClusterRequest {
         self.require_level(stack::LEVEL, "--expires or --if-version")?;
         self.validate_deploy(name, request)?;
         let requested = self.requested_expiry(name, request)?;
+        let terms = request.lifetime_ms.map(|lifetime| ExpiryTerms {
+            lifetime: Millis(lifetime),
+            removes_volumes: request.removes_volumes,
+        });
         let deploy = StackDeploy {
             id: self.deploy.clone(),
             caller: self.caller.name.clone(),
@@ -42,11 +46,10 @@ impl ClusterRequest {
 
             record.pending = Some(deploy.clone());
             record.is_modified = false;
-            if request.lifetime_ms.is_some() {
+            if self.api.snapshot().services_of_stack(name).next().is_none() {
                 record.expiry.clone_from(&requested);
-            }
-            if let Some(expiry) = &mut record.expiry {
-                expiry.at = self.api.now() + expiry.lifetime;
+            } else {
+                record.relax_expiry(terms, self.api.now());
             }
             Ok(())
         })
@@ -54,9 +57,29 @@ impl ClusterRequest {
     }
 
     /// Records that this request's deploy has succeeded, unless another one has begun since.
-    pub async fn finish_deploy(&self, name: &str) -> Result<(), Fault> {
+    /// Only now can an existing stack get an expiry, or a stricter one.
+    pub async fn finish_deploy(
+        &self,
+        name: &str,
+        request: &StackDeployRequest,
+    ) -> Result<(), Fault> {
+        self.validate_deploy(name, request)?;
+        let mut requested = self.requested_expiry(name, request)?;
+        if let Some(expiry) = requested.as_mut().filter(|_| self.caller.is_admin()) {
+            expiry.volumes_since = Timestamp::ZERO;
+        }
+
         self.edit_stack(name, |record| {
-            if record.is_latest(&self.deploy) {
+            let is_latest = record.is_latest(&self.deploy);
+            if let Some(expiry) = &requested {
+                self.view.check_not_expired(record)?;
+                if !is_latest {
+                    let message = format!("stack {name} was deployed again or removed meanwhile");
+                    return Err(Fault::new(ErrorCode::Conflict, message));
+                }
+                record.replace_expiry(expiry.clone());
+            }
+            if is_latest {
                 record.finish();
             }
             Ok(())
@@ -88,12 +111,17 @@ impl ClusterRequest {
     pub(super) fn roll_back_source(&self, name: &str) -> Option<Change> {
         let mut record = self.view.stack(name)?.clone();
         let id = &record.current.as_ref()?.id;
-        let is_undone = self.view.services_of_stack(name).any(|service| {
-            self.view.history(service).versions.iter().any(|version| version.deploy == *id)
-        });
+        let histories = self.view.services_of_stack(name).map(|it| self.view.history(it));
+        let undone: Vec<_> =
+            histories.filter(|it| it.versions.iter().any(|it| it.deploy == *id)).collect();
+        let mut marks = undone.iter().filter_map(|it| it.unversioned_deploy.as_ref());
+        let has_pruned = marks.any(|mark| mark.id == *id);
 
+        // Removed services don't come back, so the stack won't match the previous files.
+        record.is_modified |= has_pruned;
+        record.roll_back_expiry(self.api.now());
         record.roll_back(self.deploy.clone());
-        is_undone.then(|| Change::set_stack(record))
+        (!undone.is_empty()).then(|| Change::set_stack(record))
     }
 
     async fn edit_stack(
@@ -149,6 +177,8 @@ impl ClusterRequest {
         let Some(lifetime @ 1..) = request.lifetime_ms else { return Ok(None) };
         access::authorize_whole_stack(&self.view, &self.caller, name)?;
         Ok(Some(StackExpiry {
+            at: self.api.now() + Millis(lifetime),
+            volumes_since: self.api.now(),
             lifetime: Millis(lifetime),
             removes_volumes: request.removes_volumes,
             epoch: cluster_record(&self.view)?.epoch,

@@ -52,7 +52,12 @@ async fn check_quota(cluster: &ClusterRequest, plan: Option<Value>) -> Result<()
 }
 
 pub(crate) async fn finish(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
-    cluster.finish_deploy(&request.parameter).await?;
+    let deploy = StackDeployRequest {
+        lifetime_ms: request.query.number("lifetime")?,
+        removes_volumes: request.query.flag("volumes"),
+        ..StackDeployRequest::default()
+    };
+    cluster.finish_deploy(&request.parameter, &deploy).await?;
     Ok(docker_api::no_content())
 }
 

@@ -174,10 +174,12 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> ApiResult {
 /// Removes a volume of an expired stack, unless its data may belong to anything else.
 pub(crate) async fn remove_expired(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let volumes = node.runtime.volumes().list().or_fault(FaultStyle::Node)?;
+    let since = request.query.number::<u64>("since")?.unwrap_or(0);
     let is_private = volumes.iter().any(|volume| {
         let stack = volume.labels.get(types::labels::STACK);
         volume.name == request.parameter
             && stack.is_some_and(|stack| stack == request.query.get("stack"))
+            && volume.created_at_ms >= since
             && !access::is_shared(&volume.labels)
             && !volume.is_from_plugin()
             && volume.options.is_empty()

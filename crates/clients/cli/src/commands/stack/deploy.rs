@@ -206,7 +206,7 @@ pub(super) async fn deploy(host: &Host, args: &Deploy, id: Option<&str>) -> Resu
         outcome?;
     }
     if is_recorded {
-        record::finish(daemon, &board, &project.name).await;
+        record::finish(daemon, &board, &project.name, &args.record).await?;
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use types::ErrorCode;
 use types::git_follow::FollowSettings;
 
 use super::POLL_PERIOD;
-use super::record::path;
+use super::record::{self, path};
 use crate::args::service_options::Waiting;
 use crate::client::Daemon;
 use crate::commands::{print_line, print_one};
@@ -98,8 +98,14 @@ pub(super) async fn follow(daemon: &mut Daemon, args: Follow) -> Result<(), CliE
         builds: args.build,
     };
 
+    let before = record::find(daemon, &args.sync.stack).await?;
     match daemon.post(&path(&args.sync.stack, "/follow"), &settings).await {
-        Ok(status) => wait(daemon, &args.sync, status).await,
+        Ok(status) => {
+            if let Some(stack) = before.filter(|it| !it.expires.is_empty()) {
+                eprintln!("WARNING: stack {} now follows Git, and no longer expires", stack.name);
+            }
+            wait(daemon, &args.sync, status).await
+        }
         Err(error) if error.is_not_found() => Err(error.hint("upgrade all managers first")),
         Err(error) => Err(error),
     }
@@ -119,10 +125,14 @@ async fn wait(
     SyncOptions { waiting, stack }: &SyncOptions,
     mut status: FollowStatus,
 ) -> Result<(), CliError> {
+    let board = ProgressBoard::new(if waiting.quiet { Progress::Quiet } else { Progress::Auto });
+    if let Ok(Some(stored)) = record::find(daemon, stack).await {
+        record::warn_of_expiry(&board, &stored);
+    }
     if waiting.detach {
         return Ok(());
     }
-    let board = ProgressBoard::new(if waiting.quiet { Progress::Quiet } else { Progress::Auto });
+
     let line = format!("stack {stack}");
     let limit = waiting.wait_timeout.map_or(WAIT_MAX, Millis::as_duration);
     let started = Instant::now();
@@ -169,10 +179,12 @@ pub(super) async fn status(daemon: &mut Daemon, args: &Status) -> Result<(), Cli
     }
 
     let drift: Vec<_> = status.drift.iter().map(|(name, how)| format!("{name} {how}")).collect();
+    let stored = record::find(daemon, &args.stack).await?.unwrap_or_default();
     let lines = [
         ("Repository:", status.settings.url),
         ("State:", status.state.name().to_owned()),
         ("Commit:", status.commit),
+        ("Expires:", stored.expires),
         ("Drift:", drift.join(", ")),
         ("Recipient:", status.recipients.join(", ")),
         ("Rejected:", status.rejected_commit),

@@ -90,23 +90,60 @@ pub(super) async fn begin(
     if !stack.has_source {
         board.warn("the files weren't stored: the limit is 256 KiB, and 64 MiB for all stacks");
     }
-    if !stack.expires.is_empty() {
-        let what = if stack.removes_volumes { "Expires with its volumes" } else { "Expires" };
-        board.done(&format!("stack {}", stack.name), &format!("{what}: {}", stack.expires));
+    if options.expires.is_none() {
+        warn_of_expiry(board, &stack);
+    } else {
+        show_expiry(board, &stack);
     }
     Ok(true)
 }
 
-/// The services are deployed by now, so a failure only causes a warning.
-pub(super) async fn finish(daemon: &mut Daemon, board: &ProgressBoard, stack: &str) {
-    if let Err(error) = daemon.execute(Method::POST, &path(stack, "/finish")).await {
-        board.warn(&format!("cannot mark the deploy as finished: {}", error.message));
+fn show_expiry(board: &ProgressBoard, stack: &Stack) {
+    if !stack.expires.is_empty() {
+        let what = if stack.removes_volumes { "Expires with its volumes" } else { "Expires" };
+        board.done(&format!("stack {}", stack.name), &format!("{what}: {}", stack.expires));
     }
+}
+
+/// An expiry that this command didn't ask for is shown even with `--quiet`.
+pub(super) fn warn_of_expiry(board: &ProgressBoard, stack: &Stack) {
+    let Stack { name, expires, .. } = stack;
+    if !expires.is_empty() {
+        let what = if stack.removes_volumes { "expires with its volumes" } else { "expires" };
+        board.warn(&format!("stack {name} {what}: {expires}; `--expires never` cancels that"));
+    }
+}
+
+/// The services are deployed by now, so a failure is only an error if the expiry depends on it.
+pub(super) async fn finish(
+    daemon: &mut Daemon,
+    board: &ProgressBoard,
+    stack: &str,
+    options: &RecordOptions,
+) -> Result<(), CliError> {
+    let Some(lifetime @ 1..) = options.expires else {
+        if let Err(error) = daemon.execute(Method::POST, &path(stack, "/finish")).await {
+            board.warn(&format!("cannot mark the deploy as finished: {}", error.message));
+        }
+        return Ok(());
+    };
+
+    let rest = format!("/finish?lifetime={lifetime}&volumes={}", u8::from(options.expire_volumes));
+    let finished = daemon.execute(Method::POST, &path(stack, &rest)).await;
+    finished.map_err(|it| it.hint("the expiry may not be set: check `shoal stack ls`"))?;
+    if let Ok(Some(stack)) = find(daemon, stack).await {
+        show_expiry(board, &stack);
+    }
+    Ok(())
+}
+
+pub(super) async fn find(daemon: &mut Daemon, stack: &str) -> Result<Option<Stack>, CliError> {
+    Ok(list(daemon).await?.into_iter().find(|record| record.name == stack))
 }
 
 /// Returns `true` if the stack had a record.
 pub(super) async fn remove(daemon: &mut Daemon, stack: &str) -> Result<bool, CliError> {
-    if list(daemon).await?.iter().all(|record| record.name != stack) {
+    if find(daemon, stack).await?.is_none() {
         return Ok(false);
     }
     optional(daemon.execute(Method::DELETE, &path(stack, "")).await).map(|_| true)

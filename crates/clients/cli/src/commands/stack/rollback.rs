@@ -3,6 +3,7 @@
 use docker_api::object::StackRollback;
 use docker_api::percent_encode;
 
+use super::record;
 use crate::args::service_options::Waiting;
 use crate::client::Daemon;
 use crate::commands::now;
@@ -37,6 +38,15 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Rollback) -> Result<(), CliE
         };
         board.done(&line, &result);
         results.push((name, result));
+    }
+
+    if let Ok(Some(stack)) = record::find(daemon, &args.stack).await {
+        record::warn_of_expiry(&board, &stack);
+        if let Ok(Some(files)) = record::files(daemon, &args.stack, false).await
+            && files.is_modified
+        {
+            board.warn("removed services aren't restored: to get them back, deploy their files");
+        }
     }
     if args.waiting.detach {
         return Ok(());
