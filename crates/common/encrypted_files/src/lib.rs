@@ -28,6 +28,12 @@ pub fn is_encrypted(file: &[u8]) -> bool {
     age::is_age(file) || sops::as_sops(file).is_some()
 }
 
+/// Returns `true` if a file has SOPS's encrypted values, but lacks the metadata to decrypt them.
+#[must_use]
+pub fn is_damaged_sops(file: &[u8]) -> bool {
+    !is_encrypted(file) && String::from_utf8_lossy(file).contains(sops::VALUE_PREFIX)
+}
+
 /// # Errors
 /// The file is damaged, is meant for other keys, or has an unsupported format.
 pub fn decrypt(keys: &AgeKeys, file: &[u8]) -> Result<Vec<u8>, DecryptError> {

@@ -12,7 +12,7 @@ use serde_json::Value as Json;
 
 use crate::{AgeKeys, DecryptError, age};
 
-const VALUE_PREFIX: &str = "ENC[AES256_GCM,data:";
+pub(crate) const VALUE_PREFIX: &str = "ENC[AES256_GCM,data:";
 
 /// Recognises every SOPS format by its encrypted `mac` field.
 pub(crate) fn as_sops(file: &[u8]) -> Option<&str> {

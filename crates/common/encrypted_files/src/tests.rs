@@ -1,6 +1,6 @@
 //! Tests with files that age 1.1.1 and SOPS 3.13.1 have written.
 
-use crate::{AgeKeys, DecryptError, decrypt, is_encrypted};
+use crate::{AgeKeys, DecryptError, decrypt, is_damaged_sops, is_encrypted};
 
 const KEY: &str = include_str!("samples/key.txt");
 const BINARY: &[u8] = include_bytes!("samples/binary.age");
@@ -63,4 +63,13 @@ fn other_sops_formats_are_rejected() {
     ] {
         assert_eq!(open(file.as_bytes()), Err(DecryptError::UnsupportedFormat));
     }
+}
+
+#[test]
+fn sops_values_without_their_metadata_are_not_plain_text() {
+    for lost in ["sops_mac", "sops_lastmodified", "sops_"] {
+        let lines: Vec<_> = DOTENV.lines().filter(|line| !line.starts_with(lost)).collect();
+        assert!(is_damaged_sops(lines.join("\n").as_bytes()), "{lost}");
+    }
+    assert!(!is_damaged_sops(DOTENV.as_bytes()) && !is_damaged_sops(b"A=plain"));
 }

@@ -16,6 +16,14 @@ use crate::compose_files::read_file;
 use crate::error::CliError;
 
 pub(in crate::commands::stack) async fn run(host: &Host, args: &Deploy) -> Result<(), CliError> {
+    // The leader stores the error.
+    Box::pin(run_job(host, args)).await.map_err(|mut error| {
+        error.message = crate::decryption::redact(&error.message);
+        error
+    })
+}
+
+async fn run_job(host: &Host, args: &Deploy) -> Result<(), CliError> {
     let job: CommitJob = serde_json::from_reader(std::io::stdin())
         .map_err(|_| CliError::failed("this command is internal: use `shoal stack follow`"))?;
     crate::decryption::set_keys(Some(&job.age_keys.0))?;
