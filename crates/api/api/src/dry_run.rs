@@ -17,10 +17,7 @@ pub(crate) async fn check(
     let mut request = cluster.request(cluster.snapshot(), caller);
     request.deploy = cluster.new_id().to_string();
 
-    for name in &plan.pruned {
-        let step = request.next_dry_step();
-        step.remove_service(find::service(&step.view, name)?.id).await?;
-    }
+    remove_services(&mut request, &plan.pruned).await?;
     for (kind, body) in &plan.resources {
         store_resource(request.next_dry_step(), kind, body.clone()).await?;
         // A dry step never waits, so a long plan would block the thread.
@@ -35,6 +32,14 @@ pub(crate) async fn check(
             })?;
             tokio::task::yield_now().await;
         }
+    }
+    remove_services(&mut request, &plan.pruned_last).await
+}
+
+async fn remove_services(request: &mut ClusterRequest, names: &[String]) -> Result<(), Fault> {
+    for name in names {
+        let step = request.next_dry_step();
+        step.remove_service(find::service(&step.view, name)?.id).await?;
     }
     Ok(())
 }

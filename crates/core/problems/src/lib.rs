@@ -241,7 +241,7 @@ pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<
     });
     add("stack-problems", &|found| {
         found.extend(view.stacks().filter_map(|stack| stacks::overdue(view, stack, now)));
-        found.extend(view.git_follows().filter_map(|follow| stacks::sync_failure(view, follow)));
+        found.extend(view.git_follows().filter_map(|it| stacks::sync_failure(view, it, now)));
     });
     add("import-problems", &|found| imports::add(view, found));
     add("maintenance-problems", &|found| found.extend(maintenance::find(view, now)));

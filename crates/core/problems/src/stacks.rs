@@ -2,6 +2,7 @@
 
 use base::{Millis, Timestamp};
 use state::Snapshot;
+use types::delivery::HoldPhase;
 use types::git_follow::GitFollow;
 use types::stack::StackRecord;
 
@@ -9,6 +10,7 @@ use crate::{Problem, ProblemKind, Subject};
 
 /// Longer than a new leader's grace period plus a normal removal.
 const PATIENCE: Millis = Millis::from_secs(15 * 60);
+const SYNC_PATIENCE: Millis = Millis::from_secs(10 * 60);
 
 pub(crate) fn overdue(view: &Snapshot, stack: &StackRecord, now: Timestamp) -> Option<Problem> {
     let expiry = stack.expiry.as_ref().filter(|expiry| now >= expiry.at + PATIENCE)?;
@@ -30,7 +32,7 @@ pub(crate) fn overdue(view: &Snapshot, stack: &StackRecord, now: Timestamp) -> O
 }
 
 /// The error itself is left out, because it may quote a decrypted value.
-pub(crate) fn sync_failure(view: &Snapshot, follow: &GitFollow) -> Option<Problem> {
+pub(crate) fn sync_failure(view: &Snapshot, follow: &GitFollow, now: Timestamp) -> Option<Problem> {
     let GitFollow { name, commit, rejected_commit, .. } = follow;
     let (reason, command) = if view.is_rehearsal() {
         return None;
@@ -42,6 +44,8 @@ pub(crate) fn sync_failure(view: &Snapshot, follow: &GitFollow) -> Option<Proble
         ("its repository can't be fetched".to_owned(), "status")
     } else if !follow.deploy.error.is_empty() {
         (format!("the deploy of commit {commit:.12} has failed"), "status")
+    } else if is_stuck(view, follow, now) {
+        (format!("the deploy of commit {commit:.12} is taking over 10 minutes"), "ps")
     } else {
         return None;
     };
@@ -52,4 +56,12 @@ pub(crate) fn sync_failure(view: &Snapshot, follow: &GitFollow) -> Option<Proble
         format!("stack {name} is not in sync with Git: {reason}"),
         format!("run `shoal stack {command} {name}`"),
     ))
+}
+
+/// A canary or a blue-green update is judged for as long as its labels say.
+fn is_stuck(view: &Snapshot, follow: &GitFollow, now: Timestamp) -> bool {
+    let mut holds = view.services_of_stack(&follow.name).filter_map(|service| service.hold());
+    follow.deploy.is_running
+        && now >= follow.deploy.started + SYNC_PATIENCE
+        && !holds.any(|hold| matches!(hold.phase, HoldPhase::Canary | HoldPhase::Switched))
 }

@@ -254,3 +254,41 @@ fn the_next_leader_finishes_a_deploy_from_git() {
     let history = host.run("service history shop_web").unwrap();
     assert_eq!(history.matches(&commit[..12]).count(), 1, "{history}");
 }
+
+#[test]
+fn a_broken_commit_prunes_nothing_and_does_not_delay_its_fix() {
+    if !testkit::is_long_run() {
+        return testkit::skip(SKIPPED);
+    }
+    let site = Site::new(1);
+    let host = site.lab.host(1);
+    site.push(&compose(""));
+    host.run(&format!("{FOLLOW} {URL} --git-secret git --prune")).unwrap();
+
+    let renamed = |settings: &str| compose(settings).replace("web:", "new:");
+    site.push(&renamed("healthcheck: {test: [CMD, /missing], start_period: 1h}"));
+    wait_until("the deploy", LONG, || Ok(host.run("service ls")?.contains("shop_new"))).unwrap();
+    assert!(host.run("service ls").unwrap().contains("shop_web"));
+
+    wait_for_state(host, "synced", &site.push(&renamed("")));
+    assert!(!host.run("service ls").unwrap().contains("shop_web"));
+}
+
+#[test]
+fn a_rollback_reports_pruned_services_and_an_old_secret_is_drift() {
+    if !testkit::is_long_run() {
+        return testkit::skip(SKIPPED);
+    }
+    let site = Site::new(1);
+    let host = site.lab.host(1);
+    let text = format!("secrets: {{p: {{file: p}}}}\n{}", compose("secrets: [p]"));
+    shell(&site.lab, "echo old >repo/deploy/p");
+    site.push(&format!("{text}  extra: {{image: '{APP}'}}"));
+    host.run(&format!("{FOLLOW} {URL} --git-secret git --prune")).unwrap();
+    shell(&site.lab, "echo new >repo/deploy/p");
+    wait_for_state(host, "synced", &site.push(&text));
+    assert_eq!(status(host)["Drift"], json!({}));
+
+    assert!(host.attempt("stack rollback -d shop").unwrap().err.contains("aren't restored"));
+    assert_eq!(status(host)["Drift"], json!({ "shop_web": "changed" }));
+}

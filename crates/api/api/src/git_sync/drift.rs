@@ -45,6 +45,7 @@ pub(crate) fn find(view: &Snapshot, follow: &GitFollow) -> BTreeMap<String, Stri
     for service in view.services_of_stack(&follow.name).filter(|it| !it.spec.is_one_off()) {
         let name = service.spec.name.clone();
         match follow.services.get(&name) {
+            Some(_) if has_old_files(view, service) => drift.insert(name, "changed".to_owned()),
             // The version is compared first, because another release may encode specs differently.
             Some(synced) if synced.spec_version == service.meta.spec_version => drift.remove(&name),
             Some(synced) if synced.fingerprint == fingerprint(view, service) => drift.remove(&name),
@@ -53,6 +54,14 @@ pub(crate) fn find(view: &Snapshot, follow: &GitFollow) -> BTreeMap<String, Stri
         };
     }
     drift
+}
+
+/// A rollback returns a service to the earlier content of a secret, without changing either spec.
+fn has_old_files(view: &Snapshot, service: &Service) -> bool {
+    let used = view.history(service).files();
+    service.spec.task.container.files().filter(|file| !file.in_place).any(|file| {
+        used.get(&file.id).zip(view.data(file.id)).is_some_and(|(used, it)| *used != it.revision())
+    })
 }
 
 fn fingerprint(view: &Snapshot, service: &Service) -> String {

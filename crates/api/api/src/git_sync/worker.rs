@@ -8,8 +8,10 @@ use builder::GitRemote;
 use buildkit::BuildError;
 use docker_api::object::{CommitJob, DeploySteps};
 use manager::ClusterApi;
+use state::Snapshot;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use types::delivery::HoldPhase;
 use types::git_follow::{GitDeploy, GitFollow};
 use types::{ErrorCode, Fault, RedactedString};
 
@@ -25,6 +27,7 @@ const CHECK_LIMIT: Duration = Duration::from_secs(60);
 /// Allows for builds, migrations and canaries. The CLI gives up much earlier on a stuck service.
 const DEPLOY_LIMIT: Duration = Duration::from_secs(6 * 3_600);
 const STORE_RETRY: Duration = Duration::from_secs(1);
+const WAITING_CHECK_PERIOD: Duration = Duration::from_secs(1);
 const ERROR_BYTES_MAX: usize = 2_048;
 
 pub(super) struct SyncWorker {
@@ -41,10 +44,25 @@ struct Checkout {
     secrets: FollowSecrets,
 }
 
+/// The result of the last poll.
+#[derive(Default)]
+struct LastPoll {
+    references: Option<String>,
+    /// Kept for another check, since the cause may be in the cluster, such as a missing secret.
+    rejected: Option<Checkout>,
+}
+
+/// A commit that has passed its checks, with the record from before it was fetched.
+struct Candidate {
+    follow: GitFollow,
+    checkout: Checkout,
+    plan: DeploySteps,
+}
+
 impl SyncWorker {
     pub(super) async fn run(&self) {
         let mut changes = self.cluster.watch();
-        let mut last_poll = None;
+        let mut last_poll = LastPoll::default();
         while let Some(follow) = self.record() {
             let next = Instant::now() + Duration::from_millis(follow.settings.period_ms);
             self.sync(&follow, &mut last_poll).await;
@@ -62,11 +80,10 @@ impl SyncWorker {
         self.cluster.snapshot().git_follow(&self.stack).filter(|it| it.id == self.id).cloned()
     }
 
-    async fn sync(&self, follow: &GitFollow, last_poll: &mut Option<String>) {
+    async fn sync(&self, follow: &GitFollow, last_poll: &mut LastPoll) {
         let is_forced = follow.requested > follow.completed || follow.deploy.is_running;
-        // The cause of a rejection may be outside the repository, such as a missing secret.
-        if is_forced || !follow.error.is_empty() {
-            *last_poll = None;
+        if is_forced || !follow.error.is_empty() && last_poll.rejected.is_none() {
+            *last_poll = LastPoll::default();
         }
         let mut checkout = match self.fetch(follow, last_poll).await {
             Ok(Some(checkout)) => checkout,
@@ -75,26 +92,38 @@ impl SyncWorker {
         };
 
         match self.check(follow, &mut checkout, is_forced).await {
-            Ok(Some(plan)) => self.deploy(follow, checkout, plan).await,
+            Ok(Some(plan)) => {
+                let mut candidate = Candidate { follow: follow.clone(), checkout, plan };
+                while let Some(newer) =
+                    Box::pin(self.deploy(candidate, last_poll.references.clone())).await
+                {
+                    candidate = newer;
+                    last_poll.references = None;
+                }
+            }
             Ok(None) => _ = self.store(follow, |it| it.accept(&checkout.commit)).await,
-            Err(fault) => self.reject(follow, &checkout.commit, &fault).await,
+            Err(fault) => {
+                self.reject(follow, &checkout.commit, &fault).await;
+                last_poll.rejected = Some(checkout);
+            }
         }
     }
 
-    /// Returns `None` if the reference hasn't moved since the last poll.
+    /// Returns `None` if the reference hasn't moved since the last poll, and wasn't rejected.
     async fn fetch(
         &self,
         follow: &GitFollow,
-        last_poll: &mut Option<String>,
+        last_poll: &mut LastPoll,
     ) -> Result<Option<Checkout>, Fault> {
         let settings = &follow.settings;
         let (url, reference, _) = settings.source();
         let secrets = FollowSecrets::read(&self.cluster.snapshot(), settings)?;
         let remote = GitRemote::new(url, &secrets.git, &settings.known_hosts).map_err(failed)?;
         let polled = Some(within(POLL_LIMIT, remote.poll(reference)).await?);
-        if polled == *last_poll {
-            return Ok(None);
+        if polled == last_poll.references {
+            return Ok(last_poll.rejected.take().map(|kept| Checkout { secrets, ..kept }));
         }
+        *last_poll = LastPoll::default();
 
         // An interrupted deploy comes first, unless its commit is gone or has been rejected since.
         if follow.deploy.is_running
@@ -104,7 +133,7 @@ impl SyncWorker {
             return Ok(Some(Checkout { cli, commit, secrets }));
         }
         let (cli, commit) = self.check_out(&remote, reference).await?;
-        *last_poll = polled;
+        last_poll.references = polled;
         Ok(Some(Checkout { cli, commit, secrets }))
     }
 
@@ -143,12 +172,15 @@ impl SyncWorker {
         Ok(Some(plan))
     }
 
-    async fn deploy(&self, follow: &GitFollow, mut checkout: Checkout, plan: DeploySteps) {
+    /// Returns the newer commit that has superseded this one, if any.
+    async fn deploy(&self, candidate: Candidate, polled: Option<String>) -> Option<Candidate> {
+        let Candidate { follow, mut checkout, plan } = candidate;
+        let follow = &follow;
         let mut deploy = follow.deploy.clone();
         if !deploy.is_running || checkout.commit != follow.commit {
             deploy = GitDeploy {
                 id: self.cluster.new_id().to_string(),
-                digest: plan.digest,
+                digest: plan.digest.clone(),
                 request: follow.requested,
                 started: self.cluster.now(),
                 is_running: true,
@@ -160,11 +192,17 @@ impl SyncWorker {
             stored.deploy.clone_from(&deploy);
         };
         if !self.store(follow, begin).await {
-            return;
+            return None;
         }
 
         tracing::info!(stack = self.stack, commit = checkout.commit, "deploying a commit");
-        if let Err(fault) = checkout.run(follow, Some(deploy.id.clone())).await {
+        let begun = self.record()?;
+        let outcome = tokio::select! {
+            biased;
+            outcome = checkout.run(follow, Some(deploy.id.clone())) => outcome,
+            Some(newer) = self.find_successor(&begun, &plan, polled) => return Some(newer),
+        };
+        if let Err(fault) = outcome {
             deploy.error = summary(&fault);
         }
         deploy.is_running = false;
@@ -176,6 +214,44 @@ impl SyncWorker {
             stored.services.clone_from(&services);
         };
         self.store(follow, finish).await;
+        None
+    }
+
+    /// Polls while a deploy only waits for its tasks, until a valid commit changes the project.
+    async fn find_successor(
+        &self,
+        begun: &GitFollow,
+        running: &DeploySteps,
+        references: Option<String>,
+    ) -> Option<Candidate> {
+        let is_waiting = || is_only_waiting(&self.cluster.snapshot(), begun, running);
+        let period = Duration::from_millis(begun.settings.period_ms);
+        let mut last_poll = LastPoll { references, rejected: None };
+        let mut polled_at = Instant::now();
+        let mut request = begun.deploy.request;
+        loop {
+            sleep(WAITING_CHECK_PERIOD).await;
+            let mut follow = self.record()?;
+            let is_due = follow.requested > request || polled_at.elapsed() >= period;
+            if !is_due || !is_waiting() {
+                continue;
+            }
+            request = follow.requested;
+            polled_at = Instant::now();
+
+            // Fetch the newest commit instead of the running one. The next sync reports any errors.
+            follow.deploy.is_running = false;
+            let Ok(Some(mut checkout)) = self.fetch(&follow, &mut last_poll).await else {
+                continue;
+            };
+            match self.check(&follow, &mut checkout, false).await {
+                Ok(None) => {}
+                Ok(Some(plan)) if is_waiting() => {
+                    return Some(Candidate { follow, checkout, plan });
+                }
+                _ => last_poll.rejected = Some(checkout),
+            }
+        }
     }
 
     async fn reject(&self, follow: &GitFollow, commit: &str, fault: &Fault) {
@@ -223,9 +299,26 @@ impl Checkout {
         match output.stderr.trim() {
             _ if output.status.success() => Ok(output.stdout),
             "" => Err(failed(format!("the deploy command ended with {}", output.status))),
-            text => Err(failed(text.strip_prefix("shoal: ").unwrap_or(text))),
+            text => Err(failed(without_warnings(text))),
         }
     }
+}
+
+/// Returns `true` if a deploy has sent its changes, and no job or pre-deploy command is under way.
+fn is_only_waiting(view: &Snapshot, begun: &GitFollow, plan: &DeploySteps) -> bool {
+    plan.services.iter().all(|(spec, is_changed)| {
+        let Some(service) = view.service_by_name(&spec.name) else { return false };
+        let is_sent = !is_changed || service.meta.spec_version > begun.version;
+        let mut tasks = view.tasks_of_service(service.id);
+        let is_migrating = service.hold().is_some_and(|hold| hold.phase == HoldPhase::PreDeploy)
+            || spec.mode.is_job() && tasks.any(|task| !task.status.state.is_terminal());
+        is_sent && !is_migrating
+    })
+}
+
+fn without_warnings(stderr: &str) -> &str {
+    let later = stderr.split_once("\nshoal: ").map(|(_, error)| error);
+    stderr.strip_prefix("shoal: ").or(later).unwrap_or(stderr)
 }
 
 async fn within(
@@ -250,4 +343,16 @@ fn summary(fault: &Fault) -> String {
         return "the command failed without a message".to_owned();
     }
     text[text.ceil_char_boundary(text.len().saturating_sub(ERROR_BYTES_MAX))..].to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_starts_with_its_cause() {
+        for stderr in ["image a could not\nbe accessed\n\nshoal: cause", "shoal: cause", "cause"] {
+            assert_eq!(without_warnings(stderr), "cause");
+        }
+    }
 }

@@ -66,4 +66,7 @@ pub struct DeploySteps {
     pub resources: Vec<(String, Value)>,
     /// All services of the project, and whether the deploy creates or updates them.
     pub services: Vec<(ServiceSpec, bool)>,
+    /// The services to remove once the others have converged.
+    #[serde(default)]
+    pub pruned_last: Vec<String>,
 }

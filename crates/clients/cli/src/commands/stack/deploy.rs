@@ -1,13 +1,13 @@
 //! `stack deploy` and `stack diff`: applies or prints a plan. Unchanged objects get no request.
 
 pub(super) mod from_git;
+mod prune;
 
 use std::time::Instant;
 
 use base::Timestamp;
 use compose::Project;
 use docker_api::object::Created;
-use http::Method;
 use serde_json::Value as Json;
 use types::delivery::HoldPhase;
 use types::labels::STACK_RULES;
@@ -170,11 +170,13 @@ pub(super) async fn deploy(host: &Host, args: &Deploy, id: Option<&str>) -> Resu
     let is_recorded = record::begin(daemon, &board, &project, steps, &args.record).await?;
 
     // First, because a renamed service wants its ports again.
-    for name in pruned(&plan, &args.plan) {
-        let line = format!("service {name}");
-        let path = format!("/services/{name}");
-        board.step(&line, ("Removing", "Removed"), daemon.execute(Method::DELETE, &path)).await?;
-    }
+    let mut orphans = pruned(&plan, &args.plan);
+    let deferred = match id {
+        Some(_) => prune::take_deferred(daemon, &plan, &mut orphans).await?,
+        None => Vec::new(),
+    };
+    prune::remove(daemon, &board, &orphans).await?;
+
     for change in &plan.resources {
         let ResourceChange { kind, body, update } = change;
         let path = update.clone().unwrap_or_else(|| format!("/{kind}/create"));
@@ -205,6 +207,7 @@ pub(super) async fn deploy(host: &Host, args: &Deploy, id: Option<&str>) -> Resu
         bind_sources.warn_of_created(daemon, &board, outcome.is_ok()).await;
         outcome?;
     }
+    prune::remove(daemon, &board, &deferred).await?;
     if is_recorded {
         record::finish(daemon, &board, &project.name, &args.record).await?;
     }

@@ -185,6 +185,7 @@ impl DeployPlan {
         let is_changed = |it: &ServiceChange| it.old.is_none() || !it.differences.is_empty();
         object::DeploySteps {
             digest: String::new(),
+            pruned_last: Vec::new(),
             pruned: if options.prune { self.orphans.clone() } else { Vec::new() },
             resources: self
                 .resources

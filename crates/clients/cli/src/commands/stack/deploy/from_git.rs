@@ -44,8 +44,9 @@ async fn run_job(host: &Host, args: &Deploy) -> Result<(), CliError> {
     }
     let digest = checked_digest(&project)?;
     let plan = DeployPlan::new(daemon, &project, &args.plan, &[]).await?;
-    let plan = DeploySteps { digest, ..plan.steps(&args.plan) };
-    print_line(json!(plan))
+    let mut steps = DeploySteps { digest, ..plan.steps(&args.plan) };
+    steps.pruned_last = super::prune::take_deferred(daemon, &plan, &mut steps.pruned).await?;
+    print_line(json!(steps))
 }
 
 /// Rejects a project that can't be deployed from a checkout, and identifies any other.

@@ -1,0 +1,88 @@
+//! Removes the services that have left a stack's files. Nobody watches a deploy from Git, so it
+//! keeps them until their replacements work, unless the two can't run side by side.
+
+use std::collections::BTreeSet;
+
+use docker_api::object::Service;
+use http::Method;
+use types::ServiceSpec;
+
+use crate::client::Daemon;
+use crate::commands::stack::plan::DeployPlan;
+use crate::error::CliError;
+use crate::output::board::ProgressBoard;
+
+pub(super) async fn remove(
+    daemon: &mut Daemon,
+    board: &ProgressBoard,
+    names: &[String],
+) -> Result<(), CliError> {
+    for name in names {
+        let line = format!("service {name}");
+        let path = format!("/services/{name}");
+        board.step(&line, ("Removing", "Removed"), daemon.execute(Method::DELETE, &path)).await?;
+    }
+    Ok(())
+}
+
+/// Takes the services out of `pruned` that can keep running during the deploy.
+pub(super) async fn take_deferred(
+    daemon: &mut Daemon,
+    plan: &DeployPlan,
+    pruned: &mut Vec<String>,
+) -> Result<Vec<String>, CliError> {
+    let mut wanted = BTreeSet::new();
+    for change in &plan.services {
+        let held = change.old.as_ref().map(|old| claims(&old.spec)).unwrap_or_default();
+        wanted.extend(claims(&change.spec).difference(&held).cloned());
+    }
+
+    let mut deferred = Vec::new();
+    for name in std::mem::take(pruned) {
+        let service: Service = daemon.get(&format!("/services/{name}")).await?;
+        if claims(&service.spec).is_disjoint(&wanted) {
+            deferred.push(name);
+        } else {
+            pruned.push(name);
+        }
+    }
+    Ok(deferred)
+}
+
+/// The ports, data and routes that a service can't share with its replacement.
+fn claims(spec: &ServiceSpec) -> BTreeSet<String> {
+    let ports = spec.ports().iter().filter(|port| port.published != 0);
+    let mut claims: BTreeSet<_> = ports.map(|port| format!("port {}", port.published)).collect();
+    let mounts = spec.task.container.mounts.iter();
+    let written = mounts.filter(|mount| !mount.read_only && !mount.source.is_empty());
+    claims.extend(written.map(|mount| format!("data {}", mount.source)));
+
+    for (key, value) in &spec.labels {
+        if key == types::web::HTTP {
+            let routes = value.split([',', ' ']).filter_map(|it| it.split(':').next());
+            claims.extend(routes.filter(|it| !it.is_empty()).map(|it| format!("route {it}")));
+        } else if key.starts_with("traefik.http.") {
+            claims.insert(key.split('.').take(4).collect::<Vec<_>>().join("."));
+        }
+    }
+    claims
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replacement_cannot_share_ports_routes_or_writable_data() {
+        let text = r#"{
+            "Labels": {"shoal.http": "a.test", "tier": "web"},
+            "EndpointSpec": {"Ports": [{"TargetPort": 1, "PublishedPort": 81}, {"TargetPort": 2}]},
+            "TaskTemplate": {"ContainerSpec": {"Mounts": [
+                {"Type": "volume", "Source": "db", "Target": "/a"},
+                {"Type": "volume", "Source": "assets", "Target": "/b", "ReadOnly": true}
+            ]}}
+        }"#;
+        let spec: ServiceSpec = serde_json::from_str(text).unwrap();
+        assert_eq!(Vec::from_iter(claims(&spec)), ["data db", "port 81", "route a.test"]);
+    }
+}
