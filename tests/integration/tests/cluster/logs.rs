@@ -30,7 +30,7 @@ fn lines_of_all_tasks_are_shown_with_their_source() {
 
     lab.host(1).run(&format!("service create -d --name idle --replicas 0 {IMAGE}")).unwrap();
     let idle = lab.host(1).shoal(&["service", "logs", "idle"]).unwrap();
-    assert_eq!(idle.stderr, "", "a service without tasks is no reason for a warning");
+    assert_eq!(idle.err, "", "a service without tasks is no reason for a warning");
 }
 
 #[test]
