@@ -48,7 +48,7 @@ async function deploy(page) {
   await page.getByLabel('Stack name').fill('blog');
   for (const [field, answer] of [['imag', 'The command failed.'], ['image', '+ service blog_site']]) {
     assert.equal(await button(page, 'Deploy blog').count(), 0);
-    await page.getByLabel('Compose file').fill(`services:\n  site:\n    ${field}: shoal/whoami\n`);
+    await page.getByLabel('Compose file').fill(`services:\n  site:\n    ${field}: localhost/whoami\n`);
     await button(page, 'Preview changes').click();
     await see(page, answer);
   }
@@ -98,7 +98,7 @@ async function changes(page) {
 }
 
 async function namesAndSites(page) {
-  shoal('service create -d --name front --http front.internal:80 shoal/whoami');
+  shoal('service create -d --name front --http front.internal:80 localhost/whoami');
   await go(page, 'web');
   await see(page, 'front.internal');
   await inspect(page, 'web');
@@ -126,6 +126,7 @@ async function guard(page, address) {
   await link(page, 'shop_web').waitFor();
 }
 
+for (const socket of sockets) shoal('-H', `unix://${socket}`, 'image', 'tag', 'shoal/whoami', 'localhost/whoami');
 deployShop();
 shoal('service update -d shop_checkout --label-add', 'note=<img src=x>');
 breakCheckout();

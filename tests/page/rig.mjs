@@ -24,7 +24,7 @@ export async function until(what, holds) {
 }
 
 export function loadImage(name) {
-  execSync('mkdir -p image/bin && cp /bin/busybox image/bin && "$PWD/image/bin/busybox" --install image/bin && tar -C image -cf files.tar .');
+  execSync('rm -rf image && mkdir -p image/bin && cp /bin/busybox image/bin && "$PWD/image/bin/busybox" --install image/bin && tar -C image -cf files.tar .');
   shoal('import files.tar', name);
   shoal('image save -o image.tar', name);
   for (const socket of sockets.slice(1)) shoal('-H', `unix://${socket}`, 'image', 'load', '-i', 'image.tar');

@@ -1,10 +1,12 @@
 // A team works through the shared dashboard. Each role deploys, edits, breaks and rolls back a stack, or is refused.
 
 import assert from 'node:assert/strict';
-import { readFileSync } from 'node:fs';
-import { PASSWORD, button, confirm, createToken, drive, go, inspect, link, loadImage, screens, see, share, shoal, signIn, until } from './rig.mjs';
+import { execSync, spawn, spawnSync } from 'node:child_process';
+import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { PASSWORD, button, confirm, createToken, drive, go, inspect, link, loadImage, screens, see, share, shoal, signIn, sockets, until } from './rig.mjs';
 
 const IMAGE = 'localhost/team:1';
+const NEXT_IMAGE = 'localhost/team:2';
 const MARKUP = '<img src=x>';
 const FILE = `services:
   app:
@@ -21,6 +23,7 @@ const FILE = `services:
       update_config: {monitor: 5s, failure_action: pause}
       rollback_config: {monitor: 1s}
 `;
+const SMALL_FILE = FILE.replace('${KEY}', 'none').replace('monitor: 5s', 'monitor: 1s');
 
 const variables = (stack) => JSON.parse(shoal(`service inspect ${stack}_app`))[0].Spec.TaskTemplate.ContainerSpec.Env.join(' ');
 const box = (scope, name) => scope.getByRole('textbox', { name, exact: true });
@@ -105,6 +108,76 @@ async function editService(page) {
   for (const entry of [/COLOR=violet/, /TITLE=third/]) assert.match(variables('blog'), entry);
 }
 
+async function changeImage(page) {
+  await go(page, 'services/blog_app/edit');
+  await box(page, 'Image').fill(NEXT_IMAGE);
+  await see(page.locator('ins'), NEXT_IMAGE);
+  await button(page, 'Update blog_app').click();
+  await button(page, 'Update blog_app').waitFor({ state: 'detached' });
+  await see(page, 'The service is updated.');
+  assert.equal(shoal('service ps -f desired-state=running --format {{.Image}} blog_app'), NEXT_IMAGE);
+}
+
+/** The first file comes from standard input, so the editor has to find it a name that isn't taken. */
+async function severalFiles(page) {
+  mkdirSync('parts');
+  writeFileSync('parts/worker.yaml', SMALL_FILE.replace('app:', 'worker:'));
+  writeFileSync('compose.yaml', 'include: [parts/worker.yaml]\nservices: {app: {environment: {COLOR: pink}}}\n');
+  execSync(`"$SHOAL_BIN" -H unix://${sockets[0]} stack deploy -q -c - -c compose.yaml forum`, { input: SMALL_FILE });
+
+  await edit(page, 'forum', 'COLOR: pink', 'COLOR: teal');
+  const worker = box(page, 'parts/worker.yaml');
+  await worker.fill((await worker.inputValue()).replace('first', 'included'));
+  await inspect(page, 'several-files');
+  await deploy(page, 'forum');
+  assert.match(variables('forum'), /COLOR=teal.*TITLE=first/);
+  assert.match(shoal('service inspect forum_worker'), /TITLE=included/);
+}
+
+function commit(text) {
+  writeFileSync('news/compose.yaml', text);
+  execSync('git add . && git -c user.name=t -c user.email=t@example.com commit -qm change', { cwd: 'news' });
+}
+
+async function followGit(page) {
+  const url = 'git://127.0.0.1/news';
+  execSync('git init -qb main news');
+  commit(SMALL_FILE);
+  const server = spawn('git', ['daemon', '--listen=127.0.0.1', '--reuseaddr', '--export-all', `--base-path=${process.cwd()}`], { stdio: 'ignore' });
+  server.unref();
+  process.on('exit', () => server.kill());
+  await until('the Git server', () => spawnSync('git', ['ls-remote', url]).status === 0);
+  shoal(`stack follow --every 1h --wait-timeout 90s news ${url}#main`);
+
+  await go(page, 'stacks/news/files');
+  await see(page, 'COLOR: red');
+  assert.equal(await page.locator('textarea').count(), 0);
+
+  shoal('service update --env-add COLOR=grey news_app');
+  await go(page, 'stacks/news');
+  await see(page, 'app was changed');
+  await inspect(page, 'git-drift');
+  await button(page, 'Sync news').click();
+  await confirm(page, 'stack sync news', /was synced/);
+  await see(page, /^synced$/);
+  assert.match(variables('news'), /COLOR=red/);
+
+  commit(SMALL_FILE.replace('image:', 'imag:'));
+  await button(page, 'Sync news').click();
+  await confirm(page, 'stack sync news', /The command failed/);
+  await see(page, 'Rejected commit');
+  await inspect(page, 'git-rejected');
+}
+
+/** The page can't tell a lost request from a lost response, so it must not report a failure. */
+async function lostConnection(page) {
+  await go(page, 'services/blog_app');
+  await button(page, 'Restart blog_app').click();
+  await page.context().setOffline(true);
+  await confirm(page, 'service restart blog_app', /The result is unknown/);
+  await page.context().setOffline(false);
+}
+
 async function submit(page, opener, fields, command, result) {
   await button(page, opener).click();
   for (const [name, text] of Object.entries(fields)) await box(page.getByRole('dialog'), name).fill(text);
@@ -151,6 +224,7 @@ async function browse(page) {
     await go(page, path);
     if (name === 'logs' || name === 'settings') await see(page, MARKUP);
     assert.equal(await page.locator('img').count(), 0, name);
+    if (name === 'web') assert.equal(await page.getByRole('row', { name: /\/ui\/\S* 200 / }).count(), 0);
     assert.deepEqual(denied, [], name);
   }
 
@@ -180,7 +254,7 @@ async function refused(page, stack) {
   assert.equal(variables(stack), before);
 }
 
-loadImage(IMAGE);
+for (const image of [IMAGE, NEXT_IMAGE]) loadImage(image);
 await drive(async ({ page, newPage }) => {
   const address = await share(page);
   const person = async (name, options) => signIn(await newPage(), address, createToken(name, options));
@@ -192,6 +266,10 @@ await drive(async ({ page, newPage }) => {
   await lifecycle(deployer, 'blog');
   await twoEditors(admin, deployer);
   await editService(deployer);
+  await changeImage(deployer);
+  await severalFiles(admin);
+  await followGit(admin);
+  await lostConnection(admin);
   await resources(deployer);
   await administer(admin);
   for (const page of [admin, deployer, viewer]) await browse(page);
