@@ -14,19 +14,22 @@ import { command, loaded, panel, warning } from './widgets.js';
 /** @type {Map<string, Form>} */
 const forms = new Map();
 
-/** Renames a file that came from standard input or from outside the project. @param {{ Name: string }} file @param {number} index */
-function localName({ Name }, index) {
+/** Renames a file that came from standard input or from outside the project.
+ * @param {{ Name: string }} file @param {number} index @param {{ Name: string }[]} files */
+function localName({ Name }, index, files) {
   if (!/^-|^\/|(^|\/)\.\.\//.test(Name)) return Name;
-  return index ? `compose-${index + 1}.yaml` : 'compose.yaml';
+  let name = index ? `compose-${index + 1}.yaml` : 'compose.yaml';
+  while (files.some((other) => other.Name === name)) name = `other-${name}`;
+  return name;
 }
 
 /** @type {(value: StackFiles) => Snapshot<StackFiles>} */
 const parse = (value) =>
-  ({ value, version: value.Version, texts: new Map(value.Source.Files.map((file, index) => [localName(file, index), file.Content])) });
+  ({ value, version: value.Version, texts: new Map(value.Source.Files.map((file, index, all) => [localName(file, index, all), file.Content])) });
 
 /** @param {string} verb @param {string} stack @param {Draft} draft @param {Form} form */
 function words(verb, stack, { base }, { options }) {
-  const names = base.value.Source.Files.flatMap((file, index) => (file.IsIncluded ? [] : localName(file, index)));
+  const names = base.value.Source.Files.flatMap((file, index, all) => (file.IsIncluded ? [] : localName(file, index, all)));
   return [
     'stack', verb, stack, ...names.flatMap((name) => ['-c', name]), ...option('--project-directory', names[0]?.includes('/') && '.'),
     '--keep-missing', '--resolve-image', 'changed', ...optionWords(verb, options), ...option('--if-version', verb === 'deploy' && String(base.version)),
