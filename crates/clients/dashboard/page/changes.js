@@ -37,7 +37,10 @@ export async function execute(run, words, inputs, refresh) {
       update(run, status);
     }
   } catch (error) {
-    update(run, { code: 1, isUnknown: number !== undefined, output: `${run.output}${messageOf(error)}` });
+    // Without a response from the server itself, the command may have started.
+    const status = Number(error instanceof Error && error.cause);
+    const isUnknown = number !== undefined || !status || status === 502 || status === 504;
+    update(run, { code: 1, isUnknown, output: `${run.output}${messageOf(error)}` });
   }
   invalidate();
 }
@@ -178,7 +181,7 @@ function dialog(change) {
 export function changeViews() {
   const { open, ended } = state;
   return [open && dialog(open), h('div', { role: 'status' }, ended && h('div.toast', {},
-    ended.run?.code ? `${ended.verb} ${ended.name} failed.` : ended.result,
+    ended.run?.code ? `${ended.verb} ${ended.name}${ended.run.isUnknown ? ': the result is unknown' : ' failed'}.` : ended.result,
     h('button', { onclick: () => update(state, { open: ended, ended: undefined }) }, 'Details'),
     h('button', { onclick: () => update(state, { ended: undefined }) }, 'Dismiss')))];
 }
