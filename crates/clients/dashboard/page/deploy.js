@@ -16,6 +16,9 @@ const form = { stack: '', text: '', logins: false, ...deployOptions() };
 /** @type {{ reviewed?: string, version?: number, diff?: Run, deploy?: Run }} */
 const runs = {};
 
+const isDeployed = () => runs.deploy?.code === 0 && runs.reviewed === JSON.stringify(form);
+addEventListener('beforeunload', (event) => form.text && !isDeployed() && event.preventDefault());
+
 /** @type {(verb: string, options: Options) => string[]} */
 export const optionWords = (verb, { prune, profiles, expires }) =>
   [...option('--prune', prune), ...repeated('--profile', profiles), ...option('--expires', verb === 'deploy' && expires)];
