@@ -48,6 +48,9 @@ function step(cluster, problem) {
 /** Problems with one cause are one entry, as they are one alert. @param {Cluster} cluster */
 export const findAlerts = (cluster) => [...Map.groupBy(cluster.Problems, (problem) => problem.Cause).values()];
 
+/** @param {Problem} problem */
+const isPause = ({ Kind }) => Kind === 'update-paused';
+
 /** @param {string} text */
 const sentence = (text) => localTimes(text[0].toUpperCase() + text.slice(1));
 
@@ -56,13 +59,15 @@ export function alertList(cluster, alerts) {
   const list = use('alerts', { size: PAGE_SIZE });
   const rest = alerts.length - list.size;
   /** @param {Problem[]} problems */
-  function entry([first, ...others]) {
+  function entry(problems) {
+    // A paused update is only the consequence, so the failure behind it makes the better title.
+    const [first, ...others] = problems.toSorted((a, b) => Number(isPause(a)) - Number(isPause(b)));
     const [title, ...details] = first.Message.split(': ');
     return h('li', { key: first.Cause, class: WARNINGS.has(first.Kind) ? 'warn' : 'bad' },
       h('div', {},
         h('a.name', { href: linkOf(first) }, sentence(title)),
         h('p', {}, details.length > 0 ? localTimes(details.join(': ')) : prose(sentence(first.Hint))),
-        others.slice(0, PAGE_SIZE).map(({ Message }) => h('p', {}, sentence(Message))),
+        others.slice(0, PAGE_SIZE).map((other) => h('p', {}, isPause(other) ? `The rollout of ${other.Object} is paused.` : sentence(other.Message))),
         others.length > PAGE_SIZE && h('p', {}, `And ${number(others.length - PAGE_SIZE)} more.`)),
       h('div.actions', {}, step(cluster, first) || (details.length > 0 && h('span', {}, prose(sentence(first.Hint))))));
   }

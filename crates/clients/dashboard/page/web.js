@@ -31,11 +31,16 @@ const REQUESTS = [
   { head: 'Reason', class: 'text', cell: ({ Reason }) => Reason },
 ];
 
+/** Leaving a screen closes its streams, which the proxy logs as interrupted responses. @param {WebRequest} entry */
+const isOwnStream = ({ Service, Status, Path }) => !Service && Status === 200 && Path.startsWith('/ui/');
+
 function failedRequests() {
   /** @type {Remote<{ Entries: WebRequest[], Missing: string[] }>} */
-  const log = load('/shoal/web/logs?errors=1&tail=30', { periodic: true });
-  return panel('Recent failed requests', command(['web', 'logs', '--errors']), loaded(log, ({ Entries, Missing }) =>
-    [table('Failed requests', REQUESTS, Entries.map((entry) => ({ ...entry, ID: entry.Time })).reverse(), 'No recent request has failed.'), withoutNodes(Missing)]));
+  const log = load('/shoal/web/logs?errors=1&tail=200', { periodic: true });
+  return panel('Recent failed requests', command(['web', 'logs', '--errors']), loaded(log, ({ Entries, Missing }) => {
+    const rows = Entries.filter((entry) => !isOwnStream(entry)).slice(-30).map((entry) => ({ ...entry, ID: entry.Time }));
+    return [table('Failed requests', REQUESTS, rows.reverse(), 'No recent request has failed.'), withoutNodes(Missing)];
+  }));
 }
 
 export function web() {
@@ -45,7 +50,7 @@ export function web() {
   const columns = [
     { head: 'Name', cell: ({ Host, Path }) => h('span.name', {}, Host + Path) },
     { head: 'Service', cell: ({ Service, Target }) => (Service ? serviceLinks([Service]) : Target) },
-    { head: 'Certificate', class: 'text wide', cell: certificate },
+    { head: 'Certificate', class: 'wide', cell: certificate },
   ];
   /** @type {typeof columns} */
   const traffic = [
