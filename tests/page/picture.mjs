@@ -8,7 +8,7 @@ const mounted = 'exec 3<"$1" && mount -t tmpfs none /run && ln -s /proc/self/fd/
 
 deployShop();
 await drive(async ({ page }) => {
-  await page.setViewportSize({ width: 1200, height: 708 });
+  await page.setViewportSize({ width: 1200, height: 730 });
   for (let second = 0; second < 360; second++) {
     const length = 14 + second / 25 + 7 * Math.sin(second / 22) + 3 * Math.sin(second / 6);
     await Promise.all([sleep(1000), ...Array.from({ length }, async () => (await fetch(`http://${process.env.ADDRESS}:8080/`)).text())]);
