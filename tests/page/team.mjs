@@ -128,6 +128,7 @@ async function severalFiles(page) {
   await edit(page, 'forum', 'COLOR: pink', 'COLOR: teal');
   const worker = box(page, 'parts/worker.yaml');
   await worker.fill((await worker.inputValue()).replace('first', 'included'));
+  assert.equal(await page.getByText('has been changed since').count(), 0);
   await inspect(page, 'several-files');
   await deploy(page, 'forum');
   assert.match(variables('forum'), /COLOR=teal.*TITLE=first/);
