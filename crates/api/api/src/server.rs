@@ -343,6 +343,12 @@ impl ApiServer {
         let request = request.header(http::header::CONTENT_TYPE, "application/json").body(body);
         let mut request =
             request.map_err(|error| Fault::new(ErrorCode::Internal, error.to_string()))?;
+
+        // Without the deploy's ID, a stack's new network would count as a manual change.
+        if let Some(deploy) = other.get(docker_api::object::DEPLOY_HEADER) {
+            request.headers_mut().insert(docker_api::object::DEPLOY_HEADER, deploy.clone());
+        }
+
         caller::inherit_caller(&mut request, other);
         caller::read_forwarded_caller(&mut request, None);
         let path = request.uri().path().to_owned();
