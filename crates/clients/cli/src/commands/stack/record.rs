@@ -84,7 +84,8 @@ pub(super) async fn begin(
     };
     let Some(stack) = stored else { return Ok(false) };
 
-    if stack.git.is_some_and(|git| git.state != docker_api::object::SyncState::Syncing) {
+    let sync_state = stack.git.as_ref().map(|git| &git.state);
+    if sync_state.is_some_and(|state| *state != docker_api::object::SyncState::Syncing) {
         board.warn("this stack follows Git, so the next deploy from there will undo your changes");
     }
     if !stack.has_source {
