@@ -133,11 +133,20 @@ fn a_stack_follows_its_repository_and_a_broken_commit_changes_nothing() {
     assert_eq!(status(host)["Drift"], json!({ "shop_web": "changed" }));
     assert!(!format!("{}{}", host.log(), status(host)).contains("hunter2"));
 
+    check_secrets_are_kept(&site);
     check_encrypted_files(&site);
     check_expiry_is_cancelled(&site);
     host.run("stack rm -d other").unwrap();
     host.run("service rm shop_web").unwrap();
     assert!(sync_error(host).contains("doesn't follow"));
+}
+
+fn check_secrets_are_kept(site: &Site) {
+    let update = format!("update shop-age-key {}/git", site.lab.folder().display());
+    for command in ["rm git", "rm pull", "rm shop-age-key", update.as_str()] {
+        let error = site.lab.host(1).attempt(&format!("secret {command}")).unwrap().err;
+        assert!(error.contains("in use by stack shop"), "{command}: {error}");
+    }
 }
 
 fn check_expiry_is_cancelled(site: &Site) {
@@ -146,6 +155,10 @@ fn check_expiry_is_cancelled(site: &Site) {
     let text = format!("services: {{web: {{image: '{IMAGE}', deploy: {{replicas: 0}}}}}}");
     std::fs::write(&file, text).unwrap();
     let deploy = format!("stack deploy -qd --resolve-image never -c {}", file.display());
+    let error = host.attempt(&format!("{deploy} --expires 1h other")).unwrap().err;
+    assert!(error.contains("can't expire"), "{error}");
+
+    host.run("stack unfollow other").unwrap();
     host.run(&format!("{deploy} --expires 1h other")).unwrap();
     assert!(host.attempt(&format!("{deploy} other")).unwrap().err.contains("other expires"));
 
@@ -291,4 +304,30 @@ fn a_rollback_reports_pruned_services_and_an_old_secret_is_drift() {
 
     assert!(host.attempt("stack rollback -d shop").unwrap().err.contains("aren't restored"));
     assert_eq!(status(host)["Drift"], json!({ "shop_web": "changed" }));
+}
+
+#[test]
+fn a_migration_survives_following_again_pruning_and_expiry() {
+    if !testkit::is_long_run() {
+        return testkit::skip(SKIPPED);
+    }
+    let site = Site::new(1);
+    let host = site.lab.host(1);
+    let file = site.lab.folder().join("repo/deploy/compose.yaml");
+    let deploy = format!("stack deploy -qd --resolve-image never -c {} shop", file.display());
+    let text = compose("").replace(APP, IMAGE);
+    site.push(&text.replace("deploy: {", "deploy: {labels: {shoal.pre-deploy: sleep 600}, "));
+    host.run(&deploy).unwrap();
+    let tasks = || host.run("service ps shop_web");
+    wait_until("the migration", LONG, || Ok(tasks()?.contains("Running"))).unwrap();
+    host.run(&format!("{deploy} --expires 1s")).unwrap();
+    let is_delayed = || Ok(host.log().contains("is running its pre-deploy command"));
+    wait_until("the expiry", LONG, is_delayed).unwrap();
+
+    site.push(&text.replace("web:", "new:"));
+    assert!(host.attempt(&format!("{deploy} --prune")).unwrap().err.contains("cannot prune"));
+    let follow = format!("{FOLLOW} {URL} --git-secret git --prune --wait-timeout 5s");
+    assert!(host.attempt(&follow).unwrap().err.contains("still syncing"));
+    let services = host.run("service ls").unwrap();
+    assert!(services.contains("shop_web") && !services.contains("shop_new"), "{services}");
 }
