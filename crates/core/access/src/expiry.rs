@@ -80,15 +80,32 @@ pub fn is_volume_mounted(view: &Snapshot, name: &str) -> bool {
     })
 }
 
-/// Returns the removals of the stack's secrets, configs and networks that no service uses.
+/// Returns a stack that needs this secret to follow Git.
+#[must_use]
+pub fn follower_using<'a>(view: &'a Snapshot, secret: &str) -> Option<&'a str> {
+    let follow = view.git_follows().find(|follow| {
+        let settings = &follow.settings;
+        let names = [&settings.git_secret, &settings.registry_secret, &settings.age_secret];
+        names.iter().any(|name| name.eq_ignore_ascii_case(secret))
+    })?;
+    Some(follow.name.as_str())
+}
+
+/// Returns the removals of the stack's secrets, configs and networks that nothing uses.
 #[must_use]
 pub fn leftovers(view: &Snapshot, stack: &str) -> Vec<Change> {
     let mut changes = Vec::new();
+    let settings = view.web_settings();
     for file in view.secrets_and_configs().filter(|it| belongs_to(&it.spec.labels, stack)) {
-        let is_used = view.services().any(|service| {
-            service.spec.task.container.files().any(|it| it.id == file.id)
-                || names_secret(&service.spec, &file.spec.name)
-        });
+        let name = file.spec.name.as_str();
+        let is_setting = settings.acme_eab.entries().any(|(_, it)| it == name)
+            || settings.traefik_file.as_deref() == Some(name)
+            || follower_using(view, name).is_some();
+        let is_used = is_setting
+            || view.services().any(|service| {
+                service.spec.task.container.files().any(|it| it.id == file.id)
+                    || names_secret(&service.spec, &file.spec.name)
+            });
         changes.extend((!is_used).then_some(Change::RemoveSecretOrConfig(file.id)));
     }
 

@@ -1,9 +1,12 @@
 //! Reports stacks that still exist although they have expired, or that can't follow Git.
 
+use std::collections::BTreeSet;
+
 use base::{Millis, Timestamp};
 use state::Snapshot;
 use types::delivery::HoldPhase;
 use types::git_follow::GitFollow;
+use types::labels;
 use types::stack::StackRecord;
 
 use crate::{Problem, ProblemKind, Subject};
@@ -12,13 +15,41 @@ use crate::{Problem, ProblemKind, Subject};
 const PATIENCE: Millis = Millis::from_secs(15 * 60);
 const SYNC_PATIENCE: Millis = Millis::from_secs(10 * 60);
 
+/// Returns the reason why the removal of an expired stack must not begin yet.
+#[must_use]
+pub fn expiry_obstacle(view: &Snapshot, stack: &str) -> Option<String> {
+    if view.git_follow(stack).is_some() {
+        return Some("it follows Git".to_owned());
+    }
+
+    let stacks = BTreeSet::from([stack.to_owned()]);
+    for service in view.services_of_stack(stack) {
+        if service.hold().is_some_and(|hold| hold.phase == HoldPhase::PreDeploy) {
+            let name = &service.spec.name;
+            return Some(format!("service {name} is running its pre-deploy command"));
+        }
+
+        let is_kept = service.spec.labels.get(labels::SHARED).is_some_and(|it| it == "true");
+        if !is_kept
+            && let Err(reason) =
+                ::web::check_delegated_change(view, &stacks, Some(service.id), None)
+        {
+            return Some(format!("its expiry {reason}"));
+        }
+    }
+    None
+}
+
 pub(crate) fn overdue(view: &Snapshot, stack: &StackRecord, now: Timestamp) -> Option<Problem> {
     let expiry = stack.expiry.as_ref().filter(|expiry| now >= expiry.at + PATIENCE)?;
     let name = &stack.name;
+    let obstacle = expiry_obstacle(view, name);
     let (reason, step) = if view.is_expiry_paused(expiry) {
         ("a restore of the cluster has paused its removal", "deploy it again with --expires")
     } else if expiry.removal.is_some() {
         ("some of its networks or volumes remain", "check its nodes and the leader's log")
+    } else if let Some(reason) = &obstacle {
+        (reason.as_str(), "deploy it with --expires never to keep it")
     } else {
         ("is still running", "check the leader's clock and log")
     };

@@ -52,6 +52,31 @@ pub(crate) fn recipients(view: &Snapshot, settings: &FollowSettings) -> Result<V
     Ok(keys.map_err(|error| Fault::invalid("--age-secret", error.to_string()))?.recipients())
 }
 
+/// Rejects an update that would expose a followed stack's secret, or lose one of its age keys.
+pub(crate) fn check_update(view: &Snapshot, spec: &SecretOrConfigSpec) -> Result<(), Fault> {
+    let name = &spec.name;
+    let in_use = |stack: &str, reason: &str| {
+        let message = format!("secret {name} is in use by stack {stack}: {reason}");
+        Fault::new(ErrorCode::FailedPrecondition, message)
+    };
+    let Some(stack) = access::follower_using(view, name) else { return Ok(()) };
+    if spec.labels.contains_key(labels::STACK) || access::is_shared(&spec.labels) {
+        return Err(in_use(stack, "it can't be shared or belong to a stack"));
+    }
+
+    let text = std::str::from_utf8(&spec.content.0).unwrap_or_default();
+    let new = AgeKeys::parse(text).map(|keys| keys.recipients()).unwrap_or_default();
+    for follow in view.git_follows().filter(|it| it.settings.age_secret.eq_ignore_ascii_case(name))
+    {
+        let old = recipients(view, &follow.settings).unwrap_or_default();
+        if new.is_empty() || old.iter().any(|key| !new.contains(key)) {
+            return Err(in_use(&follow.name, "it must keep its current age keys")
+                .hint("to switch keys, run `shoal stack follow` with another --age-secret"));
+        }
+    }
+    Ok(())
+}
+
 /// Checks the secrets of new settings, and gives the stack an age key if it has none.
 pub(crate) async fn prepare(
     cluster: &ClusterRequest,

@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use types::delivery::HoldPhase;
 use types::git_follow::{GitDeploy, GitFollow};
-use types::{ErrorCode, Fault, RedactedString};
+use types::{ErrorCode, Fault, RedactedString, TaskState};
 
 use super::secrets::FollowSecrets;
 use super::{drift, is_relevant};
@@ -178,6 +178,7 @@ impl SyncWorker {
         let follow = &follow;
         let mut deploy = follow.deploy.clone();
         if !deploy.is_running || checkout.commit != follow.commit {
+            self.wait_for_migrations(follow).await;
             deploy = GitDeploy {
                 id: self.cluster.new_id().to_string(),
                 digest: plan.digest.clone(),
@@ -215,6 +216,17 @@ impl SyncWorker {
         };
         self.store(follow, finish).await;
         None
+    }
+
+    /// Waits for migrations that a user, or a worker with earlier settings, has started. Jobs only
+    /// count before the first deploy, so that scheduled ones don't delay every commit.
+    async fn wait_for_migrations(&self, follow: &GitFollow) {
+        let deadline = Instant::now() + DEPLOY_LIMIT;
+        let counts_jobs = follow.deploy.digest.is_empty();
+        let is_busy = || has_migration(&self.cluster.snapshot(), &self.stack, counts_jobs);
+        while is_busy() && Instant::now() < deadline {
+            sleep(WAITING_CHECK_PERIOD).await;
+        }
     }
 
     /// Polls while a deploy only waits for its tasks, until a valid commit changes the project.
@@ -313,6 +325,15 @@ fn is_only_waiting(view: &Snapshot, begun: &GitFollow, plan: &DeploySteps) -> bo
         let is_migrating = service.hold().is_some_and(|hold| hold.phase == HoldPhase::PreDeploy)
             || spec.mode.is_job() && tasks.any(|task| !task.status.state.is_terminal());
         is_sent && !is_migrating
+    })
+}
+
+fn has_migration(view: &Snapshot, stack: &str, counts_jobs: bool) -> bool {
+    view.services_of_stack(stack).any(|service| {
+        let is_job = counts_jobs && service.spec.mode.is_job() && !service.spec.is_one_off();
+        let mut tasks = view.tasks_of_service(service.id);
+        service.hold().is_some_and(|hold| hold.phase == HoldPhase::PreDeploy)
+            || is_job && tasks.any(|task| task.status.state == TaskState::Running)
     })
 }
 

@@ -39,6 +39,7 @@ impl ClusterRequest {
         let changes = vec![Change::RemoveSecretOrConfig(id)];
         access::authorize_changes(&self.view, &self.caller, &changes)?;
         self.check_route_secret(id, None)?;
+        self.check_unused_by_follows(id)?;
         self.write(changes).await.map(drop)
     }
 }

@@ -97,6 +97,10 @@ impl ClusterApi {
         let Some(expiry) = &stack.expiry else { return Ok(()) };
         let Some(removal) = &expiry.removal else {
             let view = self.snapshot();
+            if let Some(reason) = ::problems::expiry_obstacle(&view, name) {
+                return Err(Fault::new(ErrorCode::FailedPrecondition, reason));
+            }
+
             // A first deploy that was refused has created nothing but its record.
             let changes = if stack.current.is_none() && view.services_of_stack(name).count() == 0 {
                 let removal = Change::RemoveRecord((RecordKind::Stack, name.to_owned()));

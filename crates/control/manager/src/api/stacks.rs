@@ -176,6 +176,12 @@ impl ClusterRequest {
     ) -> Result<Option<StackExpiry>, Fault> {
         let Some(lifetime @ 1..) = request.lifetime_ms else { return Ok(None) };
         access::authorize_whole_stack(&self.view, &self.caller, name)?;
+        if self.view.git_follow(name).is_some() {
+            let message = format!("stack {name} follows Git, so it can't expire");
+            let hint = format!("leave out --expires, or run `shoal stack unfollow {name}` first");
+            return Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint));
+        }
+
         Ok(Some(StackExpiry {
             at: self.api.now() + Millis(lifetime),
             volumes_since: self.api.now(),

@@ -120,6 +120,11 @@ async fn update(
     if spec.name.is_empty() {
         spec.name.clone_from(&object.spec.name);
     }
+
+    // Other callers can't update these secrets at all, and get that error instead.
+    if kind == SecretOrConfigKind::Secret && cluster.caller.is_admin() {
+        crate::git_sync::secrets::check_update(&cluster.view, &spec)?;
+    }
     cluster.update_secret_or_config(object.id, expect, spec).await?;
     Ok(docker_api::empty())
 }

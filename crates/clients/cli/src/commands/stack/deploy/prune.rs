@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use docker_api::object::Service;
 use http::Method;
 use types::ServiceSpec;
+use types::delivery::HoldPhase;
 
 use crate::client::Daemon;
 use crate::commands::stack::plan::DeployPlan;
@@ -17,6 +18,16 @@ pub(super) async fn remove(
     board: &ProgressBoard,
     names: &[String],
 ) -> Result<(), CliError> {
+    for name in names {
+        let shown: Service = daemon.get(&format!("/services/{name}")).await?;
+        let service = crate::records::service(shown)?;
+        if service.hold().is_some_and(|hold| hold.phase == HoldPhase::PreDeploy) {
+            let message = format!("cannot prune service {name}: its pre-deploy command is running");
+            let hint = format!("try again when it has finished, or run `shoal service rm {name}`");
+            return Err(CliError::failed(message).hint(hint));
+        }
+    }
+
     for name in names {
         let line = format!("service {name}");
         let path = format!("/services/{name}");
