@@ -111,3 +111,54 @@ fn a_node_that_cannot_enforce_a_route_is_named() {
         assert_eq!(web.unwrap().warnings.iter().any(|it| it.contains("on node old")), expected);
     }
 }
+
+fn may_create(existing: &str, new: &str) -> bool {
+    let stacks = ["shop".to_owned()].into();
+    check_delegated_change(&cluster_at(5, &[existing]), &stacks, None, Some(&spec(new))).is_ok()
+}
+
+#[test]
+fn a_token_cannot_take_a_name_from_a_shared_pattern() {
+    let pattern = r"bank_web shoal.shared=true R.a.rule=HostRegexp(`^a[0-9]+\.test$`)";
+    for labels in ["shoal.http=a1.test", "shoal.http=*.test", "R.b.rule=Host(`a1.test`)"] {
+        let new = format!("shop_web {labels}");
+        assert!(!may_create(pattern, &new), "{labels}");
+        assert!(may_create("fallback R.a.rule=HostRegexp(`.+`) R.a.priority=1", &new), "{labels}");
+    }
+    assert!(may_create(pattern, "shop_web shoal.http=b.test"));
+}
+
+#[test]
+fn a_token_cannot_outrank_a_shared_restriction() {
+    let guard = format!("guard R.a.rule=PathPrefix(`/x`) R.a.middlewares=lan {LAN}");
+    for rule in ["Host(`a.test`)", "PathPrefix(`/x/y`)"] {
+        let new = format!("shop_web R.b.rule={rule} R.b.priority=500");
+        for (priority, expected) in [(1, true), (499, false), (500, false), (501, true)] {
+            let guard = format!("{guard} R.a.priority={priority}");
+            assert_eq!(may_create(&guard, &new), expected, "{rule} {priority}");
+        }
+    }
+}
+
+#[test]
+fn a_token_cannot_supply_the_login_service_of_another_stack() {
+    for user in [
+        "bank_web shoal.http=a.test shoal.http-forward-auth=http://shop_auth:80/",
+        "bank_web M.sso.forwardauth.address=http://shop_auth:80/",
+    ] {
+        assert!(!may_create(user, "shop_auth shoal.http=:80"), "{user}");
+        assert!(may_create(user, "shop_other shoal.http=:80"), "{user}");
+    }
+}
+
+#[test]
+fn a_route_that_a_priority_hides_is_reported() {
+    let high = "shop_web shoal.http=a.test shoal.http-priority=9";
+    let low = "bank_web shoal.http=a.test";
+    let text = "service shop_web has a higher shoal.http-priority";
+    for [first, second] in [[high, low], [low, high]] {
+        let web = check_service(&cluster_at(5, &[first]), None, &spec(second)).unwrap();
+        assert!(web.warnings.iter().any(|it| it.contains(text)));
+        assert!(has_problem(&plan_of(&[first, second]), "bank_web", text));
+    }
+}
