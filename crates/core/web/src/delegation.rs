@@ -1,10 +1,10 @@
-//! Keeps a deploy token from changing or reading the middlewares of other stacks.
+//! Keeps a deploy token from changing or reading the middlewares and logins of other stacks.
 
 use std::collections::BTreeSet;
 
 use state::Snapshot;
 use types::stack::covers;
-use types::web::{LabelDialect, ProxyRoute, RouteStep, WebSpec, reachable_names};
+use types::web::{LabelDialect, Middleware, ProxyRoute, RouteStep, WebSpec, reachable_names};
 use types::{ErrorCode, Fault, Permission, ServiceId, ServiceSpec};
 
 use crate::catalog::{Catalog, Unresolved};
@@ -73,10 +73,43 @@ pub fn check_delegated_change(
     }
 
     let Some(spec) = spec else { return Ok(()) };
+    check_login_ports(
+        &catalog,
+        &foreign,
+        &spec.name,
+        &(&new.target_ports() - &old.target_ports()),
+    )?;
+    crate::shared_rules::check(&catalog, &foreign, &old, &new)?;
     for route in new.routes.iter().chain(&new.hostless) {
         let resolved = catalog.resolve(spec, route, &mut ProxyRoute::default());
         if let Err(Unresolved::Forbidden(reason)) = resolved {
             return Err(format!("cannot deploy service {}: {reason}", spec.name));
+        }
+    }
+    Ok(())
+}
+
+/// Rejects a new port that would make the service decide who may enter another stack.
+fn check_login_ports(
+    catalog: &Catalog<'_>,
+    foreign: &[&(Owner<'_>, WebSpec)],
+    name: &str,
+    ports: &BTreeSet<u16>,
+) -> Result<(), String> {
+    let from_file = catalog.file.iter().flat_map(|file| file.middlewares.values());
+    let mut steps: Vec<&RouteStep> = from_file.flat_map(|it| it.steps.iter().flatten()).collect();
+    // A delegated stack can't use this service, so it must not be able to reserve its name.
+    for (_, web) in foreign.iter().copied().filter(|it| !catalog.is_delegated(it.0.spec)) {
+        steps.extend(all_steps(web));
+    }
+
+    for step in steps {
+        let RouteStep::Ready(Middleware::ForwardAuth(login)) = step else { continue };
+        if login.service == name && ports.contains(&login.port) {
+            return Err(format!(
+                "cannot deploy service {name}, which another stack names as its login service: \
+                 ask an administrator to deploy it"
+            ));
         }
     }
     Ok(())

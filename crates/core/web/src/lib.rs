@@ -19,6 +19,7 @@ mod port_holders;
 mod preview;
 mod priorities;
 mod routing;
+mod shared_rules;
 mod traefik_file;
 mod watch;
 mod wildcards;

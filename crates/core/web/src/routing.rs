@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use state::Snapshot;
 use types::web::{
-    ANY_HOST, EntryPoints, Middleware, ProxyRoute, RouteAction, RouteTarget, WebRoute, WebSpec,
-    hosts_overlap,
+    ANY_HOST, EntryPoints, HTTP_PRIORITY, Middleware, ProxyRoute, RouteAction, RouteTarget,
+    WebRoute, WebSpec, hosts_overlap,
 };
 use types::{ServiceId, labels, limits};
 
@@ -152,8 +152,15 @@ impl<'a> Routing<'a> {
             Some((Some(owner), precedence)) if precedence == wanted.precedence => {
                 return Err(format!("service {} has it", owner.spec.name));
             }
-            Some((_, precedence)) if precedence > wanted.precedence => return Ok(()),
-            Some(_) => list.retain(|it| !is_rival(it)),
+            Some((winner, precedence)) if precedence > wanted.precedence => {
+                self.problems.extend(hidden(&new, winner));
+                return Ok(());
+            }
+            Some(_) => {
+                let losers = list.iter().filter(|it| is_rival(it));
+                self.problems.extend(losers.filter_map(|it| hidden(it, new.owner)));
+                list.retain(|it| !is_rival(it));
+            }
             None if is_free_twin(list, wanted) => {}
             None if self.count >= limits::WEB_ROUTES_MAX => {
                 // The host's other routers would get its requests.
@@ -243,7 +250,10 @@ fn is_free_twin(list: &[Candidate<'_>], wanted: &WebRoute) -> bool {
     list.iter().filter(|it| it.wanted.has_same_requests(wanted)).count() == 1
 }
 
-fn blocked_candidate<'a>(owner: Option<Owner<'a>>, wanted: &'a WebRoute) -> Candidate<'a> {
+pub(crate) fn blocked_candidate<'a>(
+    owner: Option<Owner<'a>>,
+    wanted: &'a WebRoute,
+) -> Candidate<'a> {
     let service = owner.map_or("", |owner| owner.spec.name.as_str());
     let router = wanted.router.as_ref().map_or("", |router| router.name.as_str());
     let route = ProxyRoute {
@@ -258,7 +268,7 @@ fn blocked_candidate<'a>(owner: Option<Owner<'a>>, wanted: &'a WebRoute) -> Cand
     Candidate { owner, wanted, route, is_copy: false, copied_bytes: 0 }
 }
 
-fn describe(candidate: &Candidate<'_>) -> String {
+pub(crate) fn describe(candidate: &Candidate<'_>) -> String {
     let name = candidate.wanted.router.as_ref().map_or("", |router| router.name.as_str());
     match candidate.owner {
         Some(owner) => format!("Traefik router {name} of service {}", owner.spec.name),
@@ -269,6 +279,19 @@ fn describe(candidate: &Candidate<'_>) -> String {
 fn outranked(loser: &Candidate<'_>, winner: &Candidate<'_>) -> Option<(ServiceId, WebProblem)> {
     let reason = format!("{} has priority there, and may restrict access", describe(winner));
     Some((loser.owner?.id, not_served(loser.wanted, &reason)))
+}
+
+fn hidden(loser: &Candidate<'_>, winner: Option<Owner<'_>>) -> Option<(ServiceId, WebProblem)> {
+    let owner = loser.owner?;
+    let winner = winner?.spec;
+    let reason = format!("service {} has a higher {HTTP_PRIORITY}", winner.name);
+    let mut problem = not_served(loser.wanted, &reason);
+
+    // Within a stack, this is a planned switch rather than a failure.
+    if owner.spec.stack() == winner.stack() {
+        problem.code = WebProblem::IGNORED;
+    }
+    Some((owner.id, problem))
 }
 
 fn not_served(route: &WebRoute, reason: &str) -> WebProblem {
