@@ -111,3 +111,17 @@ async fn patterns_do_a_bounded_amount_of_work_for_one_request() {
     site.set(json!([{"ReplacePathRegex": {"pattern": "a", "replacement": "b".repeat(1_000)}}]));
     site.expect(&long, 414, &[]).await;
 }
+
+#[tokio::test]
+async fn a_fully_stripped_path_is_empty_for_the_next_rewrite() {
+    let site = Site::start().await;
+    site.set(json!([{"StripPrefix": ["/docs"]}, {"AddPrefix": "/api"}, {"AddPrefix": "/x"}]));
+    site.expect("GET /docs?a", 200, &["</x/api?a>"]).await;
+    site.expect("GET /docs/", 200, &["</x/api/>"]).await;
+
+    site.set(json!([{"StripPrefix": ["/docs"]}, {"ReplacePath": "/fixed"}]));
+    site.expect("GET /docs", 200, &["</fixed>", "replaced-path=\n"]).await;
+
+    site.set(json!([{"StripPrefix": ["/docs"]}]));
+    site.expect("GET /docs?a", 200, &["</?a>"]).await;
+}
