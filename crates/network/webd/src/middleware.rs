@@ -128,6 +128,8 @@ struct Passage<'a> {
     hops: Option<HeaderValue>,
     /// The headers in which a rewrite has already replaced the client's values.
     reported: Vec<HeaderName>,
+    /// As in Traefik, the next rewrite sees an empty path, although the URI has to hold `/`.
+    is_path_empty: bool,
     effects: Vec<Effect<'a>>,
     is_too_large: Option<Arc<AtomicBool>>,
 }
@@ -144,6 +146,7 @@ pub(crate) async fn serve<'a>(
         record,
         hops,
         reported: Vec::new(),
+        is_path_empty: false,
         effects: Vec::new(),
         is_too_large: None,
     };

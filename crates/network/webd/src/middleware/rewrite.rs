@@ -21,7 +21,7 @@ pub(crate) enum Rewrite {
 impl Passage<'_> {
     pub(super) fn rewrite(&mut self, rewrite: &Rewrite) -> Verdict {
         let uri = self.request.head.uri.clone();
-        let old = uri.path();
+        let old = if self.is_path_empty { "" } else { uri.path() };
         let decoded = path::decode(old);
         let new = match rewrite {
             Rewrite::Strip(prefixes) => {
@@ -50,6 +50,7 @@ impl Passage<'_> {
             self.report(REPLACED_PATH, old)?;
         }
         self.request.head.uri = path::with_path(&uri, &new)?;
+        self.is_path_empty = new.is_empty() && self.request.route.is_traefik();
         Ok(None)
     }
 
@@ -68,7 +69,7 @@ impl Passage<'_> {
         if has_hidden_slash || has_parent_segment(rest) || path::decode(start) != prefix {
             return Err(AMBIGUOUS);
         }
-        Ok(path::canonical(rest))
+        Ok(if rest.is_empty() { String::new() } else { path::canonical(rest) })
     }
 
     /// Adds a value to those of earlier rewrites, but never to the client's.
