@@ -68,6 +68,14 @@ class Client:
             return stream
         return TLS.wrap_socket(stream, server_hostname=request.host)
 
+    def completes_handshake(self, host: str) -> bool:
+        """Sends no request, because that would count towards a rate limit."""
+        try:
+            self.connect(Request(host, "https")).close()
+        except OSError:
+            return False
+        return True
+
     def exchange(self, request: Request) -> Outcome:
         key = (request.scheme, request.client, request.host)
         try:

@@ -4,6 +4,7 @@ import json
 import shutil
 import tarfile
 import threading
+from functools import partial
 from pathlib import Path
 
 import hosts
@@ -115,6 +116,14 @@ class Proxies:
             self.wait_for_sentinel(self.shoal, name, batch)
             self.wait_for_sentinel(self.traefik, name, batch)
 
+    def wait_for_certificates(self) -> None:
+        """Shoal issues a name's certificate after adding its routes, and in no fixed order."""
+        routes = self.engine.get("/shoal/web")
+        names = {it["Host"].replace("*", "www") for it in routes if it["IsPending"] or it["Issuer"]}
+        for name in sorted(names):
+            is_served = partial(self.shoal.completes_handshake, name)
+            lab.wait_until(f"Shoal to serve a certificate for {name}", is_served, 60, 0.1)
+
     def set_file(self, batch: str, middlewares: Json) -> None:
         draft = self.shared / "draft.yml"
         draft.write_text(json.dumps({"http": {"middlewares": middlewares}}, indent=1))
@@ -161,3 +170,4 @@ class Proxies:
         self.wait_for_sentinel(self.traefik, "file", batch)
         if not self.file_error:
             self.wait_for_sentinel(self.shoal, "file", batch)
+        self.wait_for_certificates()
