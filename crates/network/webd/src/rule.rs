@@ -10,7 +10,7 @@ use regex_lite::Regex;
 use types::web::{Matcher, compile_pattern, host_matches};
 
 use crate::path::decode;
-use crate::request::{Rejection, header_name};
+use crate::request::{FORWARDED_FOR, Rejection, header_name};
 
 /// Matching blocks a thread, so all patterns together may read only this much of one request.
 const SCANNED_BYTES_MAX: usize = 64 << 10;
@@ -119,11 +119,10 @@ impl Rule {
             Self::Path(text) => text.matches(subject, path),
             // Some frameworks read `post` as `POST`.
             Self::Method(method) => method.eq_ignore_ascii_case(head.method.as_str()),
-            Self::Header(name, text) => {
-                let mut values = head.headers.get_all(name).iter();
-                values
-                    .any(|value| text.matches(subject, &String::from_utf8_lossy(value.as_bytes())))
-            }
+            Self::Header(name, text) => head.headers.get_all(name).iter().any(|value| {
+                let value = String::from_utf8_lossy(value.as_bytes());
+                visible_part(name, &value).is_some_and(|it| text.matches(subject, it))
+            }),
             Self::Query(key, text) => {
                 let query = head.uri.query().unwrap_or_default().replace('+', " ");
                 let mut pairs =
@@ -138,4 +137,13 @@ impl Rule {
             Self::Any(all) => all.iter().any(|rule| rule.matches(subject, path)),
         }
     }
+}
+
+/// Returns as much of a header as Traefik's rules see. The last entry of `X-Forwarded-For` is the
+/// peer, so a pattern for private addresses would match every client of a load balancer.
+fn visible_part<'a>(name: &HeaderName, value: &'a str) -> Option<&'a str> {
+    if *name == FORWARDED_FOR {
+        return value.rsplit_once(", ").map(|(received, _)| received);
+    }
+    (*name != header::HOST).then_some(value)
 }

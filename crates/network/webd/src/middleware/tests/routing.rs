@@ -125,3 +125,18 @@ async fn a_fully_stripped_path_is_empty_for_the_next_rewrite() {
     site.set(json!([{"StripPrefix": ["/docs"]}]));
     site.expect("GET /docs?a", 200, &["</?a>"]).await;
 }
+
+#[tokio::test]
+async fn header_rules_see_neither_the_proxys_own_hop_nor_the_host() {
+    let site = Site { is_behind_proxy: true, ..Site::start().await };
+    let forwarded = "GET /|X-Forwarded-For: 192.0.2.1";
+    for (rule, request, status) in [
+        (json!({"HeaderRegexp": ["x-forwarded-for", "127"]}), forwarded, 404),
+        (json!({"HeaderRegexp": ["x-forwarded-for", ""]}), "GET /", 404),
+        (json!({"Header": ["x-forwarded-for", "192.0.2.1"]}), forwarded, 200),
+        (json!({"Header": ["host", "a.test"]}), "GET /", 404),
+    ] {
+        site.set_routes(vec![site.route(json!({"rule": rule}))]);
+        site.expect(request, status, &[]).await;
+    }
+}
