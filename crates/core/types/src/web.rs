@@ -264,7 +264,7 @@ impl ServiceSpec {
         let mut spec = traefik::parse(&self.labels);
         labels::check_mix(&self.labels, &own, &spec)?;
         if !own.routes.is_empty() {
-            return Ok(WebSpec { middlewares: spec.middlewares, ..own });
+            return Ok(WebSpec { middlewares: spec.middlewares, selectors: spec.selectors, ..own });
         }
 
         spec.login_ports = own.login_ports;

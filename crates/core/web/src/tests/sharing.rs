@@ -32,8 +32,10 @@ fn a_stack_keeps_its_own_definition_of_a_reused_name() {
 
 #[test]
 fn a_middleware_of_an_internal_traefik_opens_no_route() {
-    let plan = plan_of(&[USER, "other traefik.tags=internal M.lan.compress=true"]);
-    assert_eq!(routes(&plan)[0].target, RouteTarget::Blocked);
+    for extra in ["", "shoal.http=b.test"] {
+        let other = format!("other traefik.tags=internal M.lan.compress=true {extra}");
+        assert_eq!(routes(&plan_of(&[USER, &other]))[0].target, RouteTarget::Blocked, "{extra}");
+    }
 }
 
 #[test]
