@@ -65,7 +65,9 @@ impl<'a> Routing<'a> {
                 if let Err(reason) = self.claim(candidate) {
                     self.problems.push((owner.id, not_served(wanted, &reason)));
                 }
-            } else if web.routes.iter().all(|it| it.router != wanted.router) {
+            } else if wanted.action != RouteAction::Block
+                && web.routes.iter().all(|it| it.router != wanted.router)
+            {
                 let message = format!(
                     "{} names no host, so it only applies to the names of its own stack: add Host \
                      to its rule, or have an administrator give the service the label {}=true",
@@ -182,6 +184,7 @@ impl<'a> Routing<'a> {
                 self.problems.extend(outranked(&blocked, source));
             }
         }
+        self.add_file_hosts();
 
         for list in self.hosts.values() {
             for first in list.iter().filter(|it| it.is_blocked() && it.route.rule.is_none()) {
@@ -194,6 +197,27 @@ impl<'a> Routing<'a> {
                 self.problems
                     .extend(list.iter().filter(is_hidden).filter_map(|it| outranked(it, first)));
             }
+        }
+    }
+
+    /// Lists the file's routers under names that no service has, if a wildcard or a rule without a
+    /// host would get their requests. No other rule is copied to these names, since the proxy tries
+    /// the wildcard's routes next.
+    fn add_file_hosts(&mut self) {
+        let is_bypassed = |source: &&Candidate<'a>| {
+            let host = source.route.host.as_str();
+            let wildcard =
+                host.split_once('.').and_then(|it| self.hosts.get(&format!("*.{}", it.1)));
+            let mut wider = wildcard.or_else(|| self.hosts.get(ANY_HOST)).into_iter().flatten();
+            source.owner.is_none()
+                && self.api_name != Some(host)
+                && !self.hosts.contains_key(host)
+                && wider.any(|it| source.outranks(it))
+        };
+
+        for source in self.patterns.iter().filter(is_bypassed).collect::<Vec<_>>() {
+            let copy = Candidate { is_copy: true, ..source.clone() };
+            self.hosts.entry(copy.route.host.clone()).or_default().push(copy);
         }
     }
 

@@ -68,8 +68,12 @@ fn plan_of(services: &[&str]) -> WebPlan {
 
 /// The routes of `a.test`, in the order in which the proxy tries them.
 fn routes(plan: &WebPlan) -> Vec<ProxyRoute> {
+    routes_of(plan, "a.test")
+}
+
+fn routes_of(plan: &WebPlan, host: &str) -> Vec<ProxyRoute> {
     let all = plan.routes.values().map(|it| it.route.clone());
-    let mut all: Vec<_> = all.filter(|it| it.host == "a.test").collect();
+    let mut all: Vec<_> = all.filter(|it| it.host == host).collect();
     all.sort_by_key(|it| Reverse((it.rank, it.path.len())));
     all
 }
@@ -155,6 +159,23 @@ fn a_rule_without_a_host_stays_inside_its_stack() {
         }
     }
     assert_eq!(routers(&[bank, "x R.b.rule=HostRegexp(`^b`)"]), ["bank_web/a"]);
+}
+
+#[test]
+fn a_wildcard_does_not_serve_a_routers_unsupported_name() {
+    for service in ["web", "shop_web"] {
+        let plan = plan_of(&[&format!(
+            "{service} R.a.rule=Host(`*.x.test`) R.b.rule=Host(`My_Admin.x.test`) \
+             R.b.middlewares=lan {LAN}"
+        )]);
+        let all = routes_of(&plan, "*.x.test");
+        assert!(all.iter().map(|it| it.target == RouteTarget::Blocked).eq([true, false]));
+
+        let verdicts = all[0].rule.as_ref().unwrap().verdicts(&["my_admin.x.test", "b.x.test"]);
+        assert_eq!(verdicts, [Some(true), Some(false)]);
+        assert!(plan.certificates.keys().eq(["*.x.test"]));
+        assert_eq!(plan.problems(service_id(service)).len(), 1);
+    }
 }
 
 #[test]
@@ -257,5 +278,27 @@ fn an_open_route_drops_the_identity_headers_of_its_names_login() {
         assert_eq!(removing("remote-user"), ["/pub"]);
         assert_eq!(removing("x-team"), ["/pub"]);
         assert!(removing("authorization").is_empty());
+    }
+}
+
+#[test]
+fn a_wildcard_does_not_serve_the_requests_of_the_files_routers() {
+    for (labels, expected) in [
+        ("R.a.rule=Host(`*.test`)", 1),
+        ("R.a.rule=PathPrefix(`/`) R.a.priority=1", 1),
+        ("R.a.rule=Host(`*.test`) R.a.priority=99", 0),
+        ("R.a.rule=Host(`b.test`)", 0),
+    ] {
+        let mut view = cluster_at(5, &[&format!("web {labels}")]);
+        store_file(&mut view, b"[http.routers.admin]\nrule = 'Host(`a.test`, `api.test`)'");
+        let mut settings = view.cluster().unwrap().spec.clone();
+        settings.labels.insert(TRAEFIK_FILE.into(), "file".into());
+        settings.labels.insert(types::web::API_NAME.into(), "api.test".into());
+
+        let plan = WebPlan::with_settings(&view, &settings);
+        let targets = |host| Vec::from_iter(routes_of(&plan, host).into_iter().map(|it| it.target));
+        assert_eq!(targets("a.test"), vec![RouteTarget::Blocked; expected], "{labels}");
+        assert_eq!(targets("api.test"), [RouteTarget::Api]);
+        assert!(!plan.certificates.contains_key("a.test"));
     }
 }

@@ -85,7 +85,7 @@ impl Parser<'_> {
                 true => Matcher::Any(Vec::new()),
                 // A mistyped name must not block every other name.
                 false if is_host && !name.to_ascii_lowercase().ends_with("regexp") => {
-                    let hosts = arguments.iter().filter_map(|it| parse_host(it).ok());
+                    let hosts = arguments.iter().filter_map(|it| requestable_host(it));
                     Matcher::Any(hosts.map(Matcher::Host).collect())
                 }
                 false => Matcher::All(Vec::new()),
@@ -162,6 +162,14 @@ impl Parser<'_> {
         self.rest = self.rest.get(strings.byte_offset()..)?;
         Some(text)
     }
+}
+
+/// Also accepts a name such as `a_b.example.com`, which only a wildcard's route can match.
+fn requestable_host(text: &str) -> Option<String> {
+    let name = text.trim_end_matches('.').to_ascii_lowercase();
+    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+    let has_empty_label = name.split('.').any(str::is_empty);
+    parse_host(text).ok().or((is_plain && !has_empty_label).then_some(name))
 }
 
 fn join(mut parts: Vec<Matcher>, combine: fn(Vec<Matcher>) -> Matcher) -> Matcher {

@@ -13,7 +13,9 @@ pub(super) fn find(matcher: &Matcher) -> Option<Scopes> {
     let anywhere = |path: &str| Scopes::from([(ANY_HOST.to_owned(), path.to_owned())]);
     let bounded = |all: Scopes| (all.len() <= ROUTES_PER_SERVICE_MAX).then_some(all);
     match matcher {
-        Matcher::Host(host) => Some(Scopes::from([(host.clone(), String::new())])),
+        Matcher::Host(host) if parse_host(host).is_ok() => {
+            Some(Scopes::from([(host.clone(), String::new())]))
+        }
         Matcher::HostRegexp(pattern) => {
             let named = names_in(pattern).into_iter().map(|host| (host, String::new()));
             bounded(named.chain(anywhere("")).collect())
@@ -39,7 +41,7 @@ pub(super) fn find(matcher: &Matcher) -> Option<Scopes> {
 /// Returns `true` if the rule matches every request in its scopes.
 pub(super) fn are_exact(matcher: &Matcher) -> bool {
     match matcher {
-        Matcher::Host(_) => true,
+        Matcher::Host(host) => parse_host(host).is_ok(),
         Matcher::PathPrefix(path) => check_path(path).is_ok(),
         Matcher::All(parts) | Matcher::Any(parts) => parts.iter().all(are_exact),
         _ => false,
