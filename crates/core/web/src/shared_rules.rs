@@ -1,7 +1,7 @@
 //! Keeps the deploy role from taking requests from the rules that apply to all stacks.
 
 use types::ServiceSpec;
-use types::web::{ANY_HOST, Middleware, ProxyRoute, RouteAction, WebRoute, WebSpec};
+use types::web::{ANY_HOST, EntryPoints, Middleware, ProxyRoute, RouteAction, WebRoute, WebSpec};
 
 use crate::catalog::Catalog;
 use crate::plan::Owner;
@@ -23,7 +23,9 @@ pub(crate) fn check(
 
     for (owner, web) in foreign.iter().copied() {
         for wanted in &web.hostless {
-            let shared = blocked_candidate(Some(*owner), wanted);
+            let mut shared = blocked_candidate(Some(*owner), wanted);
+            // Its redirect to HTTPS leads to the restriction, so it competes for plain HTTP too.
+            shared.route.options.allows_http |= wanted.options.entry_points == EntryPoints::Both;
             if shared.confined_to().is_none() {
                 check_rule(&shared, own_middlewares(catalog, owner.spec, wanted), &added)?;
             }

@@ -164,3 +164,14 @@ fn a_route_that_a_priority_hides_is_reported() {
         assert!(has_problem(&plan_of(&[first, second]), "bank_web", text));
     }
 }
+
+#[test]
+fn a_token_cannot_outrank_a_shared_restriction_over_plain_http() {
+    let guard =
+        format!("guard R.a.rule=PathPrefix(`/x`) R.a.priority=99 R.a.middlewares=lan {LAN}");
+    for (priority, expected) in [(98, true), (100, false)] {
+        let new =
+            format!("shop_web R.b.rule=Host(`a.test`) R.b.entrypoints=web R.b.priority={priority}");
+        assert_eq!(may_create(&guard, &new), expected, "{priority}");
+    }
+}
