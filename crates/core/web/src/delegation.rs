@@ -155,7 +155,10 @@ pub(crate) fn check_running_updates(
     Ok(())
 }
 
-fn definition<'a>(web: &'a WebSpec, name: &str) -> Option<&'a Result<Vec<RouteStep>, String>> {
+pub(crate) fn definition<'a>(
+    web: &'a WebSpec,
+    name: &str,
+) -> Option<&'a Result<Vec<RouteStep>, String>> {
     web.middlewares.get(name).map(|it| &it.steps)
 }
 
@@ -166,7 +169,7 @@ fn all_steps(web: &WebSpec) -> impl Iterator<Item = &RouteStep> {
 }
 
 /// The references to middlewares that neither the service itself nor its stack defines.
-fn borrowed_steps<'a>(services: &[&'a (Owner<'a>, WebSpec)]) -> Vec<&'a RouteStep> {
+pub(crate) fn borrowed_steps<'a>(services: &[&'a (Owner<'a>, WebSpec)]) -> Vec<&'a RouteStep> {
     let mut defined = BTreeSet::new();
     for (owner, web) in services.iter().copied().filter(|it| it.0.spec.stack().is_some()) {
         defined.extend(web.middlewares.keys().map(|name| (owner.spec.stack(), name)));

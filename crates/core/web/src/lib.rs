@@ -23,6 +23,7 @@ mod shared_rules;
 mod traefik_file;
 mod watch;
 mod wildcards;
+mod withdrawal;
 
 pub use account_binding::AccountBinding;
 pub use acme_file::{AcmeFileEntry, parse_acme_file};
@@ -36,6 +37,7 @@ pub use port_holders::PortHolders;
 pub use preview::preview;
 pub use traefik_file::{load_traefik_file, parse_traefik_file};
 pub use watch::WebWatch;
+pub use withdrawal::check_withdrawn_middlewares;
 
 #[cfg(test)]
 mod tests;

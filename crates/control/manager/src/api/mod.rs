@@ -287,6 +287,7 @@ impl ClusterRequest {
     /// legacy leader chose a different one.
     async fn write(&self, changes: Vec<Change>) -> Result<Option<Id>, Fault> {
         access::authorize_changes(&self.view, &self.caller, &changes)?;
+        changes.iter().try_for_each(|it| ::web::check_withdrawn_middlewares(&self.view, it))?;
         if let Some(older) = &self.legacy_leader {
             return older.write(changes).await;
         }

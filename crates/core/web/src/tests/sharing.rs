@@ -175,3 +175,32 @@ fn a_token_cannot_outrank_a_shared_restriction_over_plain_http() {
         assert_eq!(may_create(&guard, &new), expected, "{priority}");
     }
 }
+
+#[test]
+fn a_route_never_falls_back_to_a_different_middleware_of_the_deploy_role() {
+    let definer = format!("infra_proxy {LAN}");
+    let open = "shop_web M.lan.ipallowlist.sourcerange=0.0.0.0/0";
+    let copy = format!("shop_web {LAN}");
+    let substitute = format!("other {LAN}");
+    let sibling = USER.replace("bank_", "infra_");
+    for (others, is_allowed) in [
+        (vec![USER, open], false),
+        (vec![USER, &copy], true),
+        (vec![USER, open, &substitute], true),
+        (vec![&sibling, open], true),
+        (vec![USER], true),
+    ] {
+        let mut view = cluster_at(5, &[&[definer.as_str()], &others[..]].concat());
+        follow(&mut view, "shop");
+
+        let id = service_id("infra_proxy");
+        let update = Change::UpdateService { id, expect: 0, spec: Arc::new(spec("infra_proxy")) };
+        for change in [Change::RemoveService(id), update] {
+            assert_eq!(
+                check_withdrawn_middlewares(&view, &change).is_ok(),
+                is_allowed,
+                "{others:?}"
+            );
+        }
+    }
+}
