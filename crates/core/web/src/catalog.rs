@@ -268,6 +268,9 @@ impl<'a> Catalog<'a> {
         let stack = author.and_then(|spec| spec.stack());
         let own = stack.and_then(|stack| named(&format!("{stack}_{name}")));
         let found = own.filter(|(owner, _)| owner.spec.stack() == stack).or_else(|| named(name));
+        let mut names =
+            stack.map(|stack| format!("{stack}_{name}")).into_iter().chain([name.clone()]);
+        let exists = names.any(|name| self.view.service_by_name(&name).is_some());
 
         match found {
             Some((owner, _)) if author.is_some_and(|it| !self.may_use(it, Some(owner.spec))) => {
@@ -278,6 +281,11 @@ impl<'a> Catalog<'a> {
                 )))
             }
             Some((owner, web)) if web.target_ports().contains(port) => Ok(owner.id.to_string()),
+            // A stack's services are created one by one, so this is normal during its first deploy.
+            None if !exists => Err(Unresolved::Invalid(format!(
+                "login service {name} does not exist yet: deploy it with the label {HTTP}=:{port}, \
+                 or use its name from `shoal service ls`"
+            ))),
             _ => Err(Unresolved::Invalid(format!(
                 "the proxy cannot reach port {port} of login service {name}: use its name from \
                  `shoal service ls`, and give it a route to that port or the label {HTTP}=:{port}"

@@ -204,3 +204,11 @@ fn a_route_never_falls_back_to_a_different_middleware_of_the_deploy_role() {
         }
     }
 }
+
+#[test]
+fn a_missing_login_service_is_told_from_one_without_the_port() {
+    let user = "bank_web shoal.http=a.test shoal.http-forward-auth=http://auth:80/";
+    assert!(has_problem(&plan_of(&[user]), "bank_web", "auth does not exist yet"));
+    let plan = plan_of(&[user, "bank_auth traefik.enable="]);
+    assert!(has_problem(&plan, "bank_web", "cannot reach port 80"));
+}
