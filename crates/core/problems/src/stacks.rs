@@ -6,8 +6,8 @@ use base::{Millis, Timestamp};
 use state::Snapshot;
 use types::delivery::HoldPhase;
 use types::git_follow::GitFollow;
-use types::labels;
 use types::stack::StackRecord;
+use types::{TaskState, labels};
 
 use crate::{Problem, ProblemKind, Subject};
 
@@ -24,9 +24,15 @@ pub fn expiry_obstacle(view: &Snapshot, stack: &str) -> Option<String> {
 
     let stacks = BTreeSet::from([stack.to_owned()]);
     for service in view.services_of_stack(stack) {
+        let name = &service.spec.name;
         if service.hold().is_some_and(|hold| hold.phase == HoldPhase::PreDeploy) {
-            let name = &service.spec.name;
             return Some(format!("service {name} is running its pre-deploy command"));
+        }
+
+        // A job may be a migration too, and the stack's volumes usually outlive it.
+        let mut tasks = view.tasks_of_service(service.id);
+        if service.spec.mode.is_job() && tasks.any(|it| it.status.state == TaskState::Running) {
+            return Some(format!("job {name} is running"));
         }
 
         let is_kept = service.spec.labels.get(labels::SHARED).is_some_and(|it| it == "true");
@@ -95,4 +101,24 @@ fn is_stuck(view: &Snapshot, follow: &GitFollow, now: Timestamp) -> bool {
     follow.deploy.is_running
         && now >= follow.deploy.started + SYNC_PATIENCE
         && !holds.any(|hold| matches!(hold.phase, HoldPhase::Canary | HoldPhase::Switched))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_expiry_waits_for_a_running_job() {
+        for (mode, state, expected) in [
+            ("job=1/1", "running", Some("job migrate is running")),
+            ("job=1/1", "complete", None),
+            ("replicas=1", "running", None),
+        ] {
+            let fixture = testkit::fixture(&format!(
+                "node a ready\nservice migrate {mode} label.{}=pr-1\ntask migrate.1 @a {state}",
+                labels::STACK
+            ));
+            assert_eq!(expiry_obstacle(&fixture.view, "pr-1").as_deref(), expected);
+        }
+    }
 }
