@@ -316,17 +316,19 @@ fn a_migration_survives_following_again_pruning_and_expiry() {
     let file = site.lab.folder().join("repo/deploy/compose.yaml");
     let deploy = format!("stack deploy -qd --resolve-image never -c {} shop", file.display());
     let text = compose("").replace(APP, IMAGE);
-    site.push(&text.replace("deploy: {", "deploy: {labels: {shoal.pre-deploy: sleep 600}, "));
+    let migration = "volumes: ['/bin/busybox:/bin/sh:ro', '/bin/busybox:/bin/sleep:ro'], \
+                     deploy: {labels: {shoal.pre-deploy: /bin/sleep 600}, ";
+    site.push(&text.replace("deploy: {", migration));
     host.run(&deploy).unwrap();
-    let tasks = || host.run("service ps shop_web");
-    wait_until("the migration", LONG, || Ok(tasks()?.contains("Running"))).unwrap();
+    let states = || host.run("service ps --format {{.CurrentState}} shop_web");
+    wait_until("the migration", LONG, || Ok(states()?.contains("Running"))).unwrap();
     host.run(&format!("{deploy} --expires 1s")).unwrap();
     let is_delayed = || Ok(host.log().contains("is running its pre-deploy command"));
     wait_until("the expiry", LONG, is_delayed).unwrap();
 
     site.push(&text.replace("web:", "new:"));
     assert!(host.attempt(&format!("{deploy} --prune")).unwrap().err.contains("cannot prune"));
-    let follow = format!("{FOLLOW} {URL} --git-secret git --prune --wait-timeout 5s");
+    let follow = format!("{FOLLOW} {URL} --git-secret git --role admin --prune --wait-timeout 5s");
     assert!(host.attempt(&follow).unwrap().err.contains("still syncing"));
     let services = host.run("service ls").unwrap();
     assert!(services.contains("shop_web") && !services.contains("shop_new"), "{services}");
