@@ -399,8 +399,10 @@ pub(crate) async fn next_chunk(body: &mut Body) -> Result<Option<Bytes>, CliErro
 fn lost(unsent: &SendError) -> CliError {
     let error = base::chain(&unsent.error);
     if unsent.error.is_parse() || unsent.error.is_incomplete_message() {
+        let hint = "the daemon may have stopped; if it is older than this client, use the `shoal` \
+                    binary on its host";
         return CliError::disconnected(format!("unexpected response from the daemon: {error}"))
-            .hint("the daemon may be older than this client: use the `shoal` binary on its host");
+            .hint(hint);
     }
     CliError::disconnected(format!("lost the connection to the daemon: {error}"))
 }
