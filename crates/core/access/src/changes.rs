@@ -10,10 +10,12 @@ use types::stack::covers;
 use types::web::{LabelDialect, WebRoute, host_matches, hosts_overlap};
 use types::{
     Caller, ErrorCode, Fault, Labels, MountKind, NetworkDriver, Permission, Record, RecordKind,
-    SecretOrConfig, SecretOrConfigId, Service, ServiceId, ServiceSpec, Task, labels,
+    SecretOrConfig, SecretOrConfigId, SecretOrConfigKind, Service, ServiceId, ServiceSpec, Task,
+    labels,
 };
 
 use crate::exclusions::{excluded_setting, of_network};
+use crate::references::{names_secret, other_reader};
 
 /// Returns `true` if an administrator has opened this network, secret or config to all stacks.
 #[must_use]
@@ -132,7 +134,7 @@ impl<'a> Deployer<'a> {
             }
             Change::CreateSecretOrConfig { kind, spec, .. } => {
                 self.check_new(kind.name(), &spec.name, &spec.labels)?;
-                self.check_users(kind.name(), &spec.name, |it| names_secret(it, &spec.name))
+                self.check_references(*kind, &spec.name)
             }
             Change::UpdateSecretOrConfig { id, spec, .. } => {
                 let old = self.own_file(*id)?;
@@ -220,13 +222,18 @@ impl<'a> Deployer<'a> {
     fn own_file(&self, id: SecretOrConfigId) -> Checked<&'a SecretOrConfig> {
         let file = self.view.data(id).ok_or("cannot change this secret or config")?;
         self.check_unshared(file.kind.name(), &file.spec.name, &file.spec.labels)?;
-        let is_config = file.kind == types::SecretOrConfigKind::Config;
-        if is_config && self.view.web_settings().traefik_file.as_ref() == Some(&file.spec.name) {
-            return Err(format!("cannot change config {}, which the proxy uses", file.spec.name));
-        }
-        let uses = |spec: &ServiceSpec| self.files(spec).iter().any(|it| it.id == id);
+        let uses = |spec: &ServiceSpec| spec.task.container.files().any(|it| it.id == id);
         self.check_users(file.kind.name(), &file.spec.name, uses)?;
+        self.check_references(file.kind, &file.spec.name)?;
         Ok(file)
+    }
+
+    /// Fails if something beyond this caller's reach looks up a secret or config by this name.
+    fn check_references(&self, kind: SecretOrConfigKind, name: &str) -> Checked {
+        if let Some(reader) = other_reader(self.view, kind, name) {
+            return Err(format!("cannot use {} {name}: {reader} depends on it", kind.name()));
+        }
+        self.check_users(kind.name(), name, |spec| names_secret(spec, name))
     }
 
     /// Fails if the object is used by a service that this caller couldn't have deployed.
@@ -360,7 +367,7 @@ impl<'a> Deployer<'a> {
 }
 
 /// Traefik's labels count even while they are off, since turning them on checks no permissions.
-fn routes(spec: &ServiceSpec) -> Vec<WebRoute> {
+pub(crate) fn routes(spec: &ServiceSpec) -> Vec<WebRoute> {
     let own = routes_in(spec, LabelDialect::Shoal);
     if own.is_empty() { routes_in(spec, LabelDialect::ShoalAndTraefik) } else { own }
 }
@@ -376,12 +383,6 @@ fn is_same_claim(old: &WebRoute, new: &WebRoute) -> bool {
         (priority, route.precedence, route.options.entry_points)
     };
     old.has_same_requests(new) && rank(old) == rank(new)
-}
-
-/// Returns `true` if the service's routes would read a secret of this name once it exists.
-pub(crate) fn names_secret(spec: &ServiceSpec, secret: &str) -> bool {
-    let short = spec.stack().and_then(|stack| secret.strip_prefix(stack)?.strip_prefix('_'));
-    routes(spec).iter().flat_map(WebRoute::secrets).any(|it| it == secret || Some(it) == short)
 }
 
 pub(crate) fn volumes(spec: &ServiceSpec) -> impl Iterator<Item = &str> {

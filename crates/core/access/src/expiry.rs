@@ -8,7 +8,8 @@ use types::{
     labels,
 };
 
-use crate::changes::{authorize_whole_stack, is_shared, names_secret, volumes};
+use crate::changes::{authorize_whole_stack, is_shared, volumes};
+use crate::references::{names_secret, other_reader};
 
 /// Returns the changes that remove the stack's services and record the rest of the work. They are
 /// rejected together if the stack has been deployed again since `view`.
@@ -80,28 +81,12 @@ pub fn is_volume_mounted(view: &Snapshot, name: &str) -> bool {
     })
 }
 
-/// Returns a stack that needs this secret to follow Git.
-#[must_use]
-pub fn follower_using<'a>(view: &'a Snapshot, secret: &str) -> Option<&'a str> {
-    let follow = view.git_follows().find(|follow| {
-        let settings = &follow.settings;
-        let names = [&settings.git_secret, &settings.registry_secret, &settings.age_secret];
-        names.iter().any(|name| name.eq_ignore_ascii_case(secret))
-    })?;
-    Some(follow.name.as_str())
-}
-
 /// Returns the removals of the stack's secrets, configs and networks that nothing uses.
 #[must_use]
 pub fn leftovers(view: &Snapshot, stack: &str) -> Vec<Change> {
     let mut changes = Vec::new();
-    let settings = view.web_settings();
     for file in view.secrets_and_configs().filter(|it| belongs_to(&it.spec.labels, stack)) {
-        let name = file.spec.name.as_str();
-        let is_setting = settings.acme_eab.entries().any(|(_, it)| it == name)
-            || settings.traefik_file.as_deref() == Some(name)
-            || follower_using(view, name).is_some();
-        let is_used = is_setting
+        let is_used = other_reader(view, file.kind, &file.spec.name).is_some()
             || view.services().any(|service| {
                 service.spec.task.container.files().any(|it| it.id == file.id)
                     || names_secret(&service.spec, &file.spec.name)

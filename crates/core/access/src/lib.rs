@@ -7,13 +7,15 @@
 mod changes;
 mod exclusions;
 mod expiry;
+mod references;
 
 use types::stack::covers;
 use types::{Caller, ErrorCode, Fault, Permission};
 
 pub use crate::changes::{authorize_changes, authorize_entry, authorize_whole_stack, is_shared};
 pub use crate::exclusions::excluded_setting;
-pub use crate::expiry::{begin_removal, follower_using, is_volume_mounted, leftovers};
+pub use crate::expiry::{begin_removal, is_volume_mounted, leftovers};
+pub use crate::references::follower_using;
 
 /// The object that a request acts on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,9 +3,10 @@
 use state::{ChangeSet, Proposal};
 use types::git_follow::GitFollow;
 use types::stack::{StackExpiry, StackQuota, StackRecord};
+use types::volume_policy::BACKUP_SECRET;
 
 use super::*;
-use crate::{begin_removal, is_volume_mounted};
+use crate::{begin_removal, is_volume_mounted, leftovers};
 
 fn write(view: &mut Snapshot, changes: Vec<Change>) -> Result<(), String> {
     let set = ChangeSet { author: ChangeAuthor::Api, changes };
@@ -59,6 +60,68 @@ fn follow(view: &mut Snapshot) {
     let mut follow = GitFollow { name: "shop".into(), epoch, ..Default::default() };
     follow.deploy.id = "sync".into();
     write(view, vec![Change::set_git_follow(follow)]).unwrap();
+}
+
+fn create_secret(name: &str) -> Change {
+    let spec = types::SecretOrConfigSpec {
+        name: name.into(),
+        labels: [(labels::STACK.to_owned(), "shop".to_owned())].into(),
+        content: types::SensitiveBytes(b"text".to_vec()),
+        ..Default::default()
+    };
+    let id = SecretOrConfigId(service_id(name).0);
+    Change::CreateSecretOrConfig { id, kind: types::SecretOrConfigKind::Secret, spec: spec.into() }
+}
+
+/// Clusters in which a backup would read the secret `shop_s3`, each in another way.
+fn clusters_with_backups() -> [Snapshot; 4] {
+    let with_mount = |stack: &str, secret: &str| {
+        let mut value = service(stack);
+        let options = json!({ "Labels": { "shoal.backup": "s3://a/b", BACKUP_SECRET: secret } });
+        value["TaskTemplate"]["ContainerSpec"]["Mounts"] = json!([
+            { "Type": "volume", "Source": "data", "Target": "/a", "VolumeOptions": options },
+        ]);
+        cluster_with(value)
+    };
+
+    let mut with_volume = cluster_with(service("bank"));
+    let mut volume = types::Volume::new(types::VolumeId::MAX, "data".into(), with_volume.time());
+    volume.labels.insert(BACKUP_SECRET.into(), "shop_s3".into());
+    testkit::apply(&mut with_volume, ChangeAuthor::Dispatch, Change::SetVolume(Box::new(volume)));
+
+    let mut with_schedule = cluster_with(service("bank"));
+    let backup = types::ClusterBackup { secret: "shop_s3".into(), ..Default::default() };
+    let schedule = Change::SetClusterBackup { expect: None, backup: Some(Box::new(backup)) };
+    testkit::apply(&mut with_schedule, ChangeAuthor::Api, schedule);
+    [with_mount("shop", "s3"), with_mount("bank", "shop_s3"), with_volume, with_schedule]
+}
+
+#[test]
+fn an_expiry_keeps_the_credentials_of_backups() {
+    for mut view in clusters_with_backups() {
+        write(&mut view, vec![create_secret("shop_s3"), create_secret("shop_unused")]).unwrap();
+        let removals = leftovers(&view, "shop");
+        write(&mut view, removals).unwrap();
+        assert!(view.secrets_and_configs().map(|it| it.spec.name.as_str()).eq(["shop_s3"]));
+    }
+}
+
+#[test]
+fn a_token_cannot_supply_the_credentials_of_backups() {
+    for mut view in clusters_with_backups() {
+        authorize_changes(&view, &deployer(), &[create_secret("shop_other")]).unwrap();
+        assert!(authorize_changes(&view, &deployer(), &[create_secret("shop_s3")]).is_err());
+
+        write(&mut view, vec![create_secret("shop_s3")]).unwrap();
+        let secret = view.secrets_and_configs().next().unwrap();
+        let id = secret.id;
+        let update =
+            Change::UpdateSecretOrConfig { id, expect: 0, spec: secret.spec.clone().into() };
+        for change in [update, Change::RemoveSecretOrConfig(id)] {
+            let denied = authorize_changes(&view, &deployer(), &[change]).unwrap_err();
+            assert!(denied.message.contains("depends on it"), "{denied}");
+        }
+    }
 }
 
 #[test]
