@@ -207,13 +207,43 @@ fn stack_record() -> types::stack::StackRecord {
 }
 
 fn git_follow() -> types::git_follow::GitFollow {
-    let mut follow = types::git_follow::GitFollow::default();
-    follow.accept("good");
-    follow.reject("bad", "invalid", 2);
-    follow.settings.files.push("a.yml".into());
-    follow.deploy.started = Timestamp(3);
-    follow.services.entry("shop_web".into()).or_default().spec_version = 4;
-    follow
+    use types::git_follow::{FollowSettings, GitDeploy, GitFollow, SyncedService};
+    let settings = FollowSettings {
+        url: "https://a.test/shop#main".into(),
+        period_ms: 1_000,
+        files: vec!["a.yml".into()],
+        profiles: vec!["jobs".into()],
+        git_secret: "git".into(),
+        registry_secret: "pull".into(),
+        age_secret: "age".into(),
+        known_hosts: "a.test key".into(),
+        is_admin: true,
+        prunes: true,
+        builds: true,
+    };
+    let deploy = GitDeploy {
+        id: "deploy".into(),
+        digest: "digest".into(),
+        request: 5,
+        started: Timestamp(3),
+        is_running: true,
+        error: "failed".into(),
+    };
+    let service = SyncedService { spec_version: 4, fingerprint: "print".into() };
+    GitFollow {
+        name: "shop".into(),
+        version: 0,
+        id: "follow".into(),
+        epoch: 1,
+        settings,
+        requested: 6,
+        completed: 2,
+        commit: "good".into(),
+        error: "invalid".into(),
+        rejected_commit: "bad".into(),
+        deploy,
+        services: [("shop_web".into(), service)].into(),
+    }
 }
 
 /// One record of each kind.

@@ -22,5 +22,6 @@ mod network_map;
 mod node;
 mod recorded;
 mod spec;
+mod stack_records;
 mod task;
 mod write_loss;
