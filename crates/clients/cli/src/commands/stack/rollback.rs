@@ -45,7 +45,10 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Rollback) -> Result<(), CliE
         if let Ok(Some(files)) = record::files(daemon, &args.stack, false).await
             && files.is_modified
         {
-            board.warn("removed services aren't restored: to get them back, deploy their files");
+            board.warn(
+                "the stack may differ from its earlier files, because manual changes can remain \
+                 and removed services aren't restored: to undo those too, deploy these files",
+            );
         }
     }
     if args.waiting.detach {
