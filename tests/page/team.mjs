@@ -78,6 +78,7 @@ async function twoEditors(first, second) {
   // Without its refresh, the page can't warn in advance, so the cluster has to reject the deploy.
   await second.route('**/source', (route) => route.abort());
   await edit(first, 'blog', 'COLOR: green', 'COLOR: blue');
+  await see(first, 'The token dev stored these files');
   await deploy(first, 'blog');
   await button(second, 'Deploy blog').click();
   await see(second, 'The command failed.');
@@ -128,7 +129,7 @@ async function severalFiles(page) {
   await edit(page, 'forum', 'COLOR: pink', 'COLOR: teal');
   const worker = box(page, 'parts/worker.yaml');
   await worker.fill((await worker.inputValue()).replace('first', 'included'));
-  assert.equal(await page.getByText('has been changed since').count(), 0);
+  assert.equal(await page.getByText(/has been changed since|stored these files/).count(), 0);
   await inspect(page, 'several-files');
   await deploy(page, 'forum');
   assert.match(variables('forum'), /COLOR=teal.*TITLE=first/);

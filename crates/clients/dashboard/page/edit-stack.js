@@ -5,6 +5,7 @@ import { deployOptions, optionFields, optionWords, review, variablesField } from
 import { h } from './dom.js';
 import { conflict, difference, discardButton, draftOf, hasConflict, save, textBox } from './drafts.js';
 import { field, option, parsePairs } from './forms.js';
+import { isAdmin } from './roles.js';
 import { load, update } from './store.js';
 import { command, loaded, panel, warning } from './widgets.js';
 
@@ -42,6 +43,18 @@ const inputs = ({ texts }, { envFiles, options }) => ({
   variables: parsePairs(options.variables),
 });
 
+/** A deploy token can store settings that it may not deploy, and the difference doesn't show those of a new service.
+ * @param {StackFiles} files */
+function authorWarning({ DeployedBy }) {
+  const author = DeployedBy.match(/^token:(.*)/)?.[1];
+  if (!author || !isAdmin()) return false;
+
+  /** @type {Remote<Token[]>} */
+  const { value, error } = load('/shoal/tokens');
+  const isTrusted = value ? value.some(({ Name, Role }) => Name === author && Role === 'admin') : !error;
+  return warning(!isTrusted && `The token ${author} stored these files. You would deploy them as an administrator, so read them in full first.`);
+}
+
 /** @param {string} stack @param {Draft} draft @param {Form} form */
 function editor(stack, draft, form) {
   const { Source, IsModified, IsFinished } = draft.base.value;
@@ -65,6 +78,7 @@ function editor(stack, draft, form) {
       h('div.actions', {}, h('button', {}, 'Preview changes'), discardButton(draft)))),
     panel('Changes', null, h('div.stack.padded', {},
       hasConflict(draft) ? conflict(draft, 'stack') : [
+        authorWarning(draft.base.value),
         warning(IsModified && 'The stack has been changed since these files were deployed. Deploying them may undo that.'),
         warning(!IsFinished && !draft.run && "The deploy of these files has failed, or hasn't finished yet."),
         difference(draft.base.texts, draft.texts),

@@ -41,7 +41,7 @@ interface GitStatus {
   Commit: string; RejectedCommit: string; Error: string; Drift: Record<string, string>;
 }
 interface StackFiles {
-  Version: number; IsFinished: boolean; IsModified: boolean;
+  Version: number; DeployedBy: string; IsFinished: boolean; IsModified: boolean;
   Source: { Files: { Name: string; Content: string; IsIncluded: boolean }[]; Variables: string[]; EnvFiles: string[] };
 }
 interface Token extends Named { Role: string; Stacks: string[]; Hosts: string[]; ExpiresAt: string; Quota?: { Tasks: number; MemoryBytes: number; CpuNanos: number } }
