@@ -104,7 +104,8 @@ download_and_verify() {
 
 unpack() {
     mkdir "$WORK/new"
-    tar -xzf "$WORK/tarball" -C "$WORK/new" --strip-components 1 --no-same-owner ||
+    # tar detects the compression, which `node add` leaves out.
+    tar -xf "$WORK/tarball" -C "$WORK/new" --strip-components 1 --no-same-owner ||
         die "cannot unpack $source. Use the .tar.gz of a release, and check the free disk space."
     [ -f "$WORK/new/lib/shoal/files" ] || die "$source is not a Shoal release"
     version=$("$WORK/new/bin/shoal" --version) ||

@@ -79,6 +79,14 @@ fn ssh(lab: &Lab, host: &Host, command: &str) -> CommandOutput {
     on_client(lab, &["ssh", host.address(), command])
 }
 
+/// Each `node add` uploads the binary, and half of a debug build is symbols.
+fn stripped_binary(lab: &Lab) -> String {
+    let built = program("shoal", "SHOAL_BIN", false).unwrap();
+    let stripped = format!("{}/shoal", lab.folder().display());
+    on_client(lab, &["strip", "-o", &stripped, built.to_str().unwrap()]).ok().unwrap();
+    stripped
+}
+
 /// Interrupts `add` after its upload in several ways, and searches host 2 for the token.
 fn check_interruptions(lab: &Lab, token: &str, add: impl Fn() -> CommandOutput) {
     let dir = lab.folder().display();
@@ -133,9 +141,9 @@ fn two_commands_make_a_cluster_and_running_them_again_repairs_it() {
     );
     on_client(&lab, &["sh", "-ec", &setup]).ok().unwrap();
     let _hosts: Vec<_> = lab.hosts().iter().map(|host| FreshHost::boot(&lab, host)).collect();
-    let binary = program("shoal", "SHOAL_BIN", false).unwrap();
+    let binary = stripped_binary(&lab);
     let shoal = |words: &str| {
-        let args = [binary.to_str().unwrap()].into_iter().chain(words.split(' '));
+        let args = [binary.as_str()].into_iter().chain(words.split(' '));
         on_client(&lab, &args.collect::<Vec<_>>())
     };
     let add = "-H ssh://root@10.254.0.1 node add root@10.254.0.2";
