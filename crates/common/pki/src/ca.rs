@@ -8,22 +8,24 @@ use std::time::Duration;
 use base::{Id, Millis, Timestamp};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
-    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    PKCS_ECDSA_P256_SHA256, SanType, SerialNumber,
+    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyUsagePurpose,
+    PKCS_ECDSA_P256_SHA256, PublicKeyData as _, SanType, SerialNumber, SigningKey as _,
 };
 use rustls_pki_types::CertificateDer;
+use x509_parser::prelude::ParsedExtension;
 
-use crate::identity::{self, CertificateRole, IdentityError, NodeIdentity};
+use crate::ca_certificate::CaCertificate;
+use crate::ca_key::{CaKey, CaKeyError};
+use crate::identity::{CertificateRole, IdentityError, NodeIdentity};
 use crate::key::{KeyError, NodeKey};
 use crate::limits;
 use crate::token::CaDigest;
 
-/// A root certificate with its private key.
+/// A CA's certificate with its private key.
 #[derive(Clone)]
 pub struct RootCa {
-    key: NodeKey,
-    certificate: CertificateDer<'static>,
-    not_after: Timestamp,
+    key: CaKey,
+    certificate: CaCertificate,
 }
 
 /// Node that a certificate is for, with its role and cluster.
@@ -32,6 +34,14 @@ pub struct CertificateSubject {
     pub node: Id,
     pub role: CertificateRole,
     pub cluster: Id,
+}
+
+impl CertificateSubject {
+    /// Returns the certificate's alternative names.
+    #[must_use]
+    pub fn names(&self) -> [String; 2] {
+        [self.role.organizational_unit().to_owned(), self.node.to_string()]
+    }
 }
 
 /// A freshly signed certificate.
@@ -53,36 +63,32 @@ impl RootCa {
         // Allow one intermediate, for the cross-signed certificate of the next CA.
         let params = ca_params(now + limits::ROOT_EXPIRY, 1, now)?;
         let certificate = params.self_signed(&key.pair()?).map_err(CaError::Sign)?;
-        Self::new(key, certificate.der().clone())
+        Self::from_pem(&certificate.pem(), key.pem())
     }
 
     /// Loads a root from the output of [`Self::certificate_pem`] and [`Self::key_pem`]. Fails if
     /// either is damaged, they don't match, or the certificate is not a CA.
     pub fn from_pem(certificate_pem: &str, key_pem: &str) -> Result<Self, CaError> {
-        let der = single_certificate(certificate_pem)?;
-        let key = NodeKey::from_pem(key_pem)?;
-        Self::new(key, der)
-    }
-
-    fn new(key: NodeKey, certificate: CertificateDer<'static>) -> Result<Self, CaError> {
-        let parsed = identity::parse(&certificate)?;
-        if !parsed.is_ca() {
-            return Err(CaError::NotACa);
-        }
-        if parsed.public_key().subject_public_key.data.as_ref() != key.public() {
+        let certificate = CaCertificate::from_pem(certificate_pem)?;
+        let key = CaKey::from_pem(key_pem)?;
+        if certificate.parsed()?.public_key().subject_public_key.data.as_ref() != key.der_bytes() {
             return Err(CaError::KeyMismatch);
         }
-        let not_after = identity::seconds(parsed.validity().not_after.timestamp());
-        Ok(Self { key, certificate, not_after })
+        Ok(Self { key, certificate })
+    }
+
+    #[must_use]
+    pub fn certificate(&self) -> &CaCertificate {
+        &self.certificate
     }
 
     /// The root certificate, PEM.
     #[must_use]
     pub fn certificate_pem(&self) -> String {
-        to_pem(&self.certificate)
+        self.certificate.pem()
     }
 
-    /// The root's private key, PKCS#8 PEM; a secret of the whole cluster.
+    /// The root's private key, PEM; a secret of the whole cluster.
     #[must_use]
     pub fn key_pem(&self) -> &str {
         self.key.pem()
@@ -91,13 +97,13 @@ impl RootCa {
     /// Returns the digest of the root certificate, which join tokens pin.
     #[must_use]
     pub fn digest(&self) -> CaDigest {
-        CaDigest::of(&self.certificate)
+        self.certificate.digest()
     }
 
     /// Last moment of the root's validity.
     #[must_use]
     pub fn not_after(&self) -> Timestamp {
-        self.not_after
+        self.certificate.not_after()
     }
 
     /// Signs the public key of `request_pem` for `subject`. Valid from an hour before `now` to
@@ -115,29 +121,49 @@ impl RootCa {
         if expiry < limits::CERTIFICATE_EXPIRY_MIN {
             return Err(CaError::ExpiryTooShort);
         }
-        if request_pem.len() > limits::CSR_BYTES_MAX {
-            let bytes = request_pem.len();
-            let max = limits::CSR_BYTES_MAX;
-            return Err(CaError::RequestTooLarge { bytes, max });
-        }
-        let mut request =
-            CertificateSigningRequestParams::from_pem(request_pem).map_err(CaError::Request)?;
-        if request.public_key.algorithm() != &PKCS_ECDSA_P256_SHA256 {
-            return Err(CaError::RequestKey);
-        }
-        request.params = leaf_params(subject, (now + expiry).min(self.not_after), now)?;
-        let issuer = self.issuer()?;
-        let certificate = request.signed_by(&issuer).map_err(CaError::Sign)?;
-        let identity = NodeIdentity::from_der(certificate.der())?;
-        Ok(IssuedCertificate { chain_pem: certificate.pem(), identity })
+        let mut request = parse_request(request_pem)?;
+        request.params = leaf_params(subject, (now + expiry).min(self.not_after()), now)?;
+
+        let certificate = self.sign(request)?;
+        let identity = NodeIdentity::from_der(&certificate)?;
+        Ok(IssuedCertificate { chain_pem: to_pem(&certificate), identity })
     }
 
-    pub(crate) fn key(&self) -> &NodeKey {
+    /// The issuer of a certificate must equal the CA's subject byte for byte. rcgen can't write
+    /// every name, such as `DC=corp,DC=example`, so it signs a draft whose issuer is then replaced.
+    fn sign(
+        &self,
+        mut request: CertificateSigningRequestParams,
+    ) -> Result<CertificateDer<'static>, CaError> {
+        let own = self.certificate.parsed()?;
+        let key_id = own.iter_extensions().find_map(|it| match it.parsed_extension() {
+            ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0.to_vec()),
+            _ => None,
+        });
+        request.params.use_authority_key_identifier_extension = key_id.is_some();
+        let mut issuer = CertificateParams::default();
+        issuer.key_identifier_method = KeyIdMethod::PreSpecified(key_id.unwrap_or_default());
+        let draft = request.signed_by(&Issuer::new(issuer, self.key.clone()));
+
+        let parts = split_sequence(draft.map_err(CaError::Sign)?.der())?;
+        let [content, algorithm, _] = &parts[..] else { return Err(CaError::Pem) };
+        let mut fields = split_sequence(content)?;
+        *fields.get_mut(ISSUER_FIELD).ok_or(CaError::Pem)? = own.subject().as_raw().to_vec();
+        let content = join_sequence(&fields);
+
+        let signature = self.key.sign(&content).map_err(CaError::Sign)?;
+        let signature =
+            yasna::construct_der(|out| out.write_bitvec_bytes(&signature, signature.len() * 8));
+        Ok(join_sequence(&[content, algorithm.clone(), signature]).into())
+    }
+
+    pub(crate) fn key(&self) -> &CaKey {
         &self.key
     }
 
-    pub(crate) fn issuer(&self) -> Result<Issuer<'static, KeyPair>, CaError> {
-        Issuer::from_ca_cert_der(&self.certificate, self.key.pair()?).map_err(CaError::Sign)
+    /// Only suits generated CAs, whose name rcgen can write.
+    pub(crate) fn issuer(&self) -> Result<Issuer<'static, CaKey>, CaError> {
+        Issuer::from_ca_cert_pem(&self.certificate.pem(), self.key.clone()).map_err(CaError::Sign)
     }
 }
 
@@ -156,6 +182,12 @@ pub enum CaError {
     /// The certificate may not sign others.
     #[error("CA certificate is not a certificate authority")]
     NotACa,
+    #[error("CA certificate is not valid until {0}")]
+    NotValidYet(Timestamp),
+    #[error("CA certificate must be valid for at least 30 more days, but expires at {0}")]
+    ExpiresSoon(Timestamp),
+    #[error(transparent)]
+    CaKey(#[from] CaKeyError),
     /// Key and certificate are of different pairs.
     #[error("CA key does not match the CA certificate")]
     KeyMismatch,
@@ -200,29 +232,52 @@ pub(crate) fn to_pem(certificate: &CertificateDer<'_>) -> String {
     pem::encode(&pem::Pem::new("CERTIFICATE", certificate.as_ref()))
 }
 
-fn single_certificate(pem_text: &str) -> Result<CertificateDer<'static>, CaError> {
-    let mut all = certificates(pem_text)?;
-    match (all.pop(), all.is_empty()) {
-        (Some(certificate), true) => Ok(certificate),
-        _ => Err(CaError::Pem),
-    }
+/// Rejects a signing request that is damaged, isn't signed by its own key or isn't for a P-256 key.
+pub fn check_request(request_pem: &str) -> Result<(), CaError> {
+    parse_request(request_pem).map(drop)
 }
 
-/// The fields of a CA certificate. All CAs have the same name, and differ by their keys.
+pub(crate) fn parse_request(request_pem: &str) -> Result<CertificateSigningRequestParams, CaError> {
+    if request_pem.len() > limits::CSR_BYTES_MAX {
+        let bytes = request_pem.len();
+        let max = limits::CSR_BYTES_MAX;
+        return Err(CaError::RequestTooLarge { bytes, max });
+    }
+
+    let request =
+        CertificateSigningRequestParams::from_pem(request_pem).map_err(CaError::Request)?;
+    if request.public_key.algorithm() != &PKCS_ECDSA_P256_SHA256 {
+        return Err(CaError::RequestKey);
+    }
+    Ok(request)
+}
+
+fn split_sequence(der: &[u8]) -> Result<Vec<Vec<u8>>, IdentityError> {
+    yasna::parse_der(der, |reader| reader.collect_sequence_of(|item| item.read_der()))
+        .map_err(|_| IdentityError::Certificate)
+}
+
+fn join_sequence(items: &[Vec<u8>]) -> Vec<u8> {
+    yasna::construct_der(|out| {
+        out.write_sequence(|out| items.iter().for_each(|item| out.next().write_der(item)));
+    })
+}
+
+/// The fields of a CA certificate. All generated CAs have the same name, and differ by their keys.
 pub(crate) fn ca_params(
     not_after: Timestamp,
     steps: u8,
     now: Timestamp,
 ) -> Result<CertificateParams, CaError> {
     let mut params = common_params(not_after, now)?;
-    params.distinguished_name.push(DnType::CommonName, "swarm-ca");
+    params.distinguished_name.push(DnType::CommonName, GENERATED_NAME);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(steps));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     Ok(params)
 }
 
 /// Every field of a node certificate, decided here and nowhere else.
-fn leaf_params(
+pub(crate) fn leaf_params(
     subject: &CertificateSubject,
     not_after: Timestamp,
     now: Timestamp,
@@ -232,14 +287,13 @@ fn leaf_params(
     name.push(DnType::OrganizationName, subject.cluster.to_string());
     name.push(DnType::OrganizationalUnitName, subject.role.organizational_unit());
     name.push(DnType::CommonName, subject.node.to_string());
-    for dns in [subject.role.organizational_unit().to_owned(), subject.node.to_string()] {
+    for dns in subject.names() {
         params.subject_alt_names.push(SanType::DnsName(dns.try_into().map_err(CaError::Sign)?));
     }
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    params.use_authority_key_identifier_extension = true;
     Ok(params)
 }
 
@@ -270,12 +324,18 @@ fn set_validity(params: &mut CertificateParams, now: Timestamp, not_after: Times
     params.not_after = epoch + secs(not_after);
 }
 
+pub(crate) const GENERATED_NAME: &str = "swarm-ca";
+/// The issuer follows the version, the serial number and the algorithm (RFC 5280, section 4.1).
+const ISSUER_FIELD: usize = 3;
 /// 9999-12-31T23:59:59Z.
 const LAST_SECOND: u64 = 253_402_300_799;
 
 #[cfg(test)]
 mod tests {
+    use rcgen::KeyPair;
+
     use super::*;
+    use crate::identity;
 
     const NOW: Timestamp = Timestamp(1_795_000_000_000);
 

@@ -8,6 +8,8 @@ pub mod authorize;
 pub mod autolock;
 pub mod base36;
 pub mod ca;
+mod ca_certificate;
+mod ca_key;
 mod client_tls;
 pub mod connect;
 pub mod data_key;
@@ -34,6 +36,8 @@ pub use accept::{PeerInfo, TlsConn, TlsIncoming, accept_stream};
 pub use authorize::{AllowedRoles, peer_identity, peer_info, require_role};
 pub use autolock::{DiskLock, InvalidUnlockKey, UnlockKey};
 pub use ca::{CaError, CertificateSubject, IssuedCertificate, RootCa};
+pub use ca_certificate::{CaCertificate, IssuedError, is_issued_by};
+pub use ca_key::CaKeyError;
 pub use client_tls::{
     ClientAcceptor, ClientConnector, ClientSubject, ClientTlsError, ClientTlsFiles,
 };
@@ -51,6 +55,6 @@ pub use remote_unlock::{UnlockReceiver, send_unlock_key};
 pub use renewal::{renew_at, retry_after};
 pub use rotation::trust_digest;
 pub use shares::{Share, Shares};
-pub use tls::{NodeTls, TlsError};
+pub use tls::{NodeTls, TlsError, external_ca_config};
 pub use token::{CaDigest, JoinToken, TokenError, TokenSecret};
 pub use verify::PeerMismatch;

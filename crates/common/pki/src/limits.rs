@@ -14,6 +14,13 @@ pub const CERTIFICATE_BACKDATE: Millis = Millis::from_secs(3_600);
 /// Life of a cluster's root certificate: 20 years, as Docker's.
 pub const ROOT_EXPIRY: Millis = Millis::from_secs(20 * 365 * 24 * 3_600);
 
+/// A CA that a user supplies must last this long, to leave time for its replacement.
+pub const CA_LIFETIME_MIN: Millis = Millis::from_secs(30 * 24 * 3_600);
+/// A CA's certificate or key has a few kilobytes, even with OpenSSL's text before it.
+pub const CA_PEM_BYTES_MAX: usize = 32 * 1024;
+/// A node's certificate, and the intermediates between it and an external CA.
+pub const ISSUED_CHAIN_MAX: usize = 3;
+
 /// A signing request is a few hundred bytes; nothing honest is larger.
 pub const CSR_BYTES_MAX: usize = 16 * 1024;
 /// A chain holds a leaf, at most two cross-signed roots and the root.
@@ -57,6 +64,9 @@ pub const KEEP_ALIVE_PERIOD: Duration = Duration::from_millis(5_250);
 /// A ping without an answer for this long ends the connection.
 pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Renewal is planned within at least this much of a certificate's life, because an external CA
+/// may backdate it by less than [`CERTIFICATE_BACKDATE`].
+pub const RENEWAL_WINDOW_MIN: Millis = Millis::from_secs(15 * 60);
 /// First pause after a failed renewal.
 pub const RENEWAL_RETRY_FLOOR: Millis = Millis::from_secs(5);
 /// Longest pause after failed renewals.

@@ -4,13 +4,16 @@
 use base::{Millis, Timestamp};
 use supervision::Backoff;
 
-use crate::limits::{CERTIFICATE_BACKDATE, RENEWAL_RETRY_CAP, RENEWAL_RETRY_FLOOR};
+use crate::limits::{
+    CERTIFICATE_BACKDATE, RENEWAL_RETRY_CAP, RENEWAL_RETRY_FLOOR, RENEWAL_WINDOW_MIN,
+};
 
 /// The moment to renew. `jitter` in `0.0..1.0` chooses between 50 and 80 % of the life, which is
 /// counted from the moment of issue, not from the back-dated begin. Ask again after each renewal.
 #[must_use]
 pub fn renew_at(not_before: Timestamp, not_after: Timestamp, jitter: f64) -> Timestamp {
-    let issued = (not_before + CERTIFICATE_BACKDATE).min(not_after);
+    let latest = (not_after - RENEWAL_WINDOW_MIN).max(not_before);
+    let issued = (not_before + CERTIFICATE_BACKDATE).min(latest);
     let life = not_after.since(issued).0;
     let share = 0.5 + 0.3 * jitter.clamp(0.0, 1.0);
     issued + Millis((life as f64 * share) as u64)
@@ -28,6 +31,13 @@ pub fn retry_after(failures: u32, jitter: f64) -> Millis {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_short_certificate_that_is_hardly_backdated_is_renewed_in_time() {
+        let begin = Timestamp(1_000_000_000_000);
+        let end = begin + Millis::from_secs(3_600);
+        assert_eq!(renew_at(begin, end, 1.0), end - Millis::from_secs(180));
+    }
 
     #[test]
     fn renews_between_half_and_four_fifths_of_the_lifetime() {

@@ -16,7 +16,7 @@ impl RootCa {
     /// When the system has no entropy, or the provider refuses to sign.
     pub fn cross_sign(&self, next: &Self, now: Timestamp) -> Result<String, CaError> {
         let params = ca::ca_params(self.not_after().min(next.not_after()), 0, now)?;
-        let linked = params.signed_by(&next.key().pair()?, &self.issuer()?);
+        let linked = params.signed_by(next.key(), &self.issuer()?);
         Ok(linked.map_err(CaError::Sign)?.pem())
     }
 }

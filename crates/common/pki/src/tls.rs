@@ -10,7 +10,7 @@ use arc_swap::ArcSwap;
 use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls::{ClientConfig, ServerConfig, SignatureScheme};
+use rustls::{ClientConfig, RootCertStore, ServerConfig, SignatureScheme};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -148,6 +148,27 @@ impl NodeTls {
     pub(crate) fn trust(&self) -> Arc<Trust> {
         self.trust.load_full()
     }
+}
+
+/// Returns the TLS settings for an external CA, whose server certificate must come from one of
+/// `roots_pem`. The client presents the certificate of `own`, if there is one.
+pub fn external_ca_config(
+    roots_pem: &str,
+    own: Option<&Arc<NodeTls>>,
+) -> Result<ClientConfig, TlsError> {
+    let mut roots = RootCertStore::empty();
+    for root in ca::certificates(roots_pem)? {
+        roots.add(root).map_err(|_| TlsError::Roots)?;
+    }
+
+    let config = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .map_err(TlsError::Provider)?
+        .with_root_certificates(roots);
+    Ok(match own {
+        Some(own) => config.with_client_cert_resolver(Arc::new(CertificateResolver(own.clone()))),
+        None => config.with_no_client_auth(),
+    })
 }
 
 impl Debug for NodeTls {

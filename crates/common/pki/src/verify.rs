@@ -55,6 +55,17 @@ impl Trust {
         self.server.verify_server_cert(leaf, chain, &name, &[], now)?;
         identity(leaf)
     }
+
+    /// Checks that the certificate is accepted at both ends of a connection.
+    pub(crate) fn check_node(
+        &self,
+        leaf: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        self.check_server(leaf, chain, identity(leaf)?.role, now)?;
+        self.client.verify_client_cert(leaf, chain, now).map(drop)
+    }
 }
 
 /// Requirements on the peer, beyond being a member of the cluster.
