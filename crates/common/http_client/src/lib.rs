@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use reqwest::redirect::Policy;
-use reqwest::{Client, NoProxy, Proxy, Url};
+use reqwest::{Client, ClientBuilder, NoProxy, Proxy, Url};
 
 pub use crate::tls::TlsSettings;
 
@@ -95,13 +95,7 @@ impl ClientSettings {
     /// Builds a client. Its `read_timeout` also runs while a request is being sent.
     pub fn build(&self, read_timeout: Duration) -> Result<Client, ClientSetupError> {
         let failed = |problem: String| ClientSetupError { host: self.host.clone(), problem };
-        let mut builder = Client::builder()
-            .tls_backend_preconfigured(self.tls.clone())
-            .http1_only()
-            .redirect(Policy::none())
-            .connect_timeout(CONNECT_TIMEOUT)
-            .read_timeout(read_timeout)
-            .user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")));
+        let mut builder = builder(self.tls.clone()).read_timeout(read_timeout);
 
         if !self.addresses.is_empty() {
             builder = builder.resolve_to_addrs(without_port(&self.host), &self.addresses);
@@ -119,6 +113,21 @@ pub fn for_server(server: &Url) -> Result<Client, ClientSetupError> {
     let transport =
         if server.scheme() == "http" { Transport::Plain } else { Transport::VerifiedTls };
     ClientSettings::new(server.authority(), transport, &[])?.build(READ_TIMEOUT_MAX)
+}
+
+/// Returns a client that only speaks HTTPS with these settings, and uses no proxy. The caller must
+/// limit the time of each request.
+pub fn direct(tls: rustls::ClientConfig) -> reqwest::Result<Client> {
+    builder(tls).https_only(true).no_proxy().build()
+}
+
+fn builder(tls: rustls::ClientConfig) -> ClientBuilder {
+    Client::builder()
+        .tls_backend_preconfigured(tls)
+        .http1_only()
+        .redirect(Policy::none())
+        .connect_timeout(CONNECT_TIMEOUT)
+        .user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")))
 }
 
 /// Returns the name or address in `HOST[:PORT]`, without the brackets of an IPv6 address.

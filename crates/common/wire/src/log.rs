@@ -360,7 +360,7 @@ fn change_from_wire(form: form::Change) -> Result<Change, Fault> {
         Form::RotateNetworkKey(expect) => Change::RotateNetworkKey { expect },
         Form::SetJoinTokens(f) => Change::SetJoinTokens { worker: f.worker, manager: f.manager },
         Form::SetUnlockKey(key) => Change::SetUnlockKey(key),
-        Form::BeginSuccession(next) => Change::BeginCaRotation(Box::new(next.into())),
+        Form::BeginSuccession(next) => Change::BeginCaRotation(Box::new(next.try_into()?)),
         Form::EndSuccession(trust) => Change::FinishCaRotation { trust },
         Form::CreateNode(node) => Change::CreateNode(Box::new(node.try_into()?)),
         Form::UpdateNode(f) => Change::UpdateNode {

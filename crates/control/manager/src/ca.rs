@@ -1,75 +1,92 @@
-//! Selects the CA that signs certificates, and starts CA rotations.
-//!
-//! During a rotation, certificates carry a cross-signed link, so nodes that trust either CA accept
-//! them.
+//! The cluster's CAs as the managers use them: which one signs, and whether it does so with its key
+//! or through an external server.
 
-use base::Timestamp;
-use pki::{CaError, JoinToken, RootCa, trust_digest};
-use state::{Change, Snapshot};
-use types::{CaRotation, Cluster, ErrorCode, Fault, NodeState};
+mod cfssl;
+mod rotation;
+mod signer;
 
-/// The signing CA, with the cross-signed certificate and trusted roots that go out with each
-/// certificate.
+use pki::{CaCertificate, CaError};
+use types::{CaPhase, Cluster, ErrorCode, ExternalCa, Fault, OutgoingCa, RedactedString};
+use wire::v1;
+
+pub use self::rotation::{SuppliedCa, replace_ca};
+pub(crate) use self::rotation::{decide_external_cas, plan_rotation};
+pub use self::signer::{CertificateSigner, SignedCertificate};
+
+/// A CA with the means to sign.
+#[derive(Clone, Debug)]
 pub(crate) struct SigningCa {
-    pub root: RootCa,
-    /// Appended to the certificate, to link it to the CA that some nodes still trust.
-    pub cross_signed: String,
-    /// All that a node should trust.
-    pub roots: String,
+    certificate: CaCertificate,
+    /// Empty if only the external CA has it.
+    key: RedactedString,
+    /// If there are any, they sign instead of the key.
+    urls: Vec<String>,
+    /// This manager has just generated it.
+    is_new: bool,
 }
 
 impl SigningCa {
+    fn new(certificate: &str, key: &str, external: &[ExternalCa]) -> Result<Self, Fault> {
+        let certificate = CaCertificate::from_pem(certificate).map_err(internal)?;
+        let key = RedactedString(key.to_owned());
+        let mut ca = Self { certificate, key, urls: Vec::new(), is_new: false };
+        ca.urls = external.iter().filter(|it| ca.uses(it)).map(|it| it.url.clone()).collect();
+        Ok(ca)
+    }
+
+    /// Returns the CA that signs node certificates now.
     pub(crate) fn from_cluster(cluster: &Cluster) -> Result<Self, Fault> {
-        let read = |certificate, key| RootCa::from_pem(certificate, key).map_err(internal);
-        let known = &cluster.ca_certificate;
-        let key = &cluster.ca_key;
-        let Some(next) = &cluster.ca_rotation else {
-            return Ok(Self {
-                root: read(known, key)?,
-                cross_signed: String::new(),
-                roots: known.clone(),
-            });
-        };
-        let root = read(&next.certificate, &next.key)?;
-        Ok(Self {
-            root,
-            cross_signed: next.cross_signed.clone(),
-            roots: known.clone() + &next.certificate,
-        })
+        let external = &cluster.spec.external_cas;
+        let rotation = cluster.ca_rotation.as_deref();
+        if let Some(next) = rotation.filter(|next| next.phase.is_none()) {
+            return Self::new(&next.certificate, &next.key, external);
+        }
+
+        // The settings name the next CA's servers as soon as its rotation begins.
+        let mut ca = Self::new(&cluster.ca_certificate, &cluster.ca_key, external)?;
+        let mut outgoing = rotation.into_iter().flat_map(|next| &next.outgoing);
+        if let Some(known) = outgoing.find(|it| it.certificate == cluster.ca_certificate) {
+            ca.urls.retain(|url| !known.urls.contains(url));
+            ca.urls.splice(..0, known.urls.iter().cloned());
+        }
+        Ok(ca)
+    }
+
+    fn uses(&self, external: &ExternalCa) -> bool {
+        let has_key = !self.key.0.is_empty();
+        if external.ca_certificate.is_empty() {
+            return !has_key;
+        }
+
+        // The key of a generated CA never leaves the managers, so no server can sign for it.
+        !(has_key && self.certificate.is_generated())
+            && CaCertificate::from_pem(&external.ca_certificate)
+                .is_ok_and(|it| it == self.certificate)
+    }
+
+    pub(crate) fn is_new(&self) -> bool {
+        self.is_new
+    }
+
+    pub(crate) fn is_external(&self) -> bool {
+        !self.urls.is_empty() || self.key.0.is_empty()
+    }
+
+    fn to_outgoing(&self) -> OutgoingCa {
+        let Self { certificate, key, urls, .. } = self.clone();
+        OutgoingCa { certificate: certificate.pem(), key, urls }
     }
 }
 
-/// Returns the change that starts a CA rotation.
-pub fn begin_rotation(view: &Snapshot, cluster: &Cluster, now: Timestamp) -> Result<Change, Fault> {
-    let is_older = |node: &&std::sync::Arc<types::Node>| {
-        node.status.state == NodeState::Ready && node.description.trust.is_empty()
+/// Returns what a node has to do in the current phase of a staged rotation.
+pub(crate) fn order(cluster: &Cluster) -> Option<v1::CaOrder> {
+    let phase = cluster.ca_phase()?;
+    let roots = cluster.trusted_cas();
+    let issuer = match phase {
+        CaPhase::Trust => roots.clone(),
+        CaPhase::Renew | CaPhase::Retire => cluster.ca_certificate.clone(),
     };
-    if let Some(node) = view.nodes().find(is_older) {
-        let message = format!(
-            "{} runs a version of Shoal that does not support CA rotation",
-            node.hostname()
-        );
-        let fault = Fault::new(ErrorCode::FailedPrecondition, message);
-        return Err(fault.hint("upgrade Shoal on that node first"));
-    }
-    let old = RootCa::from_pem(&cluster.ca_certificate, &cluster.ca_key).map_err(internal)?;
-    let next = RootCa::generate(now).map_err(internal)?;
-    let token = || -> Result<String, Fault> {
-        let drawn = JoinToken::generate(next.digest());
-        let drawn = drawn.map_err(|error| Fault::new(ErrorCode::Internal, error.to_string()))?;
-        Ok(drawn.text().to_string())
-    };
-    let certificate = next.certificate_pem();
-    Ok(Change::BeginCaRotation(Box::new(CaRotation {
-        cross_signed: old.cross_sign(&next, now).map_err(internal)?,
-        worker_token: token()?,
-        manager_token: token()?,
-        trust_both: trust_digest(&(cluster.ca_certificate.clone() + &certificate))
-            .map_err(internal)?,
-        trust: trust_digest(&certificate).map_err(internal)?,
-        key: next.key_pem().to_owned(),
-        certificate,
-    })))
+    Some(v1::CaOrder { roots, issuer })
 }
 
 fn internal(error: CaError) -> Fault {

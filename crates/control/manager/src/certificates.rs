@@ -1,18 +1,17 @@
 //! The `Bootstrap`, `Certificates` and `Membership` gRPC services, which issue node certificates
 //! and let managers join.
 //!
-//! A certificate's role is always the one in the store, whatever the node asks for. The CA key is
-//! read from the store for each signature.
+//! A certificate's role is always the one in the store, whatever the node asks for.
 
 use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use base::{Id, IdGenerator, Timestamp};
+use base::{Id, IdGenerator};
 use interfaces::Clock;
 use interfaces::store::Store;
 use parking_lot::Mutex;
-use pki::{AllowedRoles, CertificateSubject, JoinToken};
+use pki::{AllowedRoles, JoinToken};
 use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
 use tonic::{Request, Response, Status};
 use types::{
@@ -27,8 +26,7 @@ use wire::v1::{self};
 
 use crate::api::cluster_record;
 use crate::authorize::{authorize_node, removed_error};
-use crate::ca::SigningCa;
-use crate::dispatcher_addresses;
+use crate::ca::{CertificateSigner, SignedCertificate};
 use crate::leader::{not_leader, proposal_fault};
 use crate::membership::wait_until_demoted;
 
@@ -42,11 +40,18 @@ pub struct CertificateApi<S, C> {
     clock: C,
     ids: Arc<Mutex<IdGenerator>>,
     tls: Arc<pki::NodeTls>,
+    signer: Arc<CertificateSigner>,
 }
 
 impl<S: Store, C: Clock> CertificateApi<S, C> {
-    pub fn new(store: S, clock: C, ids: IdGenerator, tls: Arc<pki::NodeTls>) -> Self {
-        Self { store, clock, ids: Arc::new(Mutex::new(ids)), tls }
+    pub fn new(
+        store: S,
+        clock: C,
+        ids: IdGenerator,
+        tls: Arc<pki::NodeTls>,
+        signer: Arc<CertificateSigner>,
+    ) -> Self {
+        Self { store, clock, ids: Arc::new(Mutex::new(ids)), tls, signer }
     }
 
     fn new_id(&self) -> Id {
@@ -73,8 +78,20 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
     }
 
     /// Signs for a node with the role that it is to have.
-    fn sign(&self, csr: &str, node: NodeId, role: NodeRole) -> Result<v1::IssueResponse, Fault> {
-        sign(&self.store.snapshot(), csr, (node, role), self.clock.now())
+    async fn sign(
+        &self,
+        csr: &str,
+        node: NodeId,
+        role: NodeRole,
+    ) -> Result<SignedCertificate, Fault> {
+        let view = self.store.snapshot();
+        let signed = self.signer.sign(&view, csr, (node, role), self.clock.now()).await?;
+
+        // An external CA can take seconds, in which a rotation may have moved on.
+        if cluster_record(&self.store.snapshot())?.trust != cluster_record(&view)?.trust {
+            return Err(Fault::new(ErrorCode::Unavailable, "the cluster's CA has just changed"));
+        }
+        Ok(signed)
     }
 
     async fn issue_new(
@@ -97,7 +114,8 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
         };
         let role = self.role_of(&token)?;
         let id = NodeId(self.new_id());
-        let mut issued = self.sign(&request.csr, id, role)?;
+        let SignedCertificate { response: mut issued, expires } =
+            self.sign(&request.csr, id, role).await?;
         issued.warnings.extend(namesake_warning(&self.store.snapshot(), &request.hostname));
         issued
             .warnings
@@ -114,7 +132,7 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
             role,
             manager: None,
             number: 0,
-            certificate_expires: self.expiry()?,
+            certificate_expires: expires,
             available_since: base::Timestamp::ZERO,
         };
         self.write(ChangeAuthor::Api, Change::CreateNode(Box::new(node))).await?;
@@ -134,11 +152,6 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
         }
         let node = Node::new(id, NodeRole::Worker, identity.not_after);
         self.write(ChangeAuthor::Api, Change::CreateNode(Box::new(node))).await
-    }
-
-    fn expiry(&self) -> Result<base::Timestamp, Fault> {
-        let view = self.store.snapshot();
-        Ok(self.clock.now() + cluster_record(&view)?.spec.certificate_expiry)
     }
 
     /// Returns the role that a token grants, comparing in constant time.
@@ -161,8 +174,8 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
         self.check_leads()?;
         let view = self.store.snapshot();
         let known = view.node(node).ok_or_else(|| removed_error(node))?;
-        let issued = self.sign(csr, node, known.role)?;
-        let expires = self.expiry()?;
+        let SignedCertificate { response: issued, expires } =
+            self.sign(csr, node, known.role).await?;
         self.write(ChangeAuthor::Cluster, Change::SetNodeCertificate { id: node, expires }).await?;
         Ok(issued)
     }
@@ -308,47 +321,6 @@ fn cleartext_warning(view: &Snapshot, from: IpAddr) -> Option<String> {
          an older release. Upgrade all nodes, then give this one the label shoal.site=none",
         older.hostname()
     ))
-}
-
-fn sign(
-    view: &Snapshot,
-    csr: &str,
-    (node, role): (NodeId, NodeRole),
-    now: Timestamp,
-) -> Result<v1::IssueResponse, Fault> {
-    let cluster = cluster_record(view)?;
-    let ca = SigningCa::from_cluster(cluster)?;
-    let pki_role = match role {
-        NodeRole::Manager => pki::CertificateRole::Manager,
-        NodeRole::Worker => pki::CertificateRole::Worker,
-    };
-    let subject = CertificateSubject { node: node.0, role: pki_role, cluster: cluster.id.0 };
-    let issued = ca
-        .root
-        .issue(csr, &subject, cluster.spec.certificate_expiry, now)
-        .map_err(|error| Fault::invalid("csr", error.to_string()))?;
-    Ok(v1::IssueResponse {
-        node_id: wire::id_bytes(node.0),
-        cluster_id: wire::id_bytes(cluster.id.0),
-        certificate: issued.chain_pem + &ca.cross_signed,
-        root: ca.roots,
-        role: role as i32,
-        managers: dispatcher_addresses(view),
-        warnings: Vec::new(),
-    })
-}
-
-/// Lets a manager sign its own certificate from its copy of the state, with the role it has there.
-/// This is for a manager that was off or suspended until its certificate expired. Fails if the copy
-/// lacks the cluster or this node.
-pub fn sign_for_itself(
-    view: &Snapshot,
-    node: NodeId,
-    csr: &str,
-    now: Timestamp,
-) -> Result<v1::IssueResponse, Fault> {
-    let known = view.node(node).ok_or_else(|| removed_error(node))?;
-    sign(view, csr, (node, known.role), now)
 }
 
 fn to_response<T>(result: Result<T, Fault>) -> Result<Response<T>, Status> {

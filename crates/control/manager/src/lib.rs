@@ -29,9 +29,9 @@ mod set_aside;
 pub use api::{
     ClusterApi, ClusterEventLog, ClusterRequest, Freshness, LegacyLeader, LogBroker, new_unlock_key,
 };
-pub use ca::begin_rotation;
+pub use ca::{CertificateSigner, SignedCertificate, SuppliedCa, replace_ca};
 pub use callbacks::{PROTOCOL as CALL_PROTOCOL, PendingCalls, accept_callbacks};
-pub use certificates::{CertificateApi, sign_for_itself};
+pub use certificates::CertificateApi;
 pub(crate) use dispatcher::dispatcher_addresses;
 pub use dispatcher::{Dispatcher, DispatcherHandle};
 pub use leader::{LeaderClient, PROTOCOL as ENGINE_PROTOCOL, not_leader, proposal_fault};

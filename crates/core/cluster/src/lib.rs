@@ -195,8 +195,8 @@ pub fn decide_format_level(
     (level > view.format_level()).then(|| write(Change::RaiseFormatLevel(level)))
 }
 
-/// Finishes a CA rotation once no node needs the old CA. Nodes with expired certificates are not
-/// waited for, since they must rejoin anyway.
+/// Ends a CA rotation, or one of its phases, once every node has followed it. Nodes with expired
+/// certificates are not waited for, since they must rejoin anyway.
 #[must_use]
 pub fn decide_ca_rotation(view: &Snapshot, now: Timestamp) -> Option<MembershipStep> {
     let cluster = view.cluster().filter(|cluster| cluster.ca_rotation.is_some())?;
@@ -391,6 +391,8 @@ mod tests {
                 manager_token: String::new(),
                 trust_both: trust(),
                 trust: "new".into(),
+                phase: None,
+                outgoing: Vec::new(),
             };
             let ca_rotation = has_next.then(|| Box::new(next));
             let known = (**fixture.view.cluster().unwrap()).clone();

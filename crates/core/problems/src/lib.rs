@@ -218,6 +218,10 @@ pub struct LiveFacts {
     /// Port conflicts, broken paths between nodes and failing HTTP requests.
     pub unreachable_services: BTreeMap<ServiceId, Vec<ServiceReason>>,
     pub ca_expires: Option<Timestamp>,
+    /// The lifetime of node certificates, if an external CA chooses it.
+    pub certificate_lifetime: Option<Millis>,
+    /// Why the external CA has just failed to sign.
+    pub signing_failure: Option<String>,
     pub floating_outages: BTreeMap<IpAddr, FloatingOutage>,
 }
 

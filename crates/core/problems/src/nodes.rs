@@ -23,7 +23,7 @@ pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Pr
             } else if !node.is_lost() {
                 found
                     .extend(node.status.conditions.iter().filter_map(|item| condition(node, item)));
-                found.extend(certificate(view, node, now));
+                found.extend(certificate(view, facts, node, now));
                 found.extend(has_sites.then(|| lacks_sites(node)).flatten());
             } else if !node.is_drained() {
                 // A drained node is down for maintenance.
@@ -36,10 +36,30 @@ pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Pr
             ProblemKind::CertificateExpiring,
             Subject::cluster(),
             format!("the cluster's CA certificate expires at {expires}"),
-            "run `shoal swarm ca --rotate`".to_owned(),
+            "run `shoal swarm ca --rotate`, with --ca-cert if you use your own CA".to_owned(),
         ));
     }
+    found.extend(facts.signing_failure.as_deref().map(|reason| signing_failure(view, reason, now)));
     found
+}
+
+fn signing_failure(view: &Snapshot, reason: &str, now: Timestamp) -> Problem {
+    let valid = view.nodes().filter(|node| node.certificate_expires > now);
+    let first = valid.min_by_key(|node| node.certificate_expires).map(|node| {
+        let name = node.hostname();
+        format!("; the first certificate to expire is {name}'s, at {}", node.certificate_expires)
+    });
+
+    Problem::new(
+        ProblemKind::CertificateExpiring,
+        Subject::cluster(),
+        format!(
+            "nodes cannot join or renew their certificates: {reason}{}",
+            first.unwrap_or_default()
+        ),
+        "repair the external CA, or replace it with `shoal swarm ca --rotate`".to_owned(),
+    )
+    .about("external-ca")
 }
 
 /// Returns the nodes that still count as ready, although they have no session with the leader.
@@ -167,8 +187,8 @@ impl Problem {
     }
 }
 
-fn certificate(view: &Snapshot, node: &Node, now: Timestamp) -> Option<Problem> {
-    let lifetime = view.cluster()?.spec.certificate_expiry;
+fn certificate(view: &Snapshot, facts: &LiveFacts, node: &Node, now: Timestamp) -> Option<Problem> {
+    let lifetime = facts.certificate_lifetime.unwrap_or(view.cluster()?.spec.certificate_expiry);
     let warning = Millis(lifetime.0 / CERTIFICATE_SHARE).min(CERTIFICATE_WARNING_MAX);
     let expires = node.certificate_expires;
     (expires > Timestamp::ZERO && expires < now + warning).then(|| {

@@ -131,7 +131,7 @@ impl Snapshot {
                 self.with_cluster(stamp, events, |c| c.unlock_key.clone_from(key))
             }
             Change::BeginCaRotation(next) => self.with_cluster(stamp, events, |c| {
-                c.trust.clone_from(&next.trust_both);
+                c.trust = next.awaited_trust();
                 c.ca_rotation = Some(next.clone());
             }),
             Change::FinishCaRotation { trust } => self.finish_ca_rotation(stamp, trust, events),
@@ -242,7 +242,7 @@ impl Snapshot {
         })
     }
 
-    /// Does nothing if another rotation has replaced this one.
+    /// Does nothing if that phase is over, or another rotation has replaced this one.
     fn finish_ca_rotation(
         &mut self,
         stamp: EntryStamp,
@@ -250,15 +250,9 @@ impl Snapshot {
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
         self.with_cluster(stamp, events, |cluster| {
-            if cluster.trust != trust {
-                return;
+            if cluster.trust == trust {
+                cluster.advance_ca_rotation();
             }
-            let Some(next) = cluster.ca_rotation.take() else { return };
-            cluster.ca_certificate = next.certificate;
-            cluster.ca_key = next.key;
-            cluster.worker_token = next.worker_token;
-            cluster.manager_token = next.manager_token;
-            cluster.trust = next.trust;
         })
     }
 

@@ -40,7 +40,7 @@ pub enum Change {
     SetUnlockKey(String),
     /// Starts a CA rotation, replacing any that is under way.
     BeginCaRotation(Box<CaRotation>),
-    /// Every node trusts both CAs, so only the new one counts from now on.
+    /// Every node reports `trust`, which ends the rotation, or the phase of a staged one.
     FinishCaRotation {
         trust: String,
     },

@@ -7,7 +7,9 @@ use std::fmt::{self, Debug, Formatter};
 use base::{Millis, Timestamp};
 use ipnet::Ipv6Net;
 
-use crate::{ClusterId, Labels, Node, NodeId, ObjectMeta, PortProtocol, limits};
+use crate::{
+    CaRotation, ClusterId, ExternalCa, Labels, Node, NodeId, ObjectMeta, PortProtocol, limits,
+};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterSpec {
@@ -29,6 +31,7 @@ pub struct ClusterSpec {
     pub force_rotate: u64,
     /// For services that set none. In an update, `None` keeps it and an empty one removes it.
     pub log_driver: Option<crate::LogDriver>,
+    pub external_cas: Vec<ExternalCa>,
 }
 
 impl Default for ClusterSpec {
@@ -45,6 +48,7 @@ impl Default for ClusterSpec {
             entries_kept: None,
             force_rotate: 0,
             log_driver: None,
+            external_cas: Vec::new(),
         }
     }
 }
@@ -69,7 +73,7 @@ pub struct Cluster {
     pub meta: ObjectMeta,
     pub spec: ClusterSpec,
     pub ca_certificate: String,
-    /// Secret.
+    /// Secret. Empty if only an external CA has it.
     pub ca_key: String,
     /// Secret.
     pub worker_token: String,
@@ -133,30 +137,6 @@ impl RestoreInfo {
     #[must_use]
     pub fn is_recent(&self, now: Timestamp) -> bool {
         now < self.at + limits::RESTORE_WINDOW
-    }
-}
-
-/// The new CA, which takes over once every node trusts it.
-#[derive(Clone, PartialEq, Eq)]
-pub struct CaRotation {
-    pub certificate: String,
-    /// Secret.
-    pub key: String,
-    /// The new CA's key, certified by the current CA for nodes that trust only the current one.
-    pub cross_signed: String,
-    /// Secret. Join tokens contain the CA's digest, so both change with it.
-    pub worker_token: String,
-    /// Secret.
-    pub manager_token: String,
-    /// The digest that nodes report when they trust both CAs.
-    pub trust_both: String,
-    /// The digest that nodes report when they trust only the new CA.
-    pub trust: String,
-}
-
-impl Debug for CaRotation {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Succession").field("trust", &self.trust).finish_non_exhaustive()
     }
 }
 

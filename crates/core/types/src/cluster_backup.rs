@@ -72,8 +72,11 @@ impl Cluster {
     /// manager that is restored from it.
     #[must_use]
     pub fn has_outdated_backup(&self) -> bool {
+        // A manager that only knows the old CA rejects the certificates of a staged rotation.
+        let has_new_ca = self.ca_rotation.is_none()
+            || matches!(self.ca_phase(), Some(crate::CaPhase::Renew | crate::CaPhase::Retire));
         self.format_level >= limits::RECOVERY_LEVEL
-            && self.ca_rotation.is_none()
+            && has_new_ca
             && self.backup.as_ref().is_some_and(|it| it.done.is_some() && it.trust != self.trust)
     }
 

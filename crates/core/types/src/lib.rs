@@ -11,6 +11,7 @@ mod capability;
 mod cause;
 mod cluster;
 mod cluster_backup;
+mod cluster_ca;
 mod constraint;
 mod container;
 mod container_id;
@@ -77,8 +78,9 @@ pub use bind_source::{BindSource, BindSources};
 pub use caller::{AccessRole, Caller, CallerTransport, Permission};
 pub use capability::{CAPABILITIES, Capability};
 pub use cause::{FaultCause, RetainCause, TaskCause, UpdateCause};
-pub use cluster::{CaRotation, Cluster, ClusterSpec, RestoreInfo};
+pub use cluster::{Cluster, ClusterSpec, RestoreInfo};
 pub use cluster_backup::ClusterBackup;
+pub use cluster_ca::{CaPhase, CaRotation, ExternalCa, OutgoingCa};
 pub use constraint::{
     Constraint, ConstraintComparison, ConstraintKey, ConstraintOperator, NodeAttributes,
 };

@@ -101,6 +101,12 @@ pub const BIND_SOURCES_LEVEL: u32 = 5;
 pub const UPDATE_STATUS_LEVEL: u32 = 5;
 /// The format level from which the cluster has a default log driver.
 pub const TASK_DEFAULTS_LEVEL: u32 = 5;
+/// The first format level with user-supplied and external CAs.
+pub const CUSTOM_CA_LEVEL: u32 = 5;
+/// A node that is joining may have to wait for each external CA in turn.
+pub const EXTERNAL_CAS_MAX: usize = 8;
+/// The CAs that nodes trust at once. Each rotation that replaces an unfinished one adds a CA.
+pub const TRUSTED_CAS_MAX: usize = 6;
 /// With more recorded bind sources than this, a service forgets those that it no longer mounts.
 pub const BIND_SOURCES_KEPT: usize = 100;
 /// The first format level with the node condition `HostFindings`.

@@ -4,6 +4,7 @@
 //! rejected. Checks that involve other objects, such as name conflicts, happen in `state`.
 
 mod container;
+mod external_ca;
 mod local_network;
 mod log_driver;
 mod network;
@@ -226,6 +227,7 @@ pub fn validate_cluster_spec(spec: &ClusterSpec, level: u32) -> Result<(), Fault
     spec.validate_web_settings(level)?;
     spec.validate_floating_ips(level)?;
     log_driver::validate_default(spec.log_driver.as_ref(), level)?;
+    external_ca::validate(&spec.external_cas, level)?;
     match spec.labels.get(crate::labels::WORKER_IMAGES).map(String::as_str) {
         Some("off") if level < crate::limits::IMAGE_TRUST_LEVEL => {
             return Err(needs_upgrade("--worker-images"));

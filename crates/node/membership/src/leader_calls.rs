@@ -77,8 +77,8 @@ fn is_transient(fault: &Fault) -> bool {
     lost || matches!(fault.code, ErrorCode::Unavailable | ErrorCode::NoQuorum | ErrorCode::TimedOut)
 }
 
-/// Requests a certificate for a new node with a join token. Also returns the root certificate that
-/// the token pins.
+/// Requests a certificate for a new node with a join token. The response has all CAs that
+/// the node should trust, and comes from a manager of the CA that the token pins.
 pub(crate) async fn issue(
     token: &JoinToken,
     remotes: &[String],
@@ -93,12 +93,11 @@ pub(crate) async fn issue(
         availability: availability as i32,
         hostname: hostname.to_owned(),
     };
-    let (issued, root) = call_pinned(token, remotes, |channel| {
+    let mut issued = call_pinned(token, remotes, |channel| {
         let request = request.clone();
         async move { BootstrapClient::new(channel).issue(request).await }
     })
     .await?;
-    let mut issued = IssueResponse { root, ..issued };
     if issued.managers.is_empty() {
         issued.managers = remotes.to_vec();
     }
@@ -107,7 +106,7 @@ pub(crate) async fn issue(
 
 /// Returns the UDP ports that must be free on every node of the token's cluster.
 pub(crate) async fn udp_ports(token: &JoinToken, remotes: &[String]) -> Result<Vec<u16>, Fault> {
-    let (response, _) = call_pinned(token, remotes, |channel| async move {
+    let response = call_pinned(token, remotes, |channel| async move {
         BootstrapClient::new(channel).get_root(v1::GetRootRequest {}).await
     })
     .await?;
@@ -117,13 +116,12 @@ pub(crate) async fn udp_ports(token: &JoinToken, remotes: &[String]) -> Result<V
         .map_err(|_| internal("the manager sent invalid ports".to_owned()))
 }
 
-/// Calls managers that present the root certificate pinned by the token, and returns that
-/// certificate with the response.
+/// Calls managers that present the root certificate pinned by the token.
 async fn call_pinned<T, F>(
     token: &JoinToken,
     remotes: &[String],
     call: impl Fn(Channel) -> F,
-) -> Result<(T, String), Fault>
+) -> Result<T, Fault>
 where
     F: Future<Output = Result<tonic::Response<T>, Status>>,
 {
@@ -142,7 +140,7 @@ where
     })
     .await;
     match (result, pinned.root_pem()) {
-        (Ok(response), Ok(root)) => Ok((response, root)),
+        (Ok(response), Ok(_)) => Ok(response),
         (Err(_), Err(pki::PinError::Refused(clock @ pki::PeerMismatch::Clock(_)))) => {
             let fault = Fault::new(ErrorCode::FailedPrecondition, clock.to_string());
             Err(fault.hint("check the clocks of this host and the manager"))

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use agent::NodeDirectives;
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use interfaces::Clock;
 use pki::files::StoredIdentity;
 use pki::{NodeKey, NodeTls};
@@ -19,20 +19,30 @@ use crate::excluded_manager::ExclusionTimer;
 use crate::{Member, Membership, leader_calls};
 
 impl Membership {
-    /// Lets a manager sign itself a new certificate with the CA key. After months without power,
+    /// Lets a manager get itself a new certificate without the leader. After months without power,
     /// every manager's certificate may have expired.
     async fn self_sign_if_expired(&self) -> Result<()> {
         let active = self.active.lock().await;
         let Some(Member { tls, manager: Some(manager), .. }) = &active.member else {
             return Ok(());
         };
+        let tls = Arc::clone(tls);
+        let cluster = manager.cluster.clone();
+        drop(active);
+
         let identity = tls.identity();
-        if !identity.is_expired(self.clock.now()) {
+        let now = self.clock.now();
+        if !identity.is_expired(now) {
             return Ok(());
         }
+
+        let view = cluster.snapshot();
+        let node = view.node(NodeId(identity.node)).context("this node is not in the cluster")?;
         let key = NodeKey::generate()?;
-        let issued = manager.self_sign(NodeId(identity.node), &key.signing_request()?)?;
-        self.install_certificate(tls, key, issued)?;
+        let csr = key.signing_request()?;
+        let signed =
+            cluster.signer().sign_for_itself(&view, (&csr, None), (node.id, node.role), now);
+        self.install_certificate(&tls, key, signed.await?.response)?;
         tracing::warn!("this manager's certificate had expired, so it issued itself a new one");
         Ok(())
     }
@@ -44,7 +54,11 @@ impl Membership {
         issued: IssueResponse,
     ) -> Result<()> {
         let stored = StoredIdentity { key, chain_pem: issued.certificate, roots_pem: issued.root };
-        self.dir.identity().save(&stored)?;
+        self.install_identity(tls, &stored)
+    }
+
+    fn install_identity(&self, tls: &NodeTls, stored: &StoredIdentity) -> Result<()> {
+        self.dir.identity().save(stored)?;
         tls.replace(&stored.key, &stored.chain_pem, &stored.roots_pem)?;
         self.report_trusted_cas(tls);
         Ok(())
@@ -66,6 +80,7 @@ impl Membership {
         let issued = leader_calls::renew(&tls, &managers, &key).await?;
         self.install_certificate(&tls, key, issued)?;
         tracing::info!(role = %tls.identity().role, "certificate renewed");
+        self.follow_ca_order(orders).await?;
         let was_demoted = orders.role == Some(NodeRole::Worker);
         self.follow_role(&managers, was_demoted).await
     }
@@ -74,14 +89,50 @@ impl Membership {
         self.active.lock().await.member.as_ref().map(|member| member.tls.identity())
     }
 
+    /// A new certificate is short-lived if its CA is about to expire, and renewing doesn't help.
+    async fn is_nearly_expired(&self) -> bool {
+        let due = |it: pki::NodeIdentity| pki::renew_at(it.not_before, it.not_after, 0.0);
+        self.certificate().await.is_some_and(|it| due(it) <= self.clock.now())
+    }
+
     /// A CA rotation waits until every node has reported that it trusts the new CA.
     pub(super) fn report_trusted_cas(&self, tls: &NodeTls) {
-        let trust = tls.trust_digest();
+        self.report_trust(tls.trust_digest());
+    }
+
+    fn report_trust(&self, trust: String) {
         self.description.send_if_modified(|known| {
             let changed = known.trust != trust;
             known.trust = trust;
             changed
         });
+    }
+
+    /// Does the part of a staged rotation that needs no signature, and confirms the phase if that
+    /// was all. This node never trusts CAs among which its own issuer is missing.
+    async fn follow_ca_order(&self, wanted: &NodeDirectives) -> Result<()> {
+        let tls = self.active.lock().await.member.as_ref().map(|member| Arc::clone(&member.tls));
+        let Some(tls) = tls else { return Ok(()) };
+        let Some(order) = &wanted.ca else {
+            self.report_trusted_cas(&tls);
+            return Ok(());
+        };
+        if !self.needs_other_cas(wanted) {
+            return Ok(());
+        }
+
+        let stored = self.dir.identity().load()?.context("this node's certificate is missing")?;
+        if !pki::is_issued_by(&stored.chain_pem, &order.issuer, self.clock.now()) {
+            return Ok(());
+        }
+        if pki::trust_digest(&order.roots)? != tls.trust_digest() {
+            self.install_identity(
+                &tls,
+                &StoredIdentity { roots_pem: order.roots.clone(), ..stored },
+            )?;
+        }
+        self.report_trust(wanted.trust.clone());
+        Ok(())
     }
 
     /// Returns `true` if the managers want this node to trust different CAs.
@@ -92,6 +143,8 @@ impl Membership {
 
 /// Clock jumps are detected within this time.
 const POLL_PERIOD: Duration = Duration::from_secs(10);
+/// A connected node knows that the managers are up, so its renewal waits for an external CA.
+const CONNECTED_RETRY_MAX: Duration = Duration::from_secs(60);
 
 /// Renews the certificate before it expires, and whenever the desired role changes.
 pub(super) async fn run_renewal(
@@ -108,6 +161,9 @@ pub(super) async fn run_renewal(
         let wanted = orders.borrow_and_update().clone();
         if guarded != wanted.managers && node.update_blocked_ports(&wanted.managers).await {
             guarded.clone_from(&wanted.managers);
+        }
+        if let Err(error) = node.follow_ca_order(&wanted).await {
+            tracing::warn!(error = format!("{error:#}"), "cannot change the trusted CAs yet");
         }
         let Some(identity) = node.certificate().await else { return };
         let role = match identity.role {
@@ -127,18 +183,20 @@ pub(super) async fn run_renewal(
                 tracing::warn!(error = format!("{error:#}"), "certificate not renewed yet");
             }
             // The manager that this node is connected to may lag behind the one that signs.
-            if renewed.is_ok() && !node.needs_other_cas(&wanted) {
+            if renewed.is_ok() && !node.needs_other_cas(&wanted) && !node.is_nearly_expired().await
+            {
                 failures = 0;
                 share = jitter();
             } else {
                 failures += 1;
                 let wait = pki::retry_after(failures, jitter()).as_duration();
-                tokio::select! {
-                    biased;
-                    () = tokio::time::sleep(wait) => {}
-                    changed = orders.changed(), if renewed.is_ok() => {
-                        if changed.is_err() { return }
-                    }
+                let wait = if wanted.connected { wait.min(CONNECTED_RETRY_MAX) } else { wait };
+                // A new rotation may replace the CA that has failed.
+                let is_news = |new: &NodeDirectives| {
+                    new.trust != wanted.trust || renewed.is_ok() && *new != wanted
+                };
+                if let Ok(Err(_)) = tokio::time::timeout(wait, orders.wait_for(is_news)).await {
+                    return;
                 }
             }
             continue;

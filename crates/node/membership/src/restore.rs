@@ -12,7 +12,7 @@ use interfaces::Clock as _;
 use pki::files::StoredIdentity;
 use pki::{DataKey, NodeKey, NodeTls, UnlockKey};
 use state::{Change, ChangeAuthor, ChangeSet, EntryStamp, Snapshot};
-use types::{Availability, ErrorCode, Fault, ImageKey, NodeId, NodeRole};
+use types::{Availability, ErrorCode, Fault, ImageKey, NodeId, NodeRole, RedactedString};
 
 use crate::checks::{add_default_ports, check_joined_ports, check_not_member};
 use crate::swarm_dir::MemberSettings;
@@ -63,6 +63,7 @@ impl Membership {
         source: RestoreSource,
         mode: RestoreMode,
         contents: BackupContents,
+        ca_key: Option<RedactedString>,
     ) -> Result<RestoreOutcome, Fault> {
         check_not_member(&*self.change().await)?;
         let backup = self.open_backup(source, parse_key(&request.token)?, contents).await?;
@@ -82,7 +83,8 @@ impl Membership {
 
         let prepare = || async {
             let (view, identity) = self
-                .add_self_to_state(view, request.availability, mode)
+                .add_self_to_state(view, request.availability, mode, ca_key.as_ref())
+                .await
                 .map_err(|error| internal(&error))?;
             let tls = NodeTls::new(&identity.key, &identity.chain_pem, &identity.roots_pem)
                 .map_err(|error| internal(&error.into()))?;
@@ -129,20 +131,18 @@ impl Membership {
     }
 
     /// Adds this node to the backup's state, with a certificate from the backup's CA, and replaces
-    /// the join tokens.
-    fn add_self_to_state(
+    /// the join tokens. `ca_key` only signs that certificate, and isn't stored.
+    async fn add_self_to_state(
         &self,
         view: &Snapshot,
         availability: Availability,
         mode: RestoreMode,
+        ca_key: Option<&RedactedString>,
     ) -> Result<(Snapshot, StoredIdentity)> {
         let mut ids = self.parts.ids.fork();
         let now = self.clock.now();
         let mut view = view.restored((ids.generate().as_u128() as u64).max(1), now);
         let id = NodeId(ids.generate());
-        let expiry = manager::api::cluster_record(&view)?.spec.certificate_expiry;
-        let mut node = types::Node::new(id, NodeRole::Manager, now + expiry);
-        node.spec.availability = availability;
 
         match mode {
             RestoreMode::Recovery => view.forget_node_states(),
@@ -152,13 +152,26 @@ impl Membership {
             }
         }
 
+        let key = NodeKey::generate()?;
+        let csr = key.signing_request()?;
+        let ca_key = ca_key.filter(|_| mode == RestoreMode::Recovery).map(|key| key.0.as_str());
+        let signer = manager::CertificateSigner::new(None);
+        let signed = signer.sign_for_itself(&view, (&csr, ca_key), (id, NodeRole::Manager), now);
+        let signed = signed.await.map_err(|fault| match fault.code {
+            ErrorCode::FailedPrecondition | ErrorCode::Unavailable => fault.hint(
+                "let the external CA accept this host without a client certificate, or pass --ca-key",
+            ),
+            _ => fault,
+        })?;
+        let mut node = types::Node::new(id, NodeRole::Manager, signed.expires);
+        node.spec.availability = availability;
+
         // The file's tokens may have been rotated since, because they had leaked.
         let mut changes = manager::api::replace_join_tokens(manager::api::cluster_record(&view)?)?;
         changes.push(Change::CreateNode(Box::new(node)));
         apply(&mut view, ChangeAuthor::Api, changes)?;
 
-        let key = NodeKey::generate()?;
-        let issued = manager::sign_for_itself(&view, id, &key.signing_request()?, now)?;
+        let issued = signed.response;
         Ok((view, StoredIdentity { key, chain_pem: issued.certificate, roots_pem: issued.root }))
     }
 
@@ -245,10 +258,9 @@ async fn check_no_leader(tls: &Arc<NodeTls>, managers: &[String]) -> Result<(), 
 
 /// With a CA of its own, a rehearsal and the real nodes reject each other, whatever their release.
 fn replace_ca(view: &mut Snapshot, now: Timestamp) -> Result<()> {
-    let begin = manager::begin_rotation(view, manager::api::cluster_record(view)?, now)?;
+    let [begin, finish] = manager::replace_ca(now)?;
     apply(view, ChangeAuthor::Api, vec![begin])?;
-    let trust = manager::api::cluster_record(view)?.trust.clone();
-    apply(view, ChangeAuthor::Cluster, vec![Change::FinishCaRotation { trust }])
+    apply(view, ChangeAuthor::Cluster, vec![finish])
 }
 
 /// Makes `node` a replica of these images, because it may have their only copies.

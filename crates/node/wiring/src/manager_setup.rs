@@ -12,7 +12,7 @@ use base::IdGenerator;
 use clock::SystemClock;
 use futures::Stream;
 use futures::future::BoxFuture;
-use interfaces::{AnyClock, AnyStore, Clock as _, Store as _};
+use interfaces::{AnyClock, AnyStore};
 use manager::{
     CertificateApi, ClusterApi, Dispatcher, ForwardedHandler, LogBroker, ManagerServices,
     ManagerTiming, SetAsideObjects,
@@ -23,8 +23,7 @@ use store::{Machine, OnApply, ReplicatedStore, StateMachine, StoreOptions, Store
 use supervision::TaskGroup;
 use tokio::sync::{mpsc, watch};
 use tonic::service::Routes;
-use types::{Fault, ManagerStatus, NodeCondition, NodeId};
-use wire::v1::{self};
+use types::{ManagerStatus, NodeCondition, NodeId};
 
 use crate::ManagerKeys;
 
@@ -97,8 +96,13 @@ impl RunningManager {
             broker.clone(),
             parts.conditions.subscribe(),
         )?;
-        let certificates =
-            CertificateApi::new(store.clone(), clock, source(), Arc::clone(&parts.tls));
+        let certificates = CertificateApi::new(
+            store.clone(),
+            clock,
+            source(),
+            Arc::clone(&parts.tls),
+            Arc::clone(cluster.signer()),
+        );
         let managers = ManagerServices {
             store: store.clone(),
             clock,
@@ -171,16 +175,6 @@ impl RunningManager {
             }
         };
         Box::pin(async move { tokio::time::timeout(wait, answers).await.is_ok() })
-    }
-
-    /// Signs a new certificate for this manager with the CA key in its own store. This is needed
-    /// when nobody accepts its current certificate, so that it can't request one.
-    ///
-    /// # Errors
-    /// Fails if the local state doesn't contain the cluster or this node.
-    pub fn self_sign(&self, node: NodeId, csr: &str) -> Result<v1::IssueResponse, Fault> {
-        let now = SystemClock::new().now();
-        manager::sign_for_itself(&self.store().snapshot(), node, csr, now)
     }
 }
 

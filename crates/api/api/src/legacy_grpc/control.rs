@@ -222,7 +222,9 @@ impl Control for ControlApi {
         let v1::UpdateClusterRequest { spec_version, spec, add_address_pools } =
             request.into_inner();
         let spec = required(spec).map_err(|fault| fault_to_status(&fault))?.into();
-        let updated = self.request().update_cluster(spec_version, spec, add_address_pools).await;
+        let ca = manager::SuppliedCa::default();
+        let updated =
+            self.request().update_cluster(spec_version, spec, add_address_pools, &ca).await;
         updated.map_err(|fault| fault_to_status(&fault))?;
         to_response(self.cluster_view().await)
     }

@@ -11,7 +11,6 @@ mod settings;
 
 use std::time::Duration;
 
-use base::Millis;
 use clap::{Subcommand, ValueEnum};
 use docker_api::object::{self, Info};
 use docker_api::percent_encode;
@@ -21,7 +20,7 @@ pub(super) use self::settings::Settings;
 use super::{print, print_line};
 use crate::client::Daemon;
 use crate::error::CliError;
-use crate::flags::values::parse_duration;
+use crate::flags::external_ca::for_certificate;
 use crate::output::status::{StatusLine, WithoutTerminal};
 
 #[derive(Subcommand, Debug)]
@@ -47,7 +46,7 @@ pub(crate) enum Command {
     /// Unlock this manager with a key from a prompt or standard input
     Unlock,
     /// Show or rotate the swarm's root CA certificate
-    Ca(Ca),
+    Ca(ca::Ca),
     /// Back up the swarm's state to an encrypted file, once or on a schedule
     Backup(backup::Backup),
     /// Restore a swarm from a backup, with this node as the only manager
@@ -76,13 +75,14 @@ pub(crate) enum Command {
 }
 
 /// Flags for settings that an existing cluster already has.
-const NEW_CLUSTER_FLAGS: [&str; 12] = [
+const NEW_CLUSTER_FLAGS: [&str; 13] = [
     "autolock",
     "data_path_port",
     "encryption_ports",
     "default_addr_pool",
     "default_addr_pool_mask_length",
     "cert_expiry",
+    "external_ca",
     "dispatcher_heartbeat",
     "task_history_limit",
     "snapshot_interval",
@@ -170,22 +170,6 @@ pub(crate) struct RotateNetworkKey {
     pub(crate) detach: bool,
     /// Only print errors
     #[arg(short, long)]
-    pub(crate) quiet: bool,
-}
-
-#[derive(clap::Args, Debug)]
-pub(crate) struct Ca {
-    /// Rotate the CA: all nodes get new certificates, and both join tokens change
-    #[arg(long)]
-    pub(crate) rotate: bool,
-    /// Validity period of node certificates from now on, at least 1h
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = "rotate")]
-    pub(crate) cert_expiry: Option<Millis>,
-    /// Do not wait for the rotation to finish
-    #[arg(short, long, requires = "rotate")]
-    pub(crate) detach: bool,
-    /// Only print errors
-    #[arg(short, long, requires = "rotate")]
     pub(crate) quiet: bool,
 }
 
@@ -393,8 +377,13 @@ async fn update(daemon: &mut Daemon, args: &Update) -> Result<(), CliError> {
     }
 
     args.floating_ips.check(daemon).await?;
+    // Docker's CLI also ties the servers to the current CA.
+    let current_ca = daemon.get::<object::Swarm>("/swarm").await?.tls_info.trust_root;
     let edit = |spec: &mut ClusterSpec| {
         args.settings.apply(spec);
+        if !args.settings.external_ca.is_empty() {
+            spec.external_cas = for_certificate(&spec.external_cas, &current_ca);
+        }
         args.floating_ips.apply(spec);
     };
     change(daemon, &args.default_addr_pool, "", edit).await?;
@@ -414,15 +403,30 @@ pub(super) async fn change(
     more: &str,
     edit: impl Fn(&mut ClusterSpec),
 ) -> Result<(), CliError> {
+    let edit = |spec: &mut object::SwarmSpec| {
+        let mut edited = spec.clone().to_spec(&ClusterSpec::default());
+        edit(&mut edited);
+        *spec = (&edited).into();
+    };
+    change_request(daemon, pools, more, edit).await
+}
+
+/// Like [`change`], for the fields of the request that aren't stored as settings.
+async fn change_request(
+    daemon: &mut Daemon,
+    pools: &[String],
+    more: &str,
+    edit: impl Fn(&mut object::SwarmSpec),
+) -> Result<(), CliError> {
     let pools: String =
         pools.iter().map(|pool| format!("&addAddrPool={}", percent_encode(pool))).collect();
     let mut attempt = 1;
     loop {
         let swarm: object::Swarm = daemon.get("/swarm").await?;
-        let mut spec = swarm.spec.to_spec(&ClusterSpec::default());
+        let mut spec = swarm.spec;
         edit(&mut spec);
         let path = format!("/swarm/update?version={}{pools}{more}", swarm.version.index);
-        match daemon.post::<()>(&path, &object::SwarmSpec::from(&spec)).await {
+        match daemon.post::<()>(&path, &spec).await {
             Err(error) if error.code == Some(ErrorCode::OutOfDate) && attempt < ATTEMPTS_MAX => {
                 attempt += 1;
             }

@@ -299,8 +299,14 @@ fn swarm_lines(info: &Info) -> Vec<String> {
             ),
             "  CA Configuration:".to_owned(),
             format!("   Expiry Duration: {}", human::format_go_duration(spec.certificate_expiry)),
-            format!("  Autolock Managers: {}", spec.autolock),
         ]);
+        if !spec.external_cas.is_empty() {
+            lines.push("   External CAs:".to_owned());
+            lines.extend(
+                spec.external_cas.iter().map(|ca| format!("    {}: {}", ca.protocol, ca.url)),
+            );
+        }
+        lines.push(format!("  Autolock Managers: {}", spec.autolock));
     }
     lines.push(format!("  Node Address: {}", swarm.node_addr));
     lines.push("  Manager Addresses:".to_owned());

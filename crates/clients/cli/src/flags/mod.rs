@@ -4,6 +4,7 @@
 //! hold the value grammars that both use.
 
 pub(crate) mod create;
+pub(crate) mod external_ca;
 pub(crate) mod mounts;
 pub(crate) mod networking;
 pub(crate) mod secrets;

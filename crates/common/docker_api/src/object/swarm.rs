@@ -20,6 +20,9 @@ pub struct Swarm {
     #[serde(rename = "TLSInfo")]
     pub tls_info: CertificateInfo,
     pub root_rotation_in_progress: bool,
+    /// `trust`, `renew` or `retire`, during a rotation to or from a CA that Shoal didn't generate.
+    #[serde(skip_serializing_if = "is_default")]
+    pub root_rotation_phase: String,
     pub default_addr_pool: Vec<String>,
     pub subnet_size: u32,
     pub data_path_port: u32,
@@ -146,9 +149,9 @@ pub struct CaConfig {
     #[serde(rename = "SigningCACert", skip_serializing_if = "is_default")]
     pub signing_ca_cert: String,
     #[serde(rename = "SigningCAKey", skip_serializing_if = "is_default")]
-    pub signing_ca_key: String,
+    pub signing_ca_key: types::RedactedString,
     #[serde(rename = "ExternalCAs", skip_serializing_if = "is_default")]
-    pub external_cas: Vec<serde_json::Value>,
+    pub external_cas: Vec<types::ExternalCa>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -194,6 +197,7 @@ impl From<&ClusterSpec> for SwarmSpec {
             ca_config: CaConfig {
                 node_cert_expiry: nanos(spec.certificate_expiry),
                 force_rotate: spec.force_rotate,
+                external_cas: spec.external_cas.clone(),
                 ..CaConfig::default()
             },
             task_defaults: TaskDefaults { log_driver: spec.log_driver.clone() },
@@ -209,14 +213,7 @@ impl SwarmSpec {
             let fault = Fault::invalid(field, format!("{message} not supported by this version"));
             Err(Fault { code: ErrorCode::Unimplemented, ..fault })
         };
-        let ca = &self.ca_config;
         let raft = &self.raft;
-        if !ca.external_cas.is_empty() {
-            return absent("--external-ca", "external certificate authorities are");
-        }
-        if !ca.signing_ca_cert.is_empty() || !ca.signing_ca_key.is_empty() {
-            return absent("--ca-cert", "custom CA certificates and keys are");
-        }
         let shown = [0, ELECTION_TICK].contains(&raft.election_tick);
         if !shown || ![0, HEARTBEAT_TICK].contains(&raft.heartbeat_tick) {
             let field = if shown { "Raft.HeartbeatTick" } else { "Raft.ElectionTick" };
@@ -249,6 +246,9 @@ impl SwarmSpec {
         *snapshots = snapshots.or(there.raft.keep_old_snapshots);
         self.encryption_config.auto_lock_managers |= known.autolock;
         self.ca_config.force_rotate = known.force_rotate;
+        if self.ca_config.external_cas.is_empty() {
+            self.ca_config.external_cas = there.ca_config.external_cas;
+        }
         let given = self.to_spec(known);
         ClusterSpec { entries_kept: given.entries_kept.or(known.entries_kept), ..given }
     }
@@ -283,6 +283,7 @@ impl SwarmSpec {
                 .filter(|kept| ![0, SLOW_FOLLOWERS].contains(kept)),
             force_rotate: self.ca_config.force_rotate,
             log_driver: self.task_defaults.log_driver,
+            external_cas: self.ca_config.external_cas,
         }
     }
 }

@@ -1,7 +1,9 @@
 //! Conversions of the cluster's spec and record.
 
 use base::Millis;
-use types::{CaRotation, Cluster, ClusterSpec, Fault, PortProtocol};
+use types::{
+    CaPhase, CaRotation, Cluster, ClusterSpec, ExternalCa, Fault, OutgoingCa, PortProtocol,
+};
 
 use super::encryption::ports;
 use super::{id, malformed, required};
@@ -21,6 +23,7 @@ impl From<&ClusterSpec> for v1::ClusterSpec {
             entries_kept: spec.entries_kept,
             force_rotate: spec.force_rotate,
             log_driver: spec.log_driver.as_ref().map(Into::into),
+            external_cas: spec.external_cas.iter().map(Into::into).collect(),
         }
     }
 }
@@ -39,6 +42,7 @@ impl From<v1::ClusterSpec> for ClusterSpec {
             entries_kept: spec.entries_kept,
             force_rotate: spec.force_rotate,
             log_driver: spec.log_driver.map(Into::into),
+            external_cas: spec.external_cas.into_iter().map(Into::into).collect(),
         }
     }
 }
@@ -104,7 +108,7 @@ impl TryFrom<v1::Cluster> for Cluster {
             backup: cluster.backup.map(|backup| Box::new(backup.into())),
             plugins: cluster.plugins.into_iter().map(Into::into).collect(),
             floating_ips: super::all(cluster.floating_ips)?,
-            ca_rotation: cluster.succession.map(|succession| Box::new(succession.into())),
+            ca_rotation: cluster.succession.map(CaRotation::try_from).transpose()?.map(Box::new),
             format_level: cluster.format_level,
             epoch: cluster.epoch,
             data_path_port: cluster.data_path_port,
@@ -126,41 +130,67 @@ impl TryFrom<v1::Cluster> for Cluster {
     }
 }
 
+impl From<&ExternalCa> for v1::ExternalCa {
+    fn from(ca: &ExternalCa) -> Self {
+        let ExternalCa { protocol, url, options, ca_certificate } = ca.clone();
+        Self { protocol, url, options, ca_certificate }
+    }
+}
+
+impl From<v1::ExternalCa> for ExternalCa {
+    fn from(ca: v1::ExternalCa) -> Self {
+        let v1::ExternalCa { protocol, url, options, ca_certificate } = ca;
+        Self { protocol, url, options, ca_certificate }
+    }
+}
+
 impl From<&CaRotation> for v1::Succession {
-    fn from(succession: &CaRotation) -> Self {
-        let CaRotation {
-            certificate,
-            key,
-            cross_signed,
-            worker_token,
-            manager_token,
-            trust_both,
-            trust,
-        } = succession.clone();
+    fn from(rotation: &CaRotation) -> Self {
+        let rotation = rotation.clone();
+        let outgoing =
+            rotation.outgoing.into_iter().map(|OutgoingCa { certificate, key, urls }| {
+                v1::OutgoingCa { certificate, key: key.0, urls }
+            });
         Self {
-            certificate,
-            key,
-            link: cross_signed,
-            worker_token,
-            manager_token,
-            trust_both,
-            trust,
+            certificate: rotation.certificate,
+            key: rotation.key,
+            link: rotation.cross_signed,
+            worker_token: rotation.worker_token,
+            manager_token: rotation.manager_token,
+            trust_both: rotation.trust_both,
+            trust: rotation.trust,
+            phase: rotation.phase.map_or(0, |phase| phase as u32),
+            outgoing: outgoing.collect(),
         }
     }
 }
 
-impl From<v1::Succession> for CaRotation {
-    fn from(succession: v1::Succession) -> Self {
-        let v1::Succession {
-            certificate,
-            key,
-            link: cross_signed,
-            worker_token,
-            manager_token,
-            trust_both,
-            trust,
-        } = succession;
-        Self { certificate, key, cross_signed, worker_token, manager_token, trust_both, trust }
+impl TryFrom<v1::Succession> for CaRotation {
+    type Error = Fault;
+
+    fn try_from(form: v1::Succession) -> Result<Self, Fault> {
+        let phase = CaPhase::ALL.into_iter().find(|phase| *phase as u32 == form.phase);
+        if phase.is_none() && form.phase != 0 {
+            return Err(malformed("cluster.succession.phase", "is not known to this version"));
+        }
+
+        let outgoing =
+            form.outgoing.into_iter().map(|v1::OutgoingCa { certificate, key, urls }| OutgoingCa {
+                certificate,
+                key: types::RedactedString(key),
+                urls,
+            });
+        Ok(Self {
+            certificate: form.certificate,
+            key: form.key,
+            cross_signed: form.link,
+            worker_token: form.worker_token,
+            manager_token: form.manager_token,
+            trust_both: form.trust_both,
+            trust: form.trust,
+            phase,
+            outgoing: outgoing.collect(),
+        })
     }
 }
 

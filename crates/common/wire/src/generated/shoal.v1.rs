@@ -1374,6 +1374,23 @@ pub struct ClusterSpec {
     /// for services that set none
     #[prost(message, optional, tag = "11")]
     pub log_driver: ::core::option::Option<LogDriver>,
+    #[prost(message, repeated, tag = "12")]
+    pub external_cas: ::prost::alloc::vec::Vec<ExternalCa>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExternalCa {
+    #[prost(string, tag = "1")]
+    pub protocol: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub url: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub options: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// PEM; may be empty
+    #[prost(string, tag = "4")]
+    pub ca_certificate: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Cluster {
@@ -1482,7 +1499,7 @@ pub struct Restoration {
     pub rehearsal: bool,
 }
 /// The authority that takes over once every node trusts it. Key and tokens are secret.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Succession {
     /// PEM
     #[prost(string, tag = "1")]
@@ -1503,6 +1520,24 @@ pub struct Succession {
     /// digest reported by nodes that trust only the new one
     #[prost(string, tag = "7")]
     pub trust: ::prost::alloc::string::String,
+    /// Format level 5.
+    ///
+    /// 0 cross-signed; or else 1 trust, 2 renew, 3 retire
+    #[prost(uint32, tag = "8")]
+    pub phase: u32,
+    #[prost(message, repeated, tag = "9")]
+    pub outgoing: ::prost::alloc::vec::Vec<OutgoingCa>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OutgoingCa {
+    /// PEM
+    #[prost(string, tag = "1")]
+    pub certificate: ::prost::alloc::string::String,
+    /// PEM, secret; empty for an external CA
+    #[prost(string, tag = "2")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Travels in the metadata of a gRPC status, under `shoal-error-bin`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5556,6 +5591,19 @@ pub struct Directive {
     /// the node releases all others
     #[prost(message, repeated, tag = "9")]
     pub floating_ips: ::prost::alloc::vec::Vec<FloatingOrder>,
+    /// set during a staged CA rotation
+    #[prost(message, optional, tag = "10")]
+    pub ca: ::core::option::Option<CaOrder>,
+}
+/// A node reports the directive's `trust` once it has followed this order.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CaOrder {
+    /// PEM, all CAs that the node must trust
+    #[prost(string, tag = "1")]
+    pub roots: ::prost::alloc::string::String,
+    /// PEM, the CAs from one of which its certificate must come
+    #[prost(string, tag = "2")]
+    pub issuer: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FloatingOrder {

@@ -40,6 +40,8 @@ fn a_cluster_round_trips() {
             manager_token: "nm".into(),
             trust_both: "tb".into(),
             trust: "nt".into(),
+            phase: None,
+            outgoing: Vec::new(),
         })),
         format_level: 1,
         epoch: 2,
@@ -64,4 +66,47 @@ fn a_recorded_default_log_driver_is_read_whole() {
     let spec = ClusterSpec::from(wire::v1::ClusterSpec::decode(stored).unwrap());
     assert_eq!(wire::v1::ClusterSpec::from(&spec).encode_to_vec(), stored);
     assert_eq!(types::validate_cluster_spec(&spec, 4).unwrap_err().field, "--log-driver");
+}
+
+#[test]
+fn a_recorded_rotation_to_an_external_ca_is_read_whole() {
+    use state::{Change, ChangeAuthor, ChangeSet, Proposal};
+
+    let external = types::ExternalCa {
+        protocol: "cfssl".into(),
+        url: "https://new.test/sign".into(),
+        options: Labels::from([("a".into(), "b".into())]),
+        ca_certificate: "nc".into(),
+    };
+    let spec = ClusterSpec { external_cas: vec![external], ..ClusterSpec::default() };
+    let rotation = CaRotation {
+        certificate: "nc".into(),
+        key: String::new(),
+        cross_signed: String::new(),
+        worker_token: "nw".into(),
+        manager_token: "nm".into(),
+        trust_both: "tb".into(),
+        trust: "nt".into(),
+        phase: Some(types::CaPhase::Renew),
+        outgoing: vec![types::OutgoingCa {
+            certificate: "c".into(),
+            key: types::RedactedString("k".into()),
+            urls: vec!["https://old.test/sign".into()],
+        }],
+    };
+    let changes = vec![
+        Change::UpdateCluster { expect: 1, spec: Box::new(spec) },
+        Change::BeginCaRotation(Box::new(rotation)),
+    ];
+    let change_set = ChangeSet { author: ChangeAuthor::Api, changes };
+    let proposal = Proposal::new(base::Timestamp(1), vec![change_set]);
+    if let Ok(dir) = std::env::var("SHOAL_RECORD_DIR") {
+        std::fs::write(format!("{dir}/external-ca"), wire::encode_proposal(&proposal)).unwrap();
+        return testkit::skip("it has written a new recording instead");
+    }
+
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/recorded/level-5/external-ca");
+    let stored = std::fs::read(path).unwrap();
+    assert_eq!(wire::decode_proposal(&stored).unwrap(), proposal);
+    assert_eq!(wire::encode_proposal(&proposal), stored);
 }

@@ -346,6 +346,8 @@ pub(super) fn every_change(view: &Snapshot) -> Proposal {
             manager_token: "m".into(),
             trust_both: "b".into(),
             trust: "t".into(),
+            phase: None,
+            outgoing: Vec::new(),
         })),
         Change::FinishCaRotation { trust: "b".into() },
         Change::CreateNode(Box::new((**node).clone())),

@@ -53,6 +53,7 @@ use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
 use tokio::sync::watch;
 use types::{Caller, ConditionCode, ErrorCode, Fault, NodeCondition, limits};
 
+use crate::ca::CertificateSigner;
 use crate::dispatcher::DispatcherHandle;
 use crate::leader::{LeaderClient, not_leader, proposal_fault};
 
@@ -93,6 +94,7 @@ pub struct ClusterApi {
     floating: watch::Sender<floating_ips::FloatingStatuses>,
     one_off_leases: Arc<one_off::Leases>,
     certificate_writes: Arc<tokio::sync::Mutex<()>>,
+    signer: Arc<CertificateSigner>,
 }
 
 /// One API request, with its caller and the snapshot it is answered from.
@@ -145,6 +147,7 @@ impl ClusterApi {
         broker: LogBroker,
         conditions: watch::Receiver<Vec<NodeCondition>>,
     ) -> Result<Self, pki::TlsError> {
+        let signer = Arc::new(CertificateSigner::new(Some(Arc::clone(&tls))));
         let leader = LeaderClient::new(store.clone(), tls)?;
         let ids = Arc::new(Mutex::new(ids));
         let events = ClusterEventLog::default();
@@ -162,6 +165,7 @@ impl ClusterApi {
             one_off_leases: Arc::default(),
             certificate_writes: Arc::default(),
             deliveries,
+            signer,
         })
     }
 
@@ -175,6 +179,11 @@ impl ClusterApi {
     #[must_use]
     pub fn events(&self) -> &ClusterEventLog {
         &self.events
+    }
+
+    #[must_use]
+    pub fn signer(&self) -> &Arc<CertificateSigner> {
+        &self.signer
     }
 
     #[must_use]

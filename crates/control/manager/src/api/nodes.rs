@@ -10,6 +10,7 @@ use state::{Change, Snapshot};
 use types::{ConditionCode, ErrorCode, Fault, Node, NodeCondition, NodeId, NodeRole, NodeSpec};
 
 use super::{ClusterApi, ClusterRequest};
+use crate::ca::SigningCa;
 use crate::membership::wait_until_demoted;
 
 /// The first format level whose managers repeat a write that was redirected.
@@ -29,6 +30,11 @@ impl ClusterRequest {
         if let Some(node) = demoted {
             cluster::check_demotion(view, node, &store.members())?;
         }
+        if spec.role == NodeRole::Manager
+            && view.node(id).is_some_and(|it| it.spec.role != spec.role)
+        {
+            self.check_external_ca().await?;
+        }
         self.write(vec![Change::UpdateNode { id, expect, spec }]).await?;
         // Wait, because the caller may remove the node or turn it off next.
         if demoted.is_some() && !wait_until_demoted(store, &self.api.clock, id).await {
@@ -37,6 +43,17 @@ impl ClusterRequest {
             return Err(Fault::new(ErrorCode::TimedOut, message));
         }
         Ok(())
+    }
+
+    /// A promoted node can't become a manager without a new certificate.
+    async fn check_external_ca(&self) -> Result<(), Fault> {
+        let cluster = super::cluster_record(&self.view)?;
+        match SigningCa::from_cluster(cluster) {
+            Ok(ca) if ca.is_external() => {
+                self.api.signer.try_out(&ca, cluster, self.api.new_id(), self.api.now()).await
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Hands over the leadership if the node that is to be demoted is this leader, and redirects

@@ -7,6 +7,7 @@ use problems::{LiveFacts, Problem, find_disconnected, find_problems};
 use state::{Snapshot, StoredObject};
 
 use super::ClusterApi;
+use crate::ca::SigningCa;
 
 /// Enough for a running node to reconnect after a quick change of leader.
 const RECONNECT_TIME: Duration = Duration::from_secs(2);
@@ -40,13 +41,16 @@ impl ClusterApi {
                 (service.id, reachability.reachability_reasons(service))
             })
         });
-        let ca = view
-            .cluster()
-            .and_then(|it| pki::RootCa::from_pem(&it.ca_certificate, &it.ca_key).ok());
+        let ca =
+            view.cluster().and_then(|it| pki::CaCertificate::from_pem(&it.ca_certificate).ok());
+        let signing = view.cluster().and_then(|it| SigningCa::from_cluster(it).ok());
+        let external = signing.filter(SigningCa::is_external);
         let mut facts = LiveFacts {
             is_leaderless,
             unreachable_services: reasons.filter(|(_, reasons)| !reasons.is_empty()).collect(),
             ca_expires: ca.map(|ca| ca.not_after()),
+            certificate_lifetime: external.as_ref().and_then(|_| self.signer.own_lifetime()),
+            signing_failure: external.and_then(|ca| self.signer.recent_failure(&ca)),
             ..LiveFacts::default()
         };
         if self.is_leader() {

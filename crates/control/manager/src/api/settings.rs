@@ -9,7 +9,7 @@ use state::{Change, Snapshot};
 use types::{Cluster, ClusterSpec, ErrorCode, Fault, NodeRole};
 
 use super::{ClusterApi, ClusterRequest};
-use crate::ca;
+use crate::ca::{self, SuppliedCa};
 
 /// Tokens that let nodes join, and the address of the manager to join at.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,13 +35,14 @@ fn check_log_plugin(view: &Snapshot, spec: &ClusterSpec) -> Result<(), Fault> {
 
 impl ClusterRequest {
     /// Replaces the settings; `expect` is the version that the user has seen. `pools` are further
-    /// pools of addresses, behind those that the cluster has.
+    /// pools of addresses, behind those that the cluster has. Returns a warning for the user.
     pub async fn update_cluster(
         &self,
         expect: u64,
         mut spec: ClusterSpec,
         pools: Vec<String>,
-    ) -> Result<(), Fault> {
+        supplied: &SuppliedCa,
+    ) -> Result<Option<String>, Fault> {
         let view = self.api.snapshot();
         let known = cluster_record(&view)?;
         // Older clients don't know this setting, and leave it out.
@@ -55,19 +56,37 @@ impl ClusterRequest {
         }
 
         let lock = autolock_change(spec.autolock, &known.unlock_key)?;
-        // Programs that do not know the counter leave it at zero.
-        let succession = (spec.force_rotate > known.spec.force_rotate)
-            .then(|| ca::begin_rotation(&view, known, self.api.now()))
-            .transpose()?;
-        let services = super::web::follow_settings(&view, &spec)?;
+        let (rotation, warning) = self.change_ca(known, &mut spec, supplied).await?;
+        let services = super::web::follow_settings(&self.api.snapshot(), &spec)?;
         let change = Change::UpdateCluster { expect, spec: Box::new(spec) };
         let further = (!pools.is_empty()).then_some(Change::AddAddressPools(pools));
-        let changes = [Some(change), lock, succession, further]
-            .into_iter()
-            .flatten()
-            .chain(services)
-            .collect();
-        self.write(changes).await.map(drop)
+        let changes =
+            [Some(change), lock, rotation, further].into_iter().flatten().chain(services).collect();
+        self.write(changes).await.map(|_| warning)
+    }
+
+    /// Returns the change that starts a CA rotation, if one is asked for, and a warning.
+    async fn change_ca(
+        &self,
+        known: &Cluster,
+        spec: &mut ClusterSpec,
+        supplied: &SuppliedCa,
+    ) -> Result<(Option<Change>, Option<String>), Fault> {
+        let api = &self.api;
+        let Some(target) = ca::plan_rotation(&api.snapshot(), known, (spec, supplied), api.now())?
+        else {
+            let (external_cas, warning) =
+                ca::decide_external_cas(known, spec.external_cas.clone())?;
+            spec.external_cas = external_cas;
+            return Ok((None, warning));
+        };
+
+        if !target.is_new() {
+            api.signer.try_out(&target, known, api.new_id(), api.now()).await?;
+        }
+        // An earlier rotation may have moved on during the trial.
+        let view = api.snapshot();
+        Ok((target.begin_rotation(cluster_record(&view)?, api.new_id(), api.now())?, None))
     }
 
     /// Replaces the token with which nodes join in this role.

@@ -303,6 +303,7 @@ pub(crate) fn directive(view: &Snapshot, node: NodeId) -> Option<Directive> {
         renew_certificate: false,
         node_name: node.hostname().to_owned(),
         trust: cluster.trust.clone(),
+        ca: crate::ca::order(cluster),
         floating_ips: cluster.floating_orders(node.id).iter().map(Into::into).collect(),
         ready: Some(node.status.state == types::NodeState::Ready),
         plugins: Some(wire::v1::NodePlugins { plugins: plugins.map(Into::into).collect() }),

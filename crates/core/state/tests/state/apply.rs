@@ -161,6 +161,41 @@ fn each_field_has_one_writer() {
 }
 
 #[test]
+fn a_staged_ca_rotation_takes_one_phase_for_each_confirmation() {
+    use types::CaPhase::{Renew, Retire, Trust};
+
+    let mut view = base();
+    let key = types::RedactedString("old key".into());
+    let next = types::CaRotation {
+        certificate: "new;".into(),
+        key: String::new(),
+        cross_signed: String::new(),
+        worker_token: "worker".into(),
+        manager_token: "manager".into(),
+        trust_both: "unique".into(),
+        trust: "only new".into(),
+        phase: Some(Trust),
+        outgoing: vec![types::OutgoingCa { certificate: "old;".into(), key, urls: Vec::new() }],
+    };
+    apply(&mut view, ChangeAuthor::Api, vec![Change::BeginCaRotation(Box::new(next))]).unwrap();
+
+    for (phase, trusted, has_switched) in
+        [(Trust, "old;new;", false), (Renew, "old;new;", true), (Retire, "new;", true)]
+    {
+        let known = Arc::clone(view.cluster().unwrap());
+        assert_eq!((known.ca_phase(), known.trusted_cas().as_str()), (Some(phase), trusted));
+        assert_eq!(known.ca_certificate == "new;", has_switched);
+        assert_eq!(known.worker_token == "worker", has_switched);
+
+        // A new leader may propose the same step again.
+        let end = Change::FinishCaRotation { trust: known.trust.clone() };
+        apply(&mut view, ChangeAuthor::Cluster, vec![end.clone(), end]).unwrap();
+    }
+    let known = view.cluster().unwrap();
+    assert_eq!((known.trust.as_str(), &known.ca_rotation), ("only new", &None));
+}
+
+#[test]
 fn a_superseded_ca_rotation_does_not_finish() {
     let mut view = base();
     let next = |name: &str| types::CaRotation {
@@ -171,6 +206,8 @@ fn a_superseded_ca_rotation_does_not_finish() {
         manager_token: format!("{name} manager"),
         trust_both: format!("old and {name}"),
         trust: name.to_owned(),
+        phase: None,
+        outgoing: Vec::new(),
     };
     let end = |trust: &str| vec![Change::FinishCaRotation { trust: trust.to_owned() }];
     for name in ["first", "second"] {

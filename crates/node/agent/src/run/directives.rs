@@ -79,6 +79,7 @@ where
                 role,
                 renew_certificate: directive.renew_certificate,
                 trust: directive.trust,
+                ca: directive.ca,
                 managers,
                 removed: false,
                 connected: true,

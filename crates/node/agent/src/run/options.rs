@@ -58,6 +58,8 @@ pub struct NodeDirectives {
     /// Digest of the certificate authorities that the node should trust, in the format of its
     /// description. Empty if there is no requirement.
     pub trust: String,
+    /// Set during a staged CA rotation. The node reports `trust` once it has followed the order.
+    pub ca: Option<wire::v1::CaOrder>,
     pub managers: Vec<String>,
     /// A manager reported that this node was removed from the cluster.
     pub removed: bool,

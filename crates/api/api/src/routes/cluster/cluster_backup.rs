@@ -4,6 +4,8 @@
 
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use docker_api::object::ClusterBackupStatus;
 use docker_api::{ApiRequest, ApiResult, Body};
 use http::Response;
@@ -13,7 +15,7 @@ use membership::{BackupContents, JoinOptions, Membership, RestoreMode, RestoreSo
 use node::Node;
 use serde_json::json;
 use types::volume_policy::KEEP_DEFAULT;
-use types::{Availability, ClusterBackup, ErrorCode, Fault};
+use types::{Availability, ClusterBackup, ErrorCode, Fault, RedactedString};
 
 use crate::routes::node::membership::check_addresses;
 use crate::routes::run_to_completion;
@@ -21,6 +23,14 @@ use crate::routes::run_to_completion;
 fn key(request: &ApiRequest) -> String {
     let header = request.headers().get("shoal-backup-key");
     header.and_then(|key| key.to_str().ok()).unwrap_or_default().to_owned()
+}
+
+/// The header has the PEM text in base64, because it can't have line breaks.
+fn ca_key(request: &ApiRequest) -> Result<Option<RedactedString>, Fault> {
+    let Some(header) = request.headers().get("shoal-ca-key") else { return Ok(None) };
+    let text = STANDARD.decode(header).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    let text = text.ok_or_else(|| Fault::invalid("Shoal-Ca-Key", "must be PEM text in base64"))?;
+    Ok(Some(RedactedString(text)))
 }
 
 fn contents(request: &ApiRequest) -> BackupContents {
@@ -113,6 +123,7 @@ async fn restore_as(node: Arc<Node>, request: ApiRequest, mode: RestoreMode) -> 
     check_addresses(&options.advertise_addr, &options.data_path_addr)?;
 
     let contents = contents(&request);
+    let ca_key = ca_key(&request)?;
     let place = query.get("from").to_owned();
     let directory = Some(query.get("images-from").to_owned()).filter(|path| !path.is_empty());
     let body = request.into_body();
@@ -127,7 +138,8 @@ async fn restore_as(node: Arc<Node>, request: ApiRequest, mode: RestoreMode) -> 
         }
     };
 
-    let restored = async move { node.membership.restore(options, source, mode, contents).await };
+    let restored =
+        async move { node.membership.restore(options, source, mode, contents, ca_key).await };
     let outcome = run_to_completion(restored).await?;
     let response = docker_api::json(&json!({
         "AddressIsKnown": outcome.is_address_known,

@@ -5,8 +5,8 @@ use docker_api::object::{
     JoinTokens, KeyLag, KeyRotationStatus, ObjectVersion, Swarm, SwarmSpec, UnlockKey,
 };
 use docker_api::{ApiRequest, ApiResult};
-use manager::ClusterRequest;
 use manager::api::cluster_record;
+use manager::{ClusterRequest, SuppliedCa};
 use state::Snapshot;
 use types::{ErrorCode, Fault, NodeRole};
 
@@ -24,10 +24,12 @@ pub(crate) async fn get(cluster_request: ClusterRequest, _: ApiRequest) -> ApiRe
     }))
 }
 
-/// Leaves out the join tokens, and the log driver's options, which may contain a password.
+/// Leaves out the join tokens, and the options of the log driver and the external CAs, which may
+/// contain a password.
 pub(crate) fn to_api(cluster: &types::Cluster) -> Swarm {
     let mut spec = SwarmSpec::from(&cluster.spec);
     spec.task_defaults.log_driver.iter_mut().for_each(|driver| driver.options.clear());
+    spec.ca_config.external_cas.iter_mut().for_each(|ca| ca.options.clear());
 
     Swarm {
         id: cluster.id.to_string(),
@@ -37,6 +39,7 @@ pub(crate) fn to_api(cluster: &types::Cluster) -> Swarm {
         spec,
         tls_info: objects::root(cluster),
         root_rotation_in_progress: cluster.ca_rotation.is_some(),
+        root_rotation_phase: cluster.ca_phase().map_or("", types::CaPhase::name).to_owned(),
         default_addr_pool: cluster.address_pools.clone(),
         subnet_size: cluster.address_pool_mask,
         data_path_port: cluster.data_path_port,
@@ -61,7 +64,12 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     }
     let known = cluster_record(&cluster.view)?;
     spec.reject_unsupported()?;
-    cluster.update_cluster(spec_version, spec.to_spec(&known.spec), add_address_pools).await?;
+    let ca = SuppliedCa {
+        certificate: spec.ca_config.signing_ca_cert.clone(),
+        key: spec.ca_config.signing_ca_key.clone(),
+    };
+    let spec = spec.to_spec(&known.spec);
+    let warning = cluster.update_cluster(spec_version, spec, add_address_pools, &ca).await?;
     for (wanted, role) in [(rotate_worker, NodeRole::Worker), (rotate_manager, NodeRole::Manager)] {
         if wanted {
             cluster.rotate_join_token(role).await?;
@@ -70,7 +78,7 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     if rotate_unlock_key {
         cluster.rotate_unlock_key().await?;
     }
-    Ok(docker_api::empty())
+    Ok(docker_api::with_warning(docker_api::empty(), warning))
 }
 
 /// Empty when managers are not locked.

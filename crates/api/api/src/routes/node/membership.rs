@@ -26,6 +26,13 @@ pub(crate) async fn init(node: Arc<Node>, mut request: ApiRequest) -> ApiResult 
         return Err(Fault::new(ErrorCode::Invalid, message));
     }
     init.spec.reject_unsupported()?;
+    let ca = &init.spec.ca_config;
+    if !ca.signing_ca_cert.is_empty() || !ca.signing_ca_key.0.is_empty() {
+        let message = "create the swarm first, and then set its CA with `shoal swarm ca --rotate`";
+        return Err(Fault::invalid("SigningCACert", message));
+    }
+    let unused = ca.external_cas.first().filter(|_| !init.force_new_cluster);
+    let warning = unused.map(types::ExternalCa::unused_warning);
     check_addresses(&init.advertise_addr, &init.data_path_addr)?;
     let mut wanted = init.spec;
     wanted.encryption_config.auto_lock_managers |= init.auto_lock_managers;
@@ -52,7 +59,7 @@ pub(crate) async fn init(node: Arc<Node>, mut request: ApiRequest) -> ApiResult 
         Ok(created)
     });
     let created = created.await?;
-    Ok(docker_api::json(&created.node.to_string()))
+    Ok(docker_api::with_warning(docker_api::json(&created.node.to_string()), warning))
 }
 
 /// A cluster that is recreated already has settings, so the request only overrides them.
@@ -78,7 +85,8 @@ async fn change_once(node: &Node, wanted: SwarmSpec, by: &Caller) -> Result<(), 
     if spec == known.spec {
         return Ok(());
     }
-    cluster_request.update_cluster(known.meta.spec_version, spec, Vec::new()).await
+    let version = known.meta.spec_version;
+    cluster_request.update_cluster(version, spec, Vec::new(), &Default::default()).await.map(drop)
 }
 
 /// How long the node may take to lead its new cluster.

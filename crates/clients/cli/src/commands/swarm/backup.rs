@@ -7,9 +7,11 @@ use std::io::{self, IsTerminal, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use clap::ValueEnum as _;
 use docker_api::{Body, percent_encode};
-use http::{HeaderValue, Method, Response};
+use http::{HeaderValue, Method, Request, Response};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -66,6 +68,9 @@ pub(crate) struct Restore {
     /// File with the S3 credentials, in the same format as the secret for `swarm backup --secret`
     #[arg(long, value_name = "FILE")]
     s3_credentials: Option<PathBuf>,
+    /// PEM file with the key of an external CA that can't be reached; it isn't stored
+    #[arg(long, value_name = "FILE", conflicts_with = "rehearsal")]
+    ca_key: Option<PathBuf>,
     /// Test the backup: keep backups, jobs, alerts and certificate orders off, and reject the
     /// nodes of the real swarm
     #[arg(long)]
@@ -206,7 +211,11 @@ pub(super) async fn restore(daemon: &mut Daemon, args: &Restore) -> Result<(), C
 
     let action = if args.rehearsal { "rehearse" } else { "restore" };
     let path = format!("/shoal/swarm/{action}?{options}");
-    let response: Value = read_json(send(daemon, &path, &key, file).await?).await?;
+    let mut requested = keyed_request(&path, &key, file)?;
+    if let Some(path) = &args.ca_key {
+        requested.headers_mut().insert("shoal-ca-key", ca_key_header(path)?);
+    }
+    let response: Value = read_json(daemon.send(requested).await?).await?;
     response["Source"].as_str().filter(|source| !source.is_empty()).map_or(Ok(()), print_line)?;
     print_line("Swarm restored: this node is its only manager.")?;
 
@@ -324,11 +333,22 @@ pub(super) async fn send(
     key: &str,
     body: Body,
 ) -> Result<Response<Body>, CliError> {
+    daemon.send(keyed_request(path, key, body)?).await
+}
+
+fn ca_key_header(path: &Path) -> Result<HeaderValue, CliError> {
+    let text = read_text("--ca-key", path)?;
+    let header = HeaderValue::try_from(STANDARD.encode(&text)).ok();
+    let header = header.filter(|_| text.len() <= pki::limits::CA_PEM_BYTES_MAX);
+    header.ok_or_else(|| CliError::usage("--ca-key", "must contain only the CA's key"))
+}
+
+fn keyed_request(path: &str, key: &str, body: Body) -> Result<Request<Body>, CliError> {
     let key = HeaderValue::from_str(key.trim())
         .map_err(|_| CliError::usage("--key-file", "must contain only the key, on one line"))?;
     let mut requested = request(Method::POST, path, body)?;
     requested.headers_mut().insert("shoal-backup-key", key);
-    daemon.send(requested).await
+    Ok(requested)
 }
 
 /// One name for a file however it is spelled, also before it exists.

@@ -3,6 +3,7 @@
 use base::Millis;
 use types::ClusterSpec;
 
+use crate::flags::external_ca::parse_external_ca;
 use crate::flags::values::parse_duration;
 
 /// Swarm settings. An omitted option keeps its current or default value.
@@ -15,6 +16,10 @@ pub(crate) struct Settings {
     /// Validity period of node certificates, at least 1h [default: 2160h0m0s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) cert_expiry: Option<Millis>,
+    /// Server that signs for the swarm's CA, as protocol=cfssl,url=URL; replaces the current ones.
+    /// To change the CA itself, use `swarm ca --rotate`
+    #[arg(long, value_name = "SPEC", value_parser = parse_external_ca)]
+    pub(crate) external_ca: Vec<types::ExternalCa>,
     /// Interval between node heartbeats [default: 5s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) dispatcher_heartbeat: Option<Millis>,
@@ -82,6 +87,7 @@ impl Settings {
     pub(crate) fn is_empty(&self) -> bool {
         self.autolock.is_none()
             && self.cert_expiry.is_none()
+            && self.external_ca.is_empty()
             && self.dispatcher_heartbeat.is_none()
             && self.task_history_limit.is_none()
             && self.snapshot_interval.is_none()
@@ -100,6 +106,9 @@ impl Settings {
         spec.task_history_limit = self.task_history_limit.unwrap_or(spec.task_history_limit);
         spec.snapshot_interval = self.snapshot_interval.unwrap_or(spec.snapshot_interval);
         spec.snapshots_kept = self.max_snapshots.unwrap_or(spec.snapshots_kept);
+        if !self.external_ca.is_empty() {
+            spec.external_cas.clone_from(&self.external_ca);
+        }
         if let Some(name) = self.log_driver.clone() {
             spec.log_driver = Some(types::LogDriver { name, ..types::LogDriver::default() });
         }
