@@ -13,5 +13,6 @@ pub mod floating_ip;
 pub mod images;
 pub mod login;
 pub mod metrics;
+pub mod own_ca;
 pub mod sites;
 pub mod web;

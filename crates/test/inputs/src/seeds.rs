@@ -112,6 +112,7 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
         "web_stream" => texts(&crate::web_stream::SEEDS),
         "checksum_list" => texts(&CHECKSUM_LISTS),
         "encrypted_file" => crate::encrypted::SEEDS.map(<[u8]>::to_vec).to_vec(),
+        "supplied_ca" => vec![crate::ca::seed()],
         "cdi_file" => texts(&CDI_FILES),
         "plugin_config" => texts(&[PLUGIN_CONFIG]),
         "plugin_documents" => texts(&PLUGIN_DOCUMENTS),

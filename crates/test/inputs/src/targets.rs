@@ -21,7 +21,7 @@ pub struct Target {
     pub run: fn(&[u8]),
 }
 
-pub const TARGETS: [Target; 44] = [
+pub const TARGETS: [Target; 45] = [
     Target { name: "api_body", run: api_body },
     Target { name: "dockerfile", run: dockerfile },
     Target { name: "compose_file", run: compose_file },
@@ -66,6 +66,7 @@ pub const TARGETS: [Target; 44] = [
     Target { name: "path_message", run: path_message },
     Target { name: "checksum_list", run: checksum_list },
     Target { name: "encrypted_file", run: crate::encrypted::decrypt },
+    Target { name: "supplied_ca", run: crate::ca::supplied },
 ];
 
 /// The target of that name.

@@ -12,6 +12,7 @@ pub const ROOT: &str = in_checkout!("target/tools/servers");
 pub const NGINX: &str = in_checkout!("target/tools/servers/usr/sbin/nginx");
 pub const REGISTRY: &str = in_checkout!("target/tools/servers/usr/bin/docker-registry");
 pub const KEEPALIVED: &str = in_checkout!("target/tools/keepalived/run");
+pub const CFSSL: &str = in_checkout!("target/tools/cfssl/usr/bin/cfssl");
 pub const GIT_HTTP: &str = in_checkout!("tests/tools/git-http");
 pub const SOPS: &str = in_checkout!("target/tools/sops/bin/sops");
 pub const TRAEFIK: &str = in_checkout!("target/tools/traefik/bin/traefik");

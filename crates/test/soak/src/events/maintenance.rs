@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use integration::program;
+use integration::steps::own_ca::{Cfssl, KeyPair, NODE_USAGES, P384_SEC1, RSA_PKCS1};
 
 use super::{Event, routine};
 use crate::checks::{expect_effect, expect_service, recover};
@@ -23,6 +24,8 @@ pub(super) const EVENTS: &[Event] = &[
     Event::new("restart-leader", restart_leader),
     Event::new("demote-leader", demote_leader).only(Shape::has_spare_managers),
     Event::new("rotate-ca", rotate_ca),
+    Event::new("use-own-ca", use_own_ca),
+    Event::new("use-external-ca", use_external_ca),
     Event::new("replace-nodes", replace_nodes).only(Shape::has_workers),
     Event::new("upgrade", upgrade),
 ];
@@ -125,6 +128,32 @@ pub(super) fn rotate_ca(world: &World) -> Result<()> {
     world.run("swarm ca --rotate -q")?;
     expect_effect(world.query("swarm ca")? != before, "the CA is the same")?;
     world.turn_on_autolock()
+}
+
+fn use_own_ca(world: &World) -> Result<()> {
+    let ca = KeyPair::ca(world.path("own-ca").as_ref(), RSA_PKCS1, None)?;
+    world.run(&format!("swarm ca --rotate -q {}", ca.options()))?;
+    expect_ca(world, &ca)
+}
+
+/// The cluster returns to a generated CA after the external one has gone.
+fn use_external_ca(world: &World) -> Result<()> {
+    let ca = KeyPair::ca(world.path("external-ca").as_ref(), P384_SEC1, None)?;
+    let server = Cfssl::start(world.router(), &ca, NODE_USAGES, &[])?;
+    let KeyPair { certificate, .. } = &ca;
+    world.run(&format!(
+        "swarm ca --rotate -q --ca-cert {certificate} --external-ca {}",
+        server.spec
+    ))?;
+    expect_ca(world, &ca)?;
+
+    drop(server);
+    rotate_ca(world)
+}
+
+fn expect_ca(world: &World, ca: &KeyPair) -> Result<()> {
+    let has_ca = world.nodes().all(|node| ca.check_node(node.host()).is_ok());
+    expect_effect(has_ca, "a node still has another CA")
 }
 
 /// Replaces every node that the cluster can do without, one by one.
