@@ -466,6 +466,8 @@ async fn a_burst_of_containers_starts() {
     let alone = shim_pid(&host, "alone").await;
     // Without optimisation the program's relocated data alone is a megabyte and a half.
     let most = if cfg!(debug_assertions) { 4 * 1024 } else { 3 * 1024 };
+    // The shim's last step of starting up comes 100 ms later, and loads more code.
+    tokio::time::sleep(Duration::from_millis(300)).await;
     let mut least = u64::MAX;
     eventually("a single shim is small", async || {
         least = least.min(pss_kb(alone));

@@ -241,6 +241,7 @@ impl Shim {
             }
             if self.move_at.take_if(|at| *at <= Instant::now()).is_some() {
                 self.leave_daemon_cgroup();
+                crate::sys::release_code_pages();
             }
         };
         self.move_at = None;
