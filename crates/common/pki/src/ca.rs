@@ -121,6 +121,9 @@ impl RootCa {
         if expiry < limits::CERTIFICATE_EXPIRY_MIN {
             return Err(CaError::ExpiryTooShort);
         }
+        if self.not_after() <= now {
+            return Err(CaError::Expired(self.not_after()));
+        }
         let mut request = parse_request(request_pem)?;
         request.params = leaf_params(subject, (now + expiry).min(self.not_after()), now)?;
 
@@ -182,6 +185,8 @@ pub enum CaError {
     /// The certificate may not sign others.
     #[error("CA certificate is not a certificate authority")]
     NotACa,
+    #[error("CA certificate expired at {0}")]
+    Expired(Timestamp),
     #[error("CA certificate is not valid until {0}")]
     NotValidYet(Timestamp),
     #[error("CA certificate must be valid for at least 30 more days, but expires at {0}")]

@@ -6,7 +6,9 @@ mod rotation;
 mod signer;
 
 use pki::{CaCertificate, CaError};
-use types::{CaPhase, Cluster, ErrorCode, ExternalCa, Fault, OutgoingCa, RedactedString};
+use types::{
+    CaPhase, CaRotation, Cluster, ErrorCode, ExternalCa, Fault, OutgoingCa, RedactedString,
+};
 use wire::v1;
 
 pub use self::rotation::{SuppliedCa, replace_ca};
@@ -38,7 +40,10 @@ impl SigningCa {
     pub(crate) fn from_cluster(cluster: &Cluster) -> Result<Self, Fault> {
         let external = &cluster.spec.external_cas;
         let rotation = cluster.ca_rotation.as_deref();
-        if let Some(next) = rotation.filter(|next| next.phase.is_none()) {
+        // If only the way of signing changes, every node already trusts the next CA.
+        let is_trusted =
+            |next: &&CaRotation| next.phase.is_none() || next.certificate == cluster.ca_certificate;
+        if let Some(next) = rotation.filter(is_trusted) {
             return Self::new(&next.certificate, &next.key, external);
         }
 

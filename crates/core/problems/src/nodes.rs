@@ -24,6 +24,7 @@ pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Pr
                 found
                     .extend(node.status.conditions.iter().filter_map(|item| condition(node, item)));
                 found.extend(certificate(view, facts, node, now));
+                found.extend(blocks_ca_rotation(view, node));
                 found.extend(has_sites.then(|| lacks_sites(node)).flatten());
             } else if !node.is_drained() {
                 // A drained node is down for maintenance.
@@ -198,6 +199,18 @@ fn certificate(view: &Snapshot, facts: &LiveFacts, node: &Node, now: Timestamp) 
             format!("the certificate of node {} expires at {expires}", node.hostname()),
             "check that node's clock, and its daemon log for failed renewals".to_owned(),
         )
+    })
+}
+
+/// A node of an older release may have joined after the rotation began.
+fn blocks_ca_rotation(view: &Snapshot, node: &Node) -> Option<Problem> {
+    view.cluster()?.ca_phase()?;
+    let name = node.hostname();
+    node.lacks_staged_ca_rotation().then(|| {
+        let message =
+            format!("the CA rotation is waiting for node {name}, whose version is too old");
+        let hint = format!("upgrade Shoal on {name}");
+        Problem::new(ProblemKind::NodeUnhealthy, subject(node), message, hint).about("ca-rotation")
     })
 }
 

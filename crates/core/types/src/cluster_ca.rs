@@ -8,7 +8,7 @@ use std::fmt::{self, Debug, Formatter};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Cluster, Labels, RedactedString};
+use crate::{Cluster, Labels, Node, RedactedString, limits};
 
 /// A server that signs node certificates, with the field names of Docker's API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,6 +113,15 @@ impl CaRotation {
 impl Debug for CaRotation {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         f.debug_struct("Succession").field("trust", &self.trust).finish_non_exhaustive()
+    }
+}
+
+impl Node {
+    /// Returns `true` if the node has reported a release that can't confirm the phases.
+    #[must_use]
+    pub fn lacks_staged_ca_rotation(&self) -> bool {
+        let description = &self.description;
+        !description.engine_version.is_empty() && description.format_level < limits::CUSTOM_CA_LEVEL
     }
 }
 

@@ -125,12 +125,10 @@ impl Membership {
         if !pki::is_issued_by(&stored.chain_pem, &order.issuer, self.clock.now()) {
             return Ok(());
         }
-        if pki::trust_digest(&order.roots)? != tls.trust_digest() {
-            self.install_identity(
-                &tls,
-                &StoredIdentity { roots_pem: order.roots.clone(), ..stored },
-            )?;
-        }
+
+        // Even with the same roots, a renewal may have failed between saving and using its result.
+        let stored = StoredIdentity { roots_pem: order.roots.clone(), ..stored };
+        self.install_identity(&tls, &stored)?;
         self.report_trust(wanted.trust.clone());
         Ok(())
     }

@@ -158,7 +158,7 @@ impl Membership {
         let signer = manager::CertificateSigner::new(None);
         let signed = signer.sign_for_itself(&view, (&csr, ca_key), (id, NodeRole::Manager), now);
         let signed = signed.await.map_err(|fault| match fault.code {
-            ErrorCode::FailedPrecondition | ErrorCode::Unavailable => fault.hint(
+            ErrorCode::FailedPrecondition => fault.hint(
                 "let the external CA accept this host without a client certificate, or pass --ca-key",
             ),
             _ => fault,

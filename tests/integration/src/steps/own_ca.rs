@@ -109,12 +109,16 @@ impl Cfssl {
         let profile = json!({ "signing": { "default": { "expiry": "24h", "usages": usages } } });
         std::fs::write(&config, profile.to_string())?;
 
+        // cfssl can't read a key that starts with its curve's parameters.
+        let key = format!("{}.pkcs8", ca.key);
+        openssl(&format!("pkey -in {} -out {key}", ca.key))?;
+
         let mut command = Command::new("nsenter");
         command.arg(format!("--net={}", host.netns().display()));
         command
             .args([testkit::servers::CFSSL, "serve", "-address", address, "-config"])
             .arg(config);
-        command.args(["-ca", &ca.certificate, "-ca-key", &ca.key]).args(options);
+        command.args(["-ca", &ca.certificate, "-ca-key", &key]).args(options);
         command.args(["-tls-cert", &server.certificate, "-tls-key", &server.key]);
         let process = command.stdin(Stdio::null()).stderr(Stdio::null()).spawn()?;
 

@@ -96,14 +96,15 @@ fn nodes_follow_an_intermediate_and_reject_the_cas_above_it() {
 
     // The root signs the same name and key as the node's own certificate has.
     late.stop().unwrap();
-    let own = late.data_dir().join("swarm/certificates/node.crt");
-    let forged = openssl(&format!(
-        "x509 -in {} -CA {} -CAkey {}",
-        own.display(),
-        root.certificate,
-        root.key
-    ));
-    std::fs::write(own, forged.unwrap()).unwrap();
+    let own = format!("{}/swarm/certificates/node", late.data_dir().display());
+    let subject = openssl(&format!("x509 -in {own}.crt -noout -subject -nameopt compat")).unwrap();
+    let subject = subject.trim_start_matches("subject=");
+    let KeyPair { certificate, key } = root;
+    openssl(&format!(
+        "req -x509 -config /dev/null -key {own}.key -subj {subject} -CA {certificate} -CAkey {key} \
+         -addext subjectAltName=DNS:swarm-worker -out {own}.crt"
+    ))
+    .unwrap();
     late.start().unwrap();
     wait_until("the manager's refusal", LONG, || Ok(late.log().contains("UnknownCA"))).unwrap();
 }
@@ -113,44 +114,52 @@ fn rotations_lose_no_node_if_the_leader_dies_in_each_phase() {
     if std::env::var_os("SHOAL_LONG_TESTS").is_none() {
         return testkit::skip("it only runs with SHOAL_LONG_TESTS");
     }
-    let lab = joined(3, 1).unwrap();
+    let lab = joined(3, 2).unwrap();
     let dir = lab.folder();
     let rsa = KeyPair::ca(&dir.join("rsa"), RSA_PKCS1, None).unwrap();
     let p384 = KeyPair::ca(&dir.join("p384"), P384_SEC1, None).unwrap();
     let intermediate = KeyPair::ca(&dir.join("intermediate"), P256_PKCS8, Some(&rsa)).unwrap();
-    let [first, worker] = [1, 4].map(|number| lab.host(number));
+    let [first, one, other] = [1, 4, 5].map(|number| lab.host(number));
     save_as_windows(p384.key.as_ref());
 
     for ca in [Some(&rsa), Some(&p384), Some(&intermediate), None] {
-        worker.kill().unwrap();
+        one.kill().unwrap();
         let options = ca.map(KeyPair::options).unwrap_or_default();
         first.run(&format!("swarm ca --rotate -d {options}")).unwrap();
-        for name in ["trust", "renew", "retire"] {
-            kill_leader_in(&lab, name);
+
+        // The workers take turns at being down, so that each phase waits.
+        for (name, down, up) in
+            [("trust", one, other), ("renew", other, one), ("retire", one, other)]
+        {
+            wait_until(name, LONG, || {
+                let status = first
+                    .run(&format!("node ls --format {{{{.TLSStatus}}}} -f name={}", up.name()))?;
+                Ok(phase(first)? == name && status.trim() == "Ready")
+            })
+            .unwrap();
+            restart_leader(&lab);
+            assert_eq!(phase(first).unwrap(), name);
+            up.kill().unwrap();
+            down.start().unwrap();
         }
 
-        wait_for_rotation(first, 4);
+        other.start().unwrap();
+        wait_for_rotation(first, 5);
         for host in lab.hosts() {
             ca.map_or(Ok(()), |ca| ca.check_node(host)).unwrap();
         }
     }
 }
 
-/// Kills the leader in this phase, and starts the worker if the first phase is waiting for it.
-fn kill_leader_in(lab: &Lab, name: &str) {
-    let mut leader = lab.host(1);
-    wait_until("a leader", LONG, || {
-        let found = lab.host(1).leader()?;
-        leader = lab.hosts().iter().find(|host| host.name() == found).unwrap();
-        // A manager answers reads even without a leader.
-        leader.run("node update --label-add a=b h1").map(|_| true)
-    })
-    .unwrap();
+fn restart_leader(lab: &Lab) {
+    let first = lab.host(1);
+    // A manager answers reads even without a leader.
+    let can_write = || first.run("node update --label-add a=b h1").map(|_| true);
+    wait_until("a leader", LONG, can_write).unwrap();
 
-    wait_until(name, LONG, || Ok(phase(leader)? == name)).unwrap();
+    let name = first.leader().unwrap();
+    let leader = lab.hosts().iter().find(|host| host.name() == name).unwrap();
     leader.kill().unwrap();
     leader.start().unwrap();
-    if name == "trust" {
-        lab.host(4).start().unwrap();
-    }
+    wait_until("the next leader", LONG, can_write).unwrap();
 }

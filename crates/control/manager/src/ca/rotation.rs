@@ -6,8 +6,8 @@ use pki::{CaCertificate, JoinToken, RootCa, trust_digest};
 use state::{Change, Snapshot};
 use types::limits::{CUSTOM_CA_LEVEL, TRUSTED_CAS_MAX};
 use types::{
-    CaPhase, CaRotation, Cluster, ClusterSpec, ErrorCode, ExternalCa, Fault, NodeDescription,
-    NodeState, OutgoingCa, RedactedString,
+    CaPhase, CaRotation, Cluster, ClusterSpec, ErrorCode, ExternalCa, Fault, Node, NodeState,
+    OutgoingCa, RedactedString,
 };
 
 use super::{SigningCa, internal};
@@ -41,12 +41,11 @@ pub(crate) fn plan_rotation(
     if staged && view.format_level() < CUSTOM_CA_LEVEL {
         return Err(refusal("upgrade all managers before you use your own CA".to_owned()));
     }
-    let is_older = |node: &NodeDescription| match staged {
-        true => node.format_level < CUSTOM_CA_LEVEL,
-        false => node.trust.is_empty(),
+    let is_older = |node: &Node| match staged {
+        true => node.lacks_staged_ca_rotation() && node.certificate_expires > now,
+        false => node.status.state == NodeState::Ready && node.description.trust.is_empty(),
     };
-    let mut ready = view.nodes().filter(|node| node.status.state == NodeState::Ready);
-    if let Some(node) = ready.find(|node| is_older(&node.description)) {
+    if let Some(node) = view.nodes().find(|node| is_older(node)) {
         let kind = if staged { "your own CA" } else { "CA rotation" };
         let name = node.hostname();
         let message = format!("{name} runs a version of Shoal that does not support {kind}");
@@ -80,7 +79,17 @@ fn supplied_target(
 
     if !supplied.key.0.is_empty() {
         let root = RootCa::from_pem(&pem, &supplied.key.0).map_err(|it| invalid("--ca-key", it))?;
-        return SigningCa::new(&pem, root.key_pem(), &spec.external_cas);
+        let target = SigningCa::new(&pem, root.key_pem(), &spec.external_cas)?;
+        let mut added =
+            spec.external_cas.iter().filter(|it| !cluster.spec.external_cas.contains(it));
+        return match added.find(|it| !target.uses(it)) {
+            Some(unused) => {
+                let message = format!("{} would not be used with this key", unused.url);
+                Err(Fault::invalid("--external-ca", message)
+                    .hint("leave it out, or leave out --ca-key"))
+            }
+            None => Ok(target),
+        };
     }
     let external = SigningCa::new(&pem, "", &spec.external_cas)?;
     if !external.urls.is_empty() {
@@ -219,7 +228,11 @@ pub(crate) fn decide_external_cas(
     if last.key.0.is_empty() && last.urls.is_empty() {
         let message =
             "at least one must be for the cluster's CA, because the managers lack its key";
-        return Err(Fault::invalid("--external-ca", message).hint("leave out cacert"));
+        let hint = match next {
+            Some(_) => "during a rotation, repeat `shoal swarm ca --rotate` with the new servers",
+            None => "leave out cacert",
+        };
+        return Err(Fault::invalid("--external-ca", message).hint(hint));
     }
 
     let warning = wanted.iter().find(|it| !is_used(it)).map(ExternalCa::unused_warning);

@@ -142,3 +142,15 @@ fn an_update_cannot_leave_the_cluster_without_a_signer() {
         finish(&mut cluster);
     }
 }
+
+#[test]
+fn the_key_of_a_lost_external_ca_signs_at_once() {
+    let mut cluster = cluster();
+    let company = company_ca();
+    let external = without_key(&company.certificate);
+    rotate(&mut cluster, Some(&external), &[server("lost", &company.certificate)]).unwrap();
+    finish(&mut cluster);
+
+    assert!(rotate(&mut cluster, Some(&company), &[]).unwrap());
+    assert!(!SigningCa::from_cluster(&cluster).unwrap().is_external());
+}

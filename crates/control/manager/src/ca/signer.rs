@@ -4,16 +4,17 @@
 //! installed a wrong one would be locked out.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use base::{Id, Millis, Timestamp};
+use futures::StreamExt as _;
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use pki::{CertificateRole, CertificateSubject, IssuedCertificate, NodeKey, NodeTls, RootCa};
 use state::Snapshot;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 use types::{Cluster, ErrorCode, Fault, NodeId, NodeRole};
 use wire::v1;
 
@@ -23,8 +24,10 @@ use crate::dispatcher_addresses;
 
 /// How long one external CA may take, as in Swarm.
 const URL_TIMEOUT: Duration = Duration::from_secs(5);
-/// For all external CAs together. A node waits 10 s for the leader's response.
-const TOTAL_TIMEOUT: Duration = Duration::from_secs(8);
+/// All external CAs are asked within this time.
+const FALLBACK_TIME: Duration = Duration::from_secs(3);
+/// With the two times above, this stays below the 10 s that a node waits for the leader.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The concurrent requests for workers. In a rotation, all nodes renew at once.
 const WORKER_REQUESTS_MAX: usize = 16;
 /// Longer than the pause between the renewal attempts of a connected node.
@@ -35,8 +38,6 @@ pub struct CertificateSigner {
     /// Presented to external CAs. A manager that is being restored has no certificate yet.
     tls: Option<Arc<NodeTls>>,
     worker_requests: Semaphore,
-    /// The URL to try first. It moves past each one that fails.
-    first_url: AtomicUsize,
     last_failure: Mutex<Option<SigningFailure>>,
 }
 
@@ -58,6 +59,13 @@ struct SigningRequest<'a> {
     /// Only applies if this manager signs.
     expiry: Millis,
     now: Timestamp,
+    started: Instant,
+}
+
+impl<'a> SigningRequest<'a> {
+    fn new(cluster: &Cluster, csr: &'a str, subject: CertificateSubject, now: Timestamp) -> Self {
+        Self { csr, subject, expiry: cluster.spec.certificate_expiry, now, started: Instant::now() }
+    }
 }
 
 impl CertificateSigner {
@@ -66,7 +74,6 @@ impl CertificateSigner {
         Self {
             tls,
             worker_requests: Semaphore::new(WORKER_REQUESTS_MAX),
-            first_url: AtomicUsize::new(0),
             last_failure: Mutex::new(None),
         }
     }
@@ -82,13 +89,7 @@ impl CertificateSigner {
         let ca = SigningCa::from_cluster(cluster_record(view)?)?;
         pki::ca::check_request(csr).map_err(|error| Fault::invalid("csr", error.to_string()))?;
 
-        let signed = self.sign_with(&ca, view, csr, node, now).await;
-        *self.last_failure.lock() =
-            signed.as_ref().err().filter(|_| ca.is_external()).map(|fault| {
-                tracing::warn!(%fault, "cannot get a node certificate");
-                SigningFailure { at: Instant::now(), urls: ca.urls, message: fault.message.clone() }
-            });
-        signed
+        self.sign_with(&ca, view, csr, node, now).await
     }
 
     /// Signs for a manager that no other accepts, because it is being restored or its certificate
@@ -123,23 +124,21 @@ impl CertificateSigner {
         node: Id,
         now: Timestamp,
     ) -> Result<(), Fault> {
+        let started = Instant::now();
         for role in [CertificateRole::Manager, CertificateRole::Worker] {
             let csr = NodeKey::generate().and_then(|key| key.signing_request());
             let csr = &csr.map_err(|error| internal(error.into()))?;
             let subject = CertificateSubject { node, role, cluster: cluster.id.0 };
-            let request =
-                SigningRequest { csr, subject, expiry: cluster.spec.certificate_expiry, now };
+            let now = now + Millis::from_duration(started.elapsed());
+            let request = SigningRequest::new(cluster, csr, subject, now);
 
-            let issued = self.issue(ca, &cluster.ca_certificate, &request).await?;
-            ca.certificate.check_issued(&issued.chain_pem, csr, &subject, now).map_err(
-                |error| {
-                    let error = base::chain(&error);
-                    Fault::invalid(
-                        "--ca-cert",
-                        format!("nodes would reject its certificate: {error}"),
-                    )
-                },
-            )?;
+            let issued = self.issue(ca, &request).await?;
+            let now = now + Millis::from_duration(request.started.elapsed());
+            if let Err(error) = ca.certificate.check_issued(&issued.chain_pem, csr, &subject, now) {
+                let message =
+                    format!("nodes would reject its certificate: {}", base::chain(&error));
+                return Err(Fault::invalid("--ca-cert", message));
+            }
         }
         Ok(())
     }
@@ -173,8 +172,8 @@ impl CertificateSigner {
         };
         let subject =
             CertificateSubject { node: node.0, role: certificate_role, cluster: cluster.id.0 };
-        let request = SigningRequest { csr, subject, expiry: cluster.spec.certificate_expiry, now };
-        let issued = self.issue(ca, &cluster.ca_certificate, &request).await?;
+        let request = SigningRequest::new(cluster, csr, subject, now);
+        let issued = self.issue(ca, &request).await?;
 
         let cross_signed = cluster.ca_rotation.as_ref().map_or("", |next| &next.cross_signed);
         let response = v1::IssueResponse {
@@ -192,75 +191,75 @@ impl CertificateSigner {
     async fn issue(
         &self,
         ca: &SigningCa,
-        current_ca: &str,
         request: &SigningRequest<'_>,
     ) -> Result<IssuedCertificate, Fault> {
-        if ca.is_external() {
-            return Box::pin(self.ask_servers(ca, current_ca, request)).await;
+        if !ca.is_external() {
+            let root = RootCa::from_pem(&ca.certificate.pem(), &ca.key.0).map_err(internal)?;
+            let issued = root.issue(request.csr, &request.subject, request.expiry, request.now);
+            return issued.map_err(internal);
         }
 
-        let root = RootCa::from_pem(&ca.certificate.pem(), &ca.key.0).map_err(internal)?;
-        root.issue(request.csr, &request.subject, request.expiry, request.now).map_err(internal)
+        // Managers skip the queue, because no node can join through one that has the old CA.
+        let _turn =
+            match request.subject.role {
+                CertificateRole::Manager => None,
+                CertificateRole::Worker => {
+                    let turn = timeout(QUEUE_TIMEOUT, self.worker_requests.acquire()).await;
+                    Some(turn.map_err(|_| {
+                        Fault::new(ErrorCode::Unavailable, "the external CA is busy")
+                    })?)
+                }
+            };
+
+        let issued = Box::pin(self.ask_servers(ca, request)).await;
+        *self.last_failure.lock() = issued.as_ref().err().map(|message| {
+            tracing::warn!(error = message, "cannot get a node certificate");
+            SigningFailure { at: Instant::now(), urls: ca.urls.clone(), message: message.clone() }
+        });
+        issued.map_err(|message| Fault::new(ErrorCode::FailedPrecondition, message))
     }
 
-    /// Tries the servers in turn. The fault is only transient if some of them got no turn.
+    /// Asks the next server as soon as one has failed or is slow, and takes the first certificate.
     async fn ask_servers(
         &self,
         ca: &SigningCa,
-        current_ca: &str,
         request: &SigningRequest<'_>,
-    ) -> Result<IssuedCertificate, Fault> {
-        // Managers skip the queue, because no node can join through one that has the old CA.
-        let _turn = match request.subject.role {
-            CertificateRole::Manager => None,
-            CertificateRole::Worker => {
-                let turn =
-                    timeout(TOTAL_TIMEOUT - URL_TIMEOUT, self.worker_requests.acquire()).await;
-                Some(turn.map_err(|_| {
-                    Fault::new(
-                        ErrorCode::Unavailable,
-                        "the external CA is too slow for this many nodes",
-                    )
-                })?)
+    ) -> Result<IssuedCertificate, String> {
+        let head_start = FALLBACK_TIME.div_f64(ca.urls.len().max(1) as f64);
+        let mut urls = ca.urls.iter();
+        let mut pending = FuturesUnordered::new();
+        let mut failure = "the external CA has no URL".to_owned();
+        loop {
+            if let Some(url) = urls.next() {
+                pending.push(async move {
+                    let result = timeout(URL_TIMEOUT, self.ask_server(url, ca, request)).await;
+                    let result =
+                        result.unwrap_or_else(|_| Err("it did not respond in time".into()));
+                    result.map_err(|reason| format!("the external CA at {url} failed: {reason}"))
+                });
             }
-        };
-
-        let deadline = Instant::now() + TOTAL_TIMEOUT;
-        let first = self.first_url.load(Ordering::Relaxed);
-        let mut fault = Fault::new(ErrorCode::FailedPrecondition, "the external CA has no URL");
-        for index in (0..ca.urls.len()).map(|step| (first + step) % ca.urls.len()) {
-            if Instant::now() >= deadline {
-                return Err(Fault { code: ErrorCode::Unavailable, ..fault });
+            match timeout(head_start, pending.next()).await {
+                Ok(Some(Ok(issued))) => return Ok(issued),
+                Ok(Some(Err(message))) => failure = message,
+                Ok(None) => return Err(failure),
+                Err(_) => {}
             }
-
-            let url = &ca.urls[index];
-            let asked = self.ask_server(url, ca, current_ca, request);
-            let reason = match timeout_at(deadline.min(Instant::now() + URL_TIMEOUT), asked).await {
-                Ok(Ok(issued)) => return Ok(issued),
-                Ok(Err(reason)) => reason,
-                Err(_) => "it did not respond in time".to_owned(),
-            };
-            self.first_url.store(index + 1, Ordering::Relaxed);
-            fault.message = format!("the external CA at {url} failed: {reason}");
         }
-        Err(fault)
     }
 
     async fn ask_server(
         &self,
         url: &str,
         ca: &SigningCa,
-        current_ca: &str,
         request: &SigningRequest<'_>,
     ) -> Result<IssuedCertificate, String> {
         let SigningRequest { csr, subject, now, .. } = request;
-        let started = Instant::now();
-        let roots = ca.certificate.pem() + current_ca;
-        let chain = cfssl::sign(url, (&roots, self.tls.as_ref()), csr, subject).await;
+        let chain =
+            cfssl::sign(url, (&ca.certificate.pem(), self.tls.as_ref()), csr, subject).await;
         let chain = chain.map_err(|error| base::chain(&error).to_string())?;
 
         // A CA that doesn't backdate starts the certificate after the time of the request.
-        let now = *now + Millis::from_duration(started.elapsed());
+        let now = *now + Millis::from_duration(request.started.elapsed());
         let checked = ca.certificate.check_issued(&chain, csr, subject, now);
         checked.map_err(|error| format!("it returned a wrong certificate: {}", base::chain(&error)))
     }
