@@ -202,8 +202,11 @@ impl<'a> Catalog<'a> {
         let distance = |owner: &Owner<'_>| self.distance(author, owner.spec);
         let nearest = all.iter().min_by_key(|(it, _)| (distance(it), !is_shared(it.spec)));
         let &(owner, definition) = nearest.ok_or_else(|| {
+            let is_constrained = !self.view.web_settings().traefik_constraints.is_empty();
+            let more = if is_constrained { " that matches --traefik-constraint" } else { "" };
             format!(
-                "middleware {name} is not defined: add it to a service with traefik.enable=true"
+                "middleware {name} is not defined: add it to a service with \
+                 traefik.enable=true{more}"
             )
         })?;
 

@@ -2,8 +2,8 @@
 //! uses is removed. The two may share only a name, so the route could lose its restriction.
 
 use state::{Change, RollbackTarget, Snapshot};
-use types::web::{WebSpec, reachable_names};
-use types::{ErrorCode, Fault, ServiceId, ServiceSpec};
+use types::web::{WebSettings, WebSpec, reachable_names};
+use types::{ClusterSpec, ErrorCode, Fault, ServiceId, ServiceSpec};
 
 use crate::catalog::Catalog;
 use crate::delegation::{borrowed_steps, definition};
@@ -15,6 +15,7 @@ use crate::plan::{Owner, has_labels};
 /// Names the middleware, and the service whose definition would take its place.
 pub fn check_withdrawn_middlewares(view: &Snapshot, change: &Change) -> Result<(), Fault> {
     let (id, target) = match change {
+        Change::UpdateCluster { spec, .. } => return check_settings(view, spec),
         Change::RemoveService(id) => return check(view, *id, None),
         Change::UpdateService { id, spec, .. } => return check(view, *id, Some(spec)),
         Change::RollBack { id, forget: false, .. } => (*id, RollbackTarget::Previous),
@@ -31,42 +32,94 @@ pub fn check_withdrawn_middlewares(view: &Snapshot, change: &Change) -> Result<(
 /// `spec` is `None` for a removal.
 fn check(view: &Snapshot, id: ServiceId, spec: Option<&ServiceSpec>) -> Result<(), Fault> {
     let Some(service) = view.service(id).filter(|it| has_labels(&it.spec)) else { return Ok(()) };
+    if spec.is_some_and(|spec| spec.labels == service.spec.labels) {
+        return Ok(());
+    }
+
     let settings = view.web_settings();
     let read =
         |spec: &ServiceSpec| spec.public_web(view.label_dialect(), &settings).unwrap_or_default();
-    let old = read(&service.spec);
-    let new = spec.map(read).unwrap_or_default();
-    let withdrawn: Vec<_> =
-        old.middlewares.keys().filter(|name| !new.middlewares.contains_key(*name)).collect();
-    if withdrawn.is_empty() {
+    let withdrawal = Withdrawal {
+        service: &service.spec,
+        old: read(&service.spec),
+        new: spec.map(read).unwrap_or_default(),
+    };
+    if withdrawal.names().next().is_none() {
         return Ok(());
     }
 
     let others = view.services().filter(|it| it.id != id && has_labels(&it.spec));
     let others: Vec<_> =
         others.map(|it| (Owner { id: it.id, spec: &it.spec }, read(&it.spec))).collect();
-    let catalog = Catalog::new(view, &settings, &others);
-
     // The service's own stack doesn't count, since `stack rm` removes its services in any order.
-    // Neither does the deploy role, which could otherwise keep an administrator's service alive.
-    let stack = service.spec.stack();
+    check_fallbacks(view, &settings, &others, service.spec.stack(), &[withdrawal])
+}
+
+/// A new constraint withdraws the middlewares of every service that it excludes.
+fn check_settings(view: &Snapshot, spec: &ClusterSpec) -> Result<(), Fault> {
+    let before = view.web_settings();
+    let settings = spec.web_settings();
+    if before.traefik_constraints == settings.traefik_constraints {
+        return Ok(());
+    }
+
+    let dialect = spec.label_dialect(view.format_level());
+    let mut all = Vec::new();
+    let mut withdrawals = Vec::new();
+    for service in view.services().filter(|it| has_labels(&it.spec)) {
+        let old = service.spec.public_web(view.label_dialect(), &before).unwrap_or_default();
+        let new = service.spec.public_web(dialect, &settings).unwrap_or_default();
+        all.push((Owner { id: service.id, spec: &service.spec }, new.clone()));
+        withdrawals.push(Withdrawal { service: &service.spec, old, new });
+    }
+    check_fallbacks(view, &settings, &all, None, &withdrawals)
+}
+
+/// What a service defines before and after a change.
+struct Withdrawal<'a> {
+    service: &'a ServiceSpec,
+    old: WebSpec,
+    new: WebSpec,
+}
+
+impl Withdrawal<'_> {
+    fn names(&self) -> impl Iterator<Item = &String> {
+        self.old.middlewares.keys().filter(|name| !self.new.middlewares.contains_key(*name))
+    }
+}
+
+/// `remaining` are the services after the change.
+fn check_fallbacks(
+    view: &Snapshot,
+    settings: &WebSettings,
+    remaining: &[(Owner<'_>, WebSpec)],
+    skipped_stack: Option<&str>,
+    withdrawals: &[Withdrawal<'_>],
+) -> Result<(), Fault> {
+    let catalog = Catalog::new(view, settings, remaining);
+
+    // The deploy role's routes don't count, since they could keep an administrator's service alive.
     let is_user = |(owner, _): &&(Owner<'_>, WebSpec)| {
-        (stack.is_none() || owner.spec.stack() != stack) && !catalog.is_delegated(owner.spec)
+        (skipped_stack.is_none() || owner.spec.stack() != skipped_stack)
+            && !catalog.is_delegated(owner.spec)
     };
-    let users: Vec<_> = others.iter().filter(is_user).collect();
-    let mut sources: Vec<_> = others.iter().map(|(_, web)| &web.middlewares).collect();
-    sources.push(&new.middlewares);
+    let users: Vec<_> = remaining.iter().filter(is_user).collect();
+    let mut sources: Vec<_> = remaining.iter().map(|(_, web)| &web.middlewares).collect();
+    sources.extend(withdrawals.iter().map(|it| &it.new.middlewares));
     sources.extend(catalog.file.iter().map(|file| &file.middlewares));
     let used = reachable_names(borrowed_steps(&users).into_iter().chain(&catalog.common), &sources);
 
-    for name in withdrawn.into_iter().filter(|name| used.contains(name.as_str())) {
-        let definers: Vec<_> =
-            others.iter().filter(|it| it.1.middlewares.contains_key(name)).collect();
-        if definers.iter().all(|(owner, _)| catalog.is_delegated(owner.spec))
-            && let Some((rival, _)) =
-                definers.iter().find(|(_, web)| definition(web, name) != definition(&old, name))
-        {
-            return Err(replaced(name, &service.spec.name, &rival.spec.name));
+    for withdrawal in withdrawals {
+        for name in withdrawal.names().filter(|name| used.contains(name.as_str())) {
+            let definers: Vec<_> =
+                remaining.iter().filter(|it| it.1.middlewares.contains_key(name)).collect();
+            let old = definition(&withdrawal.old, name);
+            if definers.iter().all(|(owner, _)| catalog.is_delegated(owner.spec))
+                && let Some((rival, _)) =
+                    definers.iter().find(|(_, web)| definition(web, name) != old)
+            {
+                return Err(replaced(name, &withdrawal.service.name, &rival.spec.name));
+            }
         }
     }
     Ok(())

@@ -206,6 +206,22 @@ fn a_route_never_falls_back_to_a_different_middleware_of_the_deploy_role() {
 }
 
 #[test]
+fn a_constraint_cannot_switch_a_route_to_a_middleware_of_the_deploy_role() {
+    let user = format!("{USER} public=1");
+    let open = "shop_web M.lan.ipallowlist.sourcerange=0.0.0.0/0 public=1";
+    for (label, is_allowed) in [("", false), ("public=1", true)] {
+        let mut view = cluster_at(5, &[&format!("infra_proxy {LAN} {label}"), &user, open]);
+        follow(&mut view, "shop");
+
+        let mut spec = Box::new(view.cluster().unwrap().spec.clone());
+        spec.labels.insert(types::web::TRAEFIK_CONSTRAINT.into(), "public=1".into());
+        let checked =
+            check_withdrawn_middlewares(&view, &Change::UpdateCluster { expect: 0, spec });
+        assert_eq!(checked.is_ok(), is_allowed, "{label}");
+    }
+}
+
+#[test]
 fn a_missing_login_service_is_told_from_one_without_the_port() {
     let user = "bank_web shoal.http=a.test shoal.http-forward-auth=http://auth:80/";
     assert!(has_problem(&plan_of(&[user]), "bank_web", "auth does not exist yet"));
