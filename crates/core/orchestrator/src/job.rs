@@ -154,7 +154,12 @@ fn is_due(decision: &mut ServiceDecision<'_>, run: &JobRun) -> bool {
     if decision.service.spec.is_stopped() || decision.view.is_rehearsal() {
         return false;
     }
-    let last = run.started.max(decision.service.meta.created);
+
+    // An expiry waits for running jobs, so runs that follow each other would put it off for ever.
+    let last = match has_expired(decision) {
+        true => decision.now,
+        false => run.started.max(decision.service.meta.created),
+    };
     let next = decision.service.spec.schedule().and_then(|schedule| schedule.next_after(last));
     match next {
         Some(next) if next > decision.now => {
@@ -163,6 +168,12 @@ fn is_due(decision: &mut ServiceDecision<'_>, run: &JobRun) -> bool {
         }
         next => next.is_some(),
     }
+}
+
+fn has_expired(decision: &ServiceDecision<'_>) -> bool {
+    let view = decision.view;
+    let expiry = decision.service.spec.stack().and_then(|name| view.stack(name)?.expiry.as_ref());
+    expiry.is_some_and(|expiry| expiry.at <= decision.now && !view.is_expiry_paused(expiry))
 }
 
 /// Shuts down all tasks of a job. Completed ones stay complete.

@@ -31,7 +31,7 @@ use types::{NodeId, ServiceId, ServiceReason, VolumeCondition, VolumeId};
 pub use delivery::{hold_failure, paused_hold_hint};
 pub use nodes::find_disconnected;
 pub use notify::ProblemTimeline;
-pub use stacks::expiry_obstacle;
+pub use stacks::{expiry_obstacle, runs_pre_deploy};
 
 /// A message that has waited this long is a problem of its own.
 const DELIVERY_PATIENCE: Millis = Millis::from_secs(60);

@@ -7,13 +7,26 @@ use state::Snapshot;
 use types::delivery::HoldPhase;
 use types::git_follow::GitFollow;
 use types::stack::StackRecord;
-use types::{TaskState, labels};
+use types::{Service, Task, TaskState, labels};
 
 use crate::{Problem, ProblemKind, Subject};
 
 /// Longer than a new leader's grace period plus a normal removal.
 const PATIENCE: Millis = Millis::from_secs(15 * 60);
 const SYNC_PATIENCE: Millis = Millis::from_secs(10 * 60);
+
+/// Returns `true` if a pre-deploy command is due or running. A command outlives its update if that
+/// is rolled back or replaced.
+#[must_use]
+pub fn runs_pre_deploy(view: &Snapshot, service: &Service) -> bool {
+    let is_running = |task: &Task| {
+        view.is_pre_deploy(task)
+            && task.holds_resources()
+            && view.node_of(task).is_some_and(|node| !node.is_lost())
+    };
+    service.hold().is_some_and(|hold| hold.phase == HoldPhase::PreDeploy)
+        || view.tasks_of_service(service.id).any(|task| is_running(task))
+}
 
 /// Returns the reason why the removal of an expired stack must not begin yet.
 #[must_use]
@@ -25,7 +38,7 @@ pub fn expiry_obstacle(view: &Snapshot, stack: &str) -> Option<String> {
     let stacks = BTreeSet::from([stack.to_owned()]);
     for service in view.services_of_stack(stack) {
         let name = &service.spec.name;
-        if service.hold().is_some_and(|hold| hold.phase == HoldPhase::PreDeploy) {
+        if runs_pre_deploy(view, service) {
             return Some(format!("service {name} is running its pre-deploy command"));
         }
 
@@ -108,11 +121,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_expiry_waits_for_a_running_job() {
+    fn an_expiry_waits_for_a_running_job_or_command() {
+        // The service isn't held, as after a rollback.
+        let command = "container-label.shoal.pre-deploy-task=migrate";
         for (mode, state, expected) in [
             ("job=1/1", "running", Some("job migrate is running")),
             ("job=1/1", "complete", None),
             ("replicas=1", "running", None),
+            (command, "running", Some("service migrate is running its pre-deploy command")),
+            (command, "complete", None),
         ] {
             let fixture = testkit::fixture(&format!(
                 "node a ready\nservice migrate {mode} label.{}=pr-1\ntask migrate.1 @a {state}",

@@ -444,6 +444,10 @@ fn set(spec: &mut ServiceSpec, word: &str) -> Option<()> {
         spec.labels.insert(label.to_owned(), value.to_owned());
         return Some(());
     }
+    if let Some(label) = key.strip_prefix("container-label.") {
+        spec.task.container.labels.insert(label.to_owned(), value.to_owned());
+        return Some(());
+    }
     for (prefix, config) in [("update.", &mut spec.update), ("rollback.", &mut spec.rollback)] {
         if let Some(key) = key.strip_prefix(prefix) {
             return set_update(config.get_or_insert_default(), key, value);

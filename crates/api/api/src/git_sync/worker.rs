@@ -8,10 +8,10 @@ use builder::GitRemote;
 use buildkit::BuildError;
 use docker_api::object::{CommitJob, DeploySteps};
 use manager::ClusterApi;
+use manager::api::runs_pre_deploy;
 use state::Snapshot;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use types::delivery::HoldPhase;
 use types::git_follow::{GitDeploy, GitFollow};
 use types::{ErrorCode, Fault, RedactedString, TaskState};
 
@@ -322,7 +322,7 @@ fn is_only_waiting(view: &Snapshot, begun: &GitFollow, plan: &DeploySteps) -> bo
         let Some(service) = view.service_by_name(&spec.name) else { return false };
         let is_sent = !is_changed || service.meta.spec_version > begun.version;
         let mut tasks = view.tasks_of_service(service.id);
-        let is_migrating = service.hold().is_some_and(|hold| hold.phase == HoldPhase::PreDeploy)
+        let is_migrating = runs_pre_deploy(view, service)
             || spec.mode.is_job() && tasks.any(|task| !task.status.state.is_terminal());
         is_sent && !is_migrating
     })
@@ -332,7 +332,7 @@ fn has_migration(view: &Snapshot, stack: &str, counts_jobs: bool) -> bool {
     view.services_of_stack(stack).any(|service| {
         let is_job = counts_jobs && service.spec.mode.is_job() && !service.spec.is_one_off();
         let mut tasks = view.tasks_of_service(service.id);
-        service.hold().is_some_and(|hold| hold.phase == HoldPhase::PreDeploy)
+        runs_pre_deploy(view, service)
             || is_job && tasks.any(|task| task.status.state == TaskState::Running)
     })
 }

@@ -58,7 +58,7 @@ use crate::dispatcher::DispatcherHandle;
 use crate::leader::{LeaderClient, not_leader, proposal_fault};
 
 pub use ::alerts::{DeliveryStatus, url_origin};
-pub use ::problems::{Problem, ProblemKind};
+pub use ::problems::{Problem, ProblemKind, runs_pre_deploy};
 pub use ::web::{KeyPolicy, WebPlan};
 pub use cluster::{sole_images, sole_volumes};
 pub use dispatch::LiveLoad;

@@ -108,6 +108,27 @@ fn a_scheduled_job_runs_when_its_time_has_come_and_the_last_run_is_over() {
 }
 
 #[test]
+fn a_scheduled_job_does_not_run_once_its_stack_has_expired() {
+    use types::stack::{StackExpiry, StackRecord};
+
+    for (is_past, expected) in [(false, "run web"), (true, "wake 13:00:00")] {
+        let testkit::Fixture { mut view, now } = testkit::fixture(
+            "now 12:00:00
+             node a ready
+             service web job=1 label.shoal.schedule=@hourly label.com.docker.stack.namespace=pr
+             run web since=10:59:00 ended=11:00:00
+             task web.1 @a complete",
+        );
+        let at = if is_past { now } else { now + base::Millis(1) };
+        let expiry = Some(StackExpiry { at, epoch: 1, ..StackExpiry::default() });
+        let stack = StackRecord { name: "pr".into(), expiry, ..StackRecord::default() };
+        testkit::apply(&mut view, state::ChangeAuthor::Api, state::Change::set_stack(stack));
+
+        testkit::assert_text(&testkit::print_plan(&view, &super::plan(&view, now)), expected);
+    }
+}
+
+#[test]
 fn finished_tasks_are_kept_by_number_and_age() {
     let text = "now 12:00:00
          node a ready
