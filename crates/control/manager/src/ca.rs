@@ -57,7 +57,15 @@ impl SigningCa {
         Ok(ca)
     }
 
-    fn uses(&self, external: &ExternalCa) -> bool {
+    /// Returns a previous CA with its key, while every node is known to trust it.
+    fn fallback(cluster: &Cluster) -> Option<Self> {
+        let rotation =
+            cluster.ca_rotation.as_ref().filter(|it| it.phase == Some(CaPhase::Renew))?;
+        let previous = rotation.outgoing.iter().find(|it| !it.key.0.is_empty())?;
+        Self::new(&previous.certificate, &previous.key.0, &[]).ok()
+    }
+
+    pub(crate) fn uses(&self, external: &ExternalCa) -> bool {
         let has_key = !self.key.0.is_empty();
         if external.ca_certificate.is_empty() {
             return !has_key;

@@ -18,13 +18,13 @@ pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Pr
     let has_sites = view.nodes().any(|node| node.site() != Some(DEFAULT_SITE));
     for node in view.nodes() {
         view.isolate("problems", node.id, || {
+            found.extend(blocks_ca_rotation(view, node, now));
             if view.is_unheard(node.id) {
                 found.push(unheard(view, node));
             } else if !node.is_lost() {
                 found
                     .extend(node.status.conditions.iter().filter_map(|item| condition(node, item)));
                 found.extend(certificate(view, facts, node, now));
-                found.extend(blocks_ca_rotation(view, node));
                 found.extend(has_sites.then(|| lacks_sites(node)).flatten());
             } else if !node.is_drained() {
                 // A drained node is down for maintenance.
@@ -203,15 +203,19 @@ fn certificate(view: &Snapshot, facts: &LiveFacts, node: &Node, now: Timestamp) 
 }
 
 /// A node of an older release may have joined after the rotation began.
-fn blocks_ca_rotation(view: &Snapshot, node: &Node) -> Option<Problem> {
-    view.cluster()?.ca_phase()?;
+fn blocks_ca_rotation(view: &Snapshot, node: &Node, now: Timestamp) -> Option<Problem> {
+    view.cluster().filter(|it| it.ca_phase().is_some() && it.has_stale_trust(node))?;
     let name = node.hostname();
-    node.lacks_staged_ca_rotation().then(|| {
-        let message =
-            format!("the CA rotation is waiting for node {name}, whose version is too old");
-        let hint = format!("upgrade Shoal on {name}");
-        Problem::new(ProblemKind::NodeUnhealthy, subject(node), message, hint).about("ca-rotation")
-    })
+    let hint = match () {
+        () if node.certificate_expires <= now => return None,
+        () if node.is_lost() => format!("bring it back, or run `shoal node rm --force {name}`"),
+        () if node.lacks_staged_ca_rotation() => format!("upgrade Shoal on {name}"),
+        () => return None,
+    };
+
+    let message = format!("the CA rotation is waiting for node {name}");
+    let problem = Problem::new(ProblemKind::NodeUnhealthy, subject(node), message, hint);
+    Some(problem.about("ca-rotation").caused_by(node.is_lost().then_some(node.id)))
 }
 
 /// Such a node uses plain VXLAN with all others, wherever they are.

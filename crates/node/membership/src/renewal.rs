@@ -188,12 +188,7 @@ pub(super) async fn run_renewal(
             } else {
                 failures += 1;
                 let wait = pki::retry_after(failures, jitter()).as_duration();
-                let wait = if wanted.connected { wait.min(CONNECTED_RETRY_MAX) } else { wait };
-                // A new rotation may replace the CA that has failed.
-                let is_news = |new: &NodeDirectives| {
-                    new.trust != wanted.trust || renewed.is_ok() && *new != wanted
-                };
-                if let Ok(Err(_)) = tokio::time::timeout(wait, orders.wait_for(is_news)).await {
+                if !wait_to_retry(&mut orders, &wanted, wait, renewed.is_ok()).await {
                     return;
                 }
             }
@@ -216,4 +211,18 @@ pub(super) async fn run_renewal(
             () = tokio::time::sleep(wait) => {}
         }
     }
+}
+
+/// Waits until the time is up, or another attempt is worthwhile. Returns `false` if the agent has
+/// stopped.
+async fn wait_to_retry(
+    orders: &mut watch::Receiver<NodeDirectives>,
+    tried: &NodeDirectives,
+    wait: Duration,
+    was_signed: bool,
+) -> bool {
+    let wait = if tried.connected { wait.min(CONNECTED_RETRY_MAX) } else { wait };
+    // A new rotation may replace the CA that has failed.
+    let is_news = |new: &NodeDirectives| new.trust != tried.trust || was_signed && new != tried;
+    !matches!(tokio::time::timeout(wait, orders.wait_for(is_news)).await, Ok(Err(_)))
 }

@@ -103,14 +103,7 @@ impl Membership {
         let (mut view, identity, tls) = prepared;
         add_replica(&mut view, NodeId(tls.identity().node), &images)
             .map_err(|error| internal(&error))?;
-        let former_nodes = backup
-            .view
-            .nodes()
-            .map(|node| match node.hostname() == self.options.hostname {
-                true => node.id.to_string(),
-                false => view.unambiguous_node_name(node.id),
-            })
-            .collect();
+        let former_nodes = self.former_nodes(&backup.view, &view);
 
         let mut active = self.change().await;
         check_not_member(&active)?;
@@ -128,6 +121,15 @@ impl Membership {
         tracing::info!("restored the swarm with this node as its only manager");
         let is_address_known = managers.contains(&own);
         Ok(RestoreOutcome { is_address_known, source: backup.message, former_nodes, warning })
+    }
+
+    /// Names the backup's nodes, and uses the ID for one that has this host's name.
+    fn former_nodes(&self, backup: &Snapshot, restored: &Snapshot) -> Vec<String> {
+        let names = backup.nodes().map(|node| match node.hostname() == self.options.hostname {
+            true => node.id.to_string(),
+            false => restored.unambiguous_node_name(node.id),
+        });
+        names.collect()
     }
 
     /// Adds this node to the backup's state, with a certificate from the backup's CA, and replaces
@@ -158,9 +160,8 @@ impl Membership {
         let signer = manager::CertificateSigner::new(None);
         let signed = signer.sign_for_itself(&view, (&csr, ca_key), (id, NodeRole::Manager), now);
         let signed = signed.await.map_err(|fault| match fault.code {
-            ErrorCode::FailedPrecondition => fault.hint(
-                "let the external CA accept this host without a client certificate, or pass --ca-key",
-            ),
+            ErrorCode::FailedPrecondition => fault
+                .hint("pass --ca-key, or let the CA accept this host without a client certificate"),
             _ => fault,
         })?;
         let mut node = types::Node::new(id, NodeRole::Manager, signed.expires);

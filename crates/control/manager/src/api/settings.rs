@@ -84,6 +84,9 @@ impl ClusterRequest {
         if !target.is_new() {
             api.signer.try_out(&target, known, api.new_id(), api.now()).await?;
         }
+        // The rotation remembers the servers of the CA that it replaces.
+        spec.external_cas.retain(|it| target.uses(it));
+
         // An earlier rotation may have moved on during the trial.
         let view = api.snapshot();
         Ok((target.begin_rotation(cluster_record(&view)?, api.new_id(), api.now())?, None))

@@ -66,9 +66,12 @@ fn supplied_target(
     now: Timestamp,
 ) -> Result<SigningCa, Fault> {
     let invalid = |field, error: pki::CaError| Fault::invalid(field, error.to_string());
-    let certificate = CaCertificate::from_pem(&supplied.certificate).map_err(|error| {
-        invalid("--ca-cert", error).hint("pass only the CA that signs, without the CAs above it")
-    })?;
+    let certificate =
+        CaCertificate::from_pem(&supplied.certificate).map_err(|error| match error {
+            pki::CaError::Pem => invalid("--ca-cert", error)
+                .hint("pass only the certificate that signs, without the CAs above it or its key"),
+            _ => invalid("--ca-cert", error),
+        })?;
     let pem = certificate.pem();
 
     let trusted = trusted_cas(cluster)?;

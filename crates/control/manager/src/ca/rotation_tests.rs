@@ -127,6 +127,19 @@ fn an_external_ca_keeps_signing_until_every_node_trusts_the_next() {
 }
 
 #[test]
+fn a_restore_can_use_the_previous_key_only_while_nodes_renew() {
+    let mut cluster = cluster();
+    let key = cluster.ca_key.clone();
+    let new = without_key(&company_ca().certificate);
+    rotate(&mut cluster, Some(&new), &[server("new", "")]).unwrap();
+
+    for expected in [None, Some(key), None] {
+        assert_eq!(SigningCa::fallback(&cluster).map(|it| it.key.0), expected);
+        cluster.advance_ca_rotation();
+    }
+}
+
+#[test]
 fn an_update_cannot_leave_the_cluster_without_a_signer() {
     let mut cluster = cluster();
     let own = [server("own", &cluster.ca_certificate)];

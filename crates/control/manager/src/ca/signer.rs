@@ -111,7 +111,12 @@ impl CertificateSigner {
             if !ca.key.0.is_empty() {
                 ca.urls.clear();
             }
-            self.sign_with(&ca, view, csr, node, now).await
+
+            let signed = self.sign_with(&ca, view, csr, node, now).await;
+            match SigningCa::fallback(cluster_record(view)?).filter(|_| signed.is_err()) {
+                Some(previous) => self.sign_with(&previous, view, csr, node, now).await,
+                None => signed,
+            }
         })
     }
 
