@@ -50,9 +50,9 @@ mod tests {
     }
 
     #[test]
-    fn a_life_shorter_than_the_backdate_is_renewed_at_its_end() {
+    fn a_life_shorter_than_the_backdate_is_counted_from_its_beginning() {
         let begin = Timestamp(1_000_000_000_000);
-        assert_eq!(renew_at(begin, begin + Millis(5), 0.3), begin + Millis(5));
+        assert_eq!(renew_at(begin, begin + Millis(1_000), 0.0), begin + Millis(500));
     }
 
     #[test]
