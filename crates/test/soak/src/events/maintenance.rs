@@ -139,7 +139,7 @@ fn use_own_ca(world: &World) -> Result<()> {
 /// The cluster returns to a generated CA after the external one has gone.
 fn use_external_ca(world: &World) -> Result<()> {
     let ca = KeyPair::ca(world.path("external-ca").as_ref(), P384_SEC1, None)?;
-    let server = Cfssl::start(world.router(), &ca, NODE_USAGES, &[])?;
+    let server = Cfssl::start(world.lab.client(), &ca, NODE_USAGES, &[])?;
     let KeyPair { certificate, .. } = &ca;
     world.run(&format!(
         "swarm ca --rotate -q --ca-cert {certificate} --external-ca {}",
