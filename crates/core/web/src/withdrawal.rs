@@ -55,19 +55,23 @@ fn check(view: &Snapshot, id: ServiceId, spec: Option<&ServiceSpec>) -> Result<(
     check_fallbacks(view, &settings, &others, service.spec.stack(), &[withdrawal])
 }
 
-/// A new constraint withdraws the middlewares of every service that it excludes.
+/// A constraint withdraws the middlewares of every service that it excludes. The previous settings
+/// don't count, because they may have served nothing, as with a mistyped constraint.
 fn check_settings(view: &Snapshot, spec: &ClusterSpec) -> Result<(), Fault> {
-    let before = view.web_settings();
     let settings = spec.web_settings();
-    if before.traefik_constraints == settings.traefik_constraints {
+    let dialect = spec.label_dialect(view.format_level());
+    if view.web_settings().traefik_constraints == settings.traefik_constraints
+        && view.label_dialect() == dialect
+    {
         return Ok(());
     }
 
-    let dialect = spec.label_dialect(view.format_level());
+    let mut unconstrained = spec.web_settings();
+    unconstrained.traefik_constraints.clear();
     let mut all = Vec::new();
     let mut withdrawals = Vec::new();
     for service in view.services().filter(|it| has_labels(&it.spec)) {
-        let old = service.spec.public_web(view.label_dialect(), &before).unwrap_or_default();
+        let old = service.spec.public_web(dialect, &unconstrained).unwrap_or_default();
         let new = service.spec.public_web(dialect, &settings).unwrap_or_default();
         all.push((Owner { id: service.id, spec: &service.spec }, new.clone()));
         withdrawals.push(Withdrawal { service: &service.spec, old, new });

@@ -213,11 +213,24 @@ fn a_constraint_cannot_switch_a_route_to_a_middleware_of_the_deploy_role() {
         let mut view = cluster_at(5, &[&format!("infra_proxy {LAN} {label}"), &user, open]);
         follow(&mut view, "shop");
 
-        let mut spec = Box::new(view.cluster().unwrap().spec.clone());
-        spec.labels.insert(types::web::TRAEFIK_CONSTRAINT.into(), "public=1".into());
-        let checked =
-            check_withdrawn_middlewares(&view, &Change::UpdateCluster { expect: 0, spec });
-        assert_eq!(checked.is_ok(), is_allowed, "{label}");
+        let base = view.cluster().unwrap().spec.clone();
+        let update = |view: &Snapshot, key: &str, value: &str| {
+            let mut spec = Box::new(base.clone());
+            spec.labels.insert(key.into(), value.into());
+            Change::UpdateCluster { expect: view.cluster().unwrap().meta.spec_version, spec }
+        };
+        let constraint = types::web::TRAEFIK_CONSTRAINT;
+        for (key, value) in
+            [(TRAEFIK_LABELS, "on"), (TRAEFIK_LABELS, "off"), (constraint, "typo=1")]
+        {
+            let earlier = update(&view, key, value);
+            assert_eq!(check_withdrawn_middlewares(&view, &earlier), Ok(()));
+            testkit::apply(&mut view, ChangeAuthor::Api, earlier);
+
+            let checked =
+                check_withdrawn_middlewares(&view, &update(&view, constraint, "public=1"));
+            assert_eq!(checked.is_ok(), is_allowed, "{label} after {key}={value}");
+        }
     }
 }
 
