@@ -67,9 +67,7 @@ fn check_kinds(config: &PluginConfig) -> Result<(), Fault> {
         "metricscollector" => {
             "metrics plugins are not supported: set metrics_addr, and scrape that address"
         }
-        "secretprovider" => "secret provider plugins are not supported: use `shoal secret create`",
-        "csicontroller" | "csinode" => "CSI plugins are not supported: use a volume plugin",
-        _ => "only volume, log, network and IPAM plugins are supported",
+        _ => "only volume, log, network, IPAM, secret provider and CSI plugins are supported",
     };
     Err(Fault::new(ErrorCode::Invalid, format!("the plugin implements {name:.60?}, but {reason}")))
 }
@@ -201,9 +199,7 @@ mod tests {
             ("authz", "Shoal decides permissions itself"),
             ("graphdriver", "overlayfs"),
             ("metricscollector", "metrics_addr"),
-            ("secretprovider", "shoal secret create"),
-            ("csinode", "CSI"),
-            ("other", "only volume, log, network and IPAM"),
+            ("other", "only volume, log, network, IPAM"),
         ] {
             let message = config(kind, json!({})).unwrap_err().message;
             assert!(message.contains(kind) && message.contains(words), "{message}");

@@ -103,6 +103,12 @@ pub const UPDATE_STATUS_LEVEL: u32 = 5;
 pub const TASK_DEFAULTS_LEVEL: u32 = 5;
 /// The first format level with user-supplied and external CAs.
 pub const CUSTOM_CA_LEVEL: u32 = 5;
+/// The format level that added user namespaces and other OCI runtimes.
+pub const SANDBOX_LEVEL: u32 = 5;
+/// The format level that added secret drivers.
+pub const SECRET_DRIVERS_LEVEL: u32 = 5;
+/// The format level that added CSI volumes.
+pub const CSI_LEVEL: u32 = 5;
 /// A node that is joining may have to wait for each external CA in turn.
 pub const EXTERNAL_CAS_MAX: usize = 8;
 /// The CAs that nodes trust at once. Each rotation that replaces an unfinished one adds a CA.

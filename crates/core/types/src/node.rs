@@ -172,6 +172,10 @@ pub struct NodeDescription {
     pub volumes: Option<Vec<String>>,
     /// Its plugins that are ready for use, sorted.
     pub plugins: Vec<crate::PluginRef>,
+    /// Whether its kernel and file system can run containers in user namespaces.
+    pub has_user_namespaces: bool,
+    /// The OCI runtimes that its settings name, sorted.
+    pub runtimes: Vec<String>,
 }
 
 impl NodeDescription {
@@ -191,8 +195,10 @@ impl NodeDescription {
         if level < crate::limits::MONITORING_LEVEL {
             self.volumes = None;
         }
-        if level < crate::limits::PLUGINS_LEVEL {
-            self.plugins.clear();
+        self.plugins.retain(|plugin| plugin.kind.format_level() <= level);
+        if level < crate::limits::SANDBOX_LEVEL {
+            self.has_user_namespaces = false;
+            self.runtimes.clear();
         }
         if level < crate::limits::SITES_LEVEL {
             self.data_path.far_port = 0;

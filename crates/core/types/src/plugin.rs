@@ -14,10 +14,31 @@ pub enum PluginKind {
     Log = 2,
     Network = 3,
     Ipam = 4,
+    SecretProvider = 5,
+    CsiController = 6,
+    CsiNode = 7,
 }
 
 impl PluginKind {
-    pub const ALL: [Self; 4] = [Self::Volume, Self::Log, Self::Network, Self::Ipam];
+    pub const ALL: [Self; 7] = [
+        Self::Volume,
+        Self::Log,
+        Self::Network,
+        Self::Ipam,
+        Self::SecretProvider,
+        Self::CsiController,
+        Self::CsiNode,
+    ];
+
+    /// The lowest format level that can store the kind.
+    #[must_use]
+    pub const fn format_level(self) -> u32 {
+        match self {
+            Self::Volume | Self::Log | Self::Network | Self::Ipam => crate::limits::PLUGINS_LEVEL,
+            Self::SecretProvider => crate::limits::SECRET_DRIVERS_LEVEL,
+            Self::CsiController | Self::CsiNode => crate::limits::CSI_LEVEL,
+        }
+    }
 
     /// The name of the kind in messages.
     #[must_use]
@@ -27,6 +48,9 @@ impl PluginKind {
             Self::Log => "log",
             Self::Network => "network",
             Self::Ipam => "IPAM",
+            Self::SecretProvider => "secret provider",
+            Self::CsiController => "CSI controller",
+            Self::CsiNode => "CSI node",
         }
     }
 
@@ -38,6 +62,9 @@ impl PluginKind {
             Self::Log => "LogDriver",
             Self::Network => "NetworkDriver",
             Self::Ipam => "IpamDriver",
+            Self::SecretProvider => "secretprovider",
+            Self::CsiController => "csicontroller",
+            Self::CsiNode => "csinode",
         }
     }
 

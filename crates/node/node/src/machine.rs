@@ -62,6 +62,8 @@ impl HostInfo {
             trust: String::new(),
             volumes: None,
             plugins: Vec::new(),
+            has_user_namespaces: false,
+            runtimes: Vec::new(),
             format_level: types::limits::FORMAT_LEVEL,
         }
     }

@@ -96,6 +96,8 @@ impl From<&NodeDescription> for v1::NodeDescription {
             trust: description.trust.clone(),
             volumes: description.volumes.clone().map(|names| v1::Names { names }),
             plugins: description.plugins.iter().map(Into::into).collect(),
+            has_user_namespaces: description.has_user_namespaces,
+            runtimes: description.runtimes.clone(),
             format_level: description.format_level,
         }
     }
@@ -120,6 +122,8 @@ impl From<v1::NodeDescription> for NodeDescription {
                 .into_iter()
                 .filter_map(super::plugin::known_plugin)
                 .collect(),
+            has_user_namespaces: description.has_user_namespaces,
+            runtimes: description.runtimes,
             format_level: description.format_level,
         }
     }

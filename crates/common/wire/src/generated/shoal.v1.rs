@@ -1160,10 +1160,16 @@ pub struct NodeDescription {
     /// level 4
     #[prost(message, repeated, tag = "13")]
     pub plugins: ::prost::alloc::vec::Vec<PluginRef>,
+    /// level 5
+    #[prost(bool, tag = "14")]
+    pub has_user_namespaces: bool,
+    /// level 5
+    #[prost(string, repeated, tag = "15")]
+    pub runtimes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PluginRef {
-    /// 1 volume, 2 log, 3 network, 4 IPAM
+    /// 1 volume, 2 log, 3 network, 4 IPAM; level 5: 5 secrets, 6 and 7 CSI
     #[prost(uint32, tag = "1")]
     pub kind: u32,
     #[prost(string, tag = "2")]
