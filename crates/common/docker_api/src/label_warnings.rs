@@ -15,7 +15,7 @@ const ON_SERVICES: &str = "
     http-allow http-compress http-forward-auth http-forward-auth-headers http-maintenance
     http-priority http-rate-limit
 ";
-const ON_TASKS: &str = "isolation-stop secret-env.NAME";
+const ON_TASKS: &str = "isolation-stop runtime secret-env.NAME userns";
 const ON_VOLUMES: &str = "
     backup backup-before backup-keep backup-schedule backup-secret backup-verify-command
     backup-verify-schedule copies follow-volume max-loss timezone
@@ -104,7 +104,7 @@ fn misplaced(place: LabelPlace, key: &str) -> Option<String> {
     let (effective, object) = match place {
         LabelPlace::Service => (ON_SERVICES, "service"),
         LabelPlace::TaskContainer => (ON_TASKS, "container"),
-        LabelPlace::StandaloneContainer => ("", "standalone container"),
+        LabelPlace::StandaloneContainer => ("runtime userns", "standalone container"),
         LabelPlace::Volume => (ON_VOLUMES, "volume"),
     };
     let name = if key.starts_with(SECRET_ENV_PREFIX) {

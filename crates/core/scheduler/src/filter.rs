@@ -1,5 +1,5 @@
-//! Filters nodes by readiness, constraints, platform, devices and plugins, and explains why nodes
-//! were rejected.
+//! Filters nodes by readiness, constraints, platform, sandbox, devices and plugins, and explains
+//! why nodes were rejected.
 //!
 //! These filters don't depend on placements, so their result is cached per distinct list. A node is
 //! counted under the first filter that it fails.
@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use state::Snapshot;
+use types::sandbox::SandboxNeed;
 use types::{
     ImageName, Labels, Node, NodeAttributes, NodeId, Platform, PluginKind, PluginRef, Revision,
     TaskId,
@@ -44,6 +45,9 @@ pub(crate) struct FilterMisses {
     pub resources: usize,
     pub constraints: usize,
     pub platform: usize,
+    pub sandbox: usize,
+    /// What those nodes lack.
+    pub missing_sandbox: String,
     pub devices: usize,
     pub plugins: usize,
     /// Says which plugin those nodes lack.
@@ -68,6 +72,7 @@ impl FilterMisses {
                 format!("scheduling constraints not satisfied on {}", nodes(self.constraints)),
             ),
             (self.platform, format!("unsupported platform on {}", nodes(self.platform))),
+            (self.sandbox, format!("no {} on {}", self.missing_sandbox, nodes(self.sandbox))),
             (self.devices, format!("missing device on {}", nodes(self.devices))),
             (
                 self.plugins,
@@ -92,8 +97,8 @@ impl FilterMisses {
     }
 }
 
-/// Constraints, platforms, devices and plugins.
-type FilterKey = (Vec<String>, Vec<Platform>, String, BTreeSet<PluginRef>);
+/// Constraints, platforms, sandbox, devices and plugins.
+type FilterKey = (Vec<String>, Vec<Platform>, Option<SandboxNeed>, String, BTreeSet<PluginRef>);
 
 /// Filter results for one plan, by distinct list.
 #[derive(Default)]
@@ -122,6 +127,7 @@ impl FilterCache {
         let placement = &revision.spec.placement;
         let devices = &revision.spec.container.host.device_requests;
         let plugins = required_plugins(view, revision);
+        let sandbox = revision.spec.container.sandbox_need();
         let compute =
             || Rc::new(compute(nodes, revision, &plugins, &ServicePlacements { view, pairs }));
         // The result of these constraints changes with every placement.
@@ -130,14 +136,20 @@ impl FilterCache {
         }
         if placement.constraints.is_empty()
             && placement.platforms.is_empty()
+            && sandbox.is_none()
             && devices.is_empty()
             && plugins.is_empty()
         {
             return Rc::clone(self.plain.get_or_insert_with(compute));
         }
         let devices = if devices.is_empty() { String::new() } else { format!("{devices:?}") };
-        let key =
-            (placement.constraints.clone(), placement.platforms.clone(), devices, plugins.clone());
+        let key = (
+            placement.constraints.clone(),
+            placement.platforms.clone(),
+            sandbox,
+            devices,
+            plugins.clone(),
+        );
         Rc::clone(self.allowed.entry(key).or_insert_with(compute))
     }
 
@@ -187,6 +199,7 @@ fn compute(
         misses: FilterMisses::default(),
     };
     let requests = &revision.spec.container.host.device_requests;
+    let sandbox = revision.spec.container.sandbox_need();
     for (at, candidate) in nodes.list.iter().enumerate() {
         let place = NodeContext { node: candidate.node, services };
         let devices = || candidate.node.description.devices.iter().map(String::as_str);
@@ -196,6 +209,11 @@ fn compute(
             allowed.misses.constraints += 1;
         } else if !revision.supports_platform(candidate.node) {
             allowed.misses.platform += 1;
+        } else if let Some(need) =
+            sandbox.as_ref().filter(|need| !need.is_met_by(&candidate.node.description))
+        {
+            allowed.misses.missing_sandbox = need.to_string();
+            allowed.misses.sandbox += 1;
         } else if !requests.iter().all(|request| request.resolve(devices()).is_ok()) {
             allowed.misses.devices += 1;
         } else if let Some(plugin) =

@@ -77,6 +77,7 @@ pub struct ContainerDefaults {
     pub cgroupns_mode: Option<String>,
     pub ipc_mode: Option<String>,
     pub init: bool,
+    pub sandbox: crate::sandbox::SandboxSettings,
 }
 
 impl ContainerDefaults {

@@ -53,6 +53,7 @@ mod random_name;
 mod record;
 pub mod request_log;
 pub mod retained;
+pub mod sandbox;
 mod schedule;
 mod secret_or_config;
 mod security_options;

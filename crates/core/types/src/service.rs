@@ -185,10 +185,16 @@ impl Revision {
         wanted.is_empty() || wanted.iter().any(|item| node.description.platform.matches(item))
     }
 
-    /// `true` if a task may be on `node`, as far as constraints and platform go.
+    /// `true` if `node` has the user namespaces or the OCI runtime that the revision asks for.
+    #[must_use]
+    pub fn supports_sandbox(&self, node: &Node) -> bool {
+        self.spec.container.sandbox_need().is_none_or(|need| need.is_met_by(&node.description))
+    }
+
+    /// `true` if a task may be on `node`, as far as constraints, platform and sandbox go.
     #[must_use]
     pub fn allows(&self, node: &Node) -> bool {
-        self.constraints_match(node) && self.supports_platform(node)
+        self.constraints_match(node) && self.supports_platform(node) && self.supports_sandbox(node)
     }
 }
 

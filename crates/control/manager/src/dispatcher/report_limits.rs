@@ -32,6 +32,8 @@ pub(super) fn description(mut form: v1::NodeDescription) -> Option<v1::NodeDescr
     form.devices.truncate(limits::REPORTED_DEVICES_MAX);
     form.plugins.retain(|plugin| types::validate_plugin_name("", &plugin.name).is_ok());
     form.plugins.truncate(limits::PLUGINS_MAX * types::PluginKind::ALL.len());
+    form.runtimes.retain(|name| types::sandbox::is_valid_runtime_name(name));
+    form.runtimes.truncate(types::sandbox::RUNTIMES_MAX);
     form.volumes.take_if(|volumes| volumes.names.len() > limits::DESCRIBED_VOLUMES_MAX);
     if let Some(path) = &mut form.data_path {
         path.routes.truncate(limits::REPORTED_ROUTES_MAX);

@@ -24,6 +24,7 @@ impl ContainerSpec {
         }
         ImageName::parse(&self.image)?;
         validate_labels("--container-label", &self.labels)?;
+        self.validate_sandbox(level)?;
         for (field, list) in [
             ("--entrypoint", &self.command),
             ("args", &self.args),
