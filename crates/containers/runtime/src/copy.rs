@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use images::chunks::{ChunkReader, INPUT_CHUNKS_MAX, feed, stream_from_writer};
 use images::extract::extract;
+use images::id_shift::IdShift;
 use images::pack::{Subtree, write_subtree};
 use interfaces::runtime::{BoxStream, RuntimeError};
 use interfaces::runtime_errors::{blocking, invalid, refused};
@@ -21,6 +22,7 @@ use safefs::Root;
 use safefs::passwd::resolve_user;
 use shim::files;
 use shim::launch::LaunchRecord;
+use shim::userns::MappedRoot;
 use shim::view::{Access, FilesystemView, ViewScope};
 use tokio::sync::mpsc;
 
@@ -94,9 +96,13 @@ impl ContainerRuntime {
                     .map_err(|error| path.lookup_error(&container, &error))?;
                 check_writable(&view.root, &target)?;
                 let owner = if chown { container_user(&container, &view.root) } else { Ok(None) };
-                owner
-                    .and_then(|owner| extract(ChunkReader::new(receiver), &view.root, &base, owner))
-                    .map_err(|error| refused(step, error.to_string()))
+                let extracted = owner.and_then(|owner| {
+                    let is_mapped = view.first_id != 0;
+                    let _root = is_mapped.then(|| MappedRoot::assume(view.first_id)).transpose()?;
+                    let shift = IdShift(view.first_id);
+                    extract(ChunkReader::new(receiver), &view.root, &base, owner, shift)
+                });
+                extracted.map_err(|error| refused(step, error.to_string()))
             });
             let ((), unpacked) = tokio::join!(fed, unpacked);
             unpacked
@@ -114,7 +120,12 @@ impl ContainerRuntime {
         blocking("cannot access the container's filesystem", move || {
             let missing = |error| path.lookup_error(&container, &error);
             let root = view.root.subdir(&path.dir).map_err(missing)?;
-            let subtree = Subtree { root, from: path.name.clone(), top: path.top.clone() };
+            let subtree = Subtree {
+                root,
+                from: path.name.clone(),
+                top: path.top.clone(),
+                shift: IdShift(view.first_id),
+            };
             let facts = stat(&subtree).map_err(missing)?;
             Ok((view, subtree, facts))
         })

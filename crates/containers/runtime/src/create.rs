@@ -23,17 +23,18 @@ use shim::files;
 use shim::launch::{LaunchExtras, LaunchRecord, LeaseStop};
 use shim::oci::OciConfig;
 use types::last_copy::DeletionPermit;
+use types::sandbox::{Sandbox, SandboxConflict};
 use types::{ContainerSpec, VolumeOptions};
 
 use crate::cdi::CdiDevices;
 use crate::inspect::{DisplayInfo, TaskVolume};
 use crate::record::{ContainerRecord, Owner, RECORD_FILE};
+use crate::sandbox::rejection;
 use crate::spec::{
-    Isolation, MountPlan, MountSources, ProcessConfig, ResolvedSpec, SpecContext, build_spec,
-    resolve_process,
+    MountPlan, MountSources, ProcessConfig, ResolvedSpec, SpecContext, build_spec, resolve_process,
 };
 use crate::volume::recorded_volume;
-use crate::{Inner, etc_files, image_labels, kernel, seccomp};
+use crate::{Inner, etc_files, image_labels, seccomp};
 
 /// Creates the container unless it exists. Blocks.
 pub(crate) fn create(inner: &Arc<Inner>, config: &ContainerConfig) -> Result<(), RuntimeError> {
@@ -230,13 +231,16 @@ fn build_launch(
     record: &ContainerRecord,
     resolved: &ResolvedSpec,
 ) -> Result<LaunchRecord, RuntimeError> {
-    let filtered = Isolation::new(&config.spec)?.has_seccomp;
-    let seccomp = match filtered {
-        true => match custom_seccomp_profile(&config.spec) {
-            Some(profile) => custom_seccomp_filter(inner, profile, program.capabilities)?,
-            None => default_seccomp_filter(inner, program.capabilities)?,
-        },
-        false => PathBuf::new(),
+    let sandbox = inner.sandbox_of(&config.spec)?;
+    let seccomp = seccomp::files::filter_for(inner, &config.spec, sandbox, program.capabilities)?;
+    let (userns, runtime) = match sandbox {
+        Sandbox::Plain => (None, None),
+        // A hook runs as the host's root, who can't create files on idmapped mounts.
+        Sandbox::UserNamespace(_) if !resolved.config.hooks.is_empty() => {
+            return Err(rejection(SandboxConflict::with_userns("a CDI device with hooks")));
+        }
+        Sandbox::UserNamespace(pool) => (Some(pool), None),
+        Sandbox::Runtime(runtime) => (None, Some(runtime.clone())),
     };
     let log_attrs = config.log_driver.as_ref().filter(|driver| !driver.forwards()).map(|driver| {
         logs::line_attrs(driver, &crate::log_driver::metadata(record), &resolved.config.process.env)
@@ -270,6 +274,8 @@ fn build_launch(
                 signal: program.stop_signal,
                 grace_ms: config.spec.stop_grace().0,
             }),
+            userns,
+            runtime,
             ..LaunchExtras::default()
         },
     })
@@ -283,70 +289,6 @@ fn secret_variables(spec: &ContainerSpec, dir: &Path) -> Vec<(String, PathBuf)> 
     });
     variables.collect()
 }
-
-/// Returns the path of the compiled filter for these capabilities, and compiles it on first use.
-pub(crate) fn default_seccomp_filter(
-    inner: &Inner,
-    capabilities: u64,
-) -> Result<PathBuf, RuntimeError> {
-    let mut filters = inner.seccomp_filters.lock();
-    if let Some(path) = filters.get(&capabilities) {
-        return Ok(path.clone());
-    }
-    let path = save_filter(inner, &seccomp::compile(machine()?, capabilities))?;
-    filters.insert(capabilities, path.clone());
-    Ok(path)
-}
-
-fn custom_seccomp_profile(spec: &ContainerSpec) -> Option<&[u8]> {
-    let own = spec.privileges.as_ref().filter(|own| own.seccomp_mode == "custom")?;
-    Some(&own.seccomp_profile)
-}
-
-/// Compiles a service's own seccomp profile.
-fn custom_seccomp_filter(
-    inner: &Inner,
-    text: &[u8],
-    capabilities: u64,
-) -> Result<PathBuf, RuntimeError> {
-    let host = seccomp::profile::CompileTarget {
-        machine: machine()?,
-        capabilities,
-        kernel: kernel::release(),
-    };
-    let compiled = seccomp::profile::compile(text, host);
-    let compiled = compiled
-        .map_err(|problem| invalid("--security-opt", format!("seccomp profile: {problem}")))?;
-    if compiled.len() > INSTRUCTIONS_MAX {
-        return Err(invalid("--security-opt", "seccomp profile: it has too many rules"));
-    }
-    // Replicas with the same profile would otherwise write the same temporary file at once.
-    let _saving = inner.seccomp_filters.lock();
-    save_filter(inner, &compiled)
-}
-
-fn machine() -> Result<seccomp::Architecture, RuntimeError> {
-    seccomp::Architecture::current().ok_or_else(|| {
-        refused(
-            "cannot compile the system call filter",
-            "this machine's architecture is not supported",
-        )
-    })
-}
-
-fn save_filter(inner: &Inner, program: &[seccomp::Instruction]) -> Result<PathBuf, RuntimeError> {
-    let bytes = seccomp::to_bytes(program);
-    // The name includes the content's digest, so a later release never uses an old filter.
-    let digest = registry::digest_of(&bytes);
-    let name = format!("{}.bpf", &digest["sha256:".len()..][..32]);
-    let path = inner.options.run_dir.join(crate::FILTERS_DIR).join(name);
-    safefs::write_atomic(&path, &bytes)
-        .map_err(io_failed("cannot write the system call filter", &path))?;
-    Ok(path)
-}
-
-/// The kernel's limit for one filter.
-const INSTRUCTIONS_MAX: usize = 4_096;
 
 fn write_directories(
     inner: &Inner,

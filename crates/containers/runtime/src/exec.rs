@@ -136,9 +136,14 @@ impl ContainerRuntime {
         user: &'a str,
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
-            let view = self
-                .open_view(&self.container(container)?, ViewScope::Mounts(Access::Read))
-                .await?;
+            let container = self.container(container)?;
+            let this = Arc::clone(&container);
+            let scope =
+                match blocking("cannot find the user", move || Ok(this.is_in_gvisor())).await? {
+                    true => ViewScope::Rootfs,
+                    false => ViewScope::Mounts(Access::Read),
+                };
+            let view = self.open_view(&container, scope).await?;
             let user = user.to_owned();
             blocking("cannot find the user", move || {
                 let mounted = view;
@@ -347,6 +352,7 @@ fn launch(
             secret_env,
             volatile: true,
             shims_group: whole.more.shims_group.clone(),
+            runtime: whole.more.runtime.clone(),
             ..LaunchExtras::default()
         },
         ..whole

@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 use images::chunks::stream_from_writer;
 use images::copies::FileContent;
 use images::diff;
+use images::id_shift::IdShift;
 use images::init_layer::LowerLayers;
 use images::pack::{Subtree, write_subtree};
 use interfaces::runtime::{BoxStream, RuntimeError};
@@ -66,9 +67,9 @@ impl ContainerRuntime {
         id: &'a str,
     ) -> BoxFuture<'a, Result<BoxStream<io::Result<Bytes>>, RuntimeError>> {
         Box::pin(async move {
-            let root = self.open_view(&self.container(id)?, ViewScope::Rootfs).await?.root;
-            let subtree =
-                check_archivable("cannot export the container", Subtree::whole(root)).await?;
+            let view = self.open_view(&self.container(id)?, ViewScope::Rootfs).await?;
+            let subtree = Subtree { shift: IdShift(view.first_id), ..Subtree::whole(view.root) };
+            let subtree = check_archivable("cannot export the container", subtree).await?;
             Ok(stream_from_writer(Box::new(move |out| write_subtree(subtree, out))))
         })
     }
@@ -165,6 +166,11 @@ fn open_running(
     scope: ViewScope,
     pid: u32,
 ) -> Result<FilesystemView, RuntimeError> {
+    if matches!(scope, ViewScope::Mounts(_)) && container.is_in_gvisor() {
+        let problem = "gVisor keeps its mounts to itself: use `exec` with tar, or stop it first";
+        return Err(refused(STEP, problem));
+    }
+
     let step = io_failed(STEP, &container.dir);
     let first = ProcessIdentity::observe(pid).map_err(&step)?;
     let view = FilesystemView::of_running(&container.dir, scope, pid).map_err(&step)?;

@@ -40,6 +40,7 @@ mod port_forward;
 mod processes;
 mod record;
 mod recovery;
+mod sandbox;
 pub mod seccomp;
 mod selinux;
 mod shim_binary;
@@ -148,6 +149,7 @@ struct Inner {
     images: ImageStore,
     storage_mode: StorageMode,
     is_storage_unusable: bool,
+    userns_problem: Option<String>,
     volumes: Arc<VolumeStore>,
     plugin_volumes: PluginVolumes,
     execs: ExecTable,
@@ -308,7 +310,7 @@ impl Inner {
             boot_id.clone(),
             private_dirs,
         );
-        Ok(Self {
+        let inner = Self {
             events,
             features: OnceLock::new(),
             volumes,
@@ -321,10 +323,12 @@ impl Inner {
             images,
             storage_mode,
             is_storage_unusable,
+            userns_problem: None,
             docker_log_links,
             containers,
             seccomp_filters: Mutex::default(),
-        })
+        };
+        Ok(Self { userns_problem: inner.probe_userns(), ..inner })
     }
 
     /// Reads the record of every container. A directory without a readable record is left over from

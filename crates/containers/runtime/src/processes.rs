@@ -10,7 +10,7 @@ use base::Timestamp;
 use clock::now_ms;
 use futures::future::BoxFuture;
 use interfaces::runtime::RuntimeError;
-use interfaces::runtime_errors::{blocking, invalid};
+use interfaces::runtime_errors::{blocking, invalid, refused};
 
 use crate::ContainerRuntime;
 
@@ -67,6 +67,11 @@ impl ContainerRuntime {
             let columns = parse_columns(options)?;
             let cgroups = self.inner.cgroups.clone();
             blocking("cannot list the container's processes", move || {
+                if container.is_in_gvisor() {
+                    let problem = "gVisor hides them from the host: use `exec` with ps";
+                    return Err(refused("cannot list the container's processes", problem));
+                }
+
                 let now = HostSnapshot::read();
                 let mut pids = cgroups.processes(&container.record.cgroup);
                 pids.sort_unstable();

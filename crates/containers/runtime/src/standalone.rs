@@ -16,10 +16,12 @@ use futures::future::BoxFuture;
 use interfaces::runtime::{ContainerConfig, RuntimeError};
 use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
 use registry::{ExecutionConfig, ImageConfig};
+use types::sandbox::{Sandbox, SandboxConflict};
 use types::{Labels, VolumeOptions};
 
 use crate::container::{Container, Phase};
 use crate::record::{SETTINGS_FILE, StandaloneRecord};
+use crate::sandbox::rejection;
 use crate::spec::{MountSources, ProcessConfig, resolve_process};
 use crate::volume::recorded_volume;
 use crate::{
@@ -55,6 +57,18 @@ pub struct StandaloneConfig {
     pub durable: bool,
     /// For a managed plugin, the directory that takes the place of an image.
     pub plugin_rootfs: Option<PathBuf>,
+}
+
+impl StandaloneConfig {
+    /// Fails if the container's sandbox can't honour its settings.
+    fn check_sandbox(&self, inner: &Inner) -> Result<(), RuntimeError> {
+        match inner.sandbox_of(&self.container.spec)? {
+            Sandbox::UserNamespace(_) if self.writable_cgroups => {
+                Err(rejection(SandboxConflict::with_userns("writable cgroups")))
+            }
+            _ => Ok(()),
+        }
+    }
 }
 
 /// A container's ID, and the settings that were saved with it.

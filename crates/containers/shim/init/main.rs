@@ -3,6 +3,9 @@
 //! It forwards signals to the command, reaps orphans, and exits with the command's exit code. It
 //! needs no C library, so it runs in any image. It starts with all signals blocked, and with a
 //! socket that holds the command's PID. The command waits until that socket is closed.
+//!
+//! Another OCI runtime can start only one process. The program then gets arguments, and starts the
+//! command itself: first come the paths to try, then an empty argument, and then the command.
 
 #![no_std]
 #![no_main]
@@ -11,8 +14,13 @@ use core::arch::{asm, naked_asm};
 
 const COMMAND_SOCKET: usize = 3;
 const NOT_STARTED: usize = 125;
+const NOT_EXECUTABLE: usize = 126;
+const NOT_FOUND: usize = 127;
 const SIGCHLD: isize = 17;
+const ENOENT: isize = 2;
 const EINTR: isize = 4;
+const SIG_SETMASK: usize = 2;
+const TIOCSPGRP: usize = 0x5410;
 const WNOHANG: usize = 1;
 const PR_SET_NAME: usize = 15;
 const ANY_CHILD: usize = usize::MAX;
@@ -23,7 +31,14 @@ const fn number(x86_64: usize, aarch64: usize) -> usize {
 }
 
 const READ: usize = number(0, 63);
+const WRITE: usize = number(1, 64);
 const CLOSE: usize = number(3, 57);
+const RT_SIGPROCMASK: usize = number(14, 135);
+const IOCTL: usize = number(16, 29);
+const GETPID: usize = number(39, 172);
+const CLONE: usize = number(56, 220);
+const EXECVE: usize = number(59, 221);
+const SETPGID: usize = number(109, 154);
 const WAIT4: usize = number(61, 260);
 const KILL: usize = number(62, 129);
 const RT_SIGTIMEDWAIT: usize = number(128, 137);
@@ -35,21 +50,30 @@ const EXIT_GROUP: usize = number(231, 94);
 extern "C" fn _start() -> ! {
     // A call gives the stack the alignment that compiled code expects.
     #[cfg(target_arch = "x86_64")]
-    naked_asm!("call {}", sym main);
+    naked_asm!("mov rdi, rsp", "call {}", sym main);
     #[cfg(target_arch = "aarch64")]
-    naked_asm!("bl {}", sym main);
+    naked_asm!("mov x0, sp", "bl {}", sym main);
 }
 
-extern "C" fn main() -> ! {
+/// `stack` has the number of arguments, then their pointers and a null, and then the variables.
+extern "C" fn main(stack: *const usize) -> ! {
     let mut command = 0_i32;
     let all_signals = u64::MAX;
     // SAFETY: each pointer refers to a live value of the size that the call expects.
     unsafe {
         syscall(PRCTL, [PR_SET_NAME, c"shoal-init".as_ptr() as usize, 0, 0]);
-        if syscall(READ, [COMMAND_SOCKET, &raw mut command as usize, 4, 0]) != 4 {
+        if *stack > 1 {
+            syscall(RT_SIGPROCMASK, [SIG_SETMASK, &raw const all_signals as usize, 0, 8]);
+            match syscall(CLONE, [SIGCHLD as usize, 0, 0, 0]) {
+                0 => execute(stack.add(2), stack.add(*stack + 2)),
+                pid @ 1.. => command = pid as i32,
+                _ => exit(NOT_STARTED),
+            }
+        } else if syscall(READ, [COMMAND_SOCKET, &raw mut command as usize, 4, 0]) == 4 {
+            syscall(CLOSE, [COMMAND_SOCKET, 0, 0, 0]);
+        } else {
             exit(NOT_STARTED);
         }
-        syscall(CLOSE, [COMMAND_SOCKET, 0, 0, 0]);
         loop {
             match syscall(RT_SIGTIMEDWAIT, [&raw const all_signals as usize, 0, 0, 8]) {
                 SIGCHLD => reap(command),
@@ -59,6 +83,37 @@ extern "C" fn main() -> ! {
             }
         }
     }
+}
+
+/// Executes the command in its own process group, in the foreground if there is a terminal.
+///
+/// # Safety
+/// Both lists must end with a null, and `paths` must contain an empty string.
+unsafe fn execute(mut paths: *const usize, variables: *const usize) -> ! {
+    let no_signals = 0_u64;
+    let message = b"shoal-init: cannot execute the command\n";
+    let mut code = NOT_FOUND;
+    // SAFETY: the caller vouches for the lists, and the other pointers refer to live values.
+    unsafe {
+        let pid = syscall(GETPID, [0; 4]) as i32;
+        syscall(SETPGID, [0; 4]);
+        syscall(IOCTL, [0, TIOCSPGRP, &raw const pid as usize, 0]);
+        syscall(RT_SIGPROCMASK, [SIG_SETMASK, &raw const no_signals as usize, 0, 8]);
+
+        let mut separator = paths;
+        while *(*separator as *const u8) != 0 {
+            separator = separator.add(1);
+        }
+        while paths != separator {
+            let arguments = [*paths, separator.add(1) as usize, variables as usize, 0];
+            if syscall(EXECVE, arguments) != -ENOENT {
+                code = NOT_EXECUTABLE;
+            }
+            paths = paths.add(1);
+        }
+        syscall(WRITE, [2, message.as_ptr() as usize, message.len(), 0]);
+    }
+    exit(code)
 }
 
 /// Reaps all children that have exited, and exits too if the command is among them.

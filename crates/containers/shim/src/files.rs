@@ -24,6 +24,10 @@ pub const SHM: &str = "shm";
 pub const SHIM_LOG: &str = "shim.log";
 /// Mount point of the root filesystem, in the shim's mount namespace only.
 pub const ROOTFS: &str = "rootfs";
+/// Mount point of the idmapped mounts, in the shim's mount namespace only.
+pub const MAPPED: &str = "mapped";
+/// Mount point of another OCI runtime's bundle and state, in the shim's mount namespace only.
+pub const BUNDLE: &str = "bundle";
 /// A plain copy of the container's layers. If it exists, it is mounted instead of an overlay.
 pub const COPY: &str = "copy";
 /// The file system image of a writable layer that has a size limit.

@@ -5,6 +5,7 @@
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use types::sandbox::{IdPool, OciRuntime};
 
 use crate::process::ProcessIdentity;
 
@@ -21,7 +22,8 @@ pub struct LaunchRecord {
     pub layers_dir: PathBuf,
     /// Layers relative to `layers_dir`, lowest first.
     pub layers: Vec<String>,
-    /// The compiled seccomp filter. If it is empty, every call is allowed.
+    /// The compiled seccomp filter, or for another runtime its OCI form. If it is empty, every call
+    /// is allowed.
     pub seccomp: PathBuf,
     /// Bit set of the capabilities the container may have.
     pub capabilities: u64,
@@ -39,6 +41,14 @@ pub struct LaunchRecord {
     pub log_files: u32,
     #[serde(flatten)]
     pub more: LaunchExtras,
+}
+
+impl LaunchRecord {
+    /// Returns the cgroup that the shim moves into.
+    pub(crate) fn shims_group(&self) -> Option<PathBuf> {
+        let beside = || self.cgroup.parent().map(|parent| parent.join(crate::SHIMS_CGROUP));
+        self.more.shims_group.clone().or_else(beside)
+    }
 }
 
 /// Launch settings that shims of the first release do not know.
@@ -92,6 +102,12 @@ pub struct LaunchExtras {
     /// The init process of the container whose `/dev/shm` is mounted at [`crate::files::SHM`].
     #[serde(skip_serializing_if = "is_default")]
     pub shm_of: Option<ProcessIdentity>,
+    /// The container gets a user namespace with IDs from this pool.
+    #[serde(skip_serializing_if = "is_default")]
+    pub userns: Option<IdPool>,
+    /// The program that starts the process instead of the built-in executor.
+    #[serde(skip_serializing_if = "is_default")]
+    pub runtime: Option<OciRuntime>,
 }
 
 /// A volume that needs preparation before it is mounted.

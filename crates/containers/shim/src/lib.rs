@@ -30,9 +30,11 @@ pub mod process;
 pub mod proto;
 mod secret_env;
 pub mod secrets;
+pub mod userns;
 pub mod view;
 
 mod device;
+mod external;
 mod quota;
 mod rootfs;
 mod start;

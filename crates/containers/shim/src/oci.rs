@@ -161,6 +161,11 @@ pub struct Linux {
     #[serde(default)]
     pub cgroups_path: PathBuf,
     pub namespaces: Vec<Namespace>,
+    /// These describe the user namespace, which must exist already.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub uid_mappings: Vec<IdMapping>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gid_mappings: Vec<IdMapping>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<Device>,
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -191,6 +196,18 @@ pub enum NamespaceKind {
     Mount,
     Network,
     Cgroup,
+    User,
+}
+
+/// A range of a user namespace's IDs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct IdMapping {
+    #[serde(rename = "containerID")]
+    pub container: u32,
+    #[serde(rename = "hostID")]
+    pub host: u32,
+    pub size: u32,
 }
 
 /// A device node of the container.
@@ -322,6 +339,24 @@ pub struct Pids {
 }
 
 impl Linux {
+    /// Returns the host ID of the container's root, if it has a user namespace.
+    #[must_use]
+    pub fn first_id(&self) -> Option<u32> {
+        self.uid_mappings.first().map(|mapping| mapping.host)
+    }
+
+    /// Returns the host's number for one of the container's users or groups, which share a range.
+    pub fn host_id(&self, id: u32) -> std::io::Result<u32> {
+        match self.uid_mappings.first() {
+            None => Ok(id),
+            Some(mapping) if id < mapping.size => Ok(mapping.host + id),
+            Some(mapping) => Err(std::io::Error::other(format!(
+                "the container's user namespace has no ID {id}: use one below {}",
+                mapping.size
+            ))),
+        }
+    }
+
     /// Returns the namespace of this kind, or `None` if it is the host's.
     #[must_use]
     pub fn namespace(&self, kind: NamespaceKind) -> Option<&Namespace> {
@@ -332,5 +367,13 @@ impl Linux {
     #[must_use]
     pub fn creates(&self, kind: NamespaceKind) -> bool {
         self.namespace(kind).is_some_and(|namespace| namespace.path.is_none())
+    }
+}
+
+impl OciConfig {
+    /// Returns the host's numbers for the process's user and group.
+    pub fn host_user(&self) -> std::io::Result<(u32, u32)> {
+        let user = &self.process.user;
+        Ok((self.linux.host_id(user.uid)?, self.linux.host_id(user.gid)?))
     }
 }

@@ -35,6 +35,15 @@ pub fn boot_id() -> io::Result<String> {
     Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
 }
 
+/// Returns the PID of a process's parent. For a container's first process, that is its shim.
+pub(crate) fn parent_of(pid: u32) -> io::Result<u32> {
+    // The kernel escapes line breaks in the process's name, but not invalid UTF-8.
+    let status = fs::read(format!("/proc/{pid}/status"))?;
+    let status = String::from_utf8_lossy(&status);
+    let parent = status.lines().find_map(|line| line.strip_prefix("PPid:")?.trim().parse().ok());
+    parent.ok_or_else(|| io::Error::other("cannot find the container's shim"))
+}
+
 /// Returns a process's start time in clock ticks since boot. Fails if it is gone or a zombie.
 fn start_ticks(pid: u32) -> io::Result<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;

@@ -23,9 +23,13 @@ pub(crate) fn mount_root(launch: &LaunchRecord, own: &Path, dir: &Path) -> io::R
     if !copy.try_exists()? {
         return mount_overlay(launch, own, dir);
     }
+    bind_copy(&copy, dir)
+}
 
+/// Mounts a plain copy of the layers on `dir/rootfs`.
+pub(crate) fn bind_copy(copy: &Path, dir: &Path) -> io::Result<PathBuf> {
     let rootfs = dir.join(crate::files::ROOTFS);
-    mount(Some(&copy), &rootfs, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
+    mount(Some(copy), &rootfs, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
 
     // An overlay doesn't inherit these from the data directory either.
     let cleared = MsFlags::MS_NOEXEC | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
@@ -38,7 +42,7 @@ pub(crate) fn mount_root(launch: &LaunchRecord, own: &Path, dir: &Path) -> io::R
 /// `volatile` avoids a sync of the whole file system at unmount. Use it only for a layer that is
 /// removed with its container: after any write error on the disk, every sync in such a mount fails
 /// and new mounts are refused (`Documentation/filesystems/overlayfs.rst`, "Volatile mount").
-fn mount_overlay(launch: &LaunchRecord, own: &Path, dir: &Path) -> io::Result<PathBuf> {
+pub(crate) fn mount_overlay(launch: &LaunchRecord, own: &Path, dir: &Path) -> io::Result<PathBuf> {
     std::env::set_current_dir(&launch.layers_dir)?;
     let rootfs = dir.join(crate::files::ROOTFS);
     let lower: Vec<&str> = launch.layers.iter().rev().map(String::as_str).collect();

@@ -27,16 +27,13 @@ pub(crate) fn read(launch: &LaunchExtras) -> io::Result<Vec<String>> {
 
 /// An exec has its own shim, but the files are mounted only for the container's parent.
 fn path_in_shim_of(container: u32, path: &Path) -> io::Result<PathBuf> {
-    // The kernel escapes line breaks in the process's name, but not invalid UTF-8.
-    let status = fs::read(format!("/proc/{container}/status"))?;
-    let status = String::from_utf8_lossy(&status);
-    let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"));
-    let (Some(parent), Some(dir), Some(file)) = (parent, path.parent(), path.file_name()) else {
+    let shim = crate::process::parent_of(container)?;
+    let (Some(dir), Some(file)) = (path.parent(), path.file_name()) else {
         return Err(io::Error::other("cannot find the container's shim"));
     };
 
     // An absolute symbolic link would lead back into this process's mount namespace.
-    let mut inside = std::ffi::OsString::from(format!("/proc/{}/root", parent.trim()));
+    let mut inside = std::ffi::OsString::from(format!("/proc/{shim}/root"));
     inside.push(fs::canonicalize(dir)?.join(file));
     Ok(inside.into())
 }

@@ -21,26 +21,31 @@ pub fn path(dir: &Path, number: u32) -> PathBuf {
     dir.join(DIR).join(number.to_string())
 }
 
+/// Mounts a file system that only root can enter, and that never reaches a disk.
+pub(crate) fn mount_memory(target: &Path) -> io::Result<()> {
+    fs::create_dir_all(target)?;
+    // The container's mounts inherit these flags, and a config may be a script.
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    let attempt = |kind: &str, data: &str| mount(Some(kind), target, Some(kind), flags, Some(data));
+    // Linux 6.4 can keep a tmpfs out of swap; before, only ramfs stays out of it.
+    Ok(attempt("tmpfs", "mode=700,noswap").or_else(|_| attempt("ramfs", "mode=700"))?)
+}
+
 /// Receives secrets and configs from the daemon.
 #[derive(Default)]
 pub(crate) struct SecretReceiver {
     dir: PathBuf,
     partial: Vec<FileChunk>,
     whole: u32,
+    /// The host ID of the container's root.
+    first_id: u32,
 }
 
 impl SecretReceiver {
     /// Mounts the memory file system.
-    pub(crate) fn prepare(dir: &Path) -> io::Result<Self> {
-        let target = dir.join(DIR);
-        fs::create_dir_all(&target)?;
-        // The container's mounts inherit these flags, and a config may be a script.
-        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-        let attempt =
-            |kind: &str, data: &str| mount(Some(kind), &target, Some(kind), flags, Some(data));
-        // Linux 6.4 can keep a tmpfs out of swap; before, only ramfs stays out of it.
-        attempt("tmpfs", "mode=700,noswap").or_else(|_| attempt("ramfs", "mode=700"))?;
-        Ok(Self { dir: dir.to_owned(), ..Self::default() })
+    pub(crate) fn prepare(dir: &Path, first_id: u32) -> io::Result<Self> {
+        mount_memory(&dir.join(DIR))?;
+        Ok(Self { dir: dir.to_owned(), first_id, ..Self::default() })
     }
 
     /// The number of files that have been received completely.
@@ -77,7 +82,8 @@ impl SecretReceiver {
             OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path)?;
         file.write_all_at(&chunk.bytes, 0)?;
         file.set_len(chunk.bytes.len() as u64)?;
-        fchown(&file, Some(chunk.uid), Some(chunk.gid))?;
+        let [uid, gid] = [chunk.uid, chunk.gid].map(|id| Some(id.saturating_add(self.first_id)));
+        fchown(&file, uid, gid)?;
         file.set_permissions(fs::Permissions::from_mode(chunk.mode))
     }
 }

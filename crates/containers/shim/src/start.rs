@@ -14,15 +14,17 @@ use safefs::passwd::{ResolvedUser, resolve_user};
 
 use crate::cgroup::Cgroups;
 use crate::executor::{self, NOT_STARTED, SpawnError, SpawnRequest};
+use crate::external::{self, ExternalRuntime};
 use crate::files;
 use crate::launch::LaunchRecord;
-use crate::oci::{self, Capabilities, OciConfig};
+use crate::oci::{Capabilities, DeviceRule, OciConfig};
 use crate::open_files;
 use crate::process::ProcessIdentity;
 use crate::proto::FailureKind;
 use crate::quota::{self, Access};
 use crate::rootfs::mount_root;
 use crate::sys::{self, check};
+use crate::userns::{MappedMounts, MappedRoot, UserNamespace};
 use crate::volumes;
 
 /// A process that has been executed.
@@ -32,6 +34,7 @@ pub(crate) struct RunningProcess {
     /// The configuration that it runs with. A health check uses the same with another command.
     pub(crate) config: OciConfig,
     pub(crate) filter: Vec<libc::sock_filter>,
+    pub(crate) runtime: Option<ExternalRuntime>,
 }
 
 /// The shim's ends of the process's streams. With a terminal, one descriptor serves all three.
@@ -91,6 +94,7 @@ impl From<SpawnError> for StartFailure {
 pub(crate) fn start(
     dir: &Path,
     launch: &LaunchRecord,
+    userns: Option<&UserNamespace>,
     cgroups: &Cgroups,
 ) -> Result<RunningProcess, StartFailure> {
     let step = |name| move |error: io::Error| StartFailure::step(name, &error);
@@ -98,20 +102,55 @@ pub(crate) fn start(
         let (config, process) = complete_exec_config(dir, launch, container)?;
         return execute(launch, config, Some(process), cgroups).map_err(StartFailure::for_exec);
     }
-    let rootfs = quota::open(dir, Access::Write)
-        .and_then(|own| mount_root(launch, &own, dir))
-        .map_err(step("cannot mount the root filesystem"))?;
-    volumes::mount_images(dir, &launch.layers_dir, &launch.more.images)
-        .map_err(step("cannot mount an image"))?;
-    let config = complete_config(dir, launch, &rootfs)?;
+    let config = prepare_files(dir, launch, userns)?;
+    // Later execs need this file. It isn't synced, because a crash loses the container too.
+    serde_json::to_vec(&config)
+        .map_err(io::Error::from)
+        .and_then(|bytes| std::fs::write(dir.join(files::CONFIG), bytes))
+        .map_err(step("cannot write the configuration"))?;
+
+    let mut resources = config.linux.resources.clone();
+    if launch.more.runtime.is_some() {
+        // The runtime sets the device rules. Its own helpers may need other devices until then.
+        resources.devices =
+            vec![DeviceRule { allow: true, access: "rwm".into(), ..<_>::default() }];
+    }
     cgroups
-        .create(&launch.cgroup, &config.linux.resources)
+        .create(&launch.cgroup, &resources)
         .map_err(step("cannot create the container's cgroup"))?;
     if !launch.more.donors.iter().all(ProcessIdentity::is_alive) {
         let message = "a container whose namespaces it joins is no longer running".to_owned();
         return Err(StartFailure::new(FailureKind::Other, message));
     }
     execute(launch, config, None, cgroups)
+}
+
+/// Mounts the container's files, and returns its final configuration.
+fn prepare_files(
+    dir: &Path,
+    launch: &LaunchRecord,
+    userns: Option<&UserNamespace>,
+) -> Result<OciConfig, StartFailure> {
+    let step = |name| move |error: io::Error| StartFailure::step(name, &error);
+    let root_step = step("cannot mount the root filesystem");
+    let own = quota::open(dir, Access::Write).map_err(root_step)?;
+    let mut config = read_spec(dir)?;
+    let Some(userns) = userns else {
+        let rootfs = mount_root(launch, &own, dir).map_err(root_step)?;
+        volumes::mount_images(dir, &launch.layers_dir, &launch.more.images)
+            .map_err(step("cannot mount an image"))?;
+        return complete_config(config, launch, &rootfs, None);
+    };
+
+    userns.add_to(&mut config.linux);
+    let mut mounts = MappedMounts::prepare(userns, dir).map_err(root_step)?;
+    let _root = MappedRoot::assume(userns.first_id()).map_err(root_step)?;
+    let rootfs = mounts.mount_root(launch, &own).map_err(root_step)?;
+    mounts.mount_images(launch).map_err(step("cannot mount an image"))?;
+
+    let mut config = complete_config(config, launch, &rootfs, Some(&mounts))?;
+    mounts.rewrite(launch, &mut config).map_err(step("cannot map the owners of a mount"))?;
+    Ok(config)
 }
 
 fn execute(
@@ -127,16 +166,22 @@ fn execute(
     let (streams, stdio) = match config.process.terminal {
         true => (None, None),
         false => {
-            let (streams, stdio) = create_pipes(&config.process.user, launch.more.stdin)
+            let (streams, stdio) = create_pipes(&config, launch.more.stdin)
                 .map_err(step("cannot create the process's pipes"))?;
             (Some(streams), Some(stdio))
         }
     };
-    let filter =
-        read_filter(&launch.seccomp).map_err(step("cannot read the system call filter"))?;
+    let runtime = ExternalRuntime::of(launch, &config);
+    let filter = match runtime {
+        Some(_) => Vec::new(),
+        None => read_filter(&launch.seccomp).map_err(step("cannot read the system call filter"))?,
+    };
     let init = launch.more.init;
     let mut job = SpawnRequest { config, filter, join, streams, dies_with_parent: true, init };
-    let started = executor::spawn(&job, cgroups)?;
+    let started = match &runtime {
+        Some(runtime) => runtime.spawn(launch, &mut job, cgroups)?,
+        None => executor::spawn(&job, cgroups)?,
+    };
     job.streams = None;
     let stdio = match started.terminal {
         None => stdio.ok_or_else(|| {
@@ -148,7 +193,7 @@ fn execute(
             StdioFds { stdin: Some(stdin), stdout: master, stderr: None, terminal: true }
         }
     };
-    Ok(RunningProcess { pid: started.pid, stdio, config: job.config, filter: job.filter })
+    Ok(RunningProcess { pid: started.pid, stdio, config: job.config, filter: job.filter, runtime })
 }
 
 /// Returns the configuration of an exec process, and the container's init process.
@@ -165,10 +210,16 @@ fn complete_exec_config(
         let message = "the container is no longer running".to_owned();
         return Err(StartFailure::new(FailureKind::Other, message));
     }
-    let root = Root::open(&PathBuf::from(format!("/proc/{}/root", container.pid)))
-        .map_err(step("cannot open the container's root"))?;
     let mut config = read_spec(dir)?;
-    let user = find_user(&root, launch)?;
+    let mut root = PathBuf::from(format!("/proc/{}/root", container.pid));
+    if let Some(runtime) = &launch.more.runtime {
+        external::join_shim_of(container.pid).map_err(step("cannot find the runtime's state"))?;
+        if runtime.is_gvisor {
+            root.clone_from(&config.root.path);
+        }
+    }
+    let root = Root::open(&root).map_err(step("cannot open the container's root"))?;
+    let user = find_user(&root, launch, &config)?;
     let process_config = &mut config.process;
     set_home(&mut process_config.env, &user);
     process_config.user.uid = user.uid;
@@ -184,31 +235,42 @@ fn read_spec(dir: &Path) -> Result<OciConfig, StartFailure> {
         .map_err(|error| StartFailure::step("cannot read the configuration", &error))
 }
 
-fn find_user(root: &Root, launch: &LaunchRecord) -> Result<ResolvedUser, StartFailure> {
+fn find_user(
+    root: &Root,
+    launch: &LaunchRecord,
+    config: &OciConfig,
+) -> Result<ResolvedUser, StartFailure> {
     let text = |path: &str| {
         let text = root.read_text(Path::new(path));
         let text =
             text.map_err(|error| StartFailure::step("cannot read the image's users", &error))?;
         Ok::<_, StartFailure>(text.unwrap_or_default())
     };
-    resolve_user(&launch.user, &launch.groups, &text("etc/passwd")?, &text("etc/group")?)
-        .map_err(|error| StartFailure::new(FailureKind::User, error.to_string()))
+    let user =
+        resolve_user(&launch.user, &launch.groups, &text("etc/passwd")?, &text("etc/group")?)
+            .map_err(|error| StartFailure::new(FailureKind::User, error.to_string()))?;
+
+    let highest = user.groups.iter().fold(user.uid.max(user.gid), |id, group| id.max(*group));
+    match config.linux.host_id(highest) {
+        Ok(_) => Ok(user),
+        Err(error) => Err(StartFailure::new(FailureKind::User, error.to_string())),
+    }
 }
 
-/// Resolves the user in the image, creates the working directory, and saves the final configuration
-/// in the container's directory.
+/// Resolves the user in the image, and prepares the volumes and the working directory.
 fn complete_config(
-    dir: &Path,
+    mut config: OciConfig,
     launch: &LaunchRecord,
     rootfs: &Path,
+    mapped: Option<&MappedMounts<'_>>,
 ) -> Result<OciConfig, StartFailure> {
     let io_step = |name| move |error: io::Error| StartFailure::step(name, &error);
     let root = Root::open(rootfs).map_err(io_step("cannot open the root filesystem"))?;
-    let user = find_user(&root, launch)?;
-    let mut config = read_spec(dir)?;
-    volumes::prepare(&root, &launch.more.volumes).map_err(io_step("cannot prepare a volume"))?;
+    let user = find_user(&root, launch, &config)?;
+    volumes::prepare_mapped(&root, &launch.more.volumes, mapped)
+        .map_err(io_step("cannot prepare a volume"))?;
     create_directories(&root, &launch.directories)?;
-    create_workdir(&root, &config.process.cwd, &user)?;
+    create_workdir(&root, &config, &user)?;
     let process = &mut config.process;
     set_home(&mut process.env, &user);
     process.user.uid = user.uid;
@@ -219,11 +281,6 @@ fn complete_config(
     process.user.additional_gids.dedup();
     process.capabilities.get_or_insert_with(|| capabilities(launch.capabilities));
     open_files::apply_original(process);
-    // Later execs need this file. It isn't synced, because a crash loses the container too.
-    serde_json::to_vec(&config)
-        .map_err(io::Error::from)
-        .and_then(|bytes| std::fs::write(dir.join(files::CONFIG), bytes))
-        .map_err(io_step("cannot write the configuration"))?;
     Ok(config)
 }
 
@@ -269,11 +326,16 @@ pub(crate) fn prepare_workdir(
     launch: &LaunchRecord,
     config: &OciConfig,
 ) -> Result<(), StartFailure> {
-    create_workdir(root, &config.process.cwd, &find_user(root, launch)?)
+    create_workdir(root, config, &find_user(root, launch, config)?)
 }
 
 /// Creates a missing working directory and, unlike Docker, gives it to the user.
-fn create_workdir(root: &Root, path: &Path, user: &ResolvedUser) -> Result<(), StartFailure> {
+fn create_workdir(
+    root: &Root,
+    config: &OciConfig,
+    user: &ResolvedUser,
+) -> Result<(), StartFailure> {
+    let path = &config.process.cwd;
     let flags = OFlag::O_PATH | OFlag::O_DIRECTORY;
     let failed = |error: io::Error| {
         let message = format!("working directory {}: {error}", path.display());
@@ -285,13 +347,15 @@ fn create_workdir(root: &Root, path: &Path, user: &ResolvedUser) -> Result<(), S
         Err(error) => return Err(failed(error)),
     }
     let created = root.open_or_create_dir(path).map_err(failed)?;
-    safefs::set_owner(&created, user.uid, user.gid).map_err(failed)
+    let on_host = |id| config.linux.host_id(id).map_err(failed);
+    safefs::set_owner(&created, on_host(user.uid)?, on_host(user.gid)?).map_err(failed)
 }
 
 /// Creates the process's stdin, stdout and stderr, and the shim's ends of them. The user owns its
 /// ends, so that it can reopen `/dev/stdout`.
-fn create_pipes(user: &oci::OciUser, open_stdin: bool) -> io::Result<([OwnedFd; 3], StdioFds)> {
-    let own = |fd: &OwnedFd| safefs::set_owner(fd, user.uid, user.gid);
+fn create_pipes(config: &OciConfig, open_stdin: bool) -> io::Result<([OwnedFd; 3], StdioFds)> {
+    let (uid, gid) = config.host_user()?;
+    let own = |fd: &OwnedFd| safefs::set_owner(fd, uid, gid);
     let make = || -> io::Result<(OwnedFd, OwnedFd)> {
         let (reader, writer) = pipe2(OFlag::O_CLOEXEC)?;
         own(&writer)?;

@@ -163,8 +163,17 @@ const AT_RECURSIVE: libc::c_int = 0x8000;
 /// Makes a mount and its submounts read-only.
 pub(crate) fn set_recursive_read_only(target: &OwnedFd) -> io::Result<()> {
     const ATTRIBUTE_READ_ONLY: u64 = 1;
-    // The kernel's structure: attributes to set, to clear, propagation, user namespace.
-    let attributes = [ATTRIBUTE_READ_ONLY, 0, 0, 0];
+    set_mount_attributes(target, [ATTRIBUTE_READ_ONLY, 0, 0, 0])
+}
+
+/// Makes a detached mount and its submounts show owners as a user namespace maps them.
+pub(crate) fn map_ids(copy: &OwnedFd, user_namespace: RawFd) -> io::Result<()> {
+    const ATTRIBUTE_IDMAP: u64 = 0x10_0000;
+    set_mount_attributes(copy, [ATTRIBUTE_IDMAP, 0, 0, user_namespace as u64])
+}
+
+/// Takes the kernel's structure: attributes to set, to clear, propagation, user namespace.
+fn set_mount_attributes(target: &OwnedFd, attributes: [u64; 4]) -> io::Result<()> {
     let fd = target.as_raw_fd();
     let flags = libc::AT_EMPTY_PATH | AT_RECURSIVE;
     // SAFETY: the path is an empty C string, and the structure is live and of the size given.
@@ -172,6 +181,20 @@ pub(crate) fn set_recursive_read_only(target: &OwnedFd) -> io::Result<()> {
         libc::syscall(libc::SYS_mount_setattr, fd, c"".as_ptr(), flags, attributes.as_ptr(), 32)
     };
     check(result as libc::c_int)
+}
+
+/// Makes all of this thread's permitted capabilities effective.
+pub(crate) fn raise_capabilities() -> io::Result<()> {
+    // Version 3 of the interface, for the calling thread.
+    let mut header: [u32; 2] = [0x2008_0522, 0];
+    // Two halves, each with the effective, permitted and inheritable set.
+    let mut sets = [[0_u32; 3]; 2];
+    // SAFETY: both arrays have the kernel's layout, and live for the call.
+    check(unsafe { libc::syscall(libc::SYS_capget, &raw mut header, &raw mut sets) } as i32)?;
+
+    sets.iter_mut().for_each(|half| half[0] = half[1]);
+    // SAFETY: as above.
+    check(unsafe { libc::syscall(libc::SYS_capset, &raw mut header, &raw const sets) } as i32)
 }
 
 /// prctl with one number.

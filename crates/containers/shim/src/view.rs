@@ -35,6 +35,8 @@ pub enum ViewScope {
 #[derive(Debug)]
 pub struct FilesystemView {
     pub root: Root,
+    /// If the view is idmapped, the host ID of the container's root. Otherwise zero.
+    pub first_id: u32,
     /// Keeps the mounts below the root alive.
     _namespace: Option<File>,
     /// Dropped after the mounts.
@@ -52,7 +54,7 @@ impl FilesystemView {
 
     /// Shows a directory that needs no mounts.
     pub fn of_directory(dir: &Path) -> io::Result<Self> {
-        Ok(Self { root: Root::open(dir)?, _namespace: None, _held: None })
+        Ok(Self { root: Root::open(dir)?, first_id: 0, _namespace: None, _held: None })
     }
 
     /// Keeps `value` alive for as long as the view's mounts exist.
@@ -74,6 +76,7 @@ impl FilesystemView {
             let root = Root::open(&mount()?)?;
             Ok(Self {
                 root,
+                first_id: 0,
                 _namespace: Some(File::open("/proc/thread-self/ns/mnt")?),
                 _held: None,
             })
@@ -91,20 +94,34 @@ impl FilesystemView {
             }
             ViewScope::Layer => return Self::of_stopped(dir, scope),
         };
+        let first_id = match scope {
+            ViewScope::Layer => 0,
+            _ => first_id_of(dir)?,
+        };
         let Some(below) = below else {
             let root = Root::open(Path::new(&format!("/proc/{pid}/root")))?;
             return Ok(Self {
                 root,
+                first_id,
                 _namespace: Some(File::open(format!("/proc/{pid}/ns/mnt"))?),
                 _held: None,
             });
         };
-        let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-        let shim = status.lines().find_map(|line| line.strip_prefix("PPid:"));
-        let shim = shim.ok_or(io::ErrorKind::NotFound)?.trim();
+        let shim = crate::process::parent_of(pid)?;
         let root = Root::open(Path::new(&format!("/proc/{shim}/root")))?.subdir(&below)?;
-        Ok(Self { root, _namespace: None, _held: None })
+        Ok(Self { root, first_id, _namespace: None, _held: None })
     }
+}
+
+/// Returns the host ID of a running container's root.
+fn first_id_of(dir: &Path) -> io::Result<u32> {
+    // The shims of older releases have no such directory, and may have written other fields.
+    if !dir.join(files::MAPPED).try_exists()? {
+        return Ok(0);
+    }
+    let config: OciConfig =
+        safefs::read_record(&dir.join(files::CONFIG))?.ok_or(io::ErrorKind::NotFound)?;
+    Ok(config.linux.first_id().unwrap_or(0))
 }
 
 /// Fills the empty volumes of `launch` with the files that its layers have at their targets.

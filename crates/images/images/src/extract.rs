@@ -17,6 +17,7 @@ use safefs::Root;
 
 use crate::compression::decompress;
 use crate::disk_space::SpaceBudget;
+use crate::id_shift::IdShift;
 use crate::metadata::{FileMetadata, find_at, is_dir, remove, set_modified};
 use crate::tar::{EntryKind, TarEntry, TarReader};
 use crate::unpack::{attributes, clean_path, create, invalid_data, is_skipped_device, modified};
@@ -28,9 +29,10 @@ pub fn extract(
     root: &Root,
     base: &Path,
     owner: Option<(u32, u32)>,
+    shift: IdShift,
 ) -> io::Result<()> {
     let prepare = |into: &FileLocation, entry: &mut TarEntry, path: &Path| into.check(entry, path);
-    extract_with(archive, (root, base), owner, prepare).map_err(name_truncation)
+    extract_with(archive, (root, base), (owner, shift), prepare).map_err(name_truncation)
 }
 
 /// Extracts an archive as `ADD` does: each entry replaces whatever has its name, except that
@@ -46,7 +48,8 @@ pub fn unpack_archive(archive: &Path, dir: &Path, owner: Option<(u32, u32)>) -> 
             _ => remove(&into.parent, &into.name),
         }
     };
-    extract_with(File::open(archive)?, (&Root::open(dir)?, Path::new("")), owner, clear)
+    let ownership = (owner, IdShift::default());
+    extract_with(File::open(archive)?, (&Root::open(dir)?, Path::new("")), ownership, clear)
         .map_err(name_truncation)
 }
 
@@ -73,15 +76,23 @@ pub fn is_archive(path: &Path) -> bool {
 fn extract_with(
     archive: impl Read + 'static,
     (root, base): (&Root, &Path),
-    owner: Option<(u32, u32)>,
+    (owner, shift): (Option<(u32, u32)>, IdShift),
     mut clear: impl FnMut(&FileLocation, &mut TarEntry, &Path) -> io::Result<()>,
 ) -> io::Result<()> {
+    let metadata_of = |entry: &TarEntry| -> io::Result<FileMetadata> {
+        let mut metadata = attributes(entry);
+        (metadata.uid, metadata.gid) = owner.unwrap_or((metadata.uid, metadata.gid));
+        shift.to_host(&mut metadata).map(|()| metadata)
+    };
+
     let mut reader = TarReader::new(decompress(archive)?);
     // Set last, because creating files in a directory changes its times.
     let mut times = BTreeMap::new();
     let mut skipped: BTreeSet<PathBuf> = BTreeSet::new();
     while let Some(mut entry) = reader.next()? {
         let Some(path) = entry_path(base, &entry.path)? else { continue };
+        // An impossible owner must fail before the entry replaces a file.
+        metadata_of(&entry)?;
         let into = FileLocation::open(root, &path)?;
         clear(&into, &mut entry, &path)?;
 
@@ -93,8 +104,7 @@ fn extract_with(
         }
         skipped.remove(&path);
 
-        let mut attributes: FileMetadata = attributes(&entry);
-        (attributes.uid, attributes.gid) = owner.unwrap_or((attributes.uid, attributes.gid));
+        let attributes = metadata_of(&entry)?;
         if entry.kind == EntryKind::HardLink {
             attributes.write_to_linked(&create_hard_link(root, base, &into, &entry)?)?;
             continue;

@@ -55,5 +55,5 @@ pub fn image_reference(text: &str) {
 /// Extracts the bytes as an archive into the tree at `root`.
 pub fn extract_archive(bytes: &[u8], root: &Path) {
     let root = safefs::Root::open(root).expect("the folder is there");
-    drop(extract(std::io::Cursor::new(bytes.to_vec()), &root, Path::new(""), None));
+    drop(extract(std::io::Cursor::new(bytes.to_vec()), &root, Path::new(""), None, <_>::default()));
 }

@@ -25,6 +25,7 @@ pub mod extract;
 #[doc(hidden)]
 pub mod fuzzing;
 mod gc;
+pub mod id_shift;
 mod image;
 pub mod init_layer;
 mod layer_stack;

@@ -17,6 +17,7 @@ use nix::sys::time::TimeSpec;
 use safefs::{Mounts, Root, Walk};
 use tar::{Builder, EntryType, Header};
 
+use crate::id_shift::IdShift;
 use crate::metadata::{FileMetadata, find_at, is_dir, is_host_label, kind, link_target};
 use crate::whiteout::{OPAQUE_NAME, is_opaque, is_whiteout};
 
@@ -56,12 +57,13 @@ pub struct Subtree {
     /// The name in the archive. `.` is kept as a prefix of each name below it, because Docker
     /// clients replace it with their own.
     pub top: PathBuf,
+    pub shift: IdShift,
 }
 
 impl Subtree {
     /// Selects everything below `root`.
     pub fn whole(root: Root) -> Self {
-        Self { root, from: PathBuf::from("."), top: PathBuf::new() }
+        Self { root, from: PathBuf::from("."), top: PathBuf::new(), shift: IdShift::default() }
     }
 
     /// Looks for a path that is too long for an archive.
@@ -155,6 +157,7 @@ struct TreeWriter<'a, 'b> {
 impl TreeWriter<'_, '_> {
     fn read_metadata(&self, fd: &OwnedFd, stat: &FileStat) -> io::Result<FileMetadata> {
         let mut metadata = FileMetadata::read(fd, stat)?;
+        self.subtree.shift.to_container(&mut metadata);
         metadata.xattrs.retain(|(name, _)| self.keeps_labels || !is_host_label(name));
         if let Some(seconds) = self.seconds_max {
             metadata.modified = metadata.modified.min(TimeSpec::new(seconds, 0));

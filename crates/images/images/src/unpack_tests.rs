@@ -307,7 +307,8 @@ fn unpack_both_ways(archive: Archive) -> [tempfile::TempDir; 2] {
 
     let copy = tempfile::tempdir().unwrap();
     let root = Root::open(copy.path()).unwrap();
-    crate::extract::extract(io::Cursor::new(bytes), &root, Path::new(""), None).unwrap();
+    crate::extract::extract(io::Cursor::new(bytes), &root, Path::new(""), None, <_>::default())
+        .unwrap();
     [layer, copy]
 }
 

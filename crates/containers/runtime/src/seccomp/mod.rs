@@ -7,6 +7,8 @@
 //! not in the table fails with EPERM, or with ENOSYS if it is newer than all known ones, so that a
 //! C library can fall back to an older call.
 
+pub(crate) mod files;
+mod oci;
 pub(crate) mod profile;
 mod table;
 

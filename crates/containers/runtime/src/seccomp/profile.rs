@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use super::{
     Abi, Architecture, Instruction, JUMP_AT_LEAST, JUMP_EQUAL, NO_NUMBER, RETURN_ALLOW,
@@ -34,7 +35,7 @@ struct Rule {
     excludes: Condition,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Argument {
     index: u32,
@@ -90,10 +91,40 @@ impl CompileTarget {
     }
 }
 
+fn parse(text: &[u8]) -> Result<Profile, String> {
+    let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
+    serde_json::from_slice(text).map_err(|error| error.to_string())
+}
+
+/// Converts a profile to the format of the OCI specification, whose rules have no conditions.
+pub(super) fn to_oci(text: &[u8], host: CompileTarget) -> Result<Value, String> {
+    let profile = parse(text)?;
+    let convert = |rule: &Rule| {
+        let old = (!rule.name.is_empty()).then_some(&rule.name);
+        let names: Vec<&String> = rule.names.iter().chain(old).collect();
+        let args = rule.args.as_deref().unwrap_or_default();
+        let mut converted = json!({ "names": names, "action": rule.action, "args": args });
+        if let Some(errno) = rule.errno_ret {
+            converted["errnoRet"] = errno.into();
+        }
+        converted
+    };
+
+    let rules = profile.syscalls.iter().filter(|rule| host.matches(rule));
+    let mut converted = json!({
+        "defaultAction": profile.default_action,
+        "architectures": super::oci::architectures(host.machine),
+        "syscalls": rules.map(convert).collect::<Value>(),
+    });
+    if let Some(errno) = profile.default_errno_ret {
+        converted["defaultErrnoRet"] = errno.into();
+    }
+    Ok(converted)
+}
+
 /// Compiles a profile. The error is a message that says what is wrong with it.
 pub(crate) fn compile(text: &[u8], host: CompileTarget) -> Result<Vec<Instruction>, String> {
-    let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
-    let profile: Profile = serde_json::from_slice(text).map_err(|error| error.to_string())?;
+    let profile = parse(text)?;
     let default = action(&profile.default_action, profile.default_errno_ret)?;
     let mut calls: BTreeMap<&str, Vec<(&Rule, u32)>> = BTreeMap::new();
     for rule in profile.syscalls.iter().filter(|rule| host.matches(rule)) {

@@ -92,6 +92,8 @@ impl Isolation {
             rootfs_propagation: mounts.propagation.clone(),
             masked_paths,
             readonly_paths,
+            // The shim chooses the IDs of a user namespace.
+            ..Linux::default()
         })
     }
 

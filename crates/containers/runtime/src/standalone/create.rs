@@ -40,6 +40,7 @@ pub(super) fn create(
     if inner.container(id).is_some() {
         return Err(refused(STEP, format!("{id} already exists")));
     }
+    config.check_sandbox(inner)?;
     let image = match config.plugin_rootfs {
         Some(_) => StoredImage { config_json: "{}".to_owned(), ..StoredImage::default() },
         None => inner.images.get(&config.container.spec.image)?,

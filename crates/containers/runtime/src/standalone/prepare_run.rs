@@ -35,6 +35,7 @@ pub(super) fn prepare_run(
     run: u64,
 ) -> Result<(), RuntimeError> {
     let own = check_run_number(last, run)?;
+    config.check_sandbox(inner)?;
     let dir = &last.dir;
     let step = io_failed(STEP, &last.dir);
     let network = config.network_of.as_ref().map(|id| inner.existing(id)).transpose()?;

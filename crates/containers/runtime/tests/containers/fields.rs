@@ -387,7 +387,7 @@ async fn volumes_with_options() {
     assert!(error.contains("invalid option: \"size\""), "{error}");
 }
 
-fn file(target: &str) -> FileReference {
+pub(crate) fn file(target: &str) -> FileReference {
     FileReference {
         id: SecretOrConfigId::MIN,
         name: target.rsplit('/').next().unwrap().into(),
@@ -399,7 +399,7 @@ fn file(target: &str) -> FileReference {
     }
 }
 
-fn given(number: u32, content: &str) -> MountedSecretOrConfig {
+pub(crate) fn given(number: u32, content: &str) -> MountedSecretOrConfig {
     let content = Arc::new(SensitiveBytes(content.as_bytes().to_vec()));
     MountedSecretOrConfig { number, uid: 1000, gid: 1001, mode: 0o440, content }
 }
@@ -440,7 +440,7 @@ async fn secrets_are_files_in_memory() {
 }
 
 /// Returns the files that contain the text.
-fn found_below(dir: &Path, text: &[u8]) -> Vec<PathBuf> {
+pub(crate) fn found_below(dir: &Path, text: &[u8]) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir).unwrap().flatten() {
         let path = entry.path();

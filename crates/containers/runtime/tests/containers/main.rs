@@ -19,12 +19,14 @@ mod odd_image;
 mod probe;
 mod process_guards;
 mod registry;
+mod sandboxes;
 mod scribble;
 mod security;
 mod standalone;
 mod standalone_files;
 mod support;
 mod transfer;
+mod user_namespaces;
 mod volumes;
 
 use std::process::ExitCode;
@@ -52,6 +54,8 @@ fn main() -> ExitCode {
         registry::TESTS,
         transfer::TESTS,
         volumes::TESTS,
+        sandboxes::TESTS,
+        user_namespaces::TESTS,
         standalone::TESTS,
         standalone_files::TESTS,
     ]

@@ -157,7 +157,10 @@ pub(crate) fn options(dir: &Path, instance: &str) -> RuntimeOptions {
         registry_mirrors: Vec::new(),
         plugins: Default::default(),
         cdi_dirs: vec![dir.join("cdi"), dir.join("cdi-run")],
-        defaults: types::daemon::ContainerDefaults::default(),
+        defaults: types::daemon::ContainerDefaults {
+            sandbox: crate::sandboxes::settings(),
+            ..Default::default()
+        },
     }
 }
 

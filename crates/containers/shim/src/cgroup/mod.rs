@@ -92,6 +92,22 @@ impl Cgroups {
         pids
     }
 
+    /// Returns `true` if the process is in the cgroup in every hierarchy that limits or freezes it.
+    pub(crate) fn governs(&self, path: &Path, pid: i32) -> bool {
+        let has_process = |dir: &PathBuf| {
+            let mut pids = Vec::new();
+            collect_processes(dir, DEPTH_MAX, &mut pids);
+            pids.contains(&pid)
+        };
+        let matters = |dir: &&PathBuf| {
+            let files = ["freezer.state", "memory.limit_in_bytes", "cpu.shares", "pids.max"];
+            self.unified || files.iter().any(|file| dir.join(file).exists())
+        };
+
+        let dirs = self.dirs(path);
+        !dirs.is_empty() && dirs.iter().filter(matters).all(has_process)
+    }
+
     /// Signals every process of the cgroup that belongs to a session, including those started
     /// meanwhile. `session` is the PID of its leader, even if that has exited.
     pub(crate) fn signal_session(&self, path: &Path, session: i32, signal: Signal) {

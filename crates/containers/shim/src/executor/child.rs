@@ -5,7 +5,7 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::unistd::{sethostname, setsid};
@@ -15,8 +15,9 @@ use super::channel::SyncSocket;
 use super::hooks::{self, HookStage};
 use super::streams::{self, NullStreams};
 use super::{SpawnError, SpawnRequest, init, privileges, program, rootfs, sysctl, terminal};
-use crate::oci::{NamespaceKind, OciConfig};
+use crate::oci::{Namespace, NamespaceKind, OciConfig};
 use crate::sys;
+use crate::userns::MappedRoot;
 
 /// Never returns: it either executes the command, or reports why it could not and exits.
 pub(super) fn run(
@@ -69,6 +70,7 @@ fn steps(
         })
         .map_err(SpawnError::at("cannot set the OOM score"))?;
     privileges::set_label(process).map_err(SpawnError::at("cannot set the security label"))?;
+    let user_namespace = prepare_user_namespace(job)?;
     match &job.join {
         Some(container) => {
             let all = CloneFlags::CLONE_NEWNS
@@ -81,7 +83,7 @@ fn steps(
             if job.streams.is_none() {
                 let root = Root::open("/".as_ref())
                     .map_err(SpawnError::at("cannot open the root directory"))?;
-                terminal::allocate(&root, process, channel, false)?;
+                terminal::allocate(&root, &job.config, channel, false)?;
             }
         }
         None => {
@@ -93,7 +95,7 @@ fn steps(
             }
             hooks::run(HookStage::CreateContainer, &job.config, own_pid())?;
             if job.streams.is_none() {
-                terminal::allocate(&root, process, channel, true)?;
+                terminal::allocate(&root, &job.config, channel, true)?;
             }
             sysctl::set_all(&job.config)?;
             rootfs::protect(&root, &job.config)?;
@@ -105,7 +107,7 @@ fn steps(
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(
         process.user.umask.unwrap_or(0o022),
     ));
-    privileges::restrict(process, &job.filter)?;
+    privileges::restrict(process, &job.filter, user_namespace)?;
     let program = program::Program::find(process)?;
     if job.dies_with_parent {
         sys::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as libc::c_ulong)
@@ -117,6 +119,31 @@ fn steps(
         hooks::run(HookStage::StartContainer, &job.config, own_pid())?;
     }
     Ok(program)
+}
+
+/// Returns a descriptor through which the process can enter the container's user namespace. Until
+/// then, the files that it creates belong to the container's root.
+fn prepare_user_namespace(job: &SpawnRequest) -> Result<Option<OwnedFd>, SpawnError> {
+    let linux = &job.config.linux;
+    let (first_id, path) = match (linux.first_id(), linux.namespace(NamespaceKind::User)) {
+        (None, None) => return Ok(None),
+        (Some(first_id), Some(Namespace { path: Some(path), .. })) => (first_id, path),
+        _ => {
+            let message = "a user namespace needs a path and its ID mappings";
+            return Err(SpawnError::new(super::NOT_STARTED, message));
+        }
+    };
+
+    let prepared = || -> io::Result<OwnedFd> {
+        let namespace = match &job.join {
+            Some(container) => container.try_clone()?,
+            None => File::open(path)?.into(),
+        };
+        // This process never returns to its old IDs.
+        std::mem::forget(MappedRoot::assume(first_id)?);
+        Ok(namespace)
+    };
+    prepared().map(Some).map_err(SpawnError::at("cannot open the user namespace"))
 }
 
 /// Returns this process's PID in its own namespace.

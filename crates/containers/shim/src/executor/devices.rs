@@ -15,7 +15,7 @@ use nix::unistd::{UnlinkatFlags, symlinkat, unlinkat};
 use safefs::{Mounts, Root, Walk};
 
 use super::{NOT_STARTED, SpawnError};
-use crate::oci::{Device, OciConfig};
+use crate::oci::{Device, Linux, OciConfig};
 use crate::sys::{self, Submounts};
 
 pub(super) fn create_all(root: &Root, config: &OciConfig) -> Result<(), SpawnError> {
@@ -29,7 +29,7 @@ pub(super) fn create_all(root: &Root, config: &OciConfig) -> Result<(), SpawnErr
     });
     // The first node at a path wins, so a requested device can replace a standard one.
     for device in config.linux.devices.iter().cloned().chain(standard) {
-        create_node(root, &device)?;
+        create_node(root, &device, &config.linux)?;
     }
     let dev =
         root.open_or_create_dir("/dev".as_ref()).map_err(SpawnError::at("cannot open /dev"))?;
@@ -65,7 +65,7 @@ pub(super) fn is_null(file: &OwnedFd) -> io::Result<bool> {
     Ok(safefs::kind(&stat) == SFlag::S_IFCHR && stat.st_rdev == makedev(1, 3))
 }
 
-fn create_node(root: &Root, device: &Device) -> Result<(), SpawnError> {
+fn create_node(root: &Root, device: &Device, linux: &Linux) -> Result<(), SpawnError> {
     let kind = match device.kind.as_str() {
         "c" | "u" => SFlag::S_IFCHR,
         "b" => SFlag::S_IFBLK,
@@ -97,7 +97,8 @@ fn create_node(root: &Root, device: &Device) -> Result<(), SpawnError> {
         };
         safefs::set_mode(&node, device.file_mode.unwrap_or(0o666))?;
         // chown(2) leaves an id of -1 unchanged.
-        safefs::set_owner(&node, device.uid.unwrap_or(u32::MAX), device.gid.unwrap_or(u32::MAX))
+        let on_host = |id: Option<u32>| id.map_or(Ok(u32::MAX), |id| linux.host_id(id));
+        safefs::set_owner(&node, on_host(device.uid)?, on_host(device.gid)?)
     };
     created().map_err(SpawnError::at(format_args!("cannot create {}", device.path.display())))?;
     Ok(())

@@ -22,7 +22,7 @@ use super::program::Program;
 use super::{NOT_STARTED, SpawnError};
 use crate::sys;
 
-const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/init"));
+pub(crate) const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/init"));
 /// The descriptor on which the program expects its socket to the command.
 const COMMAND_SOCKET: i32 = 3;
 

@@ -13,7 +13,8 @@
 //!   root.
 //! - It fills `/dev`, masks and protects paths, and sets sysctls, while `/proc` is still the
 //!   host's.
-//! - It changes its root, drops its privileges, and executes the command.
+//! - It changes its root, enters its user namespace if it has one, drops its privileges, and
+//!   executes the command.
 
 mod cgroupfs;
 mod channel;
@@ -41,7 +42,9 @@ use nix::unistd::Pid;
 
 use self::channel::{ChildMessage, SyncSocket};
 pub(crate) use self::hooks::{HookStage, run as run_hooks};
+pub(crate) use self::init::PROGRAM as INIT_PROGRAM;
 pub(crate) use self::mounts::mount_one as make_mount;
+pub(crate) use self::privileges::reset_inherited_state;
 pub(crate) use self::rootfs::path_of;
 pub(crate) use self::terminal::resize;
 use crate::cgroup::Cgroups;
@@ -85,12 +88,12 @@ pub struct SpawnError {
 }
 
 impl SpawnError {
-    fn new(code: i32, message: impl Into<String>) -> Self {
+    pub(crate) fn new(code: i32, message: impl Into<String>) -> Self {
         Self { code, errno: 0, message: message.into() }
     }
 
     /// For `map_err`: names the step that failed.
-    fn at<E: Into<io::Error>>(step: impl std::fmt::Display) -> impl FnOnce(E) -> Self {
+    pub(crate) fn at<E: Into<io::Error>>(step: impl std::fmt::Display) -> impl FnOnce(E) -> Self {
         move |error| {
             let error: io::Error = error.into();
             let errno = error.raw_os_error().unwrap_or_default();

@@ -5,8 +5,10 @@
 //! filter is therefore loaded last, and otherwise before the capabilities are dropped.
 
 use std::io;
+use std::os::fd::OwnedFd;
 use std::path::Path;
 
+use nix::sched::{CloneFlags, setns};
 use nix::unistd::{Gid, Uid, chdir, setgroups, setresgid, setresuid};
 use types::Capability;
 
@@ -33,12 +35,16 @@ pub(super) fn set_label(process: &OciProcess) -> io::Result<()> {
 pub(super) fn restrict(
     process: &OciProcess,
     filter: &[libc::sock_filter],
+    user_namespace: Option<OwnedFd>,
 ) -> Result<(), SpawnError> {
-    reset_signals().map_err(SpawnError::at("cannot reset signals"))?;
-    join_new_session_keyring();
-    // Our allocator disables huge pages for this process, and the container would inherit that.
-    prctl(libc::PR_SET_THP_DISABLE, 0).map_err(SpawnError::at("cannot enable huge pages"))?;
+    reset_inherited_state().map_err(SpawnError::at("cannot reset signals and huge pages"))?;
+    // Only the host's root can raise a limit, so this comes before the user namespace.
     process.rlimits.iter().try_for_each(set_rlimit)?;
+    if let Some(namespace) = user_namespace {
+        become_root_of(&namespace).map_err(SpawnError::at("cannot enter the user namespace"))?;
+    }
+    join_new_session_keyring();
+
     if process.no_new_privileges {
         prctl(libc::PR_SET_NO_NEW_PRIVS, 1)
             .map_err(SpawnError::at("cannot set no-new-privileges"))?;
@@ -66,6 +72,24 @@ pub(super) fn restrict(
     };
     sets.apply(capability_bits(&capabilities.ambient)?)
         .map_err(SpawnError::at("cannot set the capabilities"))
+}
+
+/// Undoes the settings of the shim that a program would inherit.
+pub(crate) fn reset_inherited_state() -> io::Result<()> {
+    reset_signals()?;
+    // Our allocator disables huge pages for this process.
+    prctl(libc::PR_SET_THP_DISABLE, 0)
+}
+
+fn become_root_of(user_namespace: &OwnedFd) -> io::Result<()> {
+    setns(user_namespace, CloneFlags::CLONE_NEWUSER)?;
+    let uid = Uid::from_raw(0);
+    let gid = Gid::from_raw(0);
+    setresgid(gid, gid, gid)?;
+    setresuid(uid, uid, uid)?;
+
+    // A change of IDs resets this to the sysctl fs.suid_dumpable.
+    prctl(libc::PR_SET_DUMPABLE, 0)
 }
 
 pub(super) fn restrict_last(

@@ -16,23 +16,23 @@ use safefs::Root;
 use super::SpawnError;
 use super::channel::SyncSocket;
 use super::rootfs::path_of;
-use crate::oci::OciProcess;
+use crate::oci::OciConfig;
 use crate::sys::{check, duplicate_onto};
 
 /// Makes a new terminal the session's controlling terminal, and sends its master side. With
 /// `console`, it also becomes `/dev/console`.
 pub(super) fn allocate(
     root: &Root,
-    process: &OciProcess,
+    config: &OciConfig,
     channel: &SyncSocket,
     console: bool,
 ) -> Result<(), SpawnError> {
     let taken = || -> io::Result<()> {
         let (master, own) = open(root)?;
-        if let Some(size) = process.console_size {
+        if let Some(size) = config.process.console_size {
             resize(&master, size.height, size.width)?;
         }
-        fchown(&own, Some(Uid::from_raw(process.user.uid)), None)?;
+        fchown(&own, Some(Uid::from_raw(config.host_user()?.0)), None)?;
         if console {
             let target = open_console(root)?;
             let source = path_of(&own);

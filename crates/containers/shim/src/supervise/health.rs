@@ -15,6 +15,7 @@ use nix::unistd::pipe2;
 use super::now_ns;
 use crate::cgroup::Cgroups;
 use crate::executor::{self, SpawnRequest};
+use crate::external::ExternalRuntime;
 use crate::launch::HealthCheckConfig;
 use crate::proto::HealthReport;
 use crate::start::{RunningProcess, set_nonblocking};
@@ -24,6 +25,7 @@ pub(super) struct HealthChecker {
     plan: HealthCheckConfig,
     job: SpawnRequest,
     container: i32,
+    runtime: Option<ExternalRuntime>,
     started: Instant,
     next: Instant,
     running: Option<RunningCheck>,
@@ -64,7 +66,7 @@ impl HealthChecker {
             dies_with_parent: true,
             init: false,
         };
-        Self::from_parts(plan, job, running.pid)
+        Self { runtime: running.runtime.clone(), ..Self::from_parts(plan, job, running.pid) }
     }
 
     fn from_parts(plan: HealthCheckConfig, job: SpawnRequest, container: i32) -> Self {
@@ -73,6 +75,7 @@ impl HealthChecker {
             plan,
             job,
             container,
+            runtime: None,
             started,
             next: started,
             running: None,
@@ -131,7 +134,10 @@ impl HealthChecker {
             check.timed_out = true;
             check.deadline = now + KILL_TIMEOUT;
             let group = &self.job.config.linux.cgroups_path;
-            cgroups.signal_session(group, check.pid, Signal::SIGKILL);
+            match &self.runtime {
+                Some(runtime) => runtime.kill_check(check.pid, &self.job.config, cgroups),
+                None => cgroups.signal_session(group, check.pid, Signal::SIGKILL),
+            }
             return None;
         }
         if now < self.next {
@@ -156,19 +162,28 @@ impl HealthChecker {
         let (reader, writer) = pipe2(OFlag::O_CLOEXEC).map_err(|error| text(error.into()))?;
         set_nonblocking(&reader).map_err(text)?;
         // The user owns the pipe, so that the check can reopen `/dev/stdout`.
-        let user = &self.job.config.process.user;
-        std::os::unix::fs::fchown(&writer, Some(user.uid), Some(user.gid)).map_err(text)?;
+        let (uid, gid) = self.job.config.host_user().map_err(text)?;
+        std::os::unix::fs::fchown(&writer, Some(uid), Some(gid)).map_err(text)?;
         let stdin: OwnedFd = File::open("/dev/null").map_err(text)?.into();
         let copy = writer.try_clone().map_err(text)?;
-        self.job.streams = Some([stdin, writer, copy]);
-        self.job.join = Some(sys::pidfd_open(self.container).map_err(text)?);
-        let started = executor::spawn(&self.job, cgroups);
-        self.job.streams = None;
-        self.job.join = None;
-        let pid = started.map_err(|failure| failure.message)?.pid;
+        let pid = self.spawn([stdin, writer, copy], cgroups)?;
         let deadline = Instant::now() + Duration::from_millis(self.plan.timeout_ms);
         let output = Some(File::from(reader));
         Ok(RunningCheck { pid, began, deadline, timed_out: false, output, text: Vec::new() })
+    }
+
+    fn spawn(&mut self, streams: [OwnedFd; 3], cgroups: &Cgroups) -> Result<i32, String> {
+        let text = |error: std::io::Error| error.to_string();
+        if let Some(runtime) = &self.runtime {
+            return runtime.spawn_check(&self.job.config, streams).map_err(text);
+        }
+
+        self.job.join = Some(sys::pidfd_open(self.container).map_err(text)?);
+        self.job.streams = Some(streams);
+        let started = executor::spawn(&self.job, cgroups);
+        self.job.streams = None;
+        self.job.join = None;
+        Ok(started.map_err(|failure| failure.message)?.pid)
     }
 
     /// Handles the exit of one of the shim's children, which may be the running check.

@@ -33,6 +33,7 @@ use self::stdio::Stdio;
 use self::write_limit::WriteLimit;
 use crate::cgroup::Cgroups;
 use crate::executor::{self, HookStage};
+use crate::external::ExternalRuntime;
 use crate::files::{self, ExitRecord, FORMAT, StartRecord, StateRecord};
 use crate::launch::LaunchRecord;
 use crate::logfile::LogWriter;
@@ -41,7 +42,8 @@ use crate::proto::{FEATURES, HealthReport, ShimReport};
 use crate::secrets::SecretReceiver;
 use crate::start::{self, RunningProcess, StartFailure, set_nonblocking};
 use crate::sys::prctl;
-use crate::{InheritedFiles, READERS_VARIABLE, SHIMS_CGROUP, volumes};
+use crate::userns::UserNamespace;
+use crate::{InheritedFiles, READERS_VARIABLE, volumes};
 
 /// Runs the container in `dir` until it exits, and returns the shim's own exit code.
 pub(crate) fn run(dir: PathBuf, inherited: InheritedFiles) -> i32 {
@@ -67,6 +69,10 @@ struct Shim {
     /// The latest health check results, oldest first.
     health_log: VecDeque<ShimReport>,
     secrets: Option<SecretReceiver>,
+    /// Reserves the container's host IDs until its processes are gone.
+    userns: Option<UserNamespace>,
+    /// The other OCI runtime that has started the container, unless this is an exec.
+    runtime: Option<ExternalRuntime>,
     lease: Option<Lease>,
     /// When the lease of its volumes expires, in milliseconds of `CLOCK_BOOTTIME`.
     kill_at: Option<u64>,
@@ -134,6 +140,8 @@ impl Shim {
             latest: None,
             health_log: VecDeque::new(),
             secrets: None,
+            userns: None,
+            runtime: None,
             lease: None,
             kill_at: lease::deadline_from_env(crate::KILL_AT_VARIABLE).filter(|at| *at > 0),
             write_limit: WriteLimit::default(),
@@ -153,7 +161,8 @@ impl Shim {
         if wanted == 0 {
             return Ok(());
         }
-        self.secrets = Some(SecretReceiver::prepare(&self.dir)?);
+        let first_id = self.userns.as_ref().map_or(0, UserNamespace::first_id);
+        self.secrets = Some(SecretReceiver::prepare(&self.dir, first_id)?);
         let deadline = Instant::now() + FILES_TIMEOUT;
         while self.secrets.as_ref().is_some_and(|given| given.whole() < wanted) {
             if Instant::now() >= deadline || self.clients.is_empty() {
@@ -170,12 +179,19 @@ impl Shim {
     }
 
     fn run(mut self) -> i32 {
+        let claimed = self.launch.more.userns.map(UserNamespace::claim).transpose();
+        let claimed = claimed.map(|userns| self.userns = userns);
+        // The daemon reads the report of a failure only after it has sent the files.
         let received = self.receive_files();
         self.lease = self.launch.more.lease.take().map(Lease::new);
         let is_late = self.lease.as_ref().is_some_and(Lease::has_expired)
             || self.kill_at.is_some_and(|at| at <= lease::now());
         let started = received
             .map_err(|error| StartFailure::step("cannot receive secrets and configs", &error))
+            .and(
+                claimed
+                    .map_err(|error| StartFailure::step("cannot create a user namespace", &error)),
+            )
             .and_then(|()| match is_late {
                 true => {
                     let error = io::Error::other("no contact with a manager for too long");
@@ -183,9 +199,9 @@ impl Shim {
                 }
                 false => Ok(()),
             })
-            .and_then(|()| self.open_log())
-            .and_then(|log| Ok((log, start::start(&self.dir, &self.launch, &self.cgroups)?)));
-        match started {
+            .and_then(|()| self.open_log());
+        let start = || start::start(&self.dir, &self.launch, self.userns.as_ref(), &self.cgroups);
+        match started.and_then(|log| Ok((log, start()?))) {
             Ok((log, running)) => self.supervise(running, log),
             Err(failure) => self.fail(&failure),
         }
@@ -232,6 +248,7 @@ impl Shim {
             self.launch.more.health.take().map(|plan| HealthChecker::new(plan, &running));
         let pid = running.pid;
         let config = running.config;
+        self.runtime = running.runtime.filter(|_| self.launch.more.join.is_none());
         let mut streams = Stdio::new(running.stdio, log);
         crate::sys::release_code_pages();
         let status = loop {
@@ -272,6 +289,10 @@ impl Shim {
             run: self.launch.more.run,
         });
         self.broadcast(ShimReport::Exited { code: status, oom, at_ms });
+        if let Some(runtime) = self.runtime.take() {
+            runtime.delete();
+            return self.shut_down();
+        }
         let code = self.shut_down();
         if !joins && let Err(failure) = executor::run_hooks(HookStage::PostStop, &config, 0) {
             eprintln!("shoal shim: {}", failure.message);
@@ -289,8 +310,7 @@ impl Shim {
     }
 
     fn leave_daemon_cgroup(&self) {
-        let beside = || self.launch.cgroup.parent().map(|parent| parent.join(SHIMS_CGROUP));
-        if let Some(group) = self.launch.more.shims_group.clone().or_else(beside)
+        if let Some(group) = self.launch.shims_group()
             && let Err(error) = self.cgroups.join_unified(&group)
         {
             eprintln!("shoal shim: cannot leave the daemon's cgroup: {error}");

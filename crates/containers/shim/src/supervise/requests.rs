@@ -80,6 +80,7 @@ impl Shim {
         }
         if let Some(ShimReport::Started { pid, .. }) = &self.latest
             && (1..=64).contains(&number)
+            && !self.runtime.as_ref().is_some_and(|runtime| runtime.forward_signal(number))
         {
             // SAFETY: kill takes two numbers; real-time signals have no name in nix.
             unsafe { libc::kill(*pid as i32, number) };
