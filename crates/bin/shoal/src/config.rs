@@ -4,6 +4,7 @@
 
 mod defaults;
 pub(crate) mod docker;
+mod sandbox;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -87,6 +88,10 @@ struct ConfigFile {
     acme_dns_hook: Option<PathBuf>,
     /// The program that routes a floating IP to a node in a cloud.
     floating_ip_hook: Option<PathBuf>,
+    /// `true` if containers get user namespaces unless they opt out.
+    userns_remap: Option<bool>,
+    /// The host IDs for those namespaces.
+    userns_ids: Option<types::sandbox::IdPool>,
     // The remaining settings mean the same as in Docker's `daemon.json`.
     bridge: Option<String>,
     bip: Option<Ipv4Net>,
@@ -112,6 +117,8 @@ struct ConfigFile {
     default_cgroupns_mode: Option<String>,
     default_ipc_mode: Option<String>,
     init: Option<bool>,
+    runtimes: Option<BTreeMap<String, sandbox::RuntimeEntry>>,
+    default_runtime: Option<String>,
 }
 
 /// The configuration file, with the flags applied.

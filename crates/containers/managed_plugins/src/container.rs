@@ -24,7 +24,7 @@ pub(crate) fn container_config(
     let paths = settings.devices.iter().filter_map(|device| device.path.clone());
     let device = |path: String| DeviceMapping { path_on_host: path, ..DeviceMapping::default() };
     let host_name = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
-    let spec = ContainerSpec {
+    let mut spec = ContainerSpec {
         command: [config.entrypoint.as_slice(), &settings.args].concat(),
         env: settings.env.clone(),
         workdir: config.work_dir.clone(),
@@ -50,6 +50,9 @@ pub(crate) fn container_config(
         ..ContainerSpec::default()
     };
     let (log_file_bytes, log_files) = LogDriver::default().rotation();
+    // A plugin serves the host, so the node's default sandbox doesn't apply to it.
+    spec.set_sandbox(types::sandbox::USERNS_HOST, types::sandbox::BUILT_IN_RUNTIME);
+
     let container = ContainerConfig {
         id: id.clone(),
         name: name.clone(),

@@ -41,7 +41,9 @@ impl Supervisor {
         mut request: CreateRequest,
         variant: Option<ImageRecord>,
     ) -> Result<(String, Vec<String>), Fault> {
-        request::apply_daemon_defaults(&mut request.host, &self.runtime().options().defaults);
+        let defaults = &self.runtime().options().defaults;
+        request::apply_daemon_defaults(&mut request.host, defaults);
+        request::sandbox::resolve(&mut request, &defaults.sandbox)?;
         let mut warnings = request::check(&mut request, &self.runtime().host_features())?;
         self.check_log_plugin(&request.host).await?;
         let id = self.0.ids.generate().to_string();

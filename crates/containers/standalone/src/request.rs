@@ -8,6 +8,7 @@ pub(crate) mod endpoints;
 pub(crate) mod mounts;
 pub mod ports;
 pub(crate) mod resources;
+pub(crate) mod sandbox;
 
 use std::mem::take;
 
@@ -161,7 +162,7 @@ fn check_modes(host: &HostConfig) -> Result<(), Fault> {
         ("PID", &host.pid_mode, &["container:"]),
         ("IPC", &host.ipc_mode, &["container:", "none", "private", "shareable"]),
         ("UTS", &host.uts_mode, &[]),
-        ("user namespace", &host.userns_mode, &[]),
+        ("user namespace", &host.userns_mode, &[types::sandbox::USERNS_AUTO]),
         ("cgroup namespace", &host.cgroupns_mode, &["private"]),
     ];
     for (kind, mode, known) in modes {
@@ -219,15 +220,11 @@ fn check_host(host: &HostConfig) -> Result<(), Fault> {
             return Err(invalid(format!("invalid {field}: unknown capability: \"{name}\"")));
         }
     }
-    let HostConfig { runtime, isolation, oom_score_adj: score, .. } = host;
+    let HostConfig { isolation, oom_score_adj: score, .. } = host;
     check_rules(&[
         (
             host.auto_remove && host.restart_policy.name != "no",
             "can't create 'AutoRemove' container with restart policy",
-        ),
-        (
-            !matches!(runtime.as_str(), "runc" | "io.containerd.runc.v2"),
-            &format!("unknown or invalid runtime name: {runtime}"),
         ),
         (
             !matches!(isolation.as_str(), "" | "default"),

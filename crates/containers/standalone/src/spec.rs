@@ -16,7 +16,7 @@ pub(crate) fn runtime_config(
 ) -> Result<StandaloneConfig, Fault> {
     let ContainerSettings { config, host, .. } = settings;
     let stored = settings.mounts.iter().map(|point| point.mount.clone());
-    let spec = ContainerSpec {
+    let mut spec = ContainerSpec {
         image: settings.image_id.clone(),
         labels: config.labels.clone(),
         command: config.command(),
@@ -31,6 +31,8 @@ pub(crate) fn runtime_config(
         healthcheck: healthcheck(config),
         ..host_spec(host)?
     };
+    spec.set_sandbox(&host.userns_mode, &host.runtime);
+
     let driver = log_driver(host);
     let (log_file_bytes, log_files) = driver.rotation();
     Ok(StandaloneConfig {

@@ -12,6 +12,7 @@ use buildkit::{BuildError, Vertex};
 use dockerfile::plan::Run;
 use interfaces::runtime::RuntimeError;
 use runtime::build::{BuildStepConfig, BuildStepOutcome, LayerStack};
+use types::sandbox::{BUILT_IN_RUNTIME, USERNS_HOST};
 use types::{ContainerSpec, DeviceRequest};
 
 use self::mask::SecretMask;
@@ -96,6 +97,8 @@ impl Solver<'_> {
             ..ContainerSpec::default()
         };
         spec.host.privileged = run.insecure;
+        // As in Docker, the node's `userns_remap` applies to builds, but its runtime doesn't.
+        spec.set_sandbox(if run.insecure { USERNS_HOST } else { "" }, BUILT_IN_RUNTIME);
         spec.host.shm_size = self.sandbox.shm_bytes.max(0) as _;
         for (name, required) in &run.devices {
             let mut device_ids = self.build.runtime().devices().await;

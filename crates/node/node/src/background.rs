@@ -146,7 +146,8 @@ async fn refresh_description(node: Arc<Node>) {
         references.sort();
         references.dedup();
         let devices = node.runtime.devices().await;
-        let mut description = node.machine.description(&node.options, references, devices);
+        let mut description =
+            node.machine.description(&node.options, &node.runtime, references, devices);
         description.volumes = volume_names(&node);
         description.plugins = plugins.available();
         node.membership.update_description(description).await;

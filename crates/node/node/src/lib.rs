@@ -135,7 +135,7 @@ impl Node {
             ids: ids.clone(),
             conditions,
         };
-        let description = machine.description(&options, Vec::new(), Vec::new());
+        let description = machine.description(&options, &runtime, Vec::new(), Vec::new());
         let membership =
             Membership::new(options.membership(), parts, Arc::clone(&status), description);
         let events = EventLog::default();

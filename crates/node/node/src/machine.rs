@@ -36,6 +36,7 @@ impl HostInfo {
     pub(crate) fn description(
         &self,
         options: &NodeOptions,
+        runtime: &runtime::ContainerRuntime,
         images: Vec<String>,
         devices: Vec<String>,
     ) -> NodeDescription {
@@ -62,8 +63,8 @@ impl HostInfo {
             trust: String::new(),
             volumes: None,
             plugins: Vec::new(),
-            has_user_namespaces: false,
-            runtimes: Vec::new(),
+            has_user_namespaces: runtime.has_user_namespaces(),
+            runtimes: runtime.options().defaults.sandbox.runtimes.keys().cloned().collect(),
             format_level: types::limits::FORMAT_LEVEL,
         }
     }

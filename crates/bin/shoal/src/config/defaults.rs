@@ -152,6 +152,7 @@ pub(super) fn for_containers(file: &ConfigFile) -> Result<ContainerDefaults> {
     check("default_ulimits", &defaults)?;
     defaults.cgroupns_mode.clone_from(&file.default_cgroupns_mode);
     check("default_cgroupns_mode", &defaults)?;
+    defaults.sandbox = super::sandbox::settings(file)?;
     defaults.ipc_mode.clone_from(&file.default_ipc_mode);
     ensure!(
         matches!(defaults.ipc_mode.as_deref(), None | Some("private" | "shareable")),

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use cli::DaemonArgs;
 use serde_json::{Map, Value, json};
 
-use super::{ConfigFile, DaemonConfig, defaults};
+use super::{ConfigFile, DaemonConfig, defaults, sandbox};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -83,6 +83,12 @@ fn convert(json: &str) -> Result<String> {
     for driver in drivers.into_iter().flat_map(Map::keys).filter(|driver| *driver != "bridge") {
         text += &format!("# The default options for {driver:?} networks were not converted.\n");
     }
+    if let Some(converted) = settings.get("runtimes") {
+        let names = docker["runtimes"].as_object().into_iter().flat_map(Map::keys);
+        for name in names.filter(|name| converted.get(name).is_none()) {
+            text += &format!("# The runtime {name:?} was not converted: {}.\n", reason("runtimes"));
+        }
+    }
     if settings.contains_key("log_driver") || settings.contains_key("log_opts") {
         text += "# The log settings below apply only to standalone containers. For services, run\n\
                  # `shoal swarm update --log-driver DRIVER --log-opt KEY=VALUE` on a manager.\n";
@@ -118,6 +124,11 @@ fn translate(key: &str, value: &Value, docker: &Map<String, Value>) -> Result<Tr
         "debug" if value == true && !has_level => setting("log_level", json!("debug")),
         "labels" => setting("labels", labels(value)?),
         "default-ulimits" => setting("default_ulimits", ulimits(value)?),
+        "userns-remap" => setting("userns_remap", json!(true)),
+        "runtimes" if !runtimes(docker).is_empty() => setting("runtimes", runtimes(docker).into()),
+        "default-runtime" if value.as_str().is_some_and(|it| runtimes(docker).contains_key(it)) => {
+            setting("default_runtime", value.clone())
+        }
         "bridge" if value == defaults::NO_BRIDGE => setting("bridge", value.clone()),
         "hosts" => match tcp_address(value) {
             Some(address) if docker.get("tlsverify") == Some(&json!(true)) => {
@@ -128,6 +139,20 @@ fn translate(key: &str, value: &Value, docker: &Map<String, Value>) -> Result<Tr
         },
         _ => Translation::Omitted(reason(key)),
     })
+}
+
+/// Returns the runtimes that Shoal can use. NVIDIA's is left out, because CDI replaces it.
+fn runtimes(docker: &Map<String, Value>) -> Map<String, Value> {
+    let convert = |(name, entry): (&String, &Value)| {
+        let args = entry.get("runtimeArgs").filter(|args| !args.is_null());
+        let entry =
+            json!({ "path": entry.get("path")?, "runtime_args": args.unwrap_or(&json!([])) });
+        let runtimes = Some([(name.clone(), serde_json::from_value(entry.clone()).ok()?)].into());
+        let is_valid = sandbox::settings(&ConfigFile { runtimes, ..ConfigFile::default() }).is_ok();
+        (is_valid && name != "nvidia").then(|| (name.clone(), entry))
+    };
+    let all = docker.get("runtimes").and_then(Value::as_object);
+    all.into_iter().flatten().filter_map(convert).collect()
 }
 
 fn has_log_driver(docker: &Map<String, Value>) -> bool {
@@ -171,7 +196,9 @@ fn reason(key: &str) -> &'static str {
         "bridge" => "Docker may still use that bridge; once it doesn't, set bridge and bip",
         "builder" => "limit the build cache with build_cache_size",
         "proxies" => "set HTTPS_PROXY in the daemon's environment",
-        "runtimes" | "default-runtime" => "Shoal has its own runtime, and finds GPUs through CDI",
+        "runtimes" | "default-runtime" => {
+            "Shoal finds GPUs through CDI, and other runtimes need a path and supported options"
+        }
         "storage-driver" | "storage-opts" => "Shoal chooses its storage driver automatically",
         "iptables" | "ip6tables" | "ip-masq" | "firewall-backend" => {
             "Shoal always manages its own nftables rules"
@@ -182,9 +209,7 @@ fn reason(key: &str) -> &'static str {
         "seccomp-profile" | "no-new-privileges" => {
             "it protects containers, so set it on each one with --security-opt"
         }
-        "userns-remap" | "authorization-plugins" | "selinux-enabled" => {
-            "Shoal doesn't have this protection"
-        }
+        "authorization-plugins" | "selinux-enabled" => "Shoal doesn't have this protection",
         _ => "Shoal has no such setting",
     }
 }
@@ -210,7 +235,21 @@ mod tests {
         assert_eq!(file.data_dir, None, "a key stays inside its comment");
         assert_eq!(defaults::for_networks(&file).unwrap().address_pools[0].size, 24);
         assert_eq!(defaults::for_containers(&file).unwrap().ulimits[0].soft, 8);
-        assert!(text.contains("# \"userns-remap\" was not converted"), "{text}");
+        assert_eq!(file.userns_remap, Some(true));
+    }
+
+    #[test]
+    fn only_the_runtimes_that_shoal_can_use_are_converted() {
+        let text = convert(
+            r#"{"default-runtime": "nvidia", "runtimes": {"nvidia": {"path": "nvidia-runtime"},
+                "kata": {"runtimeType": "io.containerd.kata.v2"},
+                "runsc": {"path": "/usr/bin/runsc", "runtimeArgs": ["--platform=kvm"]}}}"#,
+        )
+        .unwrap();
+        let found = sandbox::settings(&toml::from_str(&text).unwrap()).unwrap();
+        assert!(found.runtimes.keys().eq(["runsc"]));
+        assert_eq!(found.runtimes["runsc"].args, ["--platform=kvm"]);
+        assert_eq!(text.matches("not converted").count(), 3, "{text}");
     }
 
     #[test]

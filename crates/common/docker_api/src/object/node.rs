@@ -55,6 +55,12 @@ pub struct NodeDescription {
     /// Devices that containers can have by name.
     #[serde(skip_serializing_if = "is_default")]
     pub devices: Vec<String>,
+    /// Whether containers can have user namespaces.
+    #[serde(skip_serializing_if = "is_default")]
+    pub user_namespaces: bool,
+    /// The OCI runtimes that it has besides the built-in one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub runtimes: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

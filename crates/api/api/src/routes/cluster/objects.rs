@@ -245,6 +245,8 @@ pub(super) fn node(node: &Node, facts: NodeFacts, root: &CertificateInfo) -> obj
             platform: described.platform.clone(),
             resources: NodeResources::new(&described.resources, &described.named),
             devices: described.devices.clone(),
+            user_namespaces: described.has_user_namespaces,
+            runtimes: described.runtimes.clone(),
             engine: object::Engine {
                 engine_version: described.engine_version.clone(),
                 labels: described.engine_labels.clone(),

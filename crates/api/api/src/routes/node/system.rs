@@ -13,6 +13,7 @@ use membership::MembershipStatus;
 use node::Node;
 use runtime::host::{Controller, StorageMode};
 use serde_json::json;
+use types::sandbox::{BUILT_IN_RUNTIME, SandboxSettings};
 use types::{ErrorCode, Fault, LogDriver, NetworkDriver, PluginKind};
 
 use super::images;
@@ -115,8 +116,9 @@ pub(crate) async fn info(node: Arc<Node>, _: ApiRequest) -> ApiResult {
     let (swarm, mut warnings) = swarm(&node).await;
     warnings.extend(node.plugins.warnings());
     let supported = host_support(&node, &mut warnings);
-    let security_options = security_options(&mut warnings).await;
+    let security_options = security_options(&node, &mut warnings).await;
     let labels = node.options.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let sandbox = &node.runtime.options().defaults.sandbox;
     let cdi_dirs = node.runtime.options().cdi_dirs.iter();
     let devices = node.runtime.devices().await.into_iter();
     Ok(docker_api::json(&Info {
@@ -153,8 +155,8 @@ pub(crate) async fn info(node: Arc<Node>, _: ApiRequest) -> ApiResult {
         name: node.options.hostname.clone(),
         labels,
         server_version: DOCKER_VERSION.into(),
-        runtimes: BTreeMap::from([("shoal".to_owned(), BTreeMap::new())]),
-        default_runtime: "shoal".into(),
+        runtimes: runtimes(sandbox),
+        default_runtime: sandbox.default_runtime.as_deref().unwrap_or(BUILT_IN_RUNTIME).into(),
         swarm,
         security_options,
         warnings,
@@ -195,13 +197,26 @@ fn host_support(node: &Node, warnings: &mut Vec<String>) -> Info {
 }
 
 /// Lists what confines containers, and adds a warning if AppArmor should but doesn't.
-async fn security_options(warnings: &mut Vec<String>) -> Vec<String> {
+async fn security_options(node: &Node, warnings: &mut Vec<String>) -> Vec<String> {
     let mut options = vec!["name=seccomp,profile=builtin".to_owned()];
     if let Ok(apparmor) = tokio::task::spawn_blocking(runtime::AppArmorStatus::refresh).await {
         options.extend(apparmor.confines().then(|| "name=apparmor".to_owned()));
         warnings.extend(apparmor.warning().map(|text| format!("WARNING: {text}")));
     }
+
+    if node.runtime.options().defaults.sandbox.userns_remap {
+        options.push("name=userns".to_owned());
+        let problem = node.runtime.userns_problem();
+        warnings.extend(problem.map(|text| format!("WARNING: userns_remap is set, but {text}")));
+    }
     options
+}
+
+fn runtimes(sandbox: &SandboxSettings) -> BTreeMap<String, BTreeMap<String, String>> {
+    let others = sandbox.runtimes.iter().map(|(name, runtime)| {
+        (name.clone(), [("path".to_owned(), runtime.path.display().to_string())].into())
+    });
+    others.chain([(BUILT_IN_RUNTIME.to_owned(), BTreeMap::new())]).collect()
 }
 
 /// Go clients read this without checking for null.

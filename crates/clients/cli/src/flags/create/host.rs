@@ -67,8 +67,8 @@ pub(super) struct HostAccess {
     #[arg(long, value_name = "MODE", value_parser = ["host"])]
     #[serde(rename = "UTSMode")]
     uts: Option<String>,
-    /// User namespace
-    #[arg(long = "userns", value_name = "MODE", value_parser = ["host"])]
+    /// User namespace, where auto gives the container its own range of host IDs
+    #[arg(long = "userns", value_name = "MODE", value_parser = ["auto", "host"])]
     userns_mode: Option<String>,
     /// Cgroup namespace
     #[arg(long = "cgroupns", value_name = "MODE", value_parser = ["host", "private"])]
@@ -77,7 +77,7 @@ pub(super) struct HostAccess {
     #[arg(long = "annotation", value_name = "KEY=VALUE", value_parser = parse_label)]
     #[serde(serialize_with = "as_map")]
     annotations: Vec<(String, String)>,
-    /// OCI runtime; only the default is supported
+    /// OCI runtime, by its name in the daemon's setting `runtimes`
     #[arg(long, value_name = "NAME")]
     runtime: Option<String>,
     /// Isolation technology; Linux only supports default
