@@ -140,6 +140,8 @@ pub struct VerifyContainer {
     /// Zero means no limit.
     pub memory_bytes: u64,
     pub cpu_nanos: u64,
+    /// The container labels that choose the service's sandbox.
+    pub sandbox: crate::Labels,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

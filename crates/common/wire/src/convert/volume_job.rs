@@ -185,6 +185,7 @@ impl From<VerifyContainer> for v1::VerifyContainer {
             mounts: container.mounts.into_iter().map(mount).collect(),
             memory: container.memory_bytes,
             cpu: container.cpu_nanos,
+            sandbox: container.sandbox,
         }
     }
 }
@@ -201,6 +202,7 @@ impl From<v1::VerifyContainer> for VerifyContainer {
             mounts: form.mounts.into_iter().map(mount).collect(),
             memory_bytes: form.memory,
             cpu_nanos: form.cpu,
+            sandbox: form.sandbox,
         }
     }
 }

@@ -202,6 +202,11 @@ pub struct VerifyContainer {
     pub memory: u64,
     #[prost(uint64, tag = "7")]
     pub cpu: u64,
+    #[prost(btree_map = "string, string", tag = "8")]
+    pub sandbox: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VerifyMount {

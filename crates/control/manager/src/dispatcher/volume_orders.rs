@@ -165,6 +165,7 @@ fn verify_container(view: &Snapshot, volume: &Volume, node: NodeId) -> Option<Ve
         mounts,
         memory_bytes: task.resources.limits.memory_bytes,
         cpu_nanos: task.resources.limits.cpu_nanos,
+        sandbox: task.container.sandbox_labels(),
     })
 }
 

@@ -74,6 +74,7 @@ impl VolumeWorker {
             user: container.user,
             workdir: container.workdir,
             env: container.env,
+            labels: container.sandbox,
             ..ContainerSpec::default()
         };
         let limits = ResourceLimits {
