@@ -85,6 +85,7 @@ struct Deployer<'a> {
     stacks: &'a BTreeSet<String>,
     /// The host names that its token is limited to, if any.
     hosts: Option<&'a BTreeSet<String>>,
+    requires_userns: bool,
 }
 
 impl<'a> Deployer<'a> {
@@ -94,7 +95,8 @@ impl<'a> Deployer<'a> {
         let stacks = stacks.ok_or_else(|| denied(caller, "cannot make changes"))?;
         let token = caller.token_name().and_then(|name| view.token(name));
         let hosts = token.map(|token| &token.hosts).filter(|hosts| !hosts.is_empty());
-        Ok(Self { view, stacks, hosts })
+        let requires_userns = token.is_some_and(|token| token.quota.requires_userns);
+        Ok(Self { view, stacks, hosts, requires_userns })
     }
 
     fn check(&self, change: &Change) -> Checked {
@@ -326,6 +328,10 @@ impl<'a> Deployer<'a> {
         }
         let stack = spec.stack().unwrap_or_default();
         let container = &spec.task.container;
+        if self.requires_userns && container.wants_userns() != Some(true) {
+            let name = &spec.name;
+            return Err(format!("can use {name} only with the container label shoal.userns=auto"));
+        }
         if container.labels.get(labels::STACK).is_some_and(|other| other != stack) {
             return Err("cannot label containers with another stack".to_owned());
         }

@@ -95,6 +95,9 @@ fn of_container(container: &ContainerSpec) -> Option<&'static str> {
         (!sysctls.is_empty(), "sysctls"),
         (ulimits.iter().any(|it| !ULIMITS.contains(&&*it.name)), "this ulimit"),
         (*oom_score_adj < 0, "a negative oom_score_adj"),
+        // Either one could lift the sandbox that a node gives its containers by default.
+        (container.wants_userns() == Some(false), "the host's user namespace"),
+        (container.runtime().is_some(), "a choice of OCI runtime"),
     ]);
     own.or_else(|| of_labels(labels))
         .or_else(|| mounts.iter().find_map(of_mount))

@@ -24,7 +24,7 @@ impl Snapshot {
         changes: &[Change],
     ) -> Result<(), ApplyError> {
         let token = caller.strip_prefix(Caller::TOKEN_PREFIX).and_then(|name| self.token(name));
-        let Some(token) = token.filter(|token| token.quota.is_set()) else { return Ok(()) };
+        let Some(token) = token.filter(|token| token.quota.has_caps()) else { return Ok(()) };
         let denied = |reason: String, hint: &str| {
             let message = format!("Permission denied: {caller} {reason}");
             Err(ApplyError::Invalid(Fault::new(ErrorCode::PermissionDenied, message).hint(hint)))

@@ -100,16 +100,26 @@ pub struct StackRemoval {
     pub nodes: BTreeSet<NodeId>,
 }
 
-/// The most that a token's stacks may use together. Zero means no limit.
+/// The bounds on a token's stacks. The amounts are for all of them together, and zero means no
+/// limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct StackQuota {
     pub tasks: u64,
     pub memory_bytes: u64,
     pub cpu_nanos: u64,
+    /// Every service must give its containers user namespaces.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub requires_userns: bool,
 }
 
 impl StackQuota {
+    /// `true` if it limits tasks, memory or CPU.
+    #[must_use]
+    pub fn has_caps(&self) -> bool {
+        self.tasks > 0 || self.memory_bytes > 0 || self.cpu_nanos > 0
+    }
+
     #[must_use]
     pub fn is_set(&self) -> bool {
         *self != Self::default()

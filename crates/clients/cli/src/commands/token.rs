@@ -58,6 +58,9 @@ pub(crate) struct Create {
     /// Maximum sum of these tasks' CPU limits, such as 2.5
     #[arg(long, value_name = "CPUS", value_parser = parse_cpus)]
     max_cpu: Option<u64>,
+    /// Reject a deploy token's services unless they have the container label shoal.userns=auto
+    #[arg(long)]
+    require_userns: bool,
 }
 
 const TOKENS: ListLayout = ListLayout {
@@ -70,6 +73,7 @@ const TOKENS: ListLayout = ListLayout {
         ("MaxTasks", "MAX TASKS"),
         ("MaxMemory", "MAX MEMORY"),
         ("MaxCPU", "MAX CPU"),
+        ("RequiresUserns", "REQUIRES USERNS"),
         ("CreatedBy", "CREATED BY"),
         ("Expires", "EXPIRES"),
     ],
@@ -113,13 +117,14 @@ async fn quota(daemon: &mut Daemon, args: &Create) -> Result<StackQuota, CliErro
         tasks: cap("--max-tasks", args.max_tasks)?,
         memory_bytes: cap("--max-memory", args.max_memory)?,
         cpu_nanos: cap("--max-cpu", args.max_cpu)?,
+        requires_userns: args.require_userns,
     };
 
     // A leader without this route would ignore the quota and create an unlimited token.
     if quota.is_set()
         && let Err(error) = daemon.get_raw("/shoal/stacks").await
     {
-        let hint = "upgrade all managers before you use quotas";
+        let hint = "upgrade all managers before you use quotas or --require-userns";
         return Err(if error.is_not_found() { error.hint(hint) } else { error });
     }
     Ok(quota)
@@ -142,6 +147,7 @@ fn row(token: &TokenSummary) -> Row {
         "MaxTasks": token.quota.tasks.to_string(),
         "MaxMemory": token.quota.memory_bytes.to_string(),
         "MaxCPU": (token.quota.cpu_nanos as f64 / 1e9).to_string(),
+        "RequiresUserns": token.quota.requires_userns.to_string(),
         "CreatedBy": token.created_by,
         "Expires": format!("{}{state}", token.expires_at),
     }))

@@ -847,6 +847,8 @@ pub struct TokenRecord {
     pub memory_bytes_max: u64,
     #[prost(uint64, tag = "11")]
     pub cpu_nanos_max: u64,
+    #[prost(bool, tag = "12")]
+    pub requires_userns: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CertificateRecord {

@@ -78,6 +78,7 @@ fn token_to_wire(token: ApiToken) -> form::TokenRecord {
         tasks_max: token.quota.tasks,
         memory_bytes_max: token.quota.memory_bytes,
         cpu_nanos_max: token.quota.cpu_nanos,
+        requires_userns: token.quota.requires_userns,
     }
 }
 
@@ -99,6 +100,7 @@ fn token_from_wire(token: form::TokenRecord) -> Result<ApiToken, Fault> {
             tasks: token.tasks_max,
             memory_bytes: token.memory_bytes_max,
             cpu_nanos: token.cpu_nanos_max,
+            requires_userns: token.requires_userns,
         },
     })
 }

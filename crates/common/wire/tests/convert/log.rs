@@ -259,7 +259,12 @@ pub(super) fn record_changes() -> Vec<Change> {
         digest: [7; 32],
         role,
         hosts: ["a.test".into()].into(),
-        quota: types::stack::StackQuota { tasks: 1, memory_bytes: 2, cpu_nanos: 3 },
+        quota: types::stack::StackQuota {
+            tasks: 1,
+            memory_bytes: 2,
+            cpu_nanos: 3,
+            requires_userns: true,
+        },
         created: Timestamp(1),
         created_by: "ann".into(),
         expires: Timestamp(2),

@@ -58,7 +58,10 @@ impl TokenSpec {
             Permission::Admin | Permission::View if !self.hosts.is_empty() => {
                 ("--http", "only a deploy token can be limited to host names")
             }
-            Permission::Admin | Permission::View if self.quota.is_set() => {
+            Permission::Admin | Permission::View if self.quota.requires_userns => {
+                ("--require-userns", "only a deploy token can be required to use user namespaces")
+            }
+            Permission::Admin | Permission::View if self.quota.has_caps() => {
                 ("--role", "only a deploy token can have a cap on tasks, memory or CPU")
             }
             _ => return Ok(()),

@@ -134,7 +134,7 @@ fn a_quota_counts_the_most_that_all_stacks_of_a_token_can_use() {
     };
     let replicas = |count: u64| json!({ "Replicated": { "Replicas": count } });
     let mut view =
-        with_token("pr-*", StackQuota { tasks: 4, memory_bytes: 64 << 20, cpu_nanos: 0 });
+        with_token("pr-*", StackQuota { tasks: 4, memory_bytes: 64 << 20, ..Default::default() });
     write(&mut view, create(sized("pr-1", replicas(2), 16))).unwrap();
 
     let mut scaled = sized("pr-2", replicas(1), 8);
@@ -300,5 +300,29 @@ fn a_stack_record_wakes_watchers_only_if_it_expires() {
         let proposal = Proposal::new(view.time(), vec![set]);
         view.apply_proposal(view.index() + 1, &proposal, &mut events).remove(0).unwrap();
         assert_eq!(events.len(), expected);
+    }
+}
+
+#[test]
+fn a_token_cannot_lift_a_sandbox_and_can_be_required_to_use_one() {
+    let check = |requires_userns: bool, labels: Value| {
+        let view = with_token("shop", StackQuota { requires_userns, ..Default::default() });
+        let role = view.token("ci").unwrap().role.clone();
+        let via = types::CallerTransport::Token;
+        let caller = Caller { name: "token:ci".into(), groups: Vec::new(), via, role };
+        let mut value = service("shop");
+        value["TaskTemplate"]["ContainerSpec"]["Labels"] = labels;
+        authorize_changes(&view, &caller, &create(value)).map_err(|fault| fault.message)
+    };
+
+    assert_eq!(check(false, json!({})), Ok(()));
+    assert_eq!(check(true, json!({ "shoal.userns": "auto" })), Ok(()));
+    for (is_required, labels, reason) in [
+        (true, json!({}), "only with the container label shoal.userns=auto"),
+        (false, json!({ "shoal.userns": "host" }), "the host's user namespace"),
+        (false, json!({ "shoal.runtime": "shoal" }), "a choice of OCI runtime"),
+    ] {
+        let error = check(is_required, labels).unwrap_err();
+        assert!(error.contains(reason), "{error}");
     }
 }
