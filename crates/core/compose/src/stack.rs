@@ -98,6 +98,9 @@ fn container(
         spec["StopSignal"] = json!(service["stop_signal"].text().to_uppercase());
     }
     spec["Labels"][NAMESPACE] = json!(project.name);
+    if service["runtime"].is_set() {
+        spec["Labels"][types::sandbox::RUNTIME] = service["runtime"].to_json();
+    }
     let mut variables = translate::variables(&service["environment"]);
     variables.retain(|entry| entry.contains('=') || project.uses_swarm_rules);
     spec["Env"] = json!(variables);

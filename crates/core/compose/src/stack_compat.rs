@@ -60,7 +60,7 @@ pub(crate) fn adapt_services(root: &mut YamlNode, warnings: &mut Vec<ComposeErro
         let has_gpus = devices.is_set() || service["gpus"].is_set();
         let runtime = service["runtime"].text();
         if runtime == "runc" || (runtime == "nvidia" && has_gpus) {
-            ignore(service, &path, "runtime", "nodes have only one runtime", warnings);
+            ignore(service, &path, "runtime", "tasks use their node's default runtime", warnings);
         }
         remove_without_effect(service, &path, warnings);
     }

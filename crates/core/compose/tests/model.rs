@@ -469,11 +469,17 @@ fn a_stack_reads_commands_and_env_files_that_only_swarm_takes() {
 }
 
 #[test]
+fn a_stack_turns_the_runtime_into_a_container_label() {
+    let project = stack_of("services: {web: {image: a, runtime: runsc}}").unwrap();
+    let text = translated(&project, DeployTarget::Stack).to_string();
+    assert!(text.contains(r#""shoal.runtime":"runsc""#), "{text}");
+}
+
+#[test]
 fn a_stack_rejects_the_settings_that_are_unsafe_to_ignore() {
     for fields in [
         "network_mode: 'service:vpn'",
         "network_mode: none, networks: [default]",
-        "runtime: runsc",
         "depends_on: {other: {condition: service_healthy}}",
     ] {
         let text = format!("services: {{vpn: {{image: a}}, web: {{image: a, {fields}}}}}");

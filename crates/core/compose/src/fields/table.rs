@@ -127,10 +127,7 @@ pub const SERVICE: FieldForm = Object(&[
     row("pull_refresh_after", Text).output(Never).to(REFRESH, Unused),
     row("read_only", Flag).to(Copied("HostConfig.ReadonlyRootfs"), Copied("ReadOnly")),
     row("restart", Text),
-    row("runtime", Text).to(
-        Copied("HostConfig.Runtime"),
-        Unsupported("nodes have only one runtime: for GPUs, use `gpus`"),
-    ),
+    row("runtime", Text).to(Copied("HostConfig.Runtime"), Translated),
     row("scale", Int).output(IfGiven),
     row("secrets", FILES).merge(Unique(|one| by_target(one, "/run/secrets"))),
     row("security_opt", TEXTS).merge(Unique(by_text)),
@@ -146,7 +143,7 @@ pub const SERVICE: FieldForm = Object(&[
     row("use_api_socket", Flag).both(SOCKET),
     row("user", Text).both(Copied("User")),
     row("userns_mode", Text)
-        .to(Copied("HostConfig.UsernsMode"), Ignored("tasks always use the host's user namespace")),
+        .to(Copied("HostConfig.UsernsMode"), Ignored("tasks use the label shoal.userns")),
     row("uts", Text).both(Copied("HostConfig.UTSMode")),
     row("volumes", List(&Short(short_syntax::volume, &MOUNT)))
         .merge(Unique(|one| by_target(one, ""))),
