@@ -31,6 +31,7 @@ pub async fn measure(trials: usize) -> Result<Vec<Figure>> {
     let bundle = Bundle::new(dir.path())?;
     let mut starts = (Vec::new(), Vec::new());
     let mut execs = (Vec::new(), Vec::new());
+    let mut remapped = Vec::new();
     for trial in 0..trials {
         let id = format!("c{trial}");
         let started = Instant::now();
@@ -42,6 +43,9 @@ pub async fn measure(trials: usize) -> Result<Vec<Figure>> {
         execs.0.push(started.elapsed().as_secs_f64() * 1e3);
         runtime.stop(&id, base::Millis::ZERO).await?;
         runtime.remove(&id).await?;
+        if runtime.userns_problem().is_none() {
+            remapped.push(start_in_user_namespace(&runtime, &format!("u{trial}")).await?);
+        }
         if let Some(bundle) = &bundle {
             let id = format!("shoal-bench-{}-{trial}", std::process::id());
             starts.1.push(bundle.runc(&["run", "-d", "--bundle"], Some(&id))?);
@@ -58,10 +62,30 @@ pub async fn measure(trials: usize) -> Result<Vec<Figure>> {
         peer: (!peer.is_empty()).then(|| (median(&peer), "runc")),
         rounds: trials,
     };
+    let with_userns = (!remapped.is_empty()).then(|| Figure {
+        peer: Some((median(&starts.0), "without")),
+        ..figure("container with a user namespace created and running, p50", (remapped, Vec::new()))
+    });
     let mut figures =
         vec![figure("container created and running, p50", starts), figure("exec true, p50", execs)];
+    figures.extend(with_userns);
     figures.extend(checked);
     Ok(figures)
+}
+
+/// Returns the milliseconds until the container runs.
+async fn start_in_user_namespace(runtime: &ContainerRuntime, id: &str) -> Result<f64> {
+    let mut config = config(id);
+    config.spec.set_sandbox(types::sandbox::USERNS_AUTO, "");
+
+    let started = Instant::now();
+    runtime.create(&config).await?;
+    runtime.start(id).await?;
+    let elapsed = started.elapsed().as_secs_f64() * 1e3;
+
+    runtime.stop(id, base::Millis::ZERO).await?;
+    runtime.remove(id).await?;
+    Ok(elapsed)
 }
 
 /// A runtime with an empty disk.

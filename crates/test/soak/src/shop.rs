@@ -23,6 +23,8 @@ pub(crate) struct Release {
     /// A variable of the database, which restarts when it changes.
     pub database_setting: u32,
     pub database_starts_first: bool,
+    /// The containers of the database and the website have user namespaces.
+    pub has_userns: bool,
     /// The ID of an image that no service uses.
     pub tools_image: String,
 }
@@ -123,7 +125,10 @@ fn stack_file(world: &World, release: &Release, servers: &str) -> Json {
     };
     let database_order = if release.database_starts_first { "start-first" } else { "stop-first" };
 
+    let sandbox = if release.has_userns { json!({ "shoal.userns": "auto" }) } else { json!({}) };
+
     let database = json!({
+        "labels": sandbox,
         "image": "shop/base", "command": ["/bin/bash", "/database.sh"], "user": "70:70",
         "environment": { "NODE": "{{.Node.Hostname}}", "SETTING": release.database_setting },
         "volumes": [programs, servers, witness, format!("{VOLUME}:/data")],
@@ -134,6 +139,7 @@ fn stack_file(world: &World, release: &Release, servers: &str) -> Json {
         },
     });
     let web = json!({
+        "labels": sandbox,
         "image": "shop/web", "build": { "context": ".", "target": "web" },
         "command": ["/usr/bin/python3", "/web.py"], "volumes": [programs],
         "environment": { "POOL": u8::from(plan.has_pool) },

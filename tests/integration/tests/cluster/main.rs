@@ -72,6 +72,7 @@ mod restore_from_backups;
 mod restricted_hosts;
 mod rolling;
 mod run_command;
+mod sandboxes;
 mod scale;
 mod service;
 mod shared_images;

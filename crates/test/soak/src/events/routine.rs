@@ -14,6 +14,7 @@ pub(super) const EVENTS: &[Event] = &[
     Event::new("deploy", deploy).exclusive(),
     Event::new("update-secret", update_secret).exclusive(),
     Event::new("update-database", update_database).exclusive(),
+    Event::new("toggle-userns", toggle_userns).exclusive(),
     Event::new("back-up-volume", back_up_volume).exclusive(),
     Event::new("run-job", run_job).exclusive(),
 ];
@@ -47,6 +48,16 @@ pub(super) fn update_database(world: &World) -> Result<()> {
     let setting = world.query("exec shop_db /bin/printenv SETTING")?;
     let is_current = setting == world.release.lock().database_setting.to_string();
     expect_effect(is_current, "the database has its old setting")
+}
+
+/// The setting stays for the following events, so failovers and restores happen both ways.
+fn toggle_userns(world: &World) -> Result<()> {
+    let is_on = !world.release.lock().has_userns;
+    world.release.lock().has_userns = is_on;
+    shop::deploy(world)?;
+
+    let map = world.query("exec shop_db /bin/cat /proc/self/uid_map")?;
+    expect_effect(map.ends_with(" 65536") == is_on, "the database has its old user namespace")
 }
 
 pub(super) fn back_up_volume(world: &World) -> Result<()> {
