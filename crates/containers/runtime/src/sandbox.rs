@@ -19,12 +19,6 @@ impl ContainerRuntime {
     pub fn userns_problem(&self) -> Option<&str> {
         self.inner.userns_problem.as_deref()
     }
-
-    /// `true` if a container with only the label `shoal.userns=auto` can run here.
-    #[must_use]
-    pub fn has_user_namespaces(&self) -> bool {
-        self.userns_problem().is_none() && self.options().defaults.sandbox.default_runtime.is_none()
-    }
 }
 
 impl Inner {
@@ -42,13 +36,14 @@ impl Inner {
             return Some(format!("{UNSUPPORTED}: it runs in one itself"));
         }
 
-        // Tasks leave a node that loses its support, which a full disk must not cause. If the node
-        // really has none, starting a container still fails.
+        // Tasks leave a node that loses its support, which a full or failing disk must not cause.
+        // If the node really has none, starting a container still fails.
         let scratch = self.images.scratch().ok()?;
         let launch = self.prepare_probe(scratch.path()).ok()?;
         let pool = self.options.defaults.sandbox.id_pool;
         let error = shim::userns::probe(pool, scratch.path(), &launch).err()?;
-        if is_temporary(&error) {
+        if !is_refusal(&error) {
+            tracing::warn!(%error, "cannot check whether containers can have user namespaces");
             return None;
         }
 
@@ -87,12 +82,11 @@ pub(crate) fn rejection(conflict: SandboxConflict) -> RuntimeError {
     invalid(conflict.label, conflict.problem)
 }
 
-fn is_temporary(error: &io::Error) -> bool {
-    use io::ErrorKind::{OutOfMemory, QuotaExceeded, ReadOnlyFilesystem, StorageFull, WouldBlock};
-    matches!(
-        error.kind(),
-        OutOfMemory | QuotaExceeded | ReadOnlyFilesystem | StorageFull | WouldBlock
-    )
+/// `true` for the errors with which a kernel or a file system refuses the feature.
+fn is_refusal(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+    matches!(error.kind(), InvalidInput | PermissionDenied | Unsupported)
+        || error.raw_os_error() == Some(libc::EOVERFLOW)
 }
 
 const UNSUPPORTED: &str = "this node can't give containers user namespaces";

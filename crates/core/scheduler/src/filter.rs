@@ -46,8 +46,8 @@ pub(crate) struct FilterMisses {
     pub constraints: usize,
     pub platform: usize,
     pub sandbox: usize,
-    /// What those nodes lack.
-    pub missing_sandbox: String,
+    /// Why one of those nodes would reject the container.
+    pub sandbox_problem: String,
     pub devices: usize,
     pub plugins: usize,
     /// Says which plugin those nodes lack.
@@ -72,7 +72,7 @@ impl FilterMisses {
                 format!("scheduling constraints not satisfied on {}", nodes(self.constraints)),
             ),
             (self.platform, format!("unsupported platform on {}", nodes(self.platform))),
-            (self.sandbox, format!("no {} on {}", self.missing_sandbox, nodes(self.sandbox))),
+            (self.sandbox, format!("{} on {}", self.sandbox_problem, nodes(self.sandbox))),
             (self.devices, format!("missing device on {}", nodes(self.devices))),
             (
                 self.plugins,
@@ -98,7 +98,7 @@ impl FilterMisses {
 }
 
 /// Constraints, platforms, sandbox, devices and plugins.
-type FilterKey = (Vec<String>, Vec<Platform>, Option<SandboxNeed>, String, BTreeSet<PluginRef>);
+type FilterKey = (Vec<String>, Vec<Platform>, SandboxNeed, String, BTreeSet<PluginRef>);
 
 /// Filter results for one plan, by distinct list.
 #[derive(Default)]
@@ -136,7 +136,7 @@ impl FilterCache {
         }
         if placement.constraints.is_empty()
             && placement.platforms.is_empty()
-            && sandbox.is_none()
+            && sandbox == SandboxNeed::default()
             && devices.is_empty()
             && plugins.is_empty()
         {
@@ -209,10 +209,8 @@ fn compute(
             allowed.misses.constraints += 1;
         } else if !revision.supports_platform(candidate.node) {
             allowed.misses.platform += 1;
-        } else if let Some(need) =
-            sandbox.as_ref().filter(|need| !need.is_met_by(&candidate.node.description))
-        {
-            allowed.misses.missing_sandbox = need.to_string();
+        } else if let Some(problem) = sandbox.problem_on(&candidate.node.description) {
+            allowed.misses.sandbox_problem = problem;
             allowed.misses.sandbox += 1;
         } else if !requests.iter().all(|request| request.resolve(devices()).is_ok()) {
             allowed.misses.devices += 1;

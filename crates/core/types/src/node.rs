@@ -176,6 +176,7 @@ pub struct NodeDescription {
     pub has_user_namespaces: bool,
     /// The OCI runtimes that its settings name, sorted.
     pub runtimes: Vec<String>,
+    pub default_sandbox: crate::sandbox::DefaultSandbox,
 }
 
 impl NodeDescription {
@@ -199,6 +200,7 @@ impl NodeDescription {
         if level < crate::limits::SANDBOX_LEVEL {
             self.has_user_namespaces = false;
             self.runtimes.clear();
+            self.default_sandbox = crate::sandbox::DefaultSandbox::Plain;
         }
         if level < crate::limits::SITES_LEVEL {
             self.data_path.far_port = 0;

@@ -115,8 +115,8 @@ impl SandboxConflict {
     #[must_use]
     pub fn with_userns(setting: &str) -> Self {
         let problem = format!(
-            "a container in a user namespace can't have {setting}: remove that, or opt out with \
-             --userns host or the container label {USERNS}={USERNS_HOST}"
+            "a container in a user namespace can't have {setting}: remove that, or create the \
+             container with --userns host or the container label {USERNS}={USERNS_HOST}"
         );
         Self { label: USERNS, problem }
     }
@@ -129,6 +129,16 @@ impl From<SandboxConflict> for Fault {
 }
 
 impl SandboxSettings {
+    #[must_use]
+    pub fn default_sandbox(&self) -> DefaultSandbox {
+        match self.default_runtime.as_ref().and_then(|name| self.runtimes.get(name)) {
+            Some(runtime) if runtime.is_gvisor => DefaultSandbox::Gvisor,
+            Some(_) => DefaultSandbox::Runtime,
+            None if self.userns_remap => DefaultSandbox::UserNamespace,
+            None => DefaultSandbox::Plain,
+        }
+    }
+
     /// Returns the sandbox of a container on this node.
     pub fn choose(&self, spec: &ContainerSpec) -> Result<Sandbox<'_>, SandboxConflict> {
         let name = spec.runtime().or(self.default_runtime.as_deref());
@@ -187,14 +197,25 @@ impl ContainerSpec {
         }
     }
 
-    /// What a node must have to run the container.
+    /// Returns everything about the container that decides which nodes' sandboxes suit it.
     #[must_use]
-    pub fn sandbox_need(&self) -> Option<SandboxNeed> {
-        if self.wants_userns() == Some(true) {
-            return Some(SandboxNeed::UserNamespaces);
+    pub fn sandbox_need(&self) -> SandboxNeed {
+        let other_runtime = self.runtime().filter(|name| !is_built_in_runtime(name));
+        SandboxNeed {
+            userns: self.wants_userns(),
+            runtime: self.runtime().map(str::to_owned),
+            conflicts_with_userns: self.check_for_userns(other_runtime).is_err(),
+            conflicts_with_gvisor: self.gvisor_conflict().is_some(),
         }
-        let name = self.runtime().filter(|name| !is_built_in_runtime(name))?;
-        Some(SandboxNeed::Runtime(name.to_owned()))
+    }
+
+    /// `true` if the node would start the container.
+    #[must_use]
+    pub fn suits_sandbox_of(&self, node: &NodeDescription) -> bool {
+        // This is called for every task, and most have nothing to check.
+        let has_labels = self.labels.contains_key(USERNS) || self.labels.contains_key(RUNTIME);
+        (!has_labels && node.default_sandbox == DefaultSandbox::Plain)
+            || self.sandbox_need().problem_on(node).is_none()
     }
 
     pub(crate) fn validate_sandbox(&self, level: u32) -> Result<(), Fault> {
@@ -207,22 +228,18 @@ impl ContainerSpec {
         }
 
         // An older leader would place the task on nodes that ignore the label.
-        match self.sandbox_need() {
-            Some(SandboxNeed::UserNamespaces) if level < limits::SANDBOX_LEVEL => {
-                Err(needs_upgrade(USERNS))
-            }
-            Some(SandboxNeed::Runtime(_)) if level < limits::SANDBOX_LEVEL => {
-                Err(needs_upgrade(RUNTIME))
-            }
-            Some(SandboxNeed::UserNamespaces) => {
-                Ok(self.check_for_userns(self.runtime().filter(|it| !is_built_in_runtime(it)))?)
-            }
+        let other_runtime = self.runtime().filter(|name| !is_built_in_runtime(name));
+        let is_too_old = level < limits::SANDBOX_LEVEL;
+        match self.wants_userns() {
+            Some(true) if is_too_old => Err(needs_upgrade(USERNS)),
+            Some(true) => Ok(self.check_for_userns(other_runtime)?),
+            _ if is_too_old && other_runtime.is_some() => Err(needs_upgrade(RUNTIME)),
             _ => Ok(()),
         }
     }
 
     fn check_for_userns(&self, other_runtime: Option<&str>) -> Result<(), SandboxConflict> {
-        let is_useless = |name: &&String| match Capability::parse(name) {
+        let has_no_effect = |name: &&String| match Capability::parse(name) {
             Some(Capability::One(number)) => {
                 !USERNS_CAPABILITIES.contains(&CAPABILITIES[usize::from(number)])
             }
@@ -236,7 +253,7 @@ impl ContainerSpec {
         let setting = None
             .or_else(|| other_runtime.map(|name| format!("the runtime {name}")))
             .or_else(|| self.host_access().map(str::to_owned))
-            .or_else(|| self.cap_add.iter().find(is_useless).map(|it| format!("--cap-add {it}")))
+            .or_else(|| self.cap_add.iter().find(has_no_effect).map(|it| format!("--cap-add {it}")))
             .or_else(|| ids.find(is_too_high).map(|id| format!("the ID {id}, above 65535")));
         setting.map_or(Ok(()), |setting| Err(SandboxConflict::with_userns(&setting)))
     }
@@ -260,7 +277,6 @@ impl ContainerSpec {
             && host.device_cgroup_rules.is_empty());
         self.host_access().or(first_used([
             (has_devices, "devices"),
-            (host.ipc_mode == "shareable", "a shareable IPC namespace"),
             (!self.sysctls.is_empty(), "sysctls"),
             (privileges.seccomp_mode == "custom", "a seccomp profile"),
             (!privileges.apparmor_profile.is_empty(), "an AppArmor profile"),
@@ -273,29 +289,60 @@ fn first_used<const N: usize>(settings: [(bool, &'static str); N]) -> Option<&'s
     settings.into_iter().find(|(is_used, _)| *is_used).map(|(_, name)| name)
 }
 
-/// A sandbox that only some nodes have.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum SandboxNeed {
-    UserNamespaces,
-    Runtime(String),
+/// What a node gives a container that has neither label.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DefaultSandbox {
+    #[default]
+    Plain = 0,
+    UserNamespace = 1,
+    Runtime = 2,
+    Gvisor = 3,
 }
 
-impl SandboxNeed {
+impl DefaultSandbox {
+    /// A sandbox of a later release counts as another runtime.
     #[must_use]
-    pub fn is_met_by(&self, node: &NodeDescription) -> bool {
-        match self {
-            Self::UserNamespaces => node.has_user_namespaces,
-            Self::Runtime(name) => node.runtimes.contains(name),
-        }
+    pub fn from_number(number: u32) -> Self {
+        let mut known = [Self::Plain, Self::UserNamespace, Self::Gvisor].into_iter();
+        known.find(|it| *it as u32 == number).unwrap_or(Self::Runtime)
     }
 }
 
-impl std::fmt::Display for SandboxNeed {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::UserNamespaces => f.write_str("support for user namespaces"),
-            Self::Runtime(name) => write!(f, "runtime {name}"),
-        }
+/// The scheduler's view of a container's sandbox. The default describes an ordinary container.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SandboxNeed {
+    userns: Option<bool>,
+    runtime: Option<String>,
+    conflicts_with_userns: bool,
+    conflicts_with_gvisor: bool,
+}
+
+impl SandboxNeed {
+    /// Says why [`SandboxSettings::choose`] would fail on the node, in words that "on 2 nodes" can
+    /// follow.
+    #[must_use]
+    pub fn problem_on(&self, node: &NodeDescription) -> Option<String> {
+        let default = node.default_sandbox;
+        let has_userns = self.userns.unwrap_or(default == DefaultSandbox::UserNamespace);
+        let has_default_runtime = self.runtime.is_none()
+            && matches!(default, DefaultSandbox::Runtime | DefaultSandbox::Gvisor);
+
+        let problem = match &self.runtime {
+            Some(name) if !is_built_in_runtime(name) && !node.runtimes.contains(name) => {
+                return Some(format!("no runtime {name}"));
+            }
+            _ => first_used([
+                (has_userns && !node.has_user_namespaces, "no support for user namespaces"),
+                (has_userns && self.conflicts_with_userns, "needs the label shoal.userns=host"),
+                (
+                    has_default_runtime
+                        && (has_userns
+                            || default == DefaultSandbox::Gvisor && self.conflicts_with_gvisor),
+                    "needs the label shoal.runtime=shoal",
+                ),
+            ]),
+        };
+        problem.map(str::to_owned)
     }
 }
 
@@ -355,6 +402,35 @@ mod tests {
             assert_eq!(is_accepted((RUNTIME, "runsc")), with_gvisor, "{index}");
             assert!(is_accepted((RUNTIME, "crun")), "{index}");
         }
+    }
+
+    #[test]
+    fn the_scheduler_agrees_with_every_kind_of_node() {
+        let with_default =
+            |name: &str| SandboxSettings { default_runtime: Some(name.into()), ..settings() };
+        let remapping = SandboxSettings { userns_remap: true, ..settings() };
+        for node in [settings(), remapping, with_default("crun"), with_default("runsc")] {
+            let description = NodeDescription {
+                has_user_namespaces: true,
+                runtimes: node.runtimes.keys().cloned().collect(),
+                default_sandbox: node.default_sandbox(),
+                ..NodeDescription::default()
+            };
+            for userns in ["", "auto", "host"] {
+                for (runtime, privileged) in ["", "runc", "crun", "kata"]
+                    .into_iter()
+                    .flat_map(|it| [(it, false), (it, true)])
+                {
+                    let mut spec = ContainerSpec::default();
+                    spec.set_sandbox(userns, runtime);
+                    spec.host.privileged = privileged;
+                    let starts = node.choose(&spec).is_ok();
+                    assert_eq!(spec.suits_sandbox_of(&description), starts, "{node:?} {spec:?}");
+                }
+            }
+        }
+
+        assert!(!labelled(&[(USERNS, "auto")]).suits_sandbox_of(&NodeDescription::default()));
     }
 
     #[test]

@@ -185,10 +185,10 @@ impl Revision {
         wanted.is_empty() || wanted.iter().any(|item| node.description.platform.matches(item))
     }
 
-    /// `true` if `node` has the user namespaces or the OCI runtime that the revision asks for.
+    /// `true` if `node` can give the revision's containers a sandbox that suits them.
     #[must_use]
     pub fn supports_sandbox(&self, node: &Node) -> bool {
-        self.spec.container.sandbox_need().is_none_or(|need| need.is_met_by(&node.description))
+        self.spec.container.suits_sandbox_of(&node.description)
     }
 
     /// `true` if a task may be on `node`, as far as constraints, platform and sandbox go.

@@ -41,6 +41,7 @@ impl HostInfo {
         devices: Vec<String>,
     ) -> NodeDescription {
         let GenericResources { counts, named } = options.resources.clone();
+        let sandbox = &runtime.options().defaults.sandbox;
         NodeDescription {
             hostname: options.hostname.clone(),
             platform: Platform {
@@ -63,8 +64,9 @@ impl HostInfo {
             trust: String::new(),
             volumes: None,
             plugins: Vec::new(),
-            has_user_namespaces: runtime.has_user_namespaces(),
-            runtimes: runtime.options().defaults.sandbox.runtimes.keys().cloned().collect(),
+            has_user_namespaces: runtime.userns_problem().is_none(),
+            default_sandbox: sandbox.default_sandbox(),
+            runtimes: sandbox.runtimes.keys().cloned().collect(),
             format_level: types::limits::FORMAT_LEVEL,
         }
     }

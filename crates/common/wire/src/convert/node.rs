@@ -98,6 +98,7 @@ impl From<&NodeDescription> for v1::NodeDescription {
             plugins: description.plugins.iter().map(Into::into).collect(),
             has_user_namespaces: description.has_user_namespaces,
             runtimes: description.runtimes.clone(),
+            default_sandbox: description.default_sandbox as u32,
             format_level: description.format_level,
         }
     }
@@ -124,6 +125,9 @@ impl From<v1::NodeDescription> for NodeDescription {
                 .collect(),
             has_user_namespaces: description.has_user_namespaces,
             runtimes: description.runtimes,
+            default_sandbox: types::sandbox::DefaultSandbox::from_number(
+                description.default_sandbox,
+            ),
             format_level: description.format_level,
         }
     }

@@ -1171,6 +1171,9 @@ pub struct NodeDescription {
     /// level 5
     #[prost(string, repeated, tag = "15")]
     pub runtimes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// 1 user namespace, 2 another runtime, 3 gVisor; level 5
+    #[prost(uint32, tag = "16")]
+    pub default_sandbox: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PluginRef {

@@ -99,7 +99,10 @@ fn create(first_id: u32) -> io::Result<File> {
     let namespace = ours.read_exact(&mut errno).and_then(|()| match i32::from_ne_bytes(errno) {
         0 => map_and_open(child, first_id),
         // This would otherwise be mistaken for a full disk.
-        libc::ENOSPC => Err(io::Error::other("raise the sysctl user.max_user_namespaces")),
+        libc::ENOSPC => Err(io::Error::new(
+            io::ErrorKind::Unsupported,
+            "raise the sysctl user.max_user_namespaces",
+        )),
         errno => Err(io::Error::from_raw_os_error(errno)),
     });
     let _ = nix::sys::signal::kill(child, nix::sys::signal::SIGKILL);
