@@ -63,6 +63,7 @@ fn a_node_remaps_by_default_and_a_container_opts_out() {
     host.docker(lab.folder(), &["commit", change, "mapped", "sly"]).unwrap().ok().unwrap();
     docker("run -d --name sly sly").ok().unwrap();
     assert!(is_mapped(host, "sly"));
+    assert!(!run(host, "inspect sly").contains("shoal.userns"), "a copy would opt out");
 
     // A task has networks as usual, and so do the steps of a build.
     run(host, &format!("{CREATE} --name web -p 8080:80 {IMAGE}"));

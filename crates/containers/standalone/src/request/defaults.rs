@@ -9,6 +9,7 @@ use runtime::{HostFeatures, MASKED_PATHS, READONLY_PATHS};
 use serde_json::Value;
 use types::Fault;
 use types::daemon::ContainerDefaults;
+use types::sandbox::{RUNTIME, USERNS};
 
 use crate::errors::check_rules;
 
@@ -84,7 +85,9 @@ pub fn merge_config(
     if config.volumes.is_empty() {
         config.volumes = Nullable::default();
     }
-    config.labels = image.labels.into_iter().chain(std::mem::take(&mut config.labels)).collect();
+    // A client that recreates the container would send these back as its own choice of sandbox.
+    let labels = image.labels.into_iter().filter(|(key, _)| ![USERNS, RUNTIME].contains(&&**key));
+    config.labels = labels.chain(std::mem::take(&mut config.labels)).collect();
     let name = |entry: &String| entry.split('=').next().unwrap_or_default().to_owned();
     let own: BTreeSet<String> = config.env.iter().map(name).collect();
     for entry in image.env.iter().filter(|entry| !own.contains(&name(entry))) {

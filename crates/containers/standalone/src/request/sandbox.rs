@@ -1,7 +1,6 @@
 //! Records a new container's user namespace mode and OCI runtime in its `HostConfig`.
 //!
-//! Only the request's own labels count. An image's labels are merged in later, and must not be able
-//! to lift the node's default sandbox.
+//! Only the request's own labels count, because an image must not lift the node's default sandbox.
 
 use docker_api::object::create::CreateRequest;
 use types::Fault;
