@@ -167,7 +167,7 @@ fn open_running(
     pid: u32,
 ) -> Result<FilesystemView, RuntimeError> {
     if matches!(scope, ViewScope::Mounts(_)) && container.is_in_gvisor() {
-        let problem = "gVisor keeps its mounts to itself: use `exec` with tar, or stop it first";
+        let problem = "its mounts are inside gVisor: use `exec` with tar, or stop it first";
         return Err(refused(STEP, problem));
     }
 

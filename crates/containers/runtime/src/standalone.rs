@@ -66,6 +66,13 @@ impl StandaloneConfig {
             Sandbox::UserNamespace(_) if self.writable_cgroups => {
                 Err(rejection(SandboxConflict::with_userns("writable cgroups")))
             }
+            // These could turn the overlay on again, which hides the container's writes.
+            Sandbox::Runtime(runtime)
+                if runtime.is_gvisor
+                    && self.annotations.keys().any(|key| key.starts_with("dev.gvisor.")) =>
+            {
+                Err(invalid("--annotation", "gVisor's own annotations are not supported"))
+            }
             _ => Ok(()),
         }
     }

@@ -6,6 +6,7 @@
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::unistd::pipe2;
@@ -96,11 +97,13 @@ pub(crate) fn start(
     launch: &LaunchRecord,
     userns: Option<&UserNamespace>,
     cgroups: &Cgroups,
+    lease_end: Option<Instant>,
 ) -> Result<RunningProcess, StartFailure> {
     let step = |name| move |error: io::Error| StartFailure::step(name, &error);
     if let Some(container) = &launch.more.join {
         let (config, process) = complete_exec_config(dir, launch, container)?;
-        return execute(launch, config, Some(process), cgroups).map_err(StartFailure::for_exec);
+        return execute(launch, config, Some(process), cgroups, None)
+            .map_err(StartFailure::for_exec);
     }
     let config = prepare_files(dir, launch, userns)?;
     // Later execs need this file. It isn't synced, because a crash loses the container too.
@@ -122,7 +125,7 @@ pub(crate) fn start(
         let message = "a container whose namespaces it joins is no longer running".to_owned();
         return Err(StartFailure::new(FailureKind::Other, message));
     }
-    execute(launch, config, None, cgroups)
+    execute(launch, config, None, cgroups, lease_end)
 }
 
 /// Mounts the container's files, and returns its final configuration.
@@ -158,6 +161,7 @@ fn execute(
     mut config: OciConfig,
     join: Option<OwnedFd>,
     cgroups: &Cgroups,
+    lease_end: Option<Instant>,
 ) -> Result<RunningProcess, StartFailure> {
     let step = |name| move |error: io::Error| StartFailure::step(name, &error);
     let secrets = crate::secret_env::read(&launch.more).map_err(step("cannot set a variable"))?;
@@ -179,7 +183,7 @@ fn execute(
     let init = launch.more.init;
     let mut job = SpawnRequest { config, filter, join, streams, dies_with_parent: true, init };
     let started = match &runtime {
-        Some(runtime) => runtime.spawn(launch, &mut job, cgroups)?,
+        Some(runtime) => runtime.spawn(launch, &job, cgroups, lease_end)?,
         None => executor::spawn(&job, cgroups)?,
     };
     job.streams = None;

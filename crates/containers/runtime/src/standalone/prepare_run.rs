@@ -197,6 +197,9 @@ fn find_shared_namespaces(
             shared.require_running(STEP).ok().and_then(|pid| ProcessIdentity::observe(pid).ok());
         let process = process.filter(|process| shared.has_process(process.pid));
         let process = process.ok_or_else(|| rejection(" is not running"))?;
+        if kind != NamespaceKind::Network && shared.is_in_gvisor() {
+            return Err(rejection(" runs in gVisor, which can't share it"));
+        }
         if kind == NamespaceKind::Ipc
             && !shared.record.standalone().is_some_and(|own| own.shares_ipc)
         {

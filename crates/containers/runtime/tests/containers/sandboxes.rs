@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use base::Millis;
 use interfaces::runtime::{ContainerBackend, ContainerConfig, ContainerState, RuntimeError};
@@ -12,7 +13,7 @@ use shim::cgroup::Cgroups;
 use types::sandbox::{OciRuntime, SandboxSettings};
 use types::{Healthcheck, Mount};
 
-use crate::exec::{command, exec};
+use crate::exec::{BOTH, command, exec};
 use crate::fields::{file, found_below, given};
 use crate::support::{TestHost, block_on, eventually, probe, shell, with};
 
@@ -90,6 +91,8 @@ async fn is_supervised(sandbox: &str) {
     host.reopen().await;
     execs_and_health_checks_work(&host).await;
 
+    execs_wait_for_a_thaw_and_are_hung_up(&host).await;
+
     host.runtime.pause("a").await.unwrap();
     host.runtime.unpause("a").await.unwrap();
 
@@ -162,6 +165,27 @@ async fn execs_and_health_checks_work(host: &TestHost) {
     exec(host, "a", command("touch /tmp/well")).await;
     eventually("a check passes", async || checks().last().is_some_and(|it| it.code == 0)).await;
     assert!(!exec(host, "a", command("ps")).await.0.contains("sleep 1000"), "they were killed");
+}
+
+async fn execs_wait_for_a_thaw_and_are_hung_up(host: &TestHost) {
+    // This is how a volume's sync freezes a container, without the daemon's pause.
+    let cgroups = Cgroups::detect().unwrap();
+    let group = host.group().join("a");
+    cgroups.freeze(&group, Duration::from_secs(30)).unwrap();
+    let thaw = async {
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        cgroups.thaw(&group).unwrap();
+    };
+    let (result, ()) = tokio::join!(exec(host, "a", command("exit 3")), thaw);
+    assert_eq!(result, (String::new(), String::new(), 3));
+
+    let id = host.runtime.create_exec("a", command("echo up; exec sleep 999")).unwrap();
+    let (mut reader, mut writer) = host.runtime.start_exec(&id, Some(BOTH)).await.unwrap().unwrap();
+    reader.next().await.unwrap();
+    writer.hang_up().await.unwrap();
+    let has_ended =
+        || matches!(host.runtime.inspect_exec(&id).unwrap().state, ContainerState::Exited(_));
+    eventually("it is hung up", async || has_ended()).await;
 }
 
 async fn dies_with_its_shim(host: TestHost, sandbox: &str) {

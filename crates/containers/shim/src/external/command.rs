@@ -7,7 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
@@ -21,12 +21,10 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 /// overlay would hide the container's writes from `commit` and from the next run.
 const GVISOR_OPTIONS: [&str; 2] = ["--network=host", "--overlay2=none"];
 
-/// An exec needs one subcommand, and the daemon waits 50 seconds for it.
-const TIMEOUT: Duration = Duration::from_secs(45);
 const MESSAGE_BYTES_MAX: usize = 4_096;
 
 impl ExternalRuntime {
-    /// Returns a subcommand, whose streams lead nowhere.
+    /// Returns a subcommand that has no input, and whose errors go to files in the bundle.
     pub(super) fn command(&self, subcommand: &str) -> Command {
         // Nothing reads the log after a success, so this keeps it from growing.
         let log = self.own_file("log");
@@ -50,8 +48,12 @@ impl ExternalRuntime {
     }
 
     /// Waits for a subcommand, and fails with the runtime's own message.
-    pub(super) fn run_to_end(&self, command: &mut Command) -> Result<(), SpawnError> {
-        self.run_with_stderr(command, &self.own_file("err"))
+    pub(super) fn run_to_end(
+        &self,
+        command: &mut Command,
+        deadline: Instant,
+    ) -> Result<(), SpawnError> {
+        self.run_with_stderr(command, &self.own_file("err"), deadline)
     }
 
     /// `stderr` is the path of the command's standard error, which may be a pipe.
@@ -59,15 +61,19 @@ impl ExternalRuntime {
         &self,
         command: &mut Command,
         stderr: &Path,
+        deadline: Instant,
     ) -> Result<(), SpawnError> {
         let program = self.settings.path.display();
-        let status = run(command).map_err(SpawnError::at(format_args!("cannot run {program}")))?;
+        let status =
+            run(command, deadline).map_err(SpawnError::at(format_args!("cannot run {program}")))?;
         if status.success() {
             return Ok(());
         }
 
         let log = fs::read_to_string(self.own_file("log")).unwrap_or_default();
-        let mut problem = last_error(&log).unwrap_or_else(|| read_start(stderr));
+        // Emptying a pipe keeps the message out of the output of another attempt.
+        let printed = read_start(stderr);
+        let mut problem = last_error(&log).unwrap_or(printed);
         problem.truncate(problem.floor_char_boundary(MESSAGE_BYTES_MAX));
         let message = match problem.trim() {
             "" => format!("{program} failed with {status}"),
@@ -78,15 +84,19 @@ impl ExternalRuntime {
 }
 
 /// The runtime passes its own streams on to the container's process.
-pub(super) fn set_streams(command: &mut Command, [stdin, stdout, stderr]: [OwnedFd; 3]) {
-    command.stdin(stdin).stdout(stdout).stderr(stderr);
+pub(super) fn set_streams(command: &mut Command, streams: &[OwnedFd; 3]) -> io::Result<()> {
+    let [stdin, stdout, stderr] = streams;
+    command.stdin(stdin.try_clone()?).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?);
+    Ok(())
 }
 
-fn run(command: &mut Command) -> io::Result<ExitStatus> {
+fn run(command: &mut Command, deadline: Instant) -> io::Result<ExitStatus> {
+    if Instant::now() >= deadline {
+        return Err(io::ErrorKind::TimedOut.into());
+    }
     let mut child = command.spawn()?;
     let process = sys::pidfd_open(child.id() as i32)?;
 
-    let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(status) = child.try_wait()? {
             return Ok(status);

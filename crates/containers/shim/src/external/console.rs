@@ -43,7 +43,8 @@ impl ConsoleSocket {
             ControlMessageOwned::ScmRights(all) => all.first().copied(),
             _ => None,
         });
-        let master = master.ok_or_else(|| io::Error::other("the runtime sent none"))?;
+        let master =
+            master.ok_or_else(|| io::Error::other("the runtime didn't send a terminal"))?;
         // SAFETY: the kernel has just created this descriptor for this process.
         let master = unsafe { OwnedFd::from_raw_fd(master) };
 

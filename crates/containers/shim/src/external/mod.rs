@@ -16,6 +16,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::{Signal, kill};
@@ -29,6 +30,14 @@ use crate::executor::{NOT_STARTED, SpawnError, SpawnRequest, SpawnedProcess};
 use crate::launch::LaunchRecord;
 use crate::oci::OciConfig;
 use crate::{files, process, secrets};
+
+/// The daemon waits 50 seconds for a start, and 15 for a shim to exit.
+const START_TIMEOUT: Duration = Duration::from_secs(40);
+const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How often an exec process or a health check is tried if the runtime fails to start it.
+pub(crate) const EXEC_ATTEMPTS: u32 = 3;
+const THAW_POLL_PERIOD: Duration = Duration::from_millis(5);
 
 /// One container of another runtime.
 #[derive(Clone, Debug)]
@@ -48,17 +57,20 @@ impl ExternalRuntime {
         })
     }
 
-    /// Returns once the process of a container, or of an exec, has been started. The streams of
-    /// `job` are handed over to it.
+    /// Returns once the process of a container, or of an exec, has been started. The shim can't
+    /// enforce a lease meanwhile, so the start fails when `lease_end` comes.
     pub(crate) fn spawn(
         &self,
         launch: &LaunchRecord,
-        job: &mut SpawnRequest,
+        job: &SpawnRequest,
         cgroups: &Cgroups,
+        lease_end: Option<Instant>,
     ) -> Result<SpawnedProcess, SpawnError> {
+        let deadline = Instant::now() + START_TIMEOUT;
+        let deadline = lease_end.map_or(deadline, |end| end.min(deadline));
         let started = match &launch.more.join {
-            Some(_) => self.exec(job),
-            None => self.start(launch, job, cgroups).inspect_err(|_| self.delete()),
+            Some(_) => self.exec(job, cgroups, deadline),
+            None => self.start(launch, job, cgroups, deadline).inspect_err(|_| self.delete()),
         };
         started.map_err(|failure| classify(failure, &job.config))
     }
@@ -66,8 +78,9 @@ impl ExternalRuntime {
     fn start(
         &self,
         launch: &LaunchRecord,
-        job: &mut SpawnRequest,
+        job: &SpawnRequest,
         cgroups: &Cgroups,
+        deadline: Instant,
     ) -> Result<SpawnedProcess, SpawnError> {
         secrets::mount_memory(&self.bundle)
             .and_then(|()| bundle::write(&self.bundle, launch, &job.config))
@@ -75,21 +88,34 @@ impl ExternalRuntime {
 
         let mut create = self.command("create");
         create.arg("--bundle").arg(&self.bundle);
-        let created = self.run_detached(create, job)?;
+        let created = self.run_detached(create, job, deadline)?;
 
         self.check_placement(created.pid, &job.config, cgroups)?;
         watchdog::start(created.pid, launch, cgroups)
             .map_err(SpawnError::at("cannot tie the process to the container's shim"))?;
-        self.run_to_end(self.command("start").arg(&self.id))?;
+        self.run_to_end(self.command("start").arg(&self.id), deadline)?;
         Ok(created)
     }
 
-    fn exec(&self, job: &mut SpawnRequest) -> Result<SpawnedProcess, SpawnError> {
-        let exec = self.exec_command(&job.config);
-        let mut exec = exec.map_err(SpawnError::at("cannot write the process's configuration"))?;
-        exec.arg("--detach");
+    /// Runtimes refuse to enter a frozen container, and a volume's sync may freeze it at any time.
+    fn exec(
+        &self,
+        job: &SpawnRequest,
+        cgroups: &Cgroups,
+        deadline: Instant,
+    ) -> Result<SpawnedProcess, SpawnError> {
+        let attempt = || {
+            while cgroups.is_frozen(&job.config.linux.cgroups_path) && Instant::now() < deadline {
+                std::thread::sleep(THAW_POLL_PERIOD);
+            }
+            let exec = self.exec_command(&job.config);
+            let mut exec =
+                exec.map_err(SpawnError::at("cannot write the process's configuration"))?;
+            exec.arg("--detach");
+            self.run_detached(exec, job, deadline)
+        };
 
-        let started = self.run_detached(exec, job);
+        let started = (1..EXEC_ATTEMPTS).fold(attempt(), |last, _| last.or_else(|_| attempt()));
         for extension in ["json", "log", "err"] {
             let _ = fs::remove_file(self.own_file(extension));
         }
@@ -100,18 +126,20 @@ impl ExternalRuntime {
     fn run_detached(
         &self,
         mut command: Command,
-        job: &mut SpawnRequest,
+        job: &SpawnRequest,
+        deadline: Instant,
     ) -> Result<SpawnedProcess, SpawnError> {
         let console =
             job.streams.is_none().then(|| ConsoleSocket::offer(&self.bundle, &mut command));
         let console = console.transpose().map_err(SpawnError::at("cannot create a socket"))?;
         let mut stderr = self.own_file("err");
-        if let Some(streams) = job.streams.take() {
+        if let Some(streams) = &job.streams {
             stderr = safefs::fd_path(&streams[2]);
-            command::set_streams(&mut command, streams);
+            command::set_streams(&mut command, streams)
+                .map_err(SpawnError::at("cannot set the standard streams"))?;
         }
         command.arg("--pid-file").arg(self.own_file("pid")).arg(&self.id);
-        self.run_with_stderr(&mut command, &stderr)?;
+        self.run_with_stderr(&mut command, &stderr, deadline)?;
 
         let pid = self.take_pid("pid").map_err(SpawnError::at("cannot read the process's ID"))?;
         let terminal = console.map(|console| console.receive(job.config.process.console_size));
@@ -134,8 +162,8 @@ impl ExternalRuntime {
         let problem = if !cgroups.governs(&config.linux.cgroups_path, pid) {
             "didn't put the container into its cgroup: remove its options about cgroups"
         } else if !(has_root || self.settings.is_gvisor) {
-            "hides the container from the host, which is supported only for gVisor: if that is \
-             what it is, set `gvisor = true` for it"
+            "hides the container from the host, which is supported only for gVisor: if this \
+             runtime is gVisor, set `gvisor = true` in its settings"
         } else {
             return Ok(());
         };
@@ -144,28 +172,44 @@ impl ExternalRuntime {
 
     /// Starts a health check without waiting for it, and returns the PID of a process that exits
     /// with its code.
-    pub(crate) fn spawn_check(&self, config: &OciConfig, streams: [OwnedFd; 3]) -> io::Result<i32> {
+    pub(crate) fn spawn_check(
+        &self,
+        config: &OciConfig,
+        streams: &[OwnedFd; 3],
+    ) -> io::Result<i32> {
         let _ = (self.take_pid("pid"), self.take_pid("inner"));
         let mut exec = self.exec_command(config)?;
-        exec.arg("--pid-file").arg(self.own_file("pid"));
-        if self.settings.is_gvisor {
-            exec.arg("--internal-pid-file").arg(self.own_file("inner"));
-        }
+        exec.arg("--pid-file").arg(self.own_file("pid")).arg(&self.id);
 
-        command::set_streams(exec.arg(&self.id), streams);
+        command::set_streams(&mut exec, streams)?;
         Ok(exec.spawn()?.id() as i32)
     }
 
+    /// `false` if the runtime has failed before it started the last health check.
+    pub(crate) fn has_started_check(&self) -> bool {
+        self.own_file("pid").exists()
+    }
+
     /// Kills the health check that the process `launcher` runs.
-    pub(crate) fn kill_check(&self, launcher: i32, config: &OciConfig, cgroups: &Cgroups) {
-        if let Ok(pid) = self.take_pid("inner") {
-            let _ = self.command("kill").args(["--pid", &pid.to_string(), &self.id, "9"]).spawn();
-        } else if let Ok(pid) = self.take_pid("pid") {
-            // The process leads its session in runc, but not in crun.
-            let session = getsid(Some(Pid::from_raw(pid))).map_or(pid, Pid::as_raw);
-            cgroups.signal_session(&config.linux.cgroups_path, session, Signal::SIGKILL);
+    pub(crate) fn kill_check(&self, launcher: i32, group: &Path, cgroups: &Cgroups) {
+        if let Ok(pid) = self.take_pid("pid") {
+            self.signal_exec(pid, Signal::SIGKILL, group, cgroups);
         }
         let _ = kill(Pid::from_raw(launcher), Signal::SIGKILL);
+    }
+
+    /// Signals the last exec process of this shim, and its children where the host can see them.
+    pub(crate) fn signal_exec(&self, pid: i32, signal: Signal, group: &Path, cgroups: &Cgroups) {
+        if let Ok(inner) = self.take_pid("inner") {
+            let number = (signal as i32).to_string();
+            let _ =
+                self.command("kill").args(["--pid", &inner.to_string(), &self.id, &number]).spawn();
+            return;
+        }
+
+        // The process leads its session in runc, but not in crun.
+        let session = getsid(Some(Pid::from_raw(pid))).map_or(pid, Pid::as_raw);
+        cgroups.signal_session(group, session, signal);
     }
 
     /// Passes a signal into gVisor's sandbox, without waiting. Returns `false` if the signal should
@@ -182,7 +226,9 @@ impl ExternalRuntime {
 
     /// Lets the runtime clean up and run the container's last hooks.
     pub(crate) fn delete(&self) {
-        if let Err(failure) = self.run_to_end(self.command("delete").args(["--force", &self.id])) {
+        let mut delete = self.command("delete");
+        delete.args(["--force", &self.id]);
+        if let Err(failure) = self.run_to_end(&mut delete, Instant::now() + DELETE_TIMEOUT) {
             eprintln!("shoal shim: {}", failure.message);
         }
     }
@@ -193,6 +239,9 @@ impl ExternalRuntime {
 
         let mut exec = self.command("exec");
         exec.arg("--process").arg(path);
+        if self.settings.is_gvisor {
+            exec.arg("--internal-pid-file").arg(self.own_file("inner"));
+        }
         Ok(exec)
     }
 

@@ -15,7 +15,7 @@ use nix::unistd::pipe2;
 use super::now_ns;
 use crate::cgroup::Cgroups;
 use crate::executor::{self, SpawnRequest};
-use crate::external::ExternalRuntime;
+use crate::external::{EXEC_ATTEMPTS, ExternalRuntime};
 use crate::launch::HealthCheckConfig;
 use crate::proto::HealthReport;
 use crate::start::{RunningProcess, set_nonblocking};
@@ -26,6 +26,8 @@ pub(super) struct HealthChecker {
     job: SpawnRequest,
     container: i32,
     runtime: Option<ExternalRuntime>,
+    /// How often in a row that runtime has failed to start the check that is due.
+    refusals: u32,
     started: Instant,
     next: Instant,
     running: Option<RunningCheck>,
@@ -76,6 +78,7 @@ impl HealthChecker {
             job,
             container,
             runtime: None,
+            refusals: 0,
             started,
             next: started,
             running: None,
@@ -135,7 +138,7 @@ impl HealthChecker {
             check.deadline = now + KILL_TIMEOUT;
             let group = &self.job.config.linux.cgroups_path;
             match &self.runtime {
-                Some(runtime) => runtime.kill_check(check.pid, &self.job.config, cgroups),
+                Some(runtime) => runtime.kill_check(check.pid, group, cgroups),
                 None => cgroups.signal_session(group, check.pid, Signal::SIGKILL),
             }
             return None;
@@ -175,7 +178,7 @@ impl HealthChecker {
     fn spawn(&mut self, streams: [OwnedFd; 3], cgroups: &Cgroups) -> Result<i32, String> {
         let text = |error: std::io::Error| error.to_string();
         if let Some(runtime) = &self.runtime {
-            return runtime.spawn_check(&self.job.config, streams).map_err(text);
+            return runtime.spawn_check(&self.job.config, &streams).map_err(text);
         }
 
         self.job.join = Some(sys::pidfd_open(self.container).map_err(text)?);
@@ -190,6 +193,14 @@ impl HealthChecker {
     pub(super) fn reaped(&mut self, pid: i32, code: i32) -> Option<HealthReport> {
         let mut check = self.running.take_if(|check| check.pid == pid)?;
         check.read();
+
+        // Another runtime refuses to start a check while a volume's sync has frozen the container.
+        let is_refused = self.runtime.as_ref().is_some_and(|it| !it.has_started_check());
+        if is_refused && code != 0 && !check.timed_out && self.refusals + 1 < EXEC_ATTEMPTS {
+            self.refusals += 1;
+            return None;
+        }
+        self.refusals = 0;
         Some(self.finish(check, code))
     }
 

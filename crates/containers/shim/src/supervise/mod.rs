@@ -71,7 +71,7 @@ struct Shim {
     secrets: Option<SecretReceiver>,
     /// Reserves the container's host IDs until its processes are gone.
     userns: Option<UserNamespace>,
-    /// The other OCI runtime that has started the container, unless this is an exec.
+    /// The other OCI runtime that has started the process.
     runtime: Option<ExternalRuntime>,
     lease: Option<Lease>,
     /// When the lease of its volumes expires, in milliseconds of `CLOCK_BOOTTIME`.
@@ -200,7 +200,12 @@ impl Shim {
                 false => Ok(()),
             })
             .and_then(|()| self.open_log());
-        let start = || start::start(&self.dir, &self.launch, self.userns.as_ref(), &self.cgroups);
+        let lease_ends =
+            [self.lease.as_ref().map(Lease::deadline), self.kill_at.map(lease::instant_of)];
+        let lease_end = lease_ends.into_iter().flatten().min();
+        let start = || {
+            start::start(&self.dir, &self.launch, self.userns.as_ref(), &self.cgroups, lease_end)
+        };
         match started.and_then(|log| Ok((log, start()?))) {
             Ok((log, running)) => self.supervise(running, log),
             Err(failure) => self.fail(&failure),
@@ -248,7 +253,7 @@ impl Shim {
             self.launch.more.health.take().map(|plan| HealthChecker::new(plan, &running));
         let pid = running.pid;
         let config = running.config;
-        self.runtime = running.runtime.filter(|_| self.launch.more.join.is_none());
+        self.runtime = running.runtime;
         let mut streams = Stdio::new(running.stdio, log);
         crate::sys::release_code_pages();
         let status = loop {
@@ -289,7 +294,7 @@ impl Shim {
             run: self.launch.more.run,
         });
         self.broadcast(ShimReport::Exited { code: status, oom, at_ms });
-        if let Some(runtime) = self.runtime.take() {
+        if let Some(runtime) = self.runtime.take().filter(|_| !joins) {
             runtime.delete();
             return self.shut_down();
         }

@@ -44,8 +44,13 @@ impl Shim {
             (ShimRequest::HangUp, _) => {
                 if let Some(ShimReport::Started { pid, .. }) = &self.latest {
                     let group = &self.launch.cgroup;
-                    let session = *pid as i32;
-                    self.cgroups.signal_session(group, session, Signal::SIGHUP);
+                    let pid = *pid as i32;
+                    match &self.runtime {
+                        Some(runtime) => {
+                            runtime.signal_exec(pid, Signal::SIGHUP, group, &self.cgroups)
+                        }
+                        None => self.cgroups.signal_session(group, pid, Signal::SIGHUP),
+                    }
                 }
             }
             (ShimRequest::KillAll, _) => self.kill_all(),
@@ -78,9 +83,10 @@ impl Shim {
             // On cgroup v1 a frozen process does not die.
             self.write_limit.end();
         }
+        let container_runtime = self.runtime.as_ref().filter(|_| self.launch.more.join.is_none());
         if let Some(ShimReport::Started { pid, .. }) = &self.latest
             && (1..=64).contains(&number)
-            && !self.runtime.as_ref().is_some_and(|runtime| runtime.forward_signal(number))
+            && !container_runtime.is_some_and(|runtime| runtime.forward_signal(number))
         {
             // SAFETY: kill takes two numbers; real-time signals have no name in nix.
             unsafe { libc::kill(*pid as i32, number) };
