@@ -330,7 +330,7 @@ impl<'a> Deployer<'a> {
         let container = &spec.task.container;
         if self.requires_userns && container.wants_userns() != Some(true) {
             let name = &spec.name;
-            return Err(format!("can use {name} only with the container label shoal.userns=auto"));
+            return Err(format!("needs the container label shoal.userns=auto on service {name}"));
         }
         if container.labels.get(labels::STACK).is_some_and(|other| other != stack) {
             return Err("cannot label containers with another stack".to_owned());

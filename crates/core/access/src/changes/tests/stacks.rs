@@ -318,7 +318,7 @@ fn a_token_cannot_lift_a_sandbox_and_can_be_required_to_use_one() {
     assert_eq!(check(false, json!({})), Ok(()));
     assert_eq!(check(true, json!({ "shoal.userns": "auto" })), Ok(()));
     for (is_required, labels, reason) in [
-        (true, json!({}), "only with the container label shoal.userns=auto"),
+        (true, json!({}), "needs the container label shoal.userns=auto"),
         (false, json!({ "shoal.userns": "host" }), "the host's user namespace"),
         (false, json!({ "shoal.runtime": "shoal" }), "a choice of OCI runtime"),
     ] {
