@@ -156,6 +156,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "An internal error affects {{ $labels.object }}"
+      - alert: ShoalSecretUnavailable
+        expr: max by (job, object) (shoal_problem{kind="secret-unavailable"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "A secret driver is missing or failing for {{ $labels.object }}"
       - alert: ShoalTagCheckFailed
         expr: max by (job, object) (shoal_problem{kind="tag-check-failed"}) > 0
         for: 30s

@@ -12,7 +12,7 @@ const PAGE_SIZE = 5;
 const WARNINGS = new Set([
   'update-rolled-back', 'disk-nearly-full', 'node-unhealthy', 'standby-stale', 'backup-overdue', 'certificate-expiring', 'alert-undelivered',
   'tag-check-failed', 'token-expiring', 'expiry-overdue', 'sync-failed',
-  'import-unfinished', 'maintenance-unfinished',
+  'import-unfinished', 'maintenance-unfinished', 'secret-unavailable',
 ]);
 
 /** @param {import('./changes.js').Change} change */

@@ -93,13 +93,13 @@ export function secrets(cluster, name) {
   /** @type {Column<DataFile>[]} */
   const columns = [
     { head: 'Name', cell: (file) => (file.Kind === 'config' && mayDeploy() ? h('a.name', { href: href('configs', file.Name) }, file.Name) : NAME.cell(file)) },
-    { head: 'Kind', class: 'narrow', cell: ({ Kind }) => Kind },
+    { head: 'Kind', class: 'narrow', cell: ({ Kind, Driver }) => (Driver ? `${Kind} from ${Driver}` : Kind) },
     { head: 'Changed', class: 'soft wide', cell: ({ Updated }) => ago(cluster.Now - Updated) },
     { head: 'Used by', class: 'text', cell: ({ ID }) => userLinks(users(cluster, ID)) },
   ];
   /** @param {DataFile} file */
   const actions = (file) => isOwn(file.Kind, file.ID) && [
-    file.Kind === 'secret' ? changeButton(replaceSecret(file), 'quiet') : h('a.button.quiet', { href: href('configs', file.Name), 'aria-label': `Edit ${file.Name}` }, 'Edit'),
+    file.Kind === 'secret' ? !file.Driver && changeButton(replaceSecret(file), 'quiet') : h('a.button.quiet', { href: href('configs', file.Name), 'aria-label': `Edit ${file.Name}` }, 'Edit'),
     !users(cluster, file.ID).length && removal(file.Kind, file.Name),
   ];
   if (mayDeploy()) columns.push({ head: 'Actions', class: 'number buttons', cell: actions });

@@ -27,6 +27,9 @@ pub struct Plugin {
     pub(crate) patience: Duration,
 }
 
+/// Reads the response to a method from its status and body.
+type ResponseParser<T> = fn(&Plugin, &str, StatusCode, &[u8]) -> Result<T, PluginError>;
+
 /// Most plugins report errors in `Err`, and IPAM plugins in `Error`.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
@@ -94,6 +97,16 @@ impl Plugin {
         body: &'a Value,
         limit: Duration,
     ) -> BoxFuture<'a, Result<Value, PluginError>> {
+        self.exchange_with(method, body, limit, Self::parse_response)
+    }
+
+    pub(crate) fn exchange_with<'a, T: Send + 'a>(
+        &'a self,
+        method: &'a str,
+        body: &'a Value,
+        limit: Duration,
+        parse: ResponseParser<T>,
+    ) -> BoxFuture<'a, Result<T, PluginError>> {
         Box::pin(async move {
             let mut connection = self.connect().await?;
             let request = Request::post(format!("/{method}"))
@@ -111,7 +124,7 @@ impl Plugin {
                 let (head, body) = response.into_parts();
                 let bytes = docker_api::read_body_limited(body, RESPONSE_BYTES_MAX).await;
                 let bytes = bytes.map_err(|fault| self.invalid_response(method, &fault.message))?;
-                self.parse_response(method, head.status, &bytes)
+                parse(self, method, head.status, &bytes)
             };
             timeout(limit, exchanged).await.unwrap_or_else(|_| Err(self.timed_out(method, limit)))
         })

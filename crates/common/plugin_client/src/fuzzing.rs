@@ -15,5 +15,6 @@ pub fn documents(bytes: &[u8]) {
     let plugin = Plugin { name: String::new(), address, paths: None, patience: Duration::ZERO };
     for status in [StatusCode::OK, StatusCode::INTERNAL_SERVER_ERROR] {
         let _ = plugin.parse_response("Plugin.Activate", status, bytes);
+        let _ = crate::secret_provider::parse_secret(&plugin, "GetSecret", status, bytes);
     }
 }

@@ -12,6 +12,7 @@ mod error;
 #[doc(hidden)]
 pub mod fuzzing;
 mod registry;
+mod secret_provider;
 #[cfg(test)]
 mod tests;
 mod watch;

@@ -215,7 +215,8 @@ impl Issuer {
         let found = id.and_then(|id| view.data(id));
         let found =
             found.ok_or_else(|| IssueError::Other(format!("secret {secret} does not exist")))?;
-        let text = base::decode_text(&found.spec.content.0).unwrap_or_default();
+        let content = found.spec.stored_content().map_err(IssueError::Other)?;
+        let text = base::decode_text(content).unwrap_or_default();
         let pair = pki::web::check(&text, name, self.cluster.now());
         let pair = pair.map_err(|error| IssueError::Other(format!("secret {secret}: {error}")))?;
         Ok(self.admit(name, IssuedPair::SECRET, pair))

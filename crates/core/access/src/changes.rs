@@ -10,8 +10,8 @@ use types::stack::covers;
 use types::web::{LabelDialect, WebRoute, host_matches, hosts_overlap};
 use types::{
     Caller, ErrorCode, Fault, Labels, MountKind, NetworkDriver, Permission, Record, RecordKind,
-    SecretOrConfig, SecretOrConfigId, SecretOrConfigKind, Service, ServiceId, ServiceSpec, Task,
-    labels,
+    SecretOrConfig, SecretOrConfigId, SecretOrConfigKind, SecretOrConfigSpec, Service, ServiceId,
+    ServiceSpec, Task, labels,
 };
 
 use crate::exclusions::{excluded_setting, of_network};
@@ -136,11 +136,16 @@ impl<'a> Deployer<'a> {
             }
             Change::CreateSecretOrConfig { kind, spec, .. } => {
                 self.check_new(kind.name(), &spec.name, &spec.labels)?;
+                has_no_driver(spec)?;
                 self.check_references(*kind, &spec.name)
             }
             Change::UpdateSecretOrConfig { id, spec, .. } => {
                 let old = self.own_file(*id)?;
                 keeps_stack(&old.spec.labels, &spec.labels)?;
+                // Every deploy of a stack sends its secrets again.
+                if old.spec != **spec {
+                    has_no_driver(&old.spec).and(has_no_driver(spec))?;
+                }
                 self.check_unshared(old.kind.name(), &spec.name, &spec.labels)
             }
             Change::RemoveSecretOrConfig(id) => self.own_file(*id).map(drop),
@@ -394,6 +399,17 @@ fn is_same_claim(old: &WebRoute, new: &WebRoute) -> bool {
 pub(crate) fn volumes(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
     let mounts = spec.task.container.mounts.iter().filter(|it| it.kind == MountKind::Volume);
     mounts.map(|mount| mount.source.as_str()).filter(|name| !name.is_empty())
+}
+
+/// A secret's name and labels can select anything that its driver can read.
+fn has_no_driver(spec: &SecretOrConfigSpec) -> Checked {
+    match spec.driver {
+        None => Ok(()),
+        Some(_) => Err(format!(
+            "cannot create or change secret {}, which has a driver: ask an administrator",
+            spec.name
+        )),
+    }
 }
 
 fn keeps_stack(old: &Labels, new: &Labels) -> Checked {

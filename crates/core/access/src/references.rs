@@ -19,6 +19,16 @@ pub fn follower_using<'a>(view: &'a Snapshot, secret: &str) -> Option<&'a str> {
     Some(follow.name.as_str())
 }
 
+/// Describes something that would read the stored value of this secret once it exists.
+#[must_use]
+pub fn stored_value_reader(view: &Snapshot, secret: &str) -> Option<String> {
+    let of_service = || {
+        let service = view.services().find(|service| names_secret(&service.spec, secret))?;
+        Some(format!("a route or backup of service {}", service.spec.name))
+    };
+    other_reader(view, SecretOrConfigKind::Secret, secret).map(str::to_owned).or_else(of_service)
+}
+
 /// Names something other than a service that would read this secret or config once it exists.
 pub(crate) fn other_reader(
     view: &Snapshot,

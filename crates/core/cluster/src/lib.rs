@@ -362,6 +362,7 @@ mod tests {
             labels: [label].into(),
             content: types::SensitiveBytes(b"{}".to_vec()),
             template: String::new(),
+            driver: None,
         });
         let id = types::SecretOrConfigId(node_id("run").0);
         let kind = types::SecretOrConfigKind::Config;

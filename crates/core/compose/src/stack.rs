@@ -324,7 +324,7 @@ fn ports(service: &YamlNode) -> Result<Json, ComposeError> {
 /// The body that creates one of the stack's `networks`, `secrets` or `configs`.
 ///
 /// # Errors
-/// The content of a secret or config cannot be read.
+/// The content of a secret or config cannot be read, or a secret has both content and a driver.
 pub fn resource_request(
     project: &Project,
     kind: &str,
@@ -335,6 +335,13 @@ pub fn resource_request(
     let mut body = translate::resource(node, kind, DeployTarget::Stack);
     body["Name"] = node["name"].to_json();
     body["Labels"][NAMESPACE] = json!(project.name);
+    if kind == "secrets" && node["driver"].is_set() {
+        if node["file"].is_set() || node["environment"].is_set() {
+            let problem = "the driver provides the value: remove `file` or `environment`";
+            return Err(node["driver"].error(problem));
+        }
+        return Ok(body);
+    }
     if kind != "networks" {
         body["Data"] = json!(STANDARD.encode(translate::content(project, node, read)?));
         return Ok(body);

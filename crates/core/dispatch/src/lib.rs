@@ -40,5 +40,5 @@ pub use network_check::{
 pub use network_map::{NetworkMap, SentNetworkMap, TemplateExpander};
 pub use orphans::OrphanDecider;
 pub use reachability::ReachabilityProblems;
-pub use secrets::{SecretChanges, SentSecrets};
+pub use secrets::{SecretChanges, SentSecrets, secrets_to_fetch, secrets_to_try};
 pub use unknown_tasks::UnknownTask;

@@ -1,12 +1,13 @@
 //! Decides which secrets, configs and registry credentials to send to a node.
 //!
-//! A node only receives those that are used by tasks it may still run.
+//! A node only receives those that are used by tasks it may still run. A secret with a driver
+//! is never sent under its own ID, where a node would take it for an empty file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use state::Snapshot;
-use types::{NodeId, SecretOrConfigId, ServiceId, Task, TaskId, TaskState};
+use types::{NodeId, SecretOrConfigId, ServiceId, Task, TaskCause, TaskId, TaskState};
 
 /// The secrets, configs and registry credentials that a session has been sent, each with its
 /// version.
@@ -51,6 +52,46 @@ impl SentSecrets {
     }
 }
 
+/// Returns the secrets that must be fetched from drivers for a task that `node` is waiting to
+/// start. There are none if the task is another node's, has run, or is no longer wanted.
+#[must_use]
+pub fn secrets_to_fetch(view: &Snapshot, node: NodeId, task: TaskId) -> BTreeSet<SecretOrConfigId> {
+    let may_start = |task: &&Arc<Task>| {
+        task.node == Some(node)
+            && task.is_active()
+            && (TaskState::Assigned..TaskState::Running).contains(&task.status.state)
+    };
+
+    let task = view.task(task).filter(may_start);
+    let revision = task.and_then(|task| view.revision(task.service, task.revision));
+    revision.iter().flat_map(|it| view.driver_secrets(&it.spec)).map(|(file, _)| file.id).collect()
+}
+
+/// If this task has no node, and an update keeps its predecessor running until its secrets have
+/// been fetched, returns the predecessor's node and the secrets to try.
+#[must_use]
+pub fn secrets_to_try(
+    view: &Snapshot,
+    task: &Task,
+) -> Option<(NodeId, BTreeSet<SecretOrConfigId>)> {
+    let is_unplaced = task.desired == TaskState::Ready && task.status.state < TaskState::Assigned;
+    if !is_unplaced || task.status.cause() == TaskCause::SecretsAvailable {
+        return None;
+    }
+    let spec = &view.revision(task.service, task.revision)?.spec;
+    let secrets: BTreeSet<_> = view.driver_secrets(spec).map(|(file, _)| file.id).collect();
+    if secrets.is_empty() {
+        return None;
+    }
+
+    let old = view.tasks_of_service(task.service).find(|old| {
+        old.slot_key() == task.slot_key()
+            && old.is_active()
+            && old.status.state == TaskState::Running
+    })?;
+    Some((old.node?, secrets))
+}
+
 /// A service's registry credentials use the service's ID, and change with its spec. A stable task
 /// that needs other credentials has them under its own ID.
 fn version(view: &Snapshot, id: SecretOrConfigId) -> Option<u64> {
@@ -78,7 +119,8 @@ fn needed<'a>(
 
     for (service, number) in revisions {
         let Some(revision) = view.revision(service, number) else { continue };
-        needed.extend(revision.spec.container.files().map(|file| file.id));
+        let is_stored = |id: &_| view.content(*id).is_none_or(|it| it.spec.driver.is_none());
+        needed.extend(revision.spec.container.files().map(|file| file.id).filter(is_stored));
         let known = view.service(service).map(|known| &known.spec.task.container.registry_auth);
         needed
             .extend(known.filter(|login| !login.0.is_empty()).map(|_| SecretOrConfigId(service.0)));
@@ -112,6 +154,33 @@ mod tests {
         let sent = SentSecrets::default().update(&view, node_id("a")).added;
         assert!(sent.contains(&SecretOrConfigId(task.id.0)));
         assert_eq!(view.stable_login(task).unwrap().0, "");
+    }
+
+    #[test]
+    fn a_driver_is_only_asked_for_a_nodes_own_task_before_it_runs() {
+        let mut view = fixture("node a ready\nnode b ready\nservice web replicas=1").view;
+        let secret = testkit::add_driver_secret(&mut view, "web");
+        let service = service_id("web");
+        let create = Change::CreateTasks {
+            service,
+            revision: view.service(service).unwrap().revision,
+            seed: 7,
+            desired: TaskState::Running,
+            slots: vec![(1, 1)],
+            nodes: Vec::new(),
+        };
+        apply(&mut view, ChangeAuthor::Orchestrator, create);
+        let task = view.tasks().next().unwrap().id;
+        apply(&mut view, ChangeAuthor::Allocator, Change::AdmitTasks(vec![task]));
+        apply(&mut view, ChangeAuthor::Scheduler, Change::AssignTasks(vec![(task, node_id("a"))]));
+
+        assert_eq!(SentSecrets::default().update(&view, node_id("a")), SecretChanges::default());
+        assert_eq!(secrets_to_fetch(&view, node_id("a"), task), [secret].into());
+        assert!(secrets_to_fetch(&view, node_id("b"), task).is_empty());
+
+        let status = types::TaskStatus { state: TaskState::Running, ..Default::default() };
+        apply(&mut view, ChangeAuthor::Dispatch, Change::ReportTasks(vec![(task, status)]));
+        assert!(secrets_to_fetch(&view, node_id("a"), task).is_empty());
     }
 
     #[test]

@@ -169,6 +169,7 @@ impl Run {
             labels: summary.into(),
             content: SensitiveBytes(content),
             template: String::new(),
+            driver: None,
         })
     }
 }

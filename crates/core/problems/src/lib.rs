@@ -13,6 +13,7 @@ mod notify;
 mod requests;
 mod restore;
 mod schedules;
+mod secret_drivers;
 mod services;
 mod set_aside;
 mod stacks;
@@ -59,6 +60,7 @@ pub enum ProblemKind {
     Overloaded,
     DiskNearlyFull,
     NodeUnhealthy,
+    SecretUnavailable,
     StandbyStale,
     BackupFailed,
     BackupOverdue,
@@ -74,7 +76,7 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 32] = [
+    pub const ALL: [Self; 33] = [
         Self::NoLeader,
         Self::Rehearsal,
         Self::NodeDown,
@@ -95,6 +97,7 @@ impl ProblemKind {
         Self::Overloaded,
         Self::DiskNearlyFull,
         Self::NodeUnhealthy,
+        Self::SecretUnavailable,
         Self::StandbyStale,
         Self::BackupFailed,
         Self::BackupOverdue,
@@ -133,6 +136,7 @@ impl ProblemKind {
             Self::Overloaded => "overloaded",
             Self::DiskNearlyFull => "disk-nearly-full",
             Self::NodeUnhealthy => "node-unhealthy",
+            Self::SecretUnavailable => "secret-unavailable",
             Self::StandbyStale => "standby-stale",
             Self::BackupFailed => "backup-failed",
             Self::BackupOverdue => "backup-overdue",
@@ -241,6 +245,7 @@ pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<
     });
     add("floating-ip-problems", &|found| found.extend(floating_ips::find(facts)));
     add("certificate-problems", &|found| found.extend(certificates::find(view)));
+    add("secret-problems", &|found| found.extend(secret_drivers::missing_plugins(view)));
     add("token-problems", &|found| {
         found.extend(view.tokens().filter_map(|token| tokens::expiry(token, now)))
     });
@@ -265,6 +270,7 @@ fn add_services(view: &Snapshot, facts: &LiveFacts, now: Timestamp, found: &mut 
             let of_service = services::find(view, facts, service, now);
             found.extend(requests::failing(facts, service, &of_service));
             found.extend(of_service);
+            found.extend(secret_drivers::failed_fetch(view, service));
             found.extend(delivery::overloaded(service, now));
         });
     }

@@ -17,7 +17,7 @@ const REPLACEMENT_ALLOWANCE: Millis = Millis::from_secs(60);
 /// The service works again after a rollback, so it stops being a problem eventually.
 const ROLLBACK_NOTICE: Millis = Millis::from_secs(86_400);
 /// The problems that mean that the service has too few tasks. They are one alert.
-const AVAILABILITY: &str = "availability";
+pub(crate) const AVAILABILITY: &str = "availability";
 
 /// The tasks of each slot, oldest first.
 type Slots<'a> = BTreeMap<SlotKey, Vec<&'a Arc<Task>>>;

@@ -28,6 +28,7 @@ mod one_off;
 mod quota;
 mod records;
 mod restore;
+mod secret_drivers;
 mod set_aside_reasons;
 mod sleep;
 mod snapshot;

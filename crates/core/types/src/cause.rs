@@ -66,6 +66,11 @@ causes! {
         HealthCheckFailed = 7, "health-check-failed";
         /// The registry wants credentials, or has rejected them.
         RegistryDenied = 8, "registry-denied";
+        /// The node is waiting for the task's secrets. This asks the leader to call their drivers,
+        /// and the status has an error while a driver fails.
+        AwaitsSecrets = 9, "awaits-secrets";
+        /// The task has no node yet, but a trial has shown that its secrets can be fetched.
+        SecretsAvailable = 10, "secrets-available";
     }
 }
 

@@ -133,7 +133,7 @@ pub use record::{
 };
 pub use schedule::Schedule;
 pub use secret_or_config::{
-    SecretOrConfig, SecretOrConfigKind, SecretOrConfigSpec, SensitiveBytes,
+    SecretDriver, SecretOrConfig, SecretOrConfigKind, SecretOrConfigSpec, SensitiveBytes,
 };
 pub use service::{
     JobRun, Rebalance, Revision, Service, ServiceReason, UpdateDetail, UpdateState, UpdateStatus,
@@ -150,7 +150,8 @@ pub use task::{ResourceClaims, RestartHistory, Slot, SlotKey, Task, TaskState, T
 pub use validate::{
     POOL_DEFAULT, POOL_MASK, merge_config_network, validate_address_pools, validate_aliases,
     validate_cluster_spec, validate_labels, validate_local_network_spec, validate_network_spec,
-    validate_node_spec, validate_secret_or_config, validate_udp_ports, validate_volume_name,
+    validate_node_spec, validate_secret_or_config, validate_secret_value, validate_udp_ports,
+    validate_volume_name,
 };
 pub use volume::{
     HandoverKind, LocalVolume, LossGuard, NodeVolumes, ReplicaReport, ReplicaState, ScrubStatus,

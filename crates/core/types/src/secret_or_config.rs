@@ -1,11 +1,13 @@
 //! Secrets and configs: small files that the cluster stores for its services.
 //!
 //! They differ only in their size limit and in who may read them. The content is never logged, and
-//! the API never returns a secret's content.
+//! the API never returns a secret's content. A secret with a driver has no stored content at all.
 
 use std::fmt::{Debug, Formatter};
 
-use crate::{Labels, ObjectMeta, SecretOrConfigId};
+use base::Id;
+
+use crate::{Fault, Labels, ObjectMeta, SecretOrConfigId, TaskId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SecretOrConfigKind {
@@ -66,6 +68,57 @@ pub struct SecretOrConfigSpec {
     pub content: SensitiveBytes,
     /// `golang`: the content is a template, filled in for each task. Empty: it is taken as it is.
     pub template: String,
+    /// If set, `content` is empty, and the leader fetches a value for each task.
+    pub driver: Option<SecretDriver>,
+}
+
+impl SecretOrConfigSpec {
+    #[must_use]
+    pub fn driver_name(&self) -> Option<&str> {
+        self.driver.as_ref().map(|driver| driver.name.as_str())
+    }
+
+    /// Returns the content for a reader other than a task, such as the proxy or a backup.
+    ///
+    /// # Errors
+    /// Fails for a secret with a driver. The message starts with the secret's name.
+    pub fn stored_content(&self) -> Result<&[u8], String> {
+        let Some(driver) = self.driver_name() else { return Ok(&self.content.0) };
+        Err(format!(
+            "secret {} comes from the driver {driver}, so only tasks can use it: use a secret \
+             without a driver",
+            self.name
+        ))
+    }
+
+    /// Rejects an update that adds, replaces or removes the driver.
+    pub fn check_same_driver(&self, new: &Self) -> Result<(), Fault> {
+        if self.driver_name() == new.driver_name() {
+            return Ok(());
+        }
+
+        let message = format!("cannot add, change or remove the driver of {}", self.name);
+        Err(Fault::invalid("--driver", message).hint("create a secret with another name"))
+    }
+}
+
+/// The plugin that provides a secret's values.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SecretDriver {
+    pub name: String,
+    /// As in Swarm, these are stored and shown, but the protocol doesn't pass them to the plugin.
+    pub options: Labels,
+}
+
+impl SecretOrConfigId {
+    /// Returns the ID under which a node receives this secret's value for one task. The leader and
+    /// the node both derive it, so the formula is part of their protocol.
+    #[must_use]
+    pub fn for_task(self, task: TaskId) -> Self {
+        // The multiplication spreads similar task IDs apart, so that no two pairs share a result.
+        let spread = task.0.as_u128().wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
+        Id::from_u128(self.0.as_u128() ^ spread).map_or(Self::MAX, Self)
+    }
 }
 
 /// Bytes that are never printed, and are zeroed when dropped.

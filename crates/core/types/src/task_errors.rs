@@ -48,6 +48,11 @@ impl TaskStatus {
         self.state == TaskState::Running && self.cause() == TaskCause::NotListening
     }
 
+    #[must_use]
+    pub fn awaits_secrets(&self) -> bool {
+        self.state < TaskState::Running && self.stated_cause == Some(TaskCause::AwaitsSecrets)
+    }
+
     /// The result and output of the health check that ended the task.
     #[must_use]
     pub fn failed_health_check(&self) -> Option<&str> {

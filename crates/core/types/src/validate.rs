@@ -18,7 +18,7 @@ pub use local_network::{merge_config_network, validate_local_network_spec};
 pub use network::{
     POOL_DEFAULT, POOL_MASK, validate_address_pools, validate_aliases, validate_network_spec,
 };
-pub use secret_or_config::validate_secret_or_config;
+pub use secret_or_config::{validate_secret_or_config, validate_secret_value};
 
 use crate::limits::{
     CERTIFICATE_EXPIRY_MAX, CERTIFICATE_EXPIRY_MIN, CPU_NANOS_MIN, DATA_PATH_PORT_DEFAULT,

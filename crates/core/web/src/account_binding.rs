@@ -17,7 +17,8 @@ impl AccountBinding {
     pub fn load(view: &Snapshot, secret: &str) -> Result<Self, String> {
         let found = view.secret_or_config_by_name(SecretOrConfigKind::Secret, secret);
         let found = found.ok_or("no such secret: create one that contains KEY_ID:HMAC_KEY")?;
-        Self::parse(&found.spec.content.0)
+        let has_driver = "the secret has a driver: use one that stores KEY_ID:HMAC_KEY";
+        Self::parse(found.spec.stored_content().map_err(|_| has_driver)?)
     }
 
     /// # Errors

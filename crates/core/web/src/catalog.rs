@@ -365,5 +365,6 @@ fn read_client_ca(view: &Snapshot, spec: &ServiceSpec, name: &str) -> Result<Str
 fn read_secret(view: &Snapshot, spec: &ServiceSpec, name: &str) -> Result<String, String> {
     let secret =
         view.secret_for(spec, name).ok_or_else(|| format!("secret {name} does not exist"))?;
-    base::decode_text(&secret.spec.content.0).map_err(|_| format!("secret {name} is not text"))
+    base::decode_text(secret.spec.stored_content()?)
+        .map_err(|_| format!("secret {name} is not text"))
 }

@@ -67,10 +67,15 @@ pub fn check_service(
                  {HTTPS_PORT} of a manager"
             ));
         }
-        if let Some(name) = route.secrets().find(|name| view.secret_for(spec, name).is_none()) {
+        for name in route.secrets() {
+            let problem = match view.secret_for(spec, name).map(|it| it.spec.stored_content()) {
+                Some(Ok(_)) => continue,
+                Some(Err(problem)) => problem,
+                None => format!("secret not found: {name}"),
+            };
             let names_it = |it: &&str| spec.labels.get(*it).is_some_and(|it| it.trim() == name);
             let label = [HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS].into_iter().find(names_it);
-            return Err(Fault::invalid(label.unwrap_or(HTTP), format!("secret not found: {name}")));
+            return Err(Fault::invalid(label.unwrap_or(HTTP), problem));
         }
         crate::catalog::check_secrets(view, spec, route).map_err(|it| Fault::invalid(HTTP, it))?;
     }

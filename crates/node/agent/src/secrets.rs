@@ -1,6 +1,7 @@
 //! Holds the secrets and configs that the managers have sent, and renders a task's files from them.
 //!
-//! Their content is never written to disk or logged, and is dropped once no task needs it.
+//! Their content is never written to disk or logged, and is dropped once no task needs it. A value
+//! from a secret driver belongs to one task, and arrives under an ID that is derived from it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,6 +23,8 @@ pub(crate) struct SecretOrConfig {
     kind: u32,
     content: Arc<SensitiveBytes>,
     is_template: bool,
+    /// Set instead of the content while the secret's driver fails.
+    driver_error: Option<Arc<str>>,
 }
 
 /// All secrets and configs on this node. Clones share the content.
@@ -43,7 +46,9 @@ pub(crate) fn apply_update(known: &watch::Sender<SecretsAndConfigs>, message: v1
         let version = item.version;
         let name = item.name;
         let kind = item.kind;
-        data_files.insert(id, SecretOrConfig { version, name, kind, content, is_template });
+        let driver_error = Some(item.driver_error).filter(|it| !it.is_empty()).map(Arc::from);
+        let file = SecretOrConfig { version, name, kind, content, is_template, driver_error };
+        data_files.insert(id, file);
     }
     known.send_replace(Arc::new(data_files));
 }
@@ -65,6 +70,53 @@ pub(crate) fn login(
 /// The files of a task, each with the version of its content.
 pub(crate) type TaskFiles = Vec<(u64, MountedSecretOrConfig)>;
 
+/// The secrets and configs of one task, by the IDs in its spec.
+#[derive(Default)]
+pub(crate) struct TaskSources {
+    files: BTreeMap<SecretOrConfigId, SecretOrConfig>,
+    has_driver_values: bool,
+}
+
+impl TaskSources {
+    /// Collects those that have arrived.
+    pub(crate) fn collect(task: TaskId, spec: &ContainerSpec, known: &SecretsAndConfigs) -> Self {
+        let mut sources = Self::default();
+        for id in spec.files().map(|file| file.id) {
+            let of_driver = known.get(&id.for_task(task));
+            sources.has_driver_values |= of_driver.is_some();
+            sources.files.extend(of_driver.or_else(|| known.get(&id)).map(|it| (id, it.clone())));
+        }
+        sources
+    }
+
+    /// Adds what is missing from an earlier collection. The leader withdraws a driver's values as
+    /// soon as the task stops waiting, which may be long before it starts.
+    pub(crate) fn fill_from(&mut self, earlier: &Self) {
+        self.has_driver_values |= earlier.has_driver_values;
+        for (id, file) in &earlier.files {
+            if self.get(*id).is_none() {
+                self.files.insert(*id, file.clone());
+            }
+        }
+    }
+
+    pub(crate) fn has_driver_values(&self) -> bool {
+        self.has_driver_values
+    }
+
+    pub(crate) fn is_complete(&self, spec: &ContainerSpec) -> bool {
+        spec.files().all(|file| self.get(file.id).is_some())
+    }
+
+    pub(crate) fn driver_error(&self) -> Option<Arc<str>> {
+        self.files.values().find_map(|file| file.driver_error.clone())
+    }
+
+    fn get(&self, id: SecretOrConfigId) -> Option<&SecretOrConfig> {
+        self.files.get(&id).filter(|file| file.driver_error.is_none())
+    }
+}
+
 /// Returns a task's files, or `None` if some have not arrived yet.
 ///
 /// # Errors
@@ -72,23 +124,34 @@ pub(crate) type TaskFiles = Vec<(u64, MountedSecretOrConfig)>;
 pub(crate) fn files(
     spec: &ContainerSpec,
     scope: &TemplateContext,
-    data_files: &SecretsAndConfigs,
+    sources: &TaskSources,
 ) -> Result<Option<TaskFiles>, Fault> {
-    let mut files = Vec::new();
-    for (number, wanted) in spec.files().enumerate() {
-        let Some(found) = data_files.get(&wanted.id) else { return Ok(None) };
-        let content = match found.is_template {
-            true => Arc::new(SensitiveBytes(render(wanted, found, spec, scope, data_files)?)),
-            false => Arc::clone(&found.content),
-        };
-        let id = |text: &str| text.parse().unwrap_or_default();
-        let uid = id(&wanted.uid);
-        let gid = id(&wanted.gid);
-        let mode = wanted.mode;
-        let file = MountedSecretOrConfig { number: number as u32, uid, gid, mode, content };
-        files.push((found.version, file));
+    if !sources.is_complete(spec) {
+        return Ok(None);
     }
-    Ok(Some(files))
+    (0..spec.files().count()).map(|number| file(number, spec, scope, sources)).collect()
+}
+
+/// Returns the task's file with this number and its version, or `None` if it has not arrived.
+pub(crate) fn file(
+    number: usize,
+    spec: &ContainerSpec,
+    scope: &TemplateContext,
+    sources: &TaskSources,
+) -> Result<Option<(u64, MountedSecretOrConfig)>, Fault> {
+    let Some(wanted) = spec.files().nth(number) else { return Ok(None) };
+    let Some(found) = sources.get(wanted.id) else { return Ok(None) };
+    let content = match found.is_template {
+        true => Arc::new(SensitiveBytes(render(wanted, found, spec, scope, sources)?)),
+        false => Arc::clone(&found.content),
+    };
+
+    let id = |text: &str| text.parse().unwrap_or_default();
+    let uid = id(&wanted.uid);
+    let gid = id(&wanted.gid);
+    let mode = wanted.mode;
+    let file = MountedSecretOrConfig { number: number as u32, uid, gid, mode, content };
+    Ok(Some((found.version, file)))
 }
 
 fn render(
@@ -96,16 +159,19 @@ fn render(
     found: &SecretOrConfig,
     spec: &ContainerSpec,
     scope: &TemplateContext,
-    data_files: &SecretsAndConfigs,
+    sources: &TaskSources,
 ) -> Result<Vec<u8>, Fault> {
     let wrong = |problem: String| {
+        // The error is stored and logged, and the template engine quotes its input.
+        let hidden = "the details are hidden, because they may quote a value from a secret driver";
+        let problem = if sources.has_driver_values { hidden } else { &problem };
         let message = format!("{}: cannot expand the template: {problem}", wanted.name);
         Fault::invalid("--template-driver", message)
     };
     let text = std::str::from_utf8(&found.content.0).map_err(|_| wrong("not UTF-8".into()))?;
     let of = |kind: SecretOrConfigKind| {
         // As in Docker, a template refers to a secret or config by its file name in the container.
-        let named = spec.files().filter_map(|file| Some((file, data_files.get(&file.id)?)));
+        let named = spec.files().filter_map(|file| Some((file, sources.get(file.id)?)));
         let named = named.filter(move |(_, data)| data.kind == kind as u32);
         named.flat_map(|(file, data)| {
             [(file.target.clone(), text_of(data)), (data.name.clone(), text_of(data))]
@@ -142,6 +208,7 @@ mod tests {
             kind: kind as u32,
             data: text.as_bytes().to_vec().into(),
             template: template.into(),
+            driver_error: String::new(),
         }
     }
 
@@ -168,7 +235,8 @@ mod tests {
             ..ContainerSpec::default()
         };
         let files = |known: &watch::Sender<SecretsAndConfigs>| {
-            super::files(&spec, &TemplateContext::sample(), &known.borrow()).unwrap()
+            let sources = TaskSources::collect(TaskId::MIN, &spec, &known.borrow());
+            super::files(&spec, &TemplateContext::sample(), &sources).unwrap()
         };
         let first = v1::DataFiles {
             full: true,

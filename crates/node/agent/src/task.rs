@@ -78,6 +78,8 @@ pub(crate) struct TaskLoop<R, N, C> {
     pub secrets: watch::Receiver<SecretsAndConfigs>,
     /// Versions of the secrets and configs that the container has.
     pub given: Vec<u64>,
+    /// Holds the values from secret drivers until the container starts.
+    pub fetched: Option<secrets::TaskSources>,
     /// Send time of the last heartbeat that a manager acknowledged.
     pub last_acknowledged: watch::Receiver<Option<Millis>>,
     /// Named resources reserved for the task.
@@ -126,10 +128,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
                     self.report(TaskStatus { message, stated_cause, ..self.status.clone() }).await;
                     StepOutcome::Done
                 }
-                TaskStep::Report(status) => {
-                    self.report(status).await;
-                    StepOutcome::Done
-                }
+                TaskStep::Report(status) => self.advance(status).await,
                 TaskStep::Prepare | TaskStep::Start if self.unreadable.is_some() => {
                     let step = "cannot read the task";
                     let problem = self.unreadable.clone().unwrap_or_default();
@@ -240,6 +239,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
 
         tracing::debug!(task.id = %self.identity.id, state = status.state.name(), "task updated");
         let is_over = status.state.is_terminal();
+        self.fetched.take_if(|_| is_over);
         let publishes = !self.network.container.host_ports.is_empty() || self.unreadable.is_some();
         if is_over && publishes {
             // The task's successor may need the same port.

@@ -256,7 +256,10 @@ async fn with_files<T: Send + 'static>(
         let message = format!("there is no secret {} with the S3 credentials", backup.secret);
         return Err(Fault::new(ErrorCode::FailedPrecondition, message));
     }
-    let secret = secret.map(|secret| base::decode_text(&secret.spec.content.0).unwrap_or_default());
+
+    let content = secret.map(|secret| secret.spec.stored_content()).transpose();
+    let content = content.map_err(|problem| Fault::new(ErrorCode::FailedPrecondition, problem))?;
+    let secret = content.map(|content| base::decode_text(content).unwrap_or_default());
     let place = backup.target.clone();
     bounded(move || {
         work(&Files::new(node_volumes::open_target(&place, secret.as_deref())?, &cluster))

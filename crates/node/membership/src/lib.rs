@@ -283,6 +283,7 @@ impl Membership {
             conditions: self.parts.conditions.clone(),
             forwarded_handler: self.handlers.forwarded(),
             peer_handler: self.peer_handler(),
+            plugins: self.parts.runtime.options().plugins.clone(),
         }
     }
 

@@ -259,6 +259,7 @@ impl TestManager {
         let address = testkit::ports::reserve().unwrap();
         let part = RunningManager::start(ManagerOptions {
             peer_handler: Arc::new(|_, _| Box::pin(async {})),
+            plugins: Default::default(),
             data_dir: directory.path().to_owned(),
             raft_dir: dir.raft(),
             keys: dir.keys(),

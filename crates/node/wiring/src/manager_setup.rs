@@ -65,6 +65,8 @@ pub struct ManagerOptions {
     pub forwarded_handler: ForwardedHandler,
     /// Serves the streams that other nodes open to this one.
     pub peer_handler: peers::protocol::PeerHandler,
+    /// This node's plugins, among which the leader finds the secret drivers.
+    pub plugins: plugin_client::PluginRegistry,
 }
 
 impl RunningManager {
@@ -86,7 +88,8 @@ impl RunningManager {
         let timing = ManagerTiming::default();
         let mut ids = parts.ids.clone();
         let mut source = || IdGenerator::new(ids.generate().as_u128());
-        let (dispatcher, handle) = Dispatcher::new(store.clone(), clock, timing);
+        let (dispatcher, handle) =
+            Dispatcher::with_plugins(store.clone(), clock, timing, parts.plugins.clone());
         let broker = LogBroker::default();
         let cluster = ClusterApi::new(
             (AnyStore::new(store.clone()), AnyClock::new(clock)),

@@ -15,12 +15,14 @@ pub mod netns;
 #[cfg(target_os = "linux")]
 pub mod ports;
 mod print;
+mod secret_driver;
 pub mod servers;
 mod skip;
 
 pub use fixture::{Fixture, apply, fixture, node_id, service_id};
 pub use harness::{Test, run_tests};
 pub use print::print_plan;
+pub use secret_driver::add_driver_secret;
 pub use skip::{is_long_run, skip};
 
 /// Compares two texts line by line, ignoring trailing spaces and `#` comments.

@@ -44,7 +44,9 @@ fn read(option: &str, view: &Snapshot, name: &str) -> Result<String, Fault> {
     if spec.labels.contains_key(labels::STACK) || access::is_shared(&spec.labels) {
         return Err(invalid("is shared or belongs to a stack: create a separate one"));
     }
-    String::from_utf8(spec.content.0.clone()).map_err(|_| invalid("must be UTF-8 text"))
+
+    let content = spec.stored_content().map_err(|problem| Fault::invalid(option, problem))?;
+    String::from_utf8(content.to_vec()).map_err(|_| invalid("must be UTF-8 text"))
 }
 
 pub(crate) fn recipients(view: &Snapshot, settings: &FollowSettings) -> Result<Vec<String>, Fault> {
@@ -114,6 +116,7 @@ async fn create_key(cluster: &ClusterRequest, name: &str) -> Result<(), Fault> {
         labels: types::Labels::default(),
         content: SensitiveBytes(key.into_bytes()),
         template: String::new(),
+        driver: None,
     };
     cluster.create_secret_or_config(Secret, spec).await.map(drop)
 }

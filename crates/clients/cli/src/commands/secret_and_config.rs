@@ -43,7 +43,7 @@ pub(crate) struct Create {
     /// Set to golang to expand the content as a Go template for each task
     #[arg(long, value_name = "DRIVER")]
     pub(crate) template_driver: Option<String>,
-    /// Not supported, because secret drivers are plugins
+    /// Plugin that provides a secret's value to each task, instead of FILE
     #[arg(short, long, value_name = "DRIVER")]
     pub(crate) driver: Option<String>,
     /// Name of the new secret or config
@@ -124,6 +124,10 @@ fn content(file: &str) -> Result<String, CliError> {
 async fn create(daemon: &mut Daemon, kind: &str, args: &Create) -> Result<(), CliError> {
     let driver = |name: &String| Driver { name: name.clone(), ..Driver::default() };
     let file = args.file.as_deref();
+    if file.is_some() && args.driver.is_some() && kind == "secret" {
+        return Err(CliError::usage("FILE", "leave it out, because --driver provides the value"));
+    }
+
     let spec = SecretOrConfigRequest {
         name: args.name.clone(),
         labels: args.label.iter().cloned().collect(),
@@ -192,20 +196,27 @@ const ALL: ListLayout = ListLayout {
     id: "ID",
 };
 
+const WITH_DRIVERS: ListLayout =
+    ListLayout { table: "{{.ID}}\t{{.Name}}\t{{.Driver}}\t{{.CreatedAt}}\t{{.UpdatedAt}}", ..ALL };
+
 async fn ls(daemon: &mut Daemon, kind: &str, args: &Ls) -> Result<(), CliError> {
     let mut all: Vec<SecretOrConfigObject> =
         daemon.list(&format!("/{kind}s"), &list_filters(&args.filters)).await?;
     all.sort_by(|a, b| human::natural_cmp(&a.spec.name, &b.spec.name));
     let row = |item: &SecretOrConfigObject| -> Row {
         row_of(json!({
-            "ID": item.id, "Name": item.spec.name, "Driver": "",
+            "ID": item.id, "Name": item.spec.name,
+            "Driver": item.spec.driver.as_ref().map_or("", |driver| &driver.name),
             "CreatedAt": human::ago(now(), item.created_at),
             "UpdatedAt": human::ago(now(), item.updated_at),
             "Labels": human::labels(&item.spec.labels),
         }))
     };
     let rows: Vec<Row> = all.iter().map(row).collect();
-    ALL.print(&args.format, &rows)
+
+    // The default columns are released output, so they only grow once a secret has a driver.
+    let has_driver = all.iter().any(|item| item.spec.driver.is_some());
+    if has_driver { WITH_DRIVERS } else { ALL }.print(&args.format, &rows)
 }
 
 async fn inspect(daemon: &mut Daemon, kind: &str, args: &Inspect) -> Result<(), CliError> {

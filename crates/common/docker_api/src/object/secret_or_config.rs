@@ -4,7 +4,7 @@ use base::Timestamp;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
-use types::{Fault, Labels, SecretOrConfig, SecretOrConfigKind, SensitiveBytes};
+use types::{Fault, Labels, SecretDriver, SecretOrConfig, SecretOrConfigKind, SensitiveBytes};
 
 use super::{ObjectVersion, is_default, time};
 
@@ -30,7 +30,7 @@ pub struct SecretOrConfigRequest {
     /// In base64; `None` in an update: as it was.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data: Option<String>,
-    /// For secrets that are stored externally.
+    /// The plugin that provides a secret's values; `None` in an update without data: as it was.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub driver: Option<Driver>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -66,7 +66,10 @@ impl SecretOrConfigObject {
                 name: spec.name.clone(),
                 labels: spec.labels.clone(),
                 data: shown.then(|| STANDARD.encode(&spec.content.0)),
-                driver: None,
+                driver: spec
+                    .driver
+                    .clone()
+                    .map(|SecretDriver { name, options }| Driver { name, options }),
                 templating: (!spec.template.is_empty()).then_some(templating),
             },
         }
@@ -74,35 +77,36 @@ impl SecretOrConfigObject {
 }
 
 impl SecretOrConfigRequest {
-    /// Converts the request to the specification that is stored; `known` is the content to keep
-    /// where none is given.
+    /// Converts the request to the specification that is stored. If the request has neither content
+    /// nor a driver, those of `known` are kept.
     ///
     /// # Errors
-    /// Names the field that makes no sense, or that this version does not support.
+    /// Names the field that makes no sense.
     pub fn into_spec(
         self,
-        known: Option<&SensitiveBytes>,
+        known: Option<&types::SecretOrConfigSpec>,
     ) -> Result<types::SecretOrConfigSpec, Fault> {
-        if let Some(driver) = self.driver.filter(|driver| !driver.name.is_empty()) {
-            let message = format!(
-                "`{}`: secret drivers are plugins, which Shoal does not support",
-                driver.name
-            );
-            return Err(Fault {
-                code: types::ErrorCode::Unimplemented,
-                ..Fault::invalid("--driver", message)
-            });
-        }
+        let driver = self.driver.filter(|driver| !driver.name.is_empty());
+        let driver = driver.map(|Driver { name, options }| SecretDriver { name, options });
+        let known = known.filter(|_| self.data.is_none() && driver.is_none());
+        let driver = driver.or_else(|| known?.driver.clone());
+
         let content = match (self.data, known) {
             (Some(data), _) => {
                 let bytes = STANDARD.decode(data);
                 SensitiveBytes(bytes.map_err(|_| Fault::invalid("Data", "is not valid base64"))?)
             }
-            (None, Some(known)) => known.clone(),
+            (None, Some(known)) => known.content.clone(),
             (None, None) => SensitiveBytes::default(),
         };
         let template = self.templating.map(|driver| driver.name).unwrap_or_default();
-        Ok(types::SecretOrConfigSpec { name: self.name, labels: self.labels, content, template })
+        Ok(types::SecretOrConfigSpec {
+            name: self.name,
+            labels: self.labels,
+            content,
+            template,
+            driver,
+        })
     }
 }
 
@@ -138,7 +142,8 @@ mod tests {
 
     #[test]
     fn an_update_without_content_keeps_it() {
-        let known = SensitiveBytes(b"old".to_vec());
+        let content = SensitiveBytes(b"old".to_vec());
+        let known = types::SecretOrConfigSpec { content, ..Default::default() };
         let read = |data: Option<&str>| {
             let data = data.map(str::to_owned);
             SecretOrConfigRequest { data, ..SecretOrConfigRequest::default() }

@@ -1,6 +1,8 @@
 //! Conversions of secrets and configs.
 
-use types::{Fault, SecretOrConfig, SecretOrConfigKind, SecretOrConfigSpec, SensitiveBytes};
+use types::{
+    Fault, SecretDriver, SecretOrConfig, SecretOrConfigKind, SecretOrConfigSpec, SensitiveBytes,
+};
 
 use super::{id, malformed, required};
 use crate::{id_bytes, v1};
@@ -20,6 +22,10 @@ impl From<&SecretOrConfigSpec> for v1::DataSpec {
             labels: spec.labels.clone(),
             content: spec.content.0.clone().into(),
             template: spec.template.clone(),
+            driver: spec
+                .driver
+                .clone()
+                .map(|SecretDriver { name, options }| v1::SecretDriver { name, options }),
         }
     }
 }
@@ -31,6 +37,9 @@ impl From<v1::DataSpec> for SecretOrConfigSpec {
             labels: spec.labels,
             content: SensitiveBytes(spec.content.into()),
             template: spec.template,
+            driver: spec
+                .driver
+                .map(|v1::SecretDriver { name, options }| SecretDriver { name, options }),
         }
     }
 }

@@ -649,6 +649,19 @@ pub struct DataSpec {
     pub content: ::prost::bytes::Bytes,
     #[prost(string, tag = "4")]
     pub template: ::prost::alloc::string::String,
+    /// needs format level 5
+    #[prost(message, optional, tag = "30")]
+    pub driver: ::core::option::Option<SecretDriver>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SecretDriver {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub options: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Resources {
@@ -5541,6 +5554,10 @@ pub struct DataFileItem {
     pub data: ::prost::bytes::Bytes,
     #[prost(string, tag = "6")]
     pub template: ::prost::alloc::string::String,
+    /// A secret with a driver is only sent for a task that is reported as waiting for its secrets,
+    /// under an ID that is derived from both. If the driver has failed, this is set instead of `data`.
+    #[prost(string, tag = "30")]
+    pub driver_error: ::prost::alloc::string::String,
 }
 /// This manager is not the leader. Connect to the given one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -28,7 +28,10 @@ fn update() -> UpdateStatus {
 
 #[test]
 fn recorded_causes_are_read_whole() {
-    let reports = TaskCause::ALL.iter().map(|cause| (TaskId::MAX, task(*cause))).collect();
+    // The sample of secret drivers has these causes.
+    let later = [TaskCause::AwaitsSecrets, TaskCause::SecretsAvailable];
+    let causes = TaskCause::ALL.iter().filter(|cause| !later.contains(cause));
+    let reports = causes.map(|cause| (TaskId::MAX, task(*cause))).collect();
     let update = Change::SetUpdateStatus { id: ServiceId::MAX, expect: 2, status: Some(update()) };
     let changes = vec![
         ChangeSet::one(ChangeAuthor::Dispatch, Change::ReportTasks(reports)),

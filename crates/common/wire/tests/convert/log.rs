@@ -129,6 +129,10 @@ fn data_changes() -> Vec<Change> {
         labels: [("k".to_owned(), "v".to_owned())].into(),
         content: types::SensitiveBytes(vec![0, 255]),
         template: "golang".into(),
+        driver: Some(types::SecretDriver {
+            name: "vault".into(),
+            options: [("a".to_owned(), "b".to_owned())].into(),
+        }),
     });
     vec![
         Change::CreateSecretOrConfig { id, kind, spec: Arc::clone(&spec) },

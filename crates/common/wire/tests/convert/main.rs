@@ -21,6 +21,7 @@ mod network_check;
 mod network_map;
 mod node;
 mod recorded;
+mod secret_driver;
 mod spec;
 mod stack_records;
 mod task;

@@ -173,6 +173,7 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
             Scene { view: scene.view.with_guard(Some(Arc::new(WebIsSetAside))), ..scene }
         }
         ProblemKind::ImportUnfinished => unfinished_import(),
+        ProblemKind::SecretUnavailable => missing_secret_driver(),
         ProblemKind::MaintenanceUnfinished => failed_upgrade(),
         ProblemKind::AlertUndelivered => undelivered(now),
         ProblemKind::CertificateFailed => failed_certificate(),
@@ -271,6 +272,16 @@ fn unfinished_import() -> Scene {
     with_config("swarm-import", labels)
 }
 
+fn missing_secret_driver() -> Scene {
+    let driver = Some(types::SecretDriver { name: "vault".into(), ..Default::default() });
+    let spec = types::SecretOrConfigSpec { name: "key".into(), driver, ..Default::default() };
+    let id = types::SecretOrConfigId::MAX;
+    let kind = types::SecretOrConfigKind::Secret;
+
+    let create = Change::CreateSecretOrConfig { id, kind, spec: spec.into() };
+    healthy().with_managers().with(ChangeAuthor::Api, create)
+}
+
 fn failed_upgrade() -> Scene {
     use types::labels::{MAINTENANCE, MAINTENANCE_CONFIG, MAINTENANCE_EXPIRES};
     with_config(MAINTENANCE_CONFIG, [(MAINTENANCE, "upgrade"), (MAINTENANCE_EXPIRES, "0")])
@@ -282,6 +293,7 @@ fn with_config(name: &str, labels: [(&str, &str); 2]) -> Scene {
         labels: labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
         content: types::SensitiveBytes(b"{}".to_vec()),
         template: String::new(),
+        driver: None,
     });
     let id = types::SecretOrConfigId(service_id("import").0);
     let kind = types::SecretOrConfigKind::Config;

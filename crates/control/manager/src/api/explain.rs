@@ -268,7 +268,9 @@ fn task_lines(view: &Snapshot, task: &Task) -> Vec<String> {
     }
     lines.extend(task.status.failed_health_check().map(str::to_owned));
     lines.extend(role(view, task).map(|role| format!("it is a {role} task")));
-    if task.desired == TaskState::Ready && task.status.state >= TaskState::Assigned {
+    if task.is_active() && task.status.awaits_secrets() {
+        lines.push("it will continue automatically once its secrets have arrived".into());
+    } else if task.desired == TaskState::Ready && task.status.state >= TaskState::Assigned {
         lines.push(
             "it is ready, and will start once its delay has passed and the previous task has \
              stopped or that task's node is unreachable"

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use state::Change;
-use types::{Fault, SecretOrConfigId, SecretOrConfigKind, SecretOrConfigSpec};
+use types::{ErrorCode, Fault, SecretOrConfigId, SecretOrConfigKind, SecretOrConfigSpec};
 
 use super::ClusterRequest;
 
@@ -16,9 +16,32 @@ impl ClusterRequest {
     ) -> Result<SecretOrConfigId, Fault> {
         types::validate_secret_or_config(kind, &spec, self.view.format_level())?;
         let id = self.api.new_id();
-        let change =
-            Change::CreateSecretOrConfig { id: SecretOrConfigId(id), kind, spec: Arc::new(spec) };
+        let spec = Arc::new(spec);
+        let change = Change::CreateSecretOrConfig {
+            id: SecretOrConfigId(id),
+            kind,
+            spec: Arc::clone(&spec),
+        };
+
+        if let Some(driver) = spec.driver_name() {
+            access::authorize_changes(&self.view, &self.caller, std::slice::from_ref(&change))?;
+            self.check_new_driver_secret(&spec.name, driver).await?;
+        }
         Ok(SecretOrConfigId(self.write(vec![change]).await?.unwrap_or(id)))
+    }
+
+    async fn check_new_driver_secret(&self, name: &str, driver: &str) -> Result<(), Fault> {
+        if let Some(reader) = access::stored_value_reader(&self.view, name) {
+            let message = format!("{reader} reads secret {name}, so it needs a stored value");
+            return Err(Fault::invalid("--driver", message).hint("choose another name"));
+        }
+
+        let found = self.api.dispatcher.plugins.find_secret_provider(driver).await;
+        found.map(drop).map_err(|error| {
+            let fault = Fault::invalid("--driver", format!("on the leader: {error}"));
+            let hint = "install it on every manager, with `shoal plugin install --cluster`";
+            Fault { code: ErrorCode::FailedPrecondition, ..fault }.hint(hint)
+        })
     }
 
     /// Replaces a spec; `expect` is the version that the user has seen.
@@ -31,6 +54,13 @@ impl ClusterRequest {
         let spec = Arc::new(spec);
         let change = Change::UpdateSecretOrConfig { id, expect, spec: Arc::clone(&spec) };
         access::authorize_changes(&self.view, &self.caller, std::slice::from_ref(&change))?;
+
+        // A rejected change still enters the Raft log. It must not carry a field that older
+        // managers can't read, or a value for a secret whose values are never stored.
+        if let Some(old) = self.view.data(id) {
+            old.spec.check_same_driver(&spec)?;
+            types::validate_secret_or_config(old.kind, &spec, self.view.format_level())?;
+        }
         self.check_route_secret(id, Some(&spec.content.0))?;
         self.write(vec![change]).await.map(drop)
     }

@@ -62,6 +62,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let managers = self.view.managers().filter(|node| node.role == NodeRole::Manager);
         self.managers = managers.map(|node| node.id).collect();
         self.manager_addresses = manager_addresses(&self.view);
+        self.restart_secret_trials();
     }
 
     fn mark_event(&mut self, event: &StateEvent) {
@@ -70,6 +71,9 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         {
             self.images_are_due = true;
             self.flush_soon();
+        }
+        if let StateEvent::Task { task, .. } = event {
+            self.follow_secret_trial(*task);
         }
         match event {
             StateEvent::Task { task, node: Some(node), .. } => {

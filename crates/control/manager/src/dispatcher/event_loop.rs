@@ -8,13 +8,14 @@ use base::Millis;
 use dispatch::{ClockReadings, HeartbeatTracker, LoadMonitor};
 use interfaces::store::Store;
 use interfaces::{ChangeBatch, ChangeCursor, Clock};
+use plugin_client::PluginRegistry;
 use state::{Change, ChangeAuthor, ChangeSet, Snapshot};
 use supervision::LoopProgress;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use types::DataPath;
 use types::site::SiteOrigin;
-use types::{ConditionCode, NodeDescription, NodeId, NodeState};
+use types::{ConditionCode, NodeDescription, NodeId, NodeState, TaskId};
 use wire::v1::manager_message::Message as Out;
 use wire::v1::node_message::Message as In;
 use wire::v1::{self, NodeMessage};
@@ -24,6 +25,8 @@ use super::flush::FlushTimer;
 use super::network_check::PendingChecks;
 use super::networks::NetworkSync;
 use super::report_batch::ReportBatch;
+use super::secret_calls::CallLimits;
+use super::secret_trials::SecretTrial;
 use super::session::Session;
 use super::session_info::SessionPublisher;
 use super::session_reader::read_session;
@@ -68,6 +71,8 @@ pub struct Dispatcher<S, C> {
     /// Nodes whose lost tasks are waiting to be stored.
     pub(super) storing_inventories: BTreeSet<NodeId>,
     pub(super) flush: FlushTimer,
+    pub(super) secret_call_limits: CallLimits,
+    pub(super) secret_trials: BTreeMap<TaskId, SecretTrial>,
 }
 
 enum WakeCause {
@@ -79,8 +84,19 @@ enum WakeCause {
 }
 
 impl<S: Store, C: Clock> Dispatcher<S, C> {
+    /// Creates a dispatcher that has no secret drivers.
     pub fn new(store: S, clock: C, timing: ManagerTiming) -> (Self, DispatcherHandle) {
+        Self::with_plugins(store, clock, timing, PluginRegistry::default())
+    }
+
+    pub fn with_plugins(
+        store: S,
+        clock: C,
+        timing: ManagerTiming,
+        plugins: PluginRegistry,
+    ) -> (Self, DispatcherHandle) {
         let (handle, DispatcherChannels { inbox, published }) = DispatcherHandle::new();
+        let handle = DispatcherHandle { plugins, ..handle };
         let changes = store.watch();
         let dispatcher = Self {
             store,
@@ -111,6 +127,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             manager_addresses: Vec::new(),
             storing_inventories: BTreeSet::new(),
             flush: FlushTimer::default(),
+            secret_call_limits: CallLimits::default(),
+            secret_trials: BTreeMap::new(),
         };
         (dispatcher, handle)
     }
@@ -255,6 +273,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             DispatcherCommand::HasReached(index, reply) => _ = reply.send(self.has_reached(index)),
             DispatcherCommand::Check(question) => self.request_check(question),
             DispatcherCommand::Dismiss(node, task) => self.remove_unknown_task(node, task),
+            DispatcherCommand::SecretFetched(target, result) => self.deliver_secret(target, result),
             DispatcherCommand::ReportCopy { node, address } => self.report_copy(node, address),
             DispatcherCommand::Call { call, node, told: reported } => {
                 let _ = reported.send(self.call(call, node));

@@ -104,6 +104,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                 (Ok(id), _) if self.view.task(id).is_none_or(|task| task.node != Some(node)) => {}
                 (Ok(id), Ok(status)) => {
                     named.insert(id);
+                    self.follow_secret_wait(node, id, status.awaits_secrets());
                     let status = status.at_level(self.view.format_level());
                     let status = self.with_leader_time(node, id, status);
                     if !self.is_stored(id, &status) {

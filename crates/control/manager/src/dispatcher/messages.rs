@@ -211,6 +211,7 @@ fn content(view: &Snapshot, id: SecretOrConfigId) -> Option<DataFileItem> {
             kind: object.kind as u32,
             data: object.spec.content.0.clone().into(),
             template: object.spec.template.clone(),
+            driver_error: String::new(),
         });
     }
 
@@ -235,13 +236,22 @@ pub(crate) fn secrets_and_configs(
     changes: &SecretChanges,
     full: bool,
 ) -> Vec<DataFiles> {
-    if !full && *changes == SecretChanges::default() {
+    let items = changes.added.iter().filter_map(|id| content(view, *id));
+    data_files(items.collect(), &changes.removed, full)
+}
+
+pub(crate) fn data_files(
+    items: Vec<DataFileItem>,
+    removed: &[SecretOrConfigId],
+    full: bool,
+) -> Vec<DataFiles> {
+    if !full && items.is_empty() && removed.is_empty() {
         return Vec::new();
     }
-    let removed = changes.removed.iter().map(|id| id_bytes(id.0)).collect();
+
+    let removed = removed.iter().map(|id| id_bytes(id.0)).collect();
     let first = DataFiles { full, removed, ..DataFiles::default() };
     let mut filled = MessageList::new(DataFiles::default(), first);
-    let items = changes.added.iter().filter_map(|id| content(view, *id));
     filled.push_all(items, |to| &mut to.items);
     filled.finish(|message| &mut message.more)
 }

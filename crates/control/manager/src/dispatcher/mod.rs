@@ -16,6 +16,10 @@ mod networks;
 mod pacing;
 mod report_batch;
 mod report_limits;
+mod secret_calls;
+mod secret_request;
+mod secret_trials;
+mod secret_values;
 mod session;
 mod session_info;
 mod session_reader;
@@ -32,6 +36,7 @@ use std::sync::Arc;
 use futures::stream::BoxStream;
 use interfaces::SessionLink;
 use pki::TlsConn;
+use plugin_client::PluginRegistry;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use types::{BadPath, NetworkCheck, NodeId, TaskId};
@@ -78,6 +83,7 @@ pub(crate) enum DispatcherCommand {
     },
     Check(network_check::PendingCheck),
     Dismiss(NodeId, TaskId),
+    SecretFetched(secret_calls::FetchTarget, secret_calls::FetchResult),
     /// Asks whether every node that isn't down has applied the network map up to this index.
     HasReached(u64, oneshot::Sender<bool>),
     ReportCopy {
@@ -113,6 +119,7 @@ pub struct DispatcherHandle {
     /// Tasks that a restore has left unknown, as their nodes last reported them.
     pub(crate) unknown_tasks: watch::Sender<BTreeMap<NodeId, Vec<dispatch::UnknownTask>>>,
     pub(crate) load: Arc<load::SharedLoad>,
+    pub(crate) plugins: PluginRegistry,
     calls: PendingCalls,
 }
 
@@ -154,6 +161,7 @@ impl DispatcherHandle {
                 floating: watch::Sender::default(),
                 unknown_tasks: watch::Sender::default(),
                 load: Arc::default(),
+                plugins: PluginRegistry::default(),
                 calls: PendingCalls::default(),
             },
             ends,

@@ -13,6 +13,7 @@ use types::{BadPath, NodeCondition, NodeId, SecretOrConfigId, Task, TaskId};
 use wire::v1::{Directive, ManagerMessage, manager_message::Message as Out};
 
 use super::messages;
+use super::secret_values::WaitingTasks;
 
 /// Progress in learning which tasks the node has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +60,7 @@ pub(crate) struct Session {
     pub sent_network_map: SentNetworkMap,
     sent_assignments: SentAssignments,
     sent_secrets: SentSecrets,
+    pub waiting_tasks: WaitingTasks,
     /// The tasks that have changed since the last update. `None` if any of them may have.
     changed_tasks: Option<BTreeSet<TaskId>>,
     has_sent_assignments: bool,
@@ -94,6 +96,7 @@ impl Session {
             sent_network_map: SentNetworkMap::default(),
             sent_assignments: SentAssignments::default(),
             sent_secrets: SentSecrets::default(),
+            waiting_tasks: WaitingTasks::default(),
             changed_tasks: None,
             has_sent_assignments: false,
             owes_full_set: false,
@@ -158,6 +161,7 @@ impl Session {
         self.reset_network_map();
         self.sent_assignments = SentAssignments::default();
         self.sent_secrets = SentSecrets::default();
+        self.waiting_tasks.forget_sent();
         self.changed_tasks = None;
         self.has_sent_assignments = false;
         self.owes_full_set = false;
@@ -229,6 +233,13 @@ impl Session {
                 return false;
             }
         }
+
+        let (items, removed) = self.waiting_tasks.take_changes(view);
+        let values = messages::data_files(items, &removed, false);
+        if !values.into_iter().all(|message| self.send(Out::DataFiles(message))) {
+            return false;
+        }
+
         let difference = match changed {
             Some(tasks) => self.sent_assignments.update_tasks(view, node, tasks, holds),
             None => self.sent_assignments.update(view, node, holds),

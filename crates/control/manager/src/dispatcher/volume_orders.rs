@@ -127,7 +127,7 @@ pub(crate) fn backup_keys(
             stack.map(|stack| format!("{stack}_{name}")).into_iter().chain([name.clone()]);
         names
             .find_map(|name| view.secret_or_config_by_name(SecretOrConfigKind::Secret, &name))
-            .filter(|_| is_trusted)
+            .filter(|secret| is_trusted && secret.spec.driver.is_none())
     });
     let text = secret.map(|secret| base::decode_text(&secret.spec.content.0).unwrap_or_default());
     Some(BackupKeys {

@@ -197,3 +197,31 @@ fn the_sysctls_of_an_interface_are_excluded_too() {
     let spec = spec(json!({ "TaskTemplate": { "Networks": networks } }));
     assert_eq!(crate::exclusions::excluded_setting(&spec), Some("sysctls"));
 }
+
+#[test]
+fn only_an_administrator_creates_or_changes_a_secret_with_a_driver() {
+    let id = SecretOrConfigId::MAX;
+    let secret = |path: &str| {
+        let labels = [(labels::STACK, "shop"), ("path", path)];
+        Arc::new(SecretOrConfigSpec {
+            name: "shop_key".into(),
+            labels: labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
+            driver: Some(types::SecretDriver { name: "vault".into(), ..Default::default() }),
+            ..Default::default()
+        })
+    };
+    let is_allowed = |view: &_, change| authorize_changes(view, &deployer(), &[change]).is_ok();
+    let update = |spec| Change::UpdateSecretOrConfig { id, expect: 0, spec };
+
+    let mut view = cluster_with(service("bank"));
+    let kind = SecretOrConfigKind::Secret;
+    let create = Change::CreateSecretOrConfig { id, kind, spec: secret("shop") };
+    assert!(!is_allowed(&view, create.clone()));
+
+    testkit::apply(&mut view, ChangeAuthor::Api, create);
+    let without_driver = SecretOrConfigSpec { driver: None, ..(*secret("bank")).clone() };
+    assert!(!is_allowed(&view, update(secret("bank"))));
+    assert!(!is_allowed(&view, update(without_driver.into())));
+    assert!(is_allowed(&view, update(secret("shop"))));
+    assert!(is_allowed(&view, Change::RemoveSecretOrConfig(id)));
+}

@@ -456,8 +456,8 @@ const SECRET: FieldForm = Short(
         row("environment", Text),
         row("external", Flag).to(CLUSTER, Translated),
         row("labels", LABELS).to(Unused, Copied("Labels")),
-        row("driver", Text).both(SECRET_DRIVER),
-        row("driver_opts", LABELS).both(Ignored("only a secret driver would read them")),
+        row("driver", Text).to(CLUSTER, Copied("Driver.Name")),
+        row("driver_opts", LABELS).both(Ignored("secret drivers only receive `labels`")),
         row("template_driver", Text).to(CLUSTER, Copied("Templating.Name")),
     ]),
 );
@@ -505,7 +505,5 @@ const PLUGIN: FieldEffect =
     Unsupported("providers and models are not supported: run a service with an `image`");
 const REAL_TIME: FieldEffect = Unsupported("real-time scheduling is not supported: use `cpus`");
 const REFRESH: FieldEffect = Ignored("`pull_policy: refresh` checks the registry every time");
-const SECRET_DRIVER: FieldEffect =
-    Unsupported("plugins are not supported: use `file` or `environment`");
 const SOCKET: FieldEffect = Unsupported("mount /var/run/docker.sock under `volumes`");
 const WINDOWS: FieldEffect = Ignored("it only applies on Windows");

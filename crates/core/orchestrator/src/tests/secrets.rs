@@ -25,6 +25,7 @@ fn data(text: &str, label: &str) -> Arc<SecretOrConfigSpec> {
         labels: [("label".to_owned(), label.to_owned())].into(),
         content: SensitiveBytes(text.into()),
         template: String::new(),
+        driver: None,
     })
 }
 

@@ -72,6 +72,7 @@ impl Snapshot {
     ) -> Result<(), ApplyError> {
         let old = Arc::clone(self.data.get(&id).ok_or_else(|| missing(id))?);
         let word = old.kind.name();
+        old.spec.check_same_driver(spec).map_err(ApplyError::Invalid)?;
         types::validate_secret_or_config(old.kind, spec, self.format_level())
             .map_err(ApplyError::Invalid)?;
         let what = format!("{word} {}", old.spec.name);
@@ -181,7 +182,7 @@ impl Snapshot {
         })
     }
 
-    /// Rejects a service that refers to a missing secret or config.
+    /// Rejects a service that refers to a missing secret or config, or to one that it can't use.
     pub(crate) fn check_file_references(&self, spec: &ServiceSpec) -> Result<(), ApplyError> {
         let container = &spec.task.container;
         let secrets = container.secrets.iter().map(|file| (SecretOrConfigKind::Secret, file));
@@ -193,7 +194,8 @@ impl Snapshot {
                 return Err(ApplyError::Invalid(Fault::new(ErrorCode::Invalid, message)));
             }
         }
-        Ok(())
+
+        self.check_driver_secrets(spec).map_err(ApplyError::Invalid)
     }
 }
 

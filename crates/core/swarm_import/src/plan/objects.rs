@@ -61,6 +61,11 @@ impl Planner<'_> {
                 None if existing.is_some() => {
                     self.note(format!("Shoal's existing secret {name} is used"));
                 }
+                None if secret["Spec"]["Driver"].is_object() => self.block(format!(
+                    "secret {name} has a driver: create it in Shoal with `shoal secret create \
+                     --driver {}` and the same labels, or add --secret {name}=FILE",
+                    text(&secret["Spec"]["Driver"]["Name"])
+                )),
                 None => {
                     self.block(format!("secret {name} can't be read: add --secret {name}=FILE"))
                 }

@@ -205,6 +205,7 @@ where
                 unreadable,
                 secrets: self.secrets.subscribe(),
                 given: Vec::new(),
+                fetched: None,
                 last_acknowledged: self.last_acknowledged.subscribe(),
                 claims: wire::names_from_wire(assignment.claims),
                 bind_rules: bind_rules.subscribe(),

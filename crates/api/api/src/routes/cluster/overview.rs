@@ -181,7 +181,10 @@ fn network(cluster: &ClusterRequest, network: &Network) -> Json {
 fn secret_or_config(file: &SecretOrConfig) -> Json {
     let id = file.id.to_string();
     let kind = file.kind.name();
-    json!({ "ID": id, "Name": file.spec.name, "Kind": kind, "Updated": file.meta.updated.0 })
+    json!({
+        "ID": id, "Name": file.spec.name, "Kind": kind, "Updated": file.meta.updated.0,
+        "Driver": file.spec.driver_name(),
+    })
 }
 
 fn task(cluster: &ClusterRequest, task: &Task) -> Json {

@@ -115,8 +115,7 @@ async fn update(
 ) -> ApiResult {
     let expect = request.query.version(kind.name())?;
     let object = Arc::clone(resolve(&cluster.view, kind, &request.parameter)?);
-    let mut spec =
-        request.json::<SecretOrConfigRequest>().await?.into_spec(Some(&object.spec.content))?;
+    let mut spec = request.json::<SecretOrConfigRequest>().await?.into_spec(Some(&object.spec))?;
     if spec.name.is_empty() {
         spec.name.clone_from(&object.spec.name);
     }
@@ -137,8 +136,7 @@ async fn compare(
     kind: SecretOrConfigKind,
 ) -> ApiResult {
     let object = Arc::clone(resolve(&cluster.view, kind, &request.parameter)?);
-    let spec =
-        request.json::<SecretOrConfigRequest>().await?.into_spec(Some(&object.spec.content))?;
+    let spec = request.json::<SecretOrConfigRequest>().await?.into_spec(Some(&object.spec))?;
     // A deploy must send the content again to a service that was rolled back to an older one.
     let is_equal = spec == object.spec && !cluster.view.has_user_of_old_content(&object);
     Ok(docker_api::json(&serde_json::json!({ "Equal": is_equal })))

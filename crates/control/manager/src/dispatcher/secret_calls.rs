@@ -1,0 +1,174 @@
+//! Calls secret drivers outside the dispatcher's loop, and retries until a call succeeds.
+//!
+//! The node asks for a task's values by reporting that it waits for them. Only the node knows
+//! whether it already has them, so a new leader never fetches again for a task that has started.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use base::Millis;
+use interfaces::Clock;
+use interfaces::store::Store;
+use supervision::{Backoff, Restarts};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use types::{NodeId, SecretOrConfigId, SensitiveBytes, ServiceId, TaskId, short_plugin_name};
+
+use super::event_loop::Dispatcher;
+use super::{DispatcherCommand, DispatcherHandle, secret_request};
+
+/// A value, or the error that the task's status should show.
+pub(crate) type FetchResult = Result<SensitiveBytes, String>;
+
+/// The value that a call is for, and the session that it goes to.
+#[derive(Clone, Copy)]
+pub(crate) struct FetchTarget {
+    pub node: NodeId,
+    /// `None` in a trial, whose value goes nowhere.
+    pub session: Option<u64>,
+    pub task: TaskId,
+    pub secret: SecretOrConfigId,
+}
+
+/// Limits the calls in progress. An entry lives as long as a fetch uses it.
+#[derive(Default)]
+pub(super) struct CallLimits {
+    drivers: BTreeMap<String, Weak<Semaphore>>,
+    services: BTreeMap<(String, ServiceId), Weak<Semaphore>>,
+}
+
+/// The attempts to get one value.
+struct SecretFetch<S, C> {
+    store: S,
+    clock: C,
+    dispatcher: DispatcherHandle,
+    target: FetchTarget,
+    service_limit: Arc<Semaphore>,
+    driver_limit: Arc<Semaphore>,
+}
+
+impl<S: Store, C: Clock> Dispatcher<S, C> {
+    /// Starts or ends the fetches for a task that its node has reported on.
+    pub(super) fn follow_secret_wait(&mut self, node: NodeId, task: TaskId, is_waiting: bool) {
+        let Some(session) = self.sessions.get_mut(&node) else { return };
+        if !is_waiting {
+            self.dirty.extend(session.waiting_tasks.remove(task).then_some(node));
+            return;
+        }
+        if session.waiting_tasks.contains(task) {
+            return;
+        }
+
+        let session = Some(session.number);
+        let secrets = dispatch::secrets_to_fetch(&self.view, node, task);
+        let targets = secrets.into_iter().map(|secret| FetchTarget { node, session, task, secret });
+        let fetches = self.start_fetches(targets, Millis::ZERO);
+        if let Some(session) = self.sessions.get_mut(&node) {
+            session.waiting_tasks.insert(task, fetches);
+        }
+    }
+
+    /// Dropping the result cancels the fetches.
+    pub(super) fn start_fetches(
+        &mut self,
+        targets: impl Iterator<Item = FetchTarget>,
+        delay: Millis,
+    ) -> JoinSet<()> {
+        let mut fetches = JoinSet::new();
+        let limits = &mut self.secret_call_limits;
+        for target in targets {
+            let Some(task) = self.view.task(target.task) else { continue };
+            let driver = self.view.content(target.secret).and_then(|it| it.spec.driver_name());
+            let driver = short_plugin_name(driver.unwrap_or_default()).to_owned();
+            let of_service = (driver.clone(), task.service);
+
+            let fetch = SecretFetch {
+                store: self.store.clone(),
+                clock: self.clock.clone(),
+                dispatcher: self.handle.clone(),
+                target,
+                service_limit: shared_limit(&mut limits.services, of_service, SERVICE_CALLS_MAX),
+                driver_limit: shared_limit(&mut limits.drivers, driver, DRIVER_CALLS_MAX),
+            };
+            fetches.spawn(fetch.run(delay));
+        }
+        fetches
+    }
+
+    pub(super) fn deliver_secret(&mut self, target: FetchTarget, result: FetchResult) {
+        let Some(number) = target.session else { return self.record_trial(target, result.err()) };
+        let session = self.sessions.get_mut(&target.node);
+        let Some(session) = session.filter(|it| it.number == number) else { return };
+
+        session.waiting_tasks.set_result(target.task, target.secret, result);
+        self.dirty.insert(target.node);
+        self.flush_soon();
+    }
+}
+
+impl<S: Store, C: Clock> SecretFetch<S, C> {
+    async fn run(self, delay: Millis) {
+        if delay > Millis::ZERO {
+            self.sleep(delay).await;
+        }
+
+        let mut restarts = Restarts::new("secret-fetch", self.target.task);
+        while restarts.attempt(self.fetch_until_done()).await.is_err() {}
+    }
+
+    async fn fetch_until_done(&self) {
+        let mut last_error = None;
+        for failures in 0..u32::MAX {
+            let Some(result) = self.call().await else { return };
+            let Err(error) = &result else { return self.send(result).await };
+
+            // The error is stored with the task, so it is only passed on when it changes.
+            if last_error.replace(error.clone()).as_ref() != Some(error) {
+                tracing::warn!(task.id = %self.target.task, error, "task is waiting for a secret");
+                self.send(result).await;
+            }
+            self.sleep(RETRY.millis_after(failures)).await;
+        }
+    }
+
+    async fn sleep(&self, time: Millis) {
+        self.clock.sleep_until(Millis(self.clock.monotonic().0 + time.0)).await;
+    }
+
+    /// Returns `None` if the task or the secret is gone.
+    async fn call(&self) -> Option<FetchResult> {
+        let _of_service = self.service_limit.acquire().await.ok()?;
+        let _of_driver = self.driver_limit.acquire().await.ok()?;
+
+        // Each attempt reads the labels again, because an administrator may have corrected them.
+        let (driver, request) = secret_request::build(&self.store.snapshot(), self.target)?;
+        let name = request["SecretName"].as_str().unwrap_or_default();
+
+        let result = self.dispatcher.plugins.get_secret(&driver, &request).await;
+        Some(result.map_err(|error| format!("cannot get secret {name}: {error}")))
+    }
+
+    async fn send(&self, result: FetchResult) {
+        let command = DispatcherCommand::SecretFetched(self.target, result);
+        let _ = self.dispatcher.inbox.send(command).await;
+    }
+}
+
+fn shared_limit<K: Ord>(
+    limits: &mut BTreeMap<K, Weak<Semaphore>>,
+    key: K,
+    calls_max: usize,
+) -> Arc<Semaphore> {
+    limits.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
+        let limit = Arc::new(Semaphore::new(calls_max));
+        limits.retain(|_, limit| limit.strong_count() > 0);
+        limits.insert(key, Arc::downgrade(&limit));
+        limit
+    })
+}
+
+/// Each driver has its own limit, so that one that hangs doesn't delay the others.
+const DRIVER_CALLS_MAX: usize = 8;
+/// A service whose calls hang leaves most of the driver's limit to other services.
+const SERVICE_CALLS_MAX: usize = 2;
+const RETRY: Backoff = Backoff::from_millis(Millis(500), Millis::from_secs(15));
