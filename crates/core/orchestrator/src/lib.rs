@@ -20,6 +20,7 @@ mod reap;
 mod reason;
 mod restart;
 mod scaling;
+mod secret_drivers;
 mod single_writer;
 mod slots;
 mod stack_rollback;

@@ -58,6 +58,10 @@ impl ReplacementBudget {
         match first {
             // The old task is stopped once its replacement runs. See `restart::decide_surplus`.
             true => decision.create(slot.key, TaskState::Running),
+            // The old task is stopped once its replacement has its secrets.
+            false if crate::secret_drivers::fetches_first(decision, current) => {
+                decision.create(slot.key, TaskState::Ready)
+            }
             // The replacement is only prepared. `restart::decide_release` starts it once the old
             // task has stopped.
             false => decision.replace(slot.key, current, TaskState::Ready),

@@ -10,7 +10,7 @@ use crate::decision::ServiceDecision;
 use crate::scaling::is_displaced;
 use crate::slots::{SlotView, steady_from};
 use crate::update;
-use crate::{fence, lost_nodes, single_writer, volumes};
+use crate::{fence, lost_nodes, secret_drivers, single_writer, volumes};
 
 /// A run this long ends a series of failures.
 const STABLE_RUN: Millis = Millis::from_secs(60);
@@ -66,6 +66,7 @@ fn decide_surplus(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, curre
             None => false,
             Some(node) if node.is_lost() => lost_nodes::may_return(decision, task),
             Some(_) if lost_nodes::predecessor_is_back(decision, slot) => true,
+            Some(_) if secret_drivers::keeps_running(decision, task, current) => true,
             Some(_) => {
                 !is_blocked_by_predecessor(decision, slot, current)
                     && lost_nodes::may_overlap(decision)
@@ -143,8 +144,9 @@ fn decide_exited(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, ended:
         return;
     }
     let history = count_restart(policy, history, ended, decision.now);
-    let waits =
-        history.resume_at > decision.now || lost_nodes::predecessor_may_return(decision, slot);
+    let waits = history.resume_at > decision.now
+        || lost_nodes::predecessor_may_return(decision, slot)
+        || secret_drivers::must_wait(decision, slot, ended);
     let desired = if waits { TaskState::Ready } else { TaskState::Running };
     if decision.replace(key, ended, desired) {
         decision.plan.wake(history.resume_at);
@@ -243,11 +245,14 @@ fn decide_release(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, curre
         decision.plan.wake(resume_at);
         return;
     }
-    if single_writer::is_blocked(decision, slot.key, Some(current.id)) {
+    if single_writer::is_blocked(decision, slot.key, Some(current.id))
+        || secret_drivers::must_wait(decision, slot, current)
+    {
         return;
     }
     let grace = decision.revision.spec.container.stop_grace();
-    let deadline = current.meta.created.max(resume_at) + grace + STOP_WAIT_MAX;
+    let since = current.meta.created.max(secret_drivers::stop_began(decision, slot));
+    let deadline = since.max(resume_at) + grace + STOP_WAIT_MAX;
     let is_patient = deadline > decision.now || decision.is_fenced();
     if is_patient && slot.stopping().any(|task| still_runs(decision, task)) {
         if deadline > decision.now {

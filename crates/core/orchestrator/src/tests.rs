@@ -5,6 +5,7 @@ mod drain_and_rebalance;
 mod holds;
 mod jobs;
 mod lost_nodes;
+mod secret_drivers;
 mod secrets;
 mod single_writer;
 mod stack_rollback;

@@ -190,7 +190,8 @@ fn find_failures(
                 found.push(UpdateFailure { text: task.id.to_string(), missed_deadline: false });
                 break;
             }
-            let waits = status.state < TaskState::Running && task.desired == TaskState::Running;
+            let waits = status.state < TaskState::Running && task.desired == TaskState::Running
+                || status.awaits_secrets() && task.is_active();
             let due = deadline.filter(|_| waits).map(|limit| task.meta.created + limit);
             match due {
                 Some(due) if due <= decision.now => {

@@ -1,0 +1,57 @@
+//! Makes a stop-first update fetch the new task's secrets before it stops the old task, so that a
+//! provider that is down can't take the service down with it.
+//!
+//! The replacement is created with the desired state `Ready`, so it can't start too early. Its node
+//! keeps it `Accepted` until the values have arrived. If it can't get a node, for example because
+//! the old task holds its host port, the dispatcher makes a trial fetch instead.
+
+use base::Timestamp;
+use types::{Task, TaskCause, TaskState};
+
+use crate::decision::ServiceDecision;
+use crate::slots::SlotView;
+use crate::update::is_up_to_date;
+
+/// `true` if the task must keep running until its replacement has its secrets.
+pub(crate) fn fetches_first(decision: &ServiceDecision<'_>, old: &Task) -> bool {
+    old.desired == TaskState::Running
+        && old.status.state == TaskState::Running
+        && decision.view.uses_secret_drivers(&decision.revision.spec)
+        && !is_up_to_date(decision, old)
+        && decision.view.node_of(old).is_some_and(|node| !node.is_drained() && !node.is_lost())
+}
+
+/// `true` if `old` is being kept for `current`, which doesn't have its secrets yet.
+pub(crate) fn keeps_running(decision: &ServiceDecision<'_>, old: &Task, current: &Task) -> bool {
+    let status = &current.status;
+    let has_fetched = match status.state {
+        TaskState::New | TaskState::Pending => status.cause() == TaskCause::SecretsAvailable,
+        state => state >= TaskState::Preparing && !state.is_terminal(),
+    };
+    current.desired == TaskState::Ready && !has_fetched && fetches_first(decision, old)
+}
+
+/// `true` if a predecessor is being kept, or this plan has only just stopped it.
+pub(crate) fn must_wait(
+    decision: &ServiceDecision<'_>,
+    slot: &SlotView<'_>,
+    current: &Task,
+) -> bool {
+    slot.surplus().any(|old| {
+        let is_live = decision.view.node_of(old).is_some_and(|node| !node.is_lost());
+        let is_stopping = is_live && old.is_active() && decision.is_decided(old.id);
+        current.desired == TaskState::Ready && is_stopping || keeps_running(decision, old, current)
+    })
+}
+
+/// The time from which a replacement's wait for its predecessor counts. A fetch may have delayed
+/// the stop for any length of time.
+pub(crate) fn stop_began(decision: &ServiceDecision<'_>, slot: &SlotView<'_>) -> Timestamp {
+    let uses_drivers = |task: &&std::sync::Arc<Task>| {
+        let revision = decision.view.revision(task.service, task.revision);
+        revision.is_some_and(|revision| decision.view.uses_secret_drivers(&revision.spec))
+    };
+
+    let stops = slot.stopping().map(|task| task.meta.updated);
+    stops.max().filter(|_| slot.current().iter().any(uses_drivers)).unwrap_or(Timestamp::ZERO)
+}
