@@ -11,6 +11,7 @@ mod place;
 mod ports;
 mod prefetch;
 mod reason;
+mod secret_drivers;
 mod volumes;
 
 #[cfg(test)]
@@ -157,6 +158,7 @@ fn decide_group(
     pairs: &mut Vec<(TaskId, NodeId)>,
 ) -> Option<(usize, FilterMisses)> {
     let allowed = filters.allowed_nodes(view, nodes, group.revision, pairs);
+    let allowed = secret_drivers::without_older_nodes(view, nodes, group.revision, allowed);
     // The pre-deploy command of a global service runs on any one node.
     if group.service.spec.mode.is_global() && !group.revision.spec.is_pre_deploy() {
         return place::confirm_global(view, group, nodes, &allowed, taken, pairs);
