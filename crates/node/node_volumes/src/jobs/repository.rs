@@ -31,7 +31,8 @@ pub fn open_target(target: &str, secret: Option<&str>) -> io::Result<BackupTarge
     let Some(place) = target.strip_prefix("s3://") else {
         return Ok(BackupTarget::Directory(target.into()));
     };
-    let absent = || io::Error::other(format!("{BACKUP_SECRET}: no such secret"));
+    let absent =
+        || io::Error::other(format!("{BACKUP_SECRET}: no such secret, or it has a driver"));
     let access = S3Credentials::parse(secret.ok_or_else(absent)?)?;
     let client = http_client::for_server(&access.endpoint).map_err(io::Error::other)?;
     Ok(BackupTarget::S3(Box::new(S3Bucket::new(
