@@ -22,6 +22,7 @@ mod load;
 mod postgres;
 mod registry;
 mod s3;
+mod secret_provider;
 mod sites;
 pub mod steps;
 mod traffic;
@@ -44,6 +45,7 @@ pub use load::{DatagramStream, DeliveryStats};
 pub use postgres::{MACHINE_IMAGE, MACHINE_MOUNT, import_machine, servers_dir};
 pub use registry::Registry;
 pub use s3::{S3_ENDPOINT, S3_KEY, serve_s3};
+pub use secret_provider::SecretProvider;
 pub use sites::{PlacedTask, Sites, Uplink, deploy_everywhere};
 pub use traffic::{
     WhoamiResponse, connections, connects_to, in_namespace, udp_refused, whoami_tcp, whoami_udp,

@@ -8,4 +8,5 @@ mod mock;
 mod networks;
 mod rclone;
 mod recorded;
+mod secrets;
 mod volumes;
