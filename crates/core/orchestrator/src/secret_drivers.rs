@@ -6,17 +6,31 @@
 //! the old task holds its host port, the dispatcher makes a trial fetch instead.
 
 use base::Timestamp;
-use types::{Task, TaskCause, TaskState};
+use types::{Task, TaskCause, TaskState, UpdateOrder};
 
 use crate::decision::ServiceDecision;
+use crate::parallelism::active_config;
 use crate::slots::SlotView;
 use crate::update::is_up_to_date;
 
 /// `true` if the task must keep running until its replacement has its secrets.
 pub(crate) fn fetches_first(decision: &ServiceDecision<'_>, old: &Task) -> bool {
+    decision.view.uses_secret_drivers(&decision.revision.spec) && awaits_update(decision, old)
+}
+
+/// `true` if `old` has to stop before `current` starts, although it was not stopped when `current`
+/// was created. A later update may have removed the secrets, so this doesn't depend on them.
+pub(crate) fn stops_first(decision: &ServiceDecision<'_>, old: &Task, current: &Task) -> bool {
+    let state = decision.service.update.as_ref().map(|update| update.state);
+    current.desired == TaskState::Ready
+        && active_config(&decision.service.spec, state).order == UpdateOrder::StopFirst
+        && awaits_update(decision, old)
+}
+
+/// `true` if the task is running, and only an update wants to replace it.
+fn awaits_update(decision: &ServiceDecision<'_>, old: &Task) -> bool {
     old.desired == TaskState::Running
         && old.status.state == TaskState::Running
-        && decision.view.uses_secret_drivers(&decision.revision.spec)
         && !is_up_to_date(decision, old)
         && decision.view.node_of(old).is_some_and(|node| !node.is_drained() && !node.is_lost())
 }

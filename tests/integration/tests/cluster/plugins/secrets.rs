@@ -129,6 +129,14 @@ fn each_task_gets_its_own_value_and_an_update_fetches_before_it_stops() {
     let second = wait_for_replacement(manager, "web", &first);
     assert_fetched_once(manager, &vault, &second);
     assert_eq!(second.error, "");
+    let time = |task: &Task, field: &str| {
+        let name = format!("{}.{}", task.name, task.id);
+        let inspected =
+            lab.host(2).shoal(&["container", "inspect", &name]).unwrap().json().unwrap();
+        inspected[0]["State"][field].as_str().unwrap().to_owned()
+    };
+    let stopped = time(&first, "FinishedAt");
+    assert!(time(&first, "StartedAt") < stopped && stopped <= time(&second, "StartedAt"));
 
     fs::write(lab.folder().join("stack.yml"), STACK).unwrap();
     docker("stack deploy -c stack.yml theirs");
