@@ -12,6 +12,7 @@ mod maintenance;
 mod network;
 mod rolling;
 mod routine;
+mod secret_drivers;
 mod stacks;
 mod team;
 
@@ -72,6 +73,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Event> {
         bugs::EVENTS,
         stacks::EVENTS,
         delivery::EVENTS,
+        secret_drivers::EVENTS,
         team::EVENTS,
         disasters::EVENTS,
     ]
