@@ -94,6 +94,14 @@ impl ContainerSpec {
     pub fn stop_grace(&self) -> Millis {
         self.stop_grace.unwrap_or(limits::STOP_GRACE_DEFAULT)
     }
+
+    /// How long after its node is marked as down a task has certainly stopped. `None` without
+    /// `--isolation-stop`. The extra 5% allow for clocks that run at different speeds.
+    #[must_use]
+    pub fn isolation_wait(&self) -> Option<Millis> {
+        let timeout = self.isolation_stop()?;
+        Some(Millis(timeout.0 + timeout.0 / 20 + self.stop_grace().0))
+    }
 }
 
 /// A string that is never printed.
@@ -139,10 +147,12 @@ pub enum MountKind {
     Volume = 2,
     Tmpfs = 3,
     Image = 4,
+    /// A volume of a CSI driver.
+    Cluster = 5,
 }
 
 impl MountKind {
-    pub const ALL: [Self; 4] = [Self::Bind, Self::Volume, Self::Tmpfs, Self::Image];
+    pub const ALL: [Self; 5] = [Self::Bind, Self::Volume, Self::Tmpfs, Self::Image, Self::Cluster];
 
     /// Docker's name for it.
     #[must_use]
@@ -152,6 +162,7 @@ impl MountKind {
             Self::Volume => "volume",
             Self::Tmpfs => "tmpfs",
             Self::Image => "image",
+            Self::Cluster => "cluster",
         }
     }
 

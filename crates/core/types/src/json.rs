@@ -13,6 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::csi::{CsiScope, CsiSharing};
 use crate::{
     Availability, EndpointMode, FailureAction, FileReference, MountKind, NodeRole, PortProtocol,
     PublishMode, ReplicatedJob, RestartCondition, SecretOrConfigId, Selinux, ServiceMode,
@@ -48,7 +49,9 @@ macro_rules! by_name {
 by_name! {
     Availability: "availability", "active, pause and drain";
     EndpointMode: "endpoint mode", "vip and dnsrr";
-    MountKind: "mount type", "bind, volume, tmpfs and image";
+    MountKind: "mount type", "bind, volume, tmpfs, image and cluster";
+    CsiScope: "scope", "single and multi";
+    CsiSharing: "sharing", "none, readonly, onewriter and all";
     FailureAction: "failure action", "pause, continue and rollback";
     NodeRole: "role", "worker and manager";
     PortProtocol: "protocol", "tcp, udp and sctp";

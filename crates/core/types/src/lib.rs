@@ -15,6 +15,7 @@ mod cluster_ca;
 mod constraint;
 mod container;
 mod container_id;
+pub mod csi;
 pub mod daemon;
 pub mod delivery;
 mod device;

@@ -177,6 +177,8 @@ pub struct NodeDescription {
     /// The OCI runtimes that its settings name, sorted.
     pub runtimes: Vec<String>,
     pub default_sandbox: crate::sandbox::DefaultSandbox,
+    /// Its CSI drivers, and the cluster volumes that it has mounted.
+    pub csi: crate::csi::CsiReport,
 }
 
 impl NodeDescription {
@@ -201,6 +203,9 @@ impl NodeDescription {
             self.has_user_namespaces = false;
             self.runtimes.clear();
             self.default_sandbox = crate::sandbox::DefaultSandbox::Plain;
+        }
+        if level < crate::limits::CSI_LEVEL {
+            self.csi = crate::csi::CsiReport::default();
         }
         if level < crate::limits::SITES_LEVEL {
             self.data_path.far_port = 0;

@@ -1,10 +1,11 @@
 //! Small named records in the cluster's state: API tokens, the proxy's certificates and accounts,
-//! stacks, and the progress of services that follow an image tag.
+//! stacks, cluster volumes, and the progress of services that follow an image tag.
 
 use std::collections::BTreeSet;
 
 use base::Timestamp;
 
+use crate::csi::CsiVolume;
 use crate::git_follow::GitFollow;
 use crate::stack::{StackQuota, StackRecord};
 use crate::{AccessRole, RedactedString, ServiceId};
@@ -18,6 +19,7 @@ pub enum Record {
     FollowedTag(FollowedTag),
     Stack(Box<StackRecord>),
     GitFollow(Box<GitFollow>),
+    CsiVolume(Box<CsiVolume>),
 }
 
 /// The numbers are stored.
@@ -30,10 +32,11 @@ pub enum RecordKind {
     FollowedTag = 5,
     Stack = 6,
     GitFollow = 7,
+    CsiVolume = 8,
 }
 
 impl RecordKind {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Token,
         Self::Certificate,
         Self::AcmeAccount,
@@ -41,6 +44,7 @@ impl RecordKind {
         Self::FollowedTag,
         Self::Stack,
         Self::GitFollow,
+        Self::CsiVolume,
     ];
 }
 
@@ -57,6 +61,7 @@ impl Record {
             Self::FollowedTag(tag) => (RecordKind::FollowedTag, tag.service.to_string()),
             Self::GitFollow(follow) => (RecordKind::GitFollow, follow.name.clone()),
             Self::Stack(stack) => (RecordKind::Stack, stack.name.clone()),
+            Self::CsiVolume(volume) => (RecordKind::CsiVolume, volume.id.to_string()),
         }
     }
 }

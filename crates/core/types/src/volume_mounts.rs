@@ -146,17 +146,22 @@ impl ServiceSpec {
 
     /// `None` with a placeholder that differs from task to task, or from node to node.
     fn volume_name(&self, mount: &Mount, slot: u32) -> Option<String> {
-        let mut parts = mount.source.split("{{");
-        let mut name = parts.next()?.to_owned();
-        for part in parts {
-            let (placeholder, rest) = part.split_once("}}")?;
-            match placeholder.trim() {
-                ".Service.Name" => name += &self.name,
-                ".Task.Slot" => name += &slot.to_string(),
-                _ => return None,
-            }
-            name += rest;
-        }
-        Some(name)
+        expand_source(&mount.source, &self.name, slot)
     }
+}
+
+/// Expands the placeholders that are known before a task has a node. `None` if there are others.
+pub(crate) fn expand_source(source: &str, service: &str, slot: u32) -> Option<String> {
+    let mut parts = source.split("{{");
+    let mut name = parts.next()?.to_owned();
+    for part in parts {
+        let (placeholder, rest) = part.split_once("}}")?;
+        match placeholder.trim() {
+            ".Service.Name" => name += service,
+            ".Task.Slot" => name += &slot.to_string(),
+            _ => return None,
+        }
+        name += rest;
+    }
+    Some(name)
 }

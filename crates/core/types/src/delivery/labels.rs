@@ -193,6 +193,10 @@ impl ServiceSpec {
         )?;
         reject_if(self.may_follow_volumes(), FOLLOWED_VOLUME)?;
         reject_if(
+            self.task.container.has_csi_mounts(),
+            "cannot be used with a cluster volume: remove the label, and use a rolling update",
+        )?;
+        reject_if(
             self.task.container.isolation_stop().is_some(),
             "runs two versions at once, which --isolation-stop forbids: remove one of them",
         )

@@ -52,6 +52,9 @@ impl ContainerSpec {
         self.dns.as_ref().map_or(Ok(()), network::validate_dns)?;
         self.validate_format_level(level)?;
         validate_mounts(&self.mounts)?;
+        if level < crate::limits::CSI_LEVEL && self.has_csi_mounts() {
+            return Err(needs_upgrade("--mount"));
+        }
         if level < crate::limits::PLUGINS_LEVEL
             && self.mounts.iter().any(|it| it.plugin().is_some())
         {
@@ -209,6 +212,7 @@ fn validate_mount(mount: &Mount) -> Result<(), Fault> {
             wrong("specify the image: type=image,source=IMAGE,target=PATH".into())
         }
         MountKind::Image => ImageName::parse(&mount.source).map(drop),
+        MountKind::Cluster => mount.validate_csi_source(),
     }
 }
 
