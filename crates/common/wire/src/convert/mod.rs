@@ -21,6 +21,7 @@ macro_rules! same {
 
 mod cluster;
 mod container;
+mod csi;
 mod delivery;
 mod encryption;
 mod failed_requests;

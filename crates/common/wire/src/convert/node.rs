@@ -99,6 +99,7 @@ impl From<&NodeDescription> for v1::NodeDescription {
             has_user_namespaces: description.has_user_namespaces,
             runtimes: description.runtimes.clone(),
             default_sandbox: description.default_sandbox as u32,
+            csi: super::csi::report_to_wire(&description.csi),
             format_level: description.format_level,
         }
     }
@@ -128,6 +129,7 @@ impl From<v1::NodeDescription> for NodeDescription {
             default_sandbox: types::sandbox::DefaultSandbox::from_number(
                 description.default_sandbox,
             ),
+            csi: description.csi.map(super::csi::report_from_wire).unwrap_or_default(),
             format_level: description.format_level,
         }
     }

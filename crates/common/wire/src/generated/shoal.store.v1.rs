@@ -792,7 +792,7 @@ pub struct AlertRecord {
 /// Tokens, certificates and other small records, from format level 4 on. Keys are in PEM format.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NamedRecord {
-    #[prost(oneof = "named_record::Record", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "named_record::Record", tags = "1, 2, 3, 4, 5, 6, 7, 40")]
     pub record: ::core::option::Option<named_record::Record>,
 }
 /// Nested message and enum types in `NamedRecord`.
@@ -813,6 +813,8 @@ pub mod named_record {
         Stack(super::StackRecord),
         #[prost(message, tag = "7")]
         GitFollow(::prost::alloc::boxed::Box<super::GitFollowRecord>),
+        #[prost(message, tag = "40")]
+        CsiVolume(super::super::super::v1::CsiVolume),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

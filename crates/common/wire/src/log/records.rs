@@ -17,6 +17,7 @@ impl From<&Record> for form::NamedRecord {
         let record = match record.clone() {
             Record::Token(token) => Form::Token(token_to_wire(token)),
             Record::GitFollow(it) => Form::GitFollow(Box::new(git_follows::to_wire(*it))),
+            Record::CsiVolume(volume) => Form::CsiVolume((*volume).into()),
             Record::Stack(stack) => Form::Stack(stacks::to_wire(*stack)),
             Record::Certificate(it) => Form::Certificate(certificate_to_wire(it)),
             Record::AcmeAccount(AcmeAccount { directory, credentials }) => {
@@ -41,6 +42,7 @@ impl TryFrom<form::NamedRecord> for Record {
         Ok(match record.record.ok_or_else(|| stored_fault("has an unknown kind of record"))? {
             Form::Token(token) => Self::Token(token_from_wire(token)?),
             Form::GitFollow(it) => Self::GitFollow(Box::new(git_follows::from_wire(*it))),
+            Form::CsiVolume(volume) => Self::CsiVolume(Box::new(volume.try_into()?)),
             Form::Stack(stack) => Self::Stack(Box::new(stacks::from_wire(stack)?)),
             Form::Certificate(it) => Self::Certificate(certificate_from_wire(it)),
             Form::AcmeAccount(it) => Self::AcmeAccount(AcmeAccount {
