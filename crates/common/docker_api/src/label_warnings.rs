@@ -18,7 +18,7 @@ const ON_SERVICES: &str = "
 const ON_TASKS: &str = "isolation-stop runtime secret-env.NAME userns";
 const ON_VOLUMES: &str = "
     backup backup-before backup-keep backup-schedule backup-secret backup-verify-command
-    backup-verify-schedule copies follow-volume max-loss timezone
+    backup-verify-schedule copies csi-name follow-volume max-loss timezone
 ";
 const ON_NODES: &str = "builder drain-deadline floating-ip relay site web";
 const ON_CLUSTERS: &str = "

@@ -154,6 +154,12 @@ impl PluginRegistry {
         self.0.changed.subscribe()
     }
 
+    /// Returns a managed plugin's socket and directories, for a caller with its own protocol.
+    #[must_use]
+    pub fn managed(&self, name: &str) -> Option<ManagedEndpoint> {
+        self.0.managed.lock().get(short_plugin_name(name)).cloned()
+    }
+
     /// Adds or replaces a managed plugin. It hides an unmanaged one of the same name.
     pub fn set_managed(&self, plugin: ManagedEndpoint) {
         self.0.managed.lock().insert(short_plugin_name(&plugin.name).to_owned(), plugin);

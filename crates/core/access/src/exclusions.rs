@@ -119,6 +119,7 @@ fn of_mount(mount: &Mount) -> Option<&'static str> {
     } = mount;
     match kind {
         MountKind::Bind => return Some("bind mounts"),
+        MountKind::Cluster => return Some("cluster volumes"),
         MountKind::Volume | MountKind::Tmpfs | MountKind::Image => {}
     }
     // The name that a template expands to can't be checked in advance.

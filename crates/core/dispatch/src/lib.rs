@@ -8,6 +8,7 @@
 
 mod assignments;
 mod clock_skew;
+mod csi;
 mod draining;
 mod image_names;
 mod images;
@@ -24,6 +25,7 @@ mod unknown_tasks;
 
 pub use assignments::{AssignmentChanges, SentAssignments};
 pub use clock_skew::{ClockReading, ClockReadings, ClockVerdict};
+pub use csi::csi_orders;
 pub use draining::{DrainingTasks, ReleasedStop};
 pub use image_names::{
     decide_name, decide_offer, decide_prune, decide_withdrawal, is_image_needed,

@@ -80,6 +80,8 @@ impl MountPlan {
         let (source, mut options) = match mount.kind {
             MountKind::Bind => self.bind(mount, &at, sources)?,
             MountKind::Volume => self.volume(mount, &at, sources)?,
+            // The agent replaces these with bind mounts or devices.
+            MountKind::Cluster => return Err(invalid("--mount", "type cluster needs a service")),
             MountKind::Tmpfs => {
                 let options =
                     tmpfs_options(mount.tmpfs.as_ref().unwrap_or(&TmpfsOptions::default()));

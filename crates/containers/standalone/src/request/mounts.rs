@@ -121,13 +121,14 @@ pub(crate) fn invalid_mount(mount: &Mount, reason: &str) -> Fault {
 }
 
 fn check(mount: &Mount) -> Result<(), Fault> {
-    use MountKind::{Bind, Image, Tmpfs, Volume};
+    use MountKind::{Bind, Cluster, Image, Tmpfs, Volume};
     let Mount { kind, source, .. } = mount;
     let propagation = mount.bind.as_ref().map_or("", |bind| &bind.propagation);
     let of_image = mount.image.as_ref().map(|image| &image.subpath);
     let subpath = mount.volume.as_ref().map(|volume| &volume.subpath).or(of_image);
     let leaves = |path: &String| path.starts_with('/') || path.split('/').any(|part| part == "..");
     let rules = [
+        (*kind == Cluster, "only services can mount cluster volumes"),
         (mount.bind.is_some() && *kind != Bind, "field BindOptions must not be specified"),
         (mount.volume.is_some() && *kind != Volume, "field VolumeOptions must not be specified"),
         (mount.image.is_some() && *kind != Image, "field ImageOptions must not be specified"),

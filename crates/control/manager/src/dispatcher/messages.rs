@@ -315,6 +315,7 @@ pub(crate) fn directive(view: &Snapshot, node: NodeId) -> Option<Directive> {
         trust: cluster.trust.clone(),
         ca: crate::ca::order(cluster),
         floating_ips: cluster.floating_orders(node.id).iter().map(Into::into).collect(),
+        csi: Some(dispatch::csi_orders(view, node.id).into()),
         ready: Some(node.status.state == types::NodeState::Ready),
         plugins: Some(wire::v1::NodePlugins { plugins: plugins.map(Into::into).collect() }),
     })

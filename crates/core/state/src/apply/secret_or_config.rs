@@ -160,6 +160,7 @@ impl Snapshot {
         let object = Arc::clone(self.data.get(&id).ok_or_else(|| missing(id))?);
         let word = object.kind.name();
         let name = &object.spec.name;
+        self.check_unused_by_csi(id)?;
         let users: Vec<&str> =
             self.services_using(id).map(|service| service.spec.name.as_str()).collect();
         if !users.is_empty() {
