@@ -36,6 +36,12 @@ pub fn why_node_is_kept(view: &Snapshot, node: &Node) -> Option<String> {
     if node.spec.role == NodeRole::Manager || node.manager.is_some() {
         return Some("it is a manager".to_owned());
     }
+    // Removing the node would detach the volume, although its host may still be writing.
+    if let Some(volume) = view.csi_volumes().find(|volume| {
+        volume.attachments.contains_key(&node.id) || view.csi_awaited_node(volume) == Some(node.id)
+    }) {
+        return Some(format!("it may be using cluster volume {}", volume.name()));
+    }
     sole_copies(view, node).or_else(|| {
         node.description.volumes.is_none().then(|| "it has not reported its volumes".to_owned())
     })

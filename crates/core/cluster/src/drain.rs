@@ -48,6 +48,7 @@ impl<'a> DrainProgress<'a> {
         for image in view.images() {
             progress.check_image(view, node, image);
         }
+        progress.check_csi_volumes(view, node);
         progress.check_services(view, node);
         progress.check_floating_ips(view, node);
         progress.check_quorum(view, node, members);
@@ -66,6 +67,16 @@ impl<'a> DrainProgress<'a> {
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.tasks.is_empty() && self.waiting.is_empty() && self.blocked.is_empty()
+    }
+
+    fn check_csi_volumes(&mut self, view: &Snapshot, node: &Node) {
+        for volume in view.csi_volumes().filter(|it| it.attachments.contains_key(&node.id)) {
+            let status = view.csi_node_status(volume, node.id);
+            let is_stuck = view.csi_node_error(volume, node.id).is_some()
+                || node.is_lost() && volume.failover_delay(node.id).is_none();
+            let list = if is_stuck { &mut self.blocked } else { &mut self.waiting };
+            list.push(format!("volume {} is {status}", volume.name()));
+        }
     }
 
     fn check_primary(

@@ -3,7 +3,7 @@
 //! The node stops such a task itself once it loses the managers. The wait counts from when the
 //! managers gave up on the node, which is later than the node's last contact with them.
 
-use base::{Millis, Timestamp};
+use base::Timestamp;
 use types::{Task, TaskState};
 
 use crate::decision::ServiceDecision;
@@ -30,7 +30,5 @@ pub(crate) fn stopped_by(decision: &ServiceDecision<'_>, task: &Task) -> Option<
     };
     let since = decision.silent.get(&id).copied().unwrap_or(since);
     let container = &decision.view.revision(task.service, task.revision)?.spec.container;
-    let isolated = container.isolation_stop()?;
-    // Two clocks that tick do not tick alike.
-    Some(since + isolated + Millis(isolated.0 / 20) + container.stop_grace())
+    Some(since + container.isolation_wait()?)
 }

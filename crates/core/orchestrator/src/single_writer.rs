@@ -71,6 +71,9 @@ fn start_first_warnings(view: &Snapshot, spec: &ServiceSpec) -> Vec<String> {
 
 /// `true` if the task has to stop before its replacement starts, whatever the update order.
 pub(crate) fn must_stop_first(decision: &ServiceDecision<'_>, task: &Task) -> bool {
+    if decision.view.has_exclusive_csi_volume(task) {
+        return true;
+    }
     writable_volumes(decision.view, &decision.service.spec, task.slot).any(|volume| {
         volume.is_protected
             && volume.primary.is_none_or(|primary| task.node == Some(primary))

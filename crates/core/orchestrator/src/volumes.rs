@@ -16,8 +16,9 @@ pub(crate) fn stop_for_volumes(
 ) -> bool {
     let view = decision.view;
     let mut any = false;
-    for task in slot.tasks.iter().filter(|task| task.is_active() && view.must_stop_for_volume(task))
-    {
+    let must_stop =
+        |task: &Task| view.must_stop_for_volume(task) || view.must_stop_for_csi_volume(task);
+    for task in slot.tasks.iter().filter(|task| task.is_active() && must_stop(task)) {
         any = true;
         if task.id != current.id {
             decision.desire(task, TaskState::Shutdown);

@@ -3,6 +3,7 @@
 //! A plan never overcommits a node, counting its own placements too. The scheduler runs again at
 //! once if a plan was cut short, and otherwise when a task or node changes.
 
+mod csi;
 mod filter;
 mod fit;
 mod generic_resources;
@@ -24,7 +25,7 @@ use state::{
 };
 use types::{NodeId, Revision, Service, ServiceId, TaskId};
 
-use filter::{FilterCache, FilterMisses};
+use filter::{AllowedNodes, FilterCache, FilterMisses};
 pub use fit::{FailedFilter, check_fit};
 use generic_resources::GenericResourceUsage;
 use nodes::NodeTable;
@@ -159,19 +160,35 @@ fn decide_group(
 ) -> Option<(usize, FilterMisses)> {
     let allowed = filters.allowed_nodes(view, nodes, group.revision, pairs);
     let allowed = secret_drivers::without_older_nodes(view, nodes, group.revision, allowed);
+    if group.revision.spec.container.has_csi_mounts() {
+        return csi::place(view, group, nodes, filters, &allowed, taken, pairs);
+    }
+    place_group(view, group, nodes, filters, &allowed, taken, pairs)
+}
+
+/// Like [`decide_group`], among these nodes.
+fn place_group(
+    view: &Snapshot,
+    group: &TaskGroup<'_>,
+    nodes: &mut NodeTable<'_>,
+    filters: &mut FilterCache,
+    allowed: &AllowedNodes,
+    taken: ScarceResources<'_>,
+    pairs: &mut Vec<(TaskId, NodeId)>,
+) -> Option<(usize, FilterMisses)> {
     // The pre-deploy command of a global service runs on any one node.
     if group.service.spec.mode.is_global() && !group.revision.spec.is_pre_deploy() {
-        return place::confirm_global(view, group, nodes, &allowed, taken, pairs);
+        return place::confirm_global(view, group, nodes, allowed, taken, pairs);
     }
     if view.follows_volumes(group.service) {
-        return volumes::place(view, group, nodes, filters, &allowed, taken, pairs);
+        return volumes::place(view, group, nodes, filters, allowed, taken, pairs);
     }
     if let Some(anchor) = view.node_with_data_of(group.service) {
         let scarce = (&mut *taken.0, &mut *taken.1);
-        let allowed = (&*allowed, anchor);
+        let allowed = (allowed, anchor);
         let rest = volumes::place_first(view, group, nodes, filters, allowed, scarce, pairs);
         let rest = TaskGroup { tasks: &rest, ..*group };
         return place::spread(view, &rest, nodes, filters, allowed.0, taken, pairs);
     }
-    place::spread(view, group, nodes, filters, &allowed, taken, pairs)
+    place::spread(view, group, nodes, filters, allowed, taken, pairs)
 }

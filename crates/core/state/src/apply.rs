@@ -188,7 +188,8 @@ impl Snapshot {
             Change::AssignTasks(pairs) => pairs.iter().try_for_each(|(id, node)| {
                 self.node(*node).ok_or_else(|| missing("node", node))?;
                 let step = (TaskState::Pending, TaskState::Assigned);
-                self.advance_task(stamp, *id, step, Some(*node), events)
+                self.advance_task(stamp, *id, step, Some(*node), events)?;
+                self.claim_csi_volumes(*id, *node, events)
             }),
             Change::SetDesiredState { desired, tasks } => tasks.iter().try_for_each(|id| {
                 self.with_task(stamp, *id, events, |t| t.desired = t.desired.max(*desired))

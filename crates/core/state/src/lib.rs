@@ -7,6 +7,7 @@
 mod alerts;
 mod apply;
 mod change;
+mod csi;
 mod decide;
 mod error;
 mod event;
@@ -41,6 +42,7 @@ mod volumes;
 pub use alerts::AlertChange;
 pub use apply::{EntryStamp, RollbackTarget};
 pub use change::{Change, ChangeAuthor, ChangeSet, Proposal};
+pub use csi::{CsiObstacle, CsiPlacement};
 pub use decide::{Decider, DecisionContext, DecisionNote, Plan};
 pub use error::ApplyError;
 pub use event::StateEvent;

@@ -107,6 +107,7 @@ impl Snapshot {
     ) -> Result<(), ApplyError> {
         match &**record {
             Record::GitFollow(follow) => return self.set_git_follow(index, follow, events),
+            Record::CsiVolume(volume) => return self.set_csi_volume(volume, events),
             Record::Stack(stack) => return self.set_stack(index, stack, events),
             Record::Token(token) if self.token(&token.name).is_some() => {
                 let name = &token.name;
@@ -131,6 +132,11 @@ impl Snapshot {
     }
 
     pub(crate) fn remove_record(&mut self, key: &RecordKey, events: &mut Vec<StateEvent>) {
-        events.extend(self.records.remove(key).map(|_| StateEvent::Records));
+        let removed = self.records.remove(key);
+        if let Some(Record::CsiVolume(volume)) = removed.as_deref() {
+            events.extend(volume.nodes().into_iter().map(StateEvent::Node));
+            events.push(StateEvent::Volume(None));
+        }
+        events.extend(removed.map(|_| StateEvent::Records));
     }
 }

@@ -136,6 +136,7 @@ fn must_stop(decision: &mut ServiceDecision<'_>, task: &Task, is_current: bool) 
     service.spec.is_stopped()
         || is_too_late
         || view.must_stop_for_volume(task)
+        || view.must_stop_for_csi_volume(task)
         || drain_deadline(view, node).is_some_and(|due| has_come(decision, due))
         || !awaits_result && is_overdue(decision, task.meta.created)
 }
@@ -151,7 +152,10 @@ fn commands<'a>(decision: &ServiceDecision<'a>) -> Vec<&'a Task> {
 
 /// `true` if a command and a replica must not run at the same time.
 fn is_exclusive(decision: &ServiceDecision<'_>) -> bool {
-    decision.is_fenced() || decision.view.follows_volumes(decision.service)
+    let view = decision.view;
+    decision.is_fenced()
+        || view.follows_volumes(decision.service)
+        || view.exclusive_csi_mount(&decision.service.spec).is_some()
 }
 
 /// On a lost node, a task is stopped by its isolation timeout or by its volume's lease.

@@ -28,7 +28,10 @@ impl Snapshot {
         let encryption = description.data_path.encryption.take();
         description.data_path.encryption =
             encryption.and_then(|output| self.accepted_encryption(id, output));
-        self.with_node(stamp, id, events, |node| node.description = description)
+        self.with_node(stamp, id, events, |node| {
+            let csi = description.csi.stored_after(&node.description.csi, stamp.index);
+            node.description = NodeDescription { csi, ..description };
+        })
     }
 
     /// Returns the part of a node's WireGuard report that is accepted. Keys of other generations
