@@ -7,6 +7,7 @@
 mod blocking;
 pub mod changes;
 pub mod clock;
+pub mod csi;
 mod erased;
 mod ids;
 pub mod images;

@@ -4,6 +4,7 @@
 //! The agent calls it again after every operation, observation or new assignment. Each call returns
 //! exactly one step, and the reported state never moves backwards.
 
+pub mod csi_mount;
 pub mod lease;
 pub mod plugin_mount;
 pub mod shutdown;

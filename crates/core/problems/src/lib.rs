@@ -4,6 +4,7 @@
 //! metrics and the alerts all use it. Only `shoal status` also uses [`find_disconnected`].
 
 mod certificates;
+mod csi;
 mod delivery;
 mod floating_ips;
 mod imports;
@@ -243,6 +244,7 @@ pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<
         found.extend(volumes::find(view, facts, now));
         volume_health::add(view, facts, now, found);
     });
+    add("csi-problems", &|found| csi::add(view, found));
     add("floating-ip-problems", &|found| found.extend(floating_ips::find(facts)));
     add("certificate-problems", &|found| found.extend(certificates::find(view)));
     add("secret-problems", &|found| found.extend(secret_drivers::missing_plugins(view)));

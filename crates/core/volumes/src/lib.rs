@@ -5,6 +5,7 @@
 //! act on. Volumes that share a task change their primary together, in one atomic change.
 
 mod condition;
+pub mod csi;
 mod failover;
 mod group;
 mod jobs;
