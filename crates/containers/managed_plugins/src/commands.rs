@@ -158,6 +158,7 @@ impl ManagedPlugins {
         let volume = runtime.plugin_volumes().in_use(name).pop();
         volume
             .map(|volume| format!("a container with volume {volume}"))
+            .or_else(|| Some(format!("cluster volume {}", self.0.csi.mounted_by(name)?)))
             .or_else(|| Some(format!("container {}", runtime.user_of_log_plugin(name)?)))
             .or_else(|| {
                 self.0

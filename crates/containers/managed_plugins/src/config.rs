@@ -90,6 +90,14 @@ fn check_fields(config: &PluginConfig) -> Result<(), (&'static str, &'static str
             "propagatedMount",
             "must be an absolute path below /",
         ),
+        (
+            kinds(config).contains(&PluginKind::CsiNode)
+                && !Path::new("/data/published")
+                    .ancestors()
+                    .any(|it| it == Path::new(&config.propagated_mount)),
+            "propagatedMount",
+            "must be /data/published in a CSI node plugin",
+        ),
         (is_set_badly(&config.work_dir), "workDir", "must be an absolute path"),
         (
             mounts

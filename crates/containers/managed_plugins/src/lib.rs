@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use csi::CsiMounts;
 use docker_api::object::plugin::{ClusterPluginStatus, ManagedPlugin};
 use events::EventLog;
 use interfaces::KeyedLocks;
@@ -46,6 +47,7 @@ pub struct ManagedPlugins(Arc<Inner>);
 struct Inner {
     runtime: ContainerRuntime,
     network: NodeNetwork,
+    csi: CsiMounts,
     events: EventLog,
     store: PluginStore,
     /// By ID.
@@ -72,6 +74,7 @@ impl ManagedPlugins {
     pub async fn open(
         runtime: ContainerRuntime,
         network: NodeNetwork,
+        csi: CsiMounts,
         events: EventLog,
     ) -> Result<Self, Fault> {
         let store = PluginStore::new(runtime.options());
@@ -80,6 +83,7 @@ impl ManagedPlugins {
         let this = Self(Arc::new(Inner {
             runtime,
             network,
+            csi,
             events,
             store,
             plugins: Mutex::default(),

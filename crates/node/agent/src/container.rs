@@ -106,7 +106,8 @@ impl TaskNetworking {
         let min = Millis(assigned.drain_min_ms);
         let max = Millis(assigned.drain_max_ms);
         let mut mounts = spec.container.mounts.iter();
-        let holds_volume = mounts.any(|it| it.kind == MountKind::Volume && !it.source.is_empty());
+        let holds_volume = mounts.any(|it| it.kind == MountKind::Volume && !it.source.is_empty())
+            || spec.container.has_csi_mounts();
         let drain =
             (max > Millis::ZERO).then_some(DrainLimits { min: min.min(max), max, holds_volume });
         Ok(Self::of(container, drain))

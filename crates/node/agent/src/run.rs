@@ -206,6 +206,7 @@ where
             clock: options.clock,
             updates: updates_tx,
             images: options.images,
+            csi: options.csi,
         };
         let node = Arc::new(node);
         let map_queue = Arc::new(Queue::default());

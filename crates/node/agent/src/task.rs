@@ -4,6 +4,7 @@
 //! until they succeed.
 
 mod bind_sources;
+mod csi;
 mod files;
 mod volumes;
 
@@ -52,6 +53,7 @@ pub(crate) struct TaskContext<R, N, C> {
     pub clock: C,
     pub updates: mpsc::Sender<TaskUpdate>,
     pub images: Option<ImageLinks>,
+    pub csi: Option<Arc<dyn interfaces::csi::CsiMounter>>,
 }
 
 /// State of the loop that drives one task.
@@ -326,12 +328,14 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         let image = image?;
         let attached = attached?;
         self.wait_for_volumes().await;
+        let mounted = self.mount_csi_volumes().await?;
         let hostname = &self.network.container.hostname;
         let task = &self.identity;
         let spec = &self.spec;
         let mut config = container_config(task, spec, hostname, &self.claims, attached.clone());
         config.spec.image = image;
         self.check_bind_sources(&mut config.spec.mounts).await?;
+        csi::substitute(&mut config.spec, &mounted);
         self.node.runtime.create(&config).await?;
         Ok(attached)
     }
@@ -369,6 +373,10 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     }
 
     async fn start(&mut self) -> StepOutcome {
+        let _mounted = match self.hold_csi_volumes().await {
+            Ok(mounted) => mounted,
+            Err(outcome) => return outcome,
+        };
         if self.spec.container.files().next().is_some() {
             match self.provide_files().await {
                 StepOutcome::Done => {}

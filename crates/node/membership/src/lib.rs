@@ -85,6 +85,7 @@ pub struct MemberParts {
     pub networks: Arc<NetworkAttacher>,
     pub image_sharing: Arc<ImageSharing>,
     pub volumes: Arc<VolumeService>,
+    pub csi: Arc<dyn interfaces::csi::CsiMounter>,
     pub peers: Arc<Peers>,
     pub ids: SharedIds,
     /// The problems that this node reports to the managers.
@@ -313,6 +314,7 @@ impl Membership {
             paths: self.network().path_links(),
             calls: self.handlers.spawn_call_handler(&tls, self.peer_handler())?,
             images: Some(self.parts.image_sharing.agent_links()),
+            csi: Some(Arc::clone(&self.parts.csi)),
         };
         let (agent, handle) = wiring::agent(options, stopped)?;
         handle.halt.send_replace(self.has_condition(ConditionCode::ShuttingDown));

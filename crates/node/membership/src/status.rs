@@ -15,6 +15,7 @@ use interfaces::membership::{MembershipInfo, MembershipView};
 use manager::ClusterApi;
 use pki::NodeTls;
 use tokio::sync::{MutexGuard, watch};
+use types::csi::CsiOrders;
 use types::{ClusterId, ClusterPlugin, ErrorCode, Fault, NodeId};
 
 use super::{Active, Member, Membership, copies, unlock};
@@ -205,6 +206,30 @@ impl StatusWatch {
                 biased;
                 _ = published.changed() => {}
                 Some(()) = async { orders.as_mut()?.changed().await.ok() } => {}
+            }
+        }
+    }
+
+    /// Waits until the orders for cluster volumes differ from `known`. They are `None` until a
+    /// manager has sent them, and empty outside a cluster.
+    pub async fn csi_orders_changed(&self, known: Option<&CsiOrders>) -> Option<CsiOrders> {
+        let mut published = self.published.subscribe();
+        loop {
+            let status = published.borrow_and_update().clone();
+            let is_outside = matches!(status.clone().status(), MembershipStatus::None);
+            let mut directives = status.member.map(|member| member.orders);
+            let orders = match &mut directives {
+                Some(directives) => directives.borrow_and_update().csi.clone(),
+                None => is_outside.then(CsiOrders::default),
+            };
+            if orders.as_ref() != known {
+                return orders;
+            }
+
+            tokio::select! {
+                biased;
+                _ = published.changed() => {}
+                Some(()) = async { directives.as_mut()?.changed().await.ok() } => {}
             }
         }
     }

@@ -67,6 +67,9 @@ impl NodeTasks {
             crate::plugins::restart_users_of_lost_volumes(Arc::clone(node)),
         );
 
+        tasks.spawn("csi-orders", crate::csi_volumes::follow_orders(Arc::clone(node)));
+        tasks.spawn("csi-drivers", node.csi.clone().watch_drivers());
+        tasks.spawn("csi-mounts", node.csi.clone().run_workers());
         // A threshold of 100% turns eviction off.
         let threshold = node.options.disk.image_gc;
         if threshold < 100 {
@@ -113,6 +116,7 @@ async fn run_leader_work(node: Arc<Node>) {
             tokio::join!(
                 web_certificates::run(cluster.clone(), node.options.acme_dns_hook.clone()),
                 cluster.assign_floating_ips(node.options.floating_ip_hook.as_deref()),
+                csi_controller::run(cluster.clone(), node.runtime.options().plugins.clone()),
                 cluster.remove_abandoned_commands(),
                 cluster.remove_expired_stacks(),
                 cluster.follow_load(),
@@ -134,6 +138,7 @@ async fn run_leader_work(node: Arc<Node>) {
 async fn refresh_description(node: Arc<Node>) {
     let plugins = &node.runtime.options().plugins;
     let mut plugin_changes = plugins.subscribe();
+    let mut csi = node.csi.reports();
     loop {
         let images = node.runtime.list_images().await.unwrap_or_default();
         let mut references: Vec<String> = images
@@ -150,11 +155,13 @@ async fn refresh_description(node: Arc<Node>) {
             node.machine.description(&node.options, &node.runtime, references, devices);
         description.volumes = volume_names(&node);
         description.plugins = plugins.available();
+        description.csi = csi.borrow_and_update().clone();
         node.membership.update_description(description).await;
         // A new encryption key must not wait for the period, because peers are waiting for it.
         tokio::select! {
             biased;
             _ = plugin_changes.changed() => {}
+            _ = csi.changed() => {}
             () = node.network.description_changed() => {}
             () = clock::next_tick(DESCRIBE_PERIOD) => {}
         }

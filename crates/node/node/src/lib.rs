@@ -4,6 +4,7 @@
 //! get only the handles they use, so none of them depends on this crate.
 
 mod background;
+mod csi_volumes;
 mod load;
 mod machine;
 mod plugins;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use builder::BuildHost;
+use csi::CsiMounts;
 use events::{EventLog, JoinedNetwork};
 use image_sharing::ImageSharing;
 use interfaces::{Clock as _, SharedIds};
@@ -84,6 +86,7 @@ pub struct Node {
     pub network: NodeNetwork,
     pub attacher: Arc<NetworkAttacher>,
     pub volumes: Arc<VolumeService>,
+    pub csi: CsiMounts,
     pub status: Arc<StatusWatch>,
     pub membership: Arc<Membership>,
     pub usage: Arc<UsageSampler>,
@@ -116,6 +119,7 @@ impl Node {
         let peers = Arc::new(Peers::new(status.clone()).with_tunnel(Arc::new(network.clone())));
         let attacher = Arc::new(NetworkAttacher::new(network.clone(), status.clone(), ids.clone()));
         let volumes = Arc::new(VolumeService::new(runtime.clone(), Arc::clone(&peers)));
+        let csi = csi_volumes::open(&runtime);
         let image_sharing = Arc::new(ImageSharing::open(
             &options.data_dir,
             machine.architecture.clone(),
@@ -131,20 +135,24 @@ impl Node {
             networks: Arc::clone(&attacher),
             image_sharing: Arc::clone(&image_sharing),
             volumes: Arc::clone(&volumes),
+            csi: Arc::new(csi.clone()),
             peers,
             ids: ids.clone(),
             conditions,
         };
         let description = machine.description(&options, &runtime, Vec::new(), Vec::new());
+        let mut description = machine.description(&options, Vec::new(), Vec::new());
+        description.csi = csi.reports().borrow().clone();
         let membership =
             Membership::new(options.membership(), parts, Arc::clone(&status), description);
         let events = EventLog::default();
         let observed = network.clone();
         events.subscribe_to(&runtime, move |container| joined_networks(&observed, container));
         // Containers that restart with the daemon may need them.
-        let plugins = ManagedPlugins::open(runtime.clone(), network.clone(), events.clone())
-            .await
-            .context("plugins")?;
+        let plugins =
+            ManagedPlugins::open(runtime.clone(), network.clone(), csi.clone(), events.clone())
+                .await
+                .context("plugins")?;
         let containers =
             Supervisor::open(runtime.clone(), Arc::clone(&attacher), events.clone(), ids.clone())
                 .await
@@ -163,6 +171,7 @@ impl Node {
             network,
             attacher,
             volumes,
+            csi,
             status,
         });
         tasks.start_reporting(&node);

@@ -286,6 +286,7 @@ impl World {
             },
             calls: tokio::sync::mpsc::channel(1).0,
             images: None,
+            csi: None,
         })
         .expect("memory does not fail");
         self.disks.start_daemon(state.node, handle.volumes, state.clock.clone());

@@ -87,6 +87,7 @@ where
                 plugins: directive
                     .plugins
                     .map(|list| list.plugins.into_iter().map(Into::into).collect()),
+                csi: directive.csi.and_then(|orders| orders.try_into().ok()),
                 ..orders.clone()
             };
             std::mem::replace(orders, new.clone()) != new

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use base::{IdGenerator, Millis};
+use interfaces::csi::CsiMounter;
 use interfaces::images::ImageLinks;
 use interfaces::network::PathLinks;
 use interfaces::volumes::VolumeChannels;
@@ -37,6 +38,8 @@ pub struct AgentOptions<R, N, C, D> {
     pub calls: mpsc::Sender<ManagerCall>,
     /// If `None`, images come only from registries.
     pub images: Option<ImageLinks>,
+    /// If `None`, tasks with cluster volumes fail.
+    pub csi: Option<Arc<dyn CsiMounter>>,
 }
 
 /// A manager's request for a connection, which it uses to reach this node's containers.
@@ -76,6 +79,8 @@ pub struct NodeDirectives {
     pub is_halted: bool,
     /// The cluster plugins that this node should have. `None` until a manager has sent the list.
     pub plugins: Option<Vec<types::ClusterPlugin>>,
+    /// `None` until a manager has sent them.
+    pub csi: Option<types::csi::CsiOrders>,
 }
 
 /// The daemon's handle to its agent.

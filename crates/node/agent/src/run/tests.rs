@@ -65,6 +65,7 @@ impl Manager {
             },
             calls: mpsc::channel(1).0,
             images: None,
+            csi: None,
         })
         .unwrap();
 
