@@ -7,7 +7,7 @@ use manager::api::find;
 use manager::{ClusterApi, ClusterRequest};
 use serde_json::Value;
 use types::SecretOrConfigKind::{Config, Secret};
-use types::{Caller, Fault, ServiceSpec};
+use types::{Caller, Fault, Permission, ServiceSpec};
 
 pub(crate) async fn check(
     cluster: &ClusterApi,
@@ -45,6 +45,11 @@ async fn remove_services(request: &mut ClusterRequest, names: &[String]) -> Resu
 }
 
 async fn store_resource(step: &ClusterRequest, kind: &str, body: Value) -> Result<(), Fault> {
+    // Whether a cluster volume can be created is up to its driver, and services may name one that
+    // doesn't exist yet. Only the permission can be checked.
+    if kind == "volumes" {
+        return access::authorize(&step.caller, Permission::Admin, access::AccessTarget::None);
+    }
     if kind == "networks" {
         let mut network: NetworkRequest = decode_value(body)?;
         let _warnings = network.normalize();

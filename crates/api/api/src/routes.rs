@@ -26,7 +26,7 @@ pub(crate) use node::run_to_completion;
 
 /// The first matching route wins.
 pub(crate) fn table() -> RouteTable {
-    let table = operations_routes(recovery_routes(web_routes(RouteTable::default())));
+    let table = operations_routes(recovery_routes(web_routes(csi_routes(RouteTable::default()))));
     container_routes(cluster_routes(node_routes(plugin_routes(session_routes(table)))))
 }
 
@@ -134,6 +134,18 @@ fn cluster_routes(table: RouteTable) -> RouteTable {
         .on(POST, "/shoal/configs/{}/compare", Write, Deploy, secrets_and_configs::configs::compare)
         .on(DELETE, "/configs/{}", Write, Deploy, secrets_and_configs::configs::remove)
         .on(GET, "/shoal/networks/check", Leader, View, network_check::paths)
+}
+
+/// The routes of cluster volumes. The handlers of `/volumes` pass requests on to these.
+fn csi_routes(table: RouteTable) -> RouteTable {
+    use cluster::csi_volumes;
+
+    table
+        .on(PUT, "/volumes/{}", Write, Admin, csi_volumes::update)
+        .on(GET, "/shoal/csi-volumes", Read, Admin, csi_volumes::list)
+        .on(POST, "/shoal/csi-volumes", Write, Admin, csi_volumes::create)
+        .on(GET, "/shoal/csi-volumes/{}", Read, Admin, csi_volumes::get)
+        .on(DELETE, "/shoal/csi-volumes/{}", Write, Admin, csi_volumes::remove)
 }
 
 fn plugin_routes(table: RouteTable) -> RouteTable {

@@ -6,6 +6,7 @@
 pub(crate) mod alerts;
 pub(crate) mod cluster_backup;
 pub(crate) mod containers;
+pub(crate) mod csi_volumes;
 mod delivery;
 pub(crate) mod explain;
 pub(crate) mod git_follows;

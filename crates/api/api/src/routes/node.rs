@@ -4,6 +4,7 @@ pub(crate) mod archive;
 pub(crate) mod builds;
 pub(crate) mod container_fs;
 pub(crate) mod containers;
+mod csi_volumes;
 pub(crate) mod disk_usage;
 pub(crate) mod events;
 pub(crate) mod exec;

@@ -4,6 +4,7 @@
 
 mod container;
 pub mod create;
+pub mod csi;
 mod delivery;
 mod event;
 mod git_follow;

@@ -52,6 +52,8 @@ pub struct NodeDescription {
     pub tls_info: CertificateInfo,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encryption: Option<PeerKeys>,
+    #[serde(rename = "CSIInfo", skip_serializing_if = "is_default")]
+    pub csi_info: Vec<super::csi::NodeCsiInfo>,
     /// Devices that containers can have by name.
     #[serde(skip_serializing_if = "is_default")]
     pub devices: Vec<String>,

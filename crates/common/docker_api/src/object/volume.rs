@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 pub struct ClusterVolume {
     pub name: String,
     pub node: String,
+    /// The plugin of a CSI volume, whose `node` lists the nodes that it is attached to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub csi_driver: Option<String>,
     /// Tasks run where it is.
     pub followed: bool,
     pub holder: Option<String>,

@@ -35,6 +35,7 @@ impl ClusterRequest {
         let set_aside = set_aside.filter(|line| !lines.contains(line));
         lines.extend(set_aside);
         lines.extend(self.explain_volumes(|volume| volume.services.contains(&service.id)));
+        lines.extend(self.explain_csi_service(service));
         let apart =
             self.view.volumes().filter(|volume| volume.unrelated_services.contains(&service.id));
         lines.extend(apart.map(|volume| {
@@ -69,6 +70,7 @@ impl ClusterRequest {
         lines.extend(SetAsideReasons::all(&self.view).of(node.id));
         lines.extend(drain.into_iter().flat_map(|status| self.explain_drain(node, status)));
         lines.extend(self.explain_volumes(|volume| volume.primary == Some(node.id)));
+        lines.extend(self.explain_csi_node(node));
         if self.view.awaited_workers().contains(&node.id) {
             lines.push(
                 "it has not reconnected since the restore: run `shoal swarm rejoin ADDRESS` on it"

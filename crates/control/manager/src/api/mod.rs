@@ -5,6 +5,7 @@
 mod alerts;
 mod cluster_backup;
 pub mod containers;
+mod csi;
 mod drain;
 mod events;
 mod explain;

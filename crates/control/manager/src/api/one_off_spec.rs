@@ -87,7 +87,7 @@ fn apply_request(container: &mut ContainerSpec, request: OneOffRequest) -> Resul
 }
 
 fn is_named_volume(mount: &Mount) -> bool {
-    mount.kind == MountKind::Volume && !mount.source.is_empty()
+    matches!(mount.kind, MountKind::Volume | MountKind::Cluster) && !mount.source.is_empty()
 }
 
 /// Rejects a volume that belongs to one task. On that task's node the command would be a second
@@ -98,6 +98,7 @@ fn check_volumes(view: &Snapshot, service: &Service, spec: &ServiceSpec) -> Resu
         view.volume(&mount.source).is_some()
             || mount.source.contains("{{")
             || container.isolation_stop().is_some()
+            || view.exclusive_csi_mount(spec) == Some(*mount)
             || spec.followed_volumes(Slot::Replica(1)).any(|(name, _)| name == mount.source)
     };
     let mut named = container.mounts.iter().filter(|mount| is_named_volume(mount));

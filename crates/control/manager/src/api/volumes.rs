@@ -36,6 +36,11 @@ fn refusal(message: String) -> Fault {
 
 fn find(view: &Snapshot, name: &str) -> Result<Arc<Volume>, Fault> {
     view.volume(name).cloned().ok_or_else(|| {
+        if let Some(volume) = view.csi_volume_by_name(name) {
+            let message = format!("volume {name} is stored by the CSI plugin {}", volume.driver());
+            return Fault::new(ErrorCode::FailedPrecondition, message)
+                .hint("Shoal moves, replicates and backs up only volumes of the local driver");
+        }
         Fault::new(ErrorCode::NotFound, format!("the swarm has no volume {name}")).hint(
             "the swarm only tracks volumes of single-replica services and volumes with shoal.* \
              labels",
@@ -153,6 +158,7 @@ fn shown(input: VolumeInput<'_>, volume: &Volume) -> ClusterVolume {
         backup_age_ms: age(volume.backup_done),
         verify_age_ms: age(volume.backups.verified),
         size_bytes: input.local(&volume.name, volume.primary).and_then(|local| local.size_bytes),
+        csi_driver: None,
         kept: None,
         status: volumes::status(input, volume).join("; "),
     }

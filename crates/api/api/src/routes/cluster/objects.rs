@@ -247,6 +247,13 @@ pub(super) fn node(node: &Node, facts: NodeFacts, root: &CertificateInfo) -> obj
             devices: described.devices.clone(),
             user_namespaces: described.has_user_namespaces,
             runtimes: described.runtimes.clone(),
+            csi_info: described
+                .csi
+                .drivers
+                .iter()
+                .filter(|it| !it.is_stopped)
+                .map(Into::into)
+                .collect(),
             engine: object::Engine {
                 engine_version: described.engine_version.clone(),
                 labels: described.engine_labels.clone(),

@@ -17,7 +17,8 @@ fn message_response(message: Result<String, Fault>) -> ApiResult {
 }
 
 pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
-    Ok(docker_api::list(cluster.api.volumes().into_iter().map(|(volume, _)| volume)))
+    let local = cluster.api.volumes().into_iter().map(|(volume, _)| volume);
+    Ok(docker_api::list(local.chain(cluster.csi_volume_rows())))
 }
 
 pub(crate) async fn relocate(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {

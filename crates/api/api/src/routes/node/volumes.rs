@@ -1,4 +1,5 @@
-//! `/volumes`: this node's volumes. A volume that a container uses can't be removed.
+//! `/volumes`: this node's volumes, and on a manager the cluster's CSI volumes too. As in Docker, a
+//! name that both have means the local volume. A volume that a container uses can't be removed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,9 +13,10 @@ use runtime::Volume;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use types::last_copy::{self, Deletion, DeletionPermit};
-use types::{ErrorCode, Fault, Labels, VolumePolicy};
+use types::{ErrorCode, Fault, Labels, PluginKind, VolumePolicy};
 
-use super::{run_to_completion, set_object_name};
+use super::{csi_volumes, run_to_completion, set_object_name};
+use crate::server::ApiServer;
 
 const FILTERS: &[&str] = &["dangling", "driver", "label", "name"];
 const PRUNE_FILTERS: &[&str] = &["all", "label", "label!"];
@@ -32,7 +34,8 @@ pub(crate) fn to_api(node: &Node, volume: &Volume) -> Value {
     })
 }
 
-pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> ApiResult {
+pub(crate) async fn list(server: ApiServer, request: ApiRequest) -> ApiResult {
+    let node = Arc::clone(server.node());
     let filters = request.query.filters(FILTERS)?;
     let dangling = filters.flag("dangling")?;
     let listed = |volume: &&Volume| {
@@ -41,7 +44,7 @@ pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> ApiResult {
             && filters.labels("label", &volume.labels)
             && dangling.is_none_or(|wanted| wanted != node.runtime.is_volume_used(&volume.name))
     };
-    let (mut all, warnings) = node.runtime.plugin_volumes().list().await;
+    let (mut all, mut warnings) = node.runtime.plugin_volumes().list().await;
     let recorded = node.runtime.volumes().list().or_fault(FaultStyle::Node)?;
     let existing = recorded.into_iter().map(|volume| {
         let is_missing = warnings.is_empty() && all.iter().all(|it| it.name != volume.name);
@@ -54,7 +57,22 @@ pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     all.splice(..0, existing.into_iter().flatten());
     all.sort_by(|first, second| first.name.cmp(&second.name));
     all.dedup_by(|later, first| later.name == first.name);
-    let volumes: Vec<Value> = all.iter().filter(listed).map(|item| to_api(&node, item)).collect();
+    let mut volumes: Vec<Value> =
+        all.iter().filter(listed).map(|item| to_api(&node, item)).collect();
+
+    let shared = csi_volumes::list(&server, &request).await.unwrap_or_else(|fault| {
+        warnings.push(format!("cannot list the cluster volumes: {fault}"));
+        Vec::new()
+    });
+    // Scripts remove all dangling volumes, and a cluster volume may be the only copy of its data.
+    let shared = shared.iter().filter(|volume| {
+        filters.any("name", |part| volume.name.contains(part))
+            && filters.any("driver", |driver| types::is_same_plugin(driver, &volume.driver))
+            && filters.labels("label", &volume.labels)
+            && dangling != Some(true)
+    });
+    volumes.extend(shared.map(|volume| json!(volume)));
+
     let warnings = Some(warnings).filter(|warnings| !warnings.is_empty());
     Ok(docker_api::json(&json!({ "Volumes": volumes, "Warnings": warnings })))
 }
@@ -71,8 +89,15 @@ fn missing(name: &str) -> Fault {
     Fault::new(ErrorCode::NotFound, format!("get {name}: no such volume"))
 }
 
-pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
-    let volume = find(&node, &request.parameter).await?;
+pub(crate) async fn get(server: ApiServer, request: ApiRequest) -> ApiResult {
+    let node = Arc::clone(server.node());
+    let volume = match find(&node, &request.parameter).await {
+        Ok(volume) => volume,
+        Err(fault) if fault.code != ErrorCode::NotFound => return Err(fault),
+        Err(missing) => {
+            return csi_volumes::forward(&server, request).await.unwrap_or(Err(missing));
+        }
+    };
     let mut shown = to_api(&node, &volume);
     if volume.is_from_plugin()
         && let Some((scope, status)) = node.runtime.plugin_volumes().describe(&volume).await
@@ -97,17 +122,16 @@ struct VolumeRequest {
     cluster_volume_spec: Option<Value>,
 }
 
-pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
-    let wanted: VolumeRequest = request.json().await?;
+pub(crate) async fn create(server: ApiServer, mut request: ApiRequest) -> ApiResult {
+    let node = Arc::clone(server.node());
+    let body = request.document().await?;
+    let wanted: VolumeRequest = docker_api::decode_value(body.clone())?;
     set_object_name(&request, &wanted.name);
-    let absent = |message: String| Fault::new(ErrorCode::Unimplemented, message);
     if wanted.cluster_volume_spec.as_ref().is_some_and(|spec| !spec.is_null()) {
-        return Err(absent(
-            "cluster volumes (CSI) are not supported: use the local driver with NFS or a similar \
-             share"
-                .into(),
-        ));
+        return csi_volumes::create(&server, request, &body).await;
     }
+
+    check_not_csi(&node, &wanted)?;
     if let Some(plugin) = types::volume_plugin(&wanted.driver) {
         types::validate_plugin_name("--driver", plugin)?;
     }
@@ -122,6 +146,17 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResul
         run_to_completion(async move { runtime.create_volume(&name, volume).await }).await?;
     set_object_name(&request, &created.name);
     Ok(docker_api::with_warning(docker_api::created(&to_api(&node, &created)), warning))
+}
+
+/// Without a cluster option, the request would fail as if the plugin were of the wrong kind.
+fn check_not_csi(node: &Node, wanted: &VolumeRequest) -> Result<(), Fault> {
+    let plugin = node.runtime.options().plugins.managed(&wanted.driver);
+    let kinds = plugin.map(|plugin| plugin.kinds).unwrap_or_default();
+    if kinds.contains(&PluginKind::CsiNode) && !kinds.contains(&PluginKind::Volume) {
+        let fault = Fault::invalid("--driver", format!("{} is a CSI plugin", wanted.driver));
+        return Err(fault.hint("to create a cluster volume, add --type mount or --type block"));
+    }
+    Ok(())
 }
 
 /// Refuses labels that would promise a copy or a backup which is never made.
@@ -150,14 +185,25 @@ fn check_policy(node: &Node, wanted: &VolumeRequest) -> Result<(), Fault> {
     Err(Fault::invalid(label, problem))
 }
 
-pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> ApiResult {
-    let name = &request.parameter;
+pub(crate) async fn remove(server: ApiServer, request: ApiRequest) -> ApiResult {
+    let node = Arc::clone(server.node());
     let force = request.query.flag("force");
-    let volume = match find(&node, name).await {
-        Ok(volume) => volume,
-        Err(_) if force => return Ok(docker_api::no_content()),
-        Err(missing) => return Err(missing),
-    };
+    match find(&node, &request.parameter).await {
+        Ok(volume) => remove_local(node, volume, force).await,
+        Err(fault) => {
+            let is_missing = fault.code == ErrorCode::NotFound;
+            let otherwise = if force { Ok(docker_api::no_content()) } else { Err(fault) };
+            if is_missing {
+                csi_volumes::forward(&server, request).await.unwrap_or(otherwise)
+            } else {
+                otherwise
+            }
+        }
+    }
+}
+
+async fn remove_local(node: Arc<Node>, volume: Volume, force: bool) -> ApiResult {
+    let name = &volume.name;
     if let Some(container) = node.runtime.user_of_volume(name) {
         let message = format!(
             "remove {name}: volume is in use - [{}]",
@@ -175,7 +221,7 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> ApiResult {
 pub(crate) async fn remove_expired(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let volumes = node.runtime.volumes().list().or_fault(FaultStyle::Node)?;
     let since = request.query.number::<u64>("since")?.unwrap_or(0);
-    let is_private = volumes.iter().any(|volume| {
+    let private = volumes.into_iter().find(|volume| {
         let stack = volume.labels.get(types::labels::STACK);
         volume.name == request.parameter
             && stack.is_some_and(|stack| stack == request.query.get("stack"))
@@ -184,7 +230,10 @@ pub(crate) async fn remove_expired(node: Arc<Node>, request: ApiRequest) -> ApiR
             && !volume.is_from_plugin()
             && volume.options.is_empty()
     });
-    if is_private { remove(node, request).await } else { Ok(docker_api::no_content()) }
+    match private {
+        Some(volume) => remove_local(node, volume, request.query.flag("force")).await,
+        None => Ok(docker_api::no_content()),
+    }
 }
 
 /// As in Docker, removes anonymous volumes only, unless `all` is set or the API version is below

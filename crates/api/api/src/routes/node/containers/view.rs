@@ -236,7 +236,9 @@ fn mount_facts(node: &Node, MountPoint { mount, .. }: &MountPoint) -> MountInfo 
             (mount.source.clone(), node.runtime.volumes().path(&mount.source).display().to_string())
         }
         MountKind::Image => (mount.source.clone(), String::new()),
-        MountKind::Bind | MountKind::Tmpfs => (String::new(), mount.source.clone()),
+        MountKind::Bind | MountKind::Tmpfs | MountKind::Cluster => {
+            (String::new(), mount.source.clone())
+        }
     };
     let propagation = match mount.bind.as_ref().map_or("", |bind| &bind.propagation) {
         "" if mount.kind != MountKind::Tmpfs => "rprivate",
