@@ -7,6 +7,7 @@
 mod build;
 mod canonical;
 pub mod container;
+pub mod csi;
 mod defaults;
 pub mod dotenv;
 mod emit;

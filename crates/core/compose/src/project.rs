@@ -153,6 +153,15 @@ impl Project {
                 used.extend(named.map(|(key, _)| ("secrets", key.to_owned())));
             }
         }
+        // A mount can name a cluster volume by its group, and such a volume can have secrets.
+        let mounts = || self.services().flat_map(|(_, service)| service["volumes"].items());
+        for (key, volume) in self.root["volumes"].entries() {
+            if mounts().any(|mount| crate::csi::is_in_group(volume, mount["source"].text())) {
+                used.insert(("volumes", key.to_owned()));
+            }
+            let secrets = volume[crate::csi::SPEC]["secrets"].items().iter();
+            used.extend(secrets.map(|item| ("secrets", item["secret"].text().to_owned())));
+        }
         for kind in RESOURCES {
             self.root.entry(kind).map_mut().retain(|name, _| used.contains(&(kind, name.clone())));
         }
@@ -229,6 +238,7 @@ impl Project {
             };
             all.extend(value.is_set().then(|| value.error(text)));
         });
+        all.extend(crate::csi::unused_specs(self));
         all
     }
 }
@@ -242,7 +252,11 @@ pub(crate) fn references(
     service: &YamlNode,
 ) -> impl Iterator<Item = (&'static str, &str, &YamlNode)> {
     let volumes = service["volumes"].items().iter();
-    let volumes = volumes.filter(|item| item["type"].text() == "volume" && item["source"].is_set());
+    let volumes = volumes.filter(|item| match item["type"].text() {
+        "volume" => item["source"].is_set(),
+        "cluster" => !item["source"].text().starts_with("group:"),
+        _ => false,
+    });
     let secrets = service["secrets"].items().iter().chain(service["build"]["secrets"].items());
     let mounted = (volumes.map(|item| ("volumes", item)))
         .chain(secrets.map(|item| ("secrets", item)))

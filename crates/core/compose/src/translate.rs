@@ -129,9 +129,23 @@ pub(crate) fn mounts(
                     options[key] = json!(bind["recursive"].text() == word);
                 }
             }
-            "volume" => body["Source"] = project.root["volumes"][source]["name"].to_json(),
+            "volume" if crate::csi::is_cluster_volume(project, source) => {
+                let text = format!("{source} is a cluster volume: mount it with `type: cluster`");
+                return Err(mount["source"].error(text));
+            }
+            "cluster" if target != DeployTarget::Stack => {
+                return Err(mount["type"].error("cluster volumes need `shoal stack deploy`"));
+            }
+            "cluster" if source.starts_with("group:") => {}
+            "volume" | "cluster" => {
+                body["Source"] = project.root["volumes"][source]["name"].to_json()
+            }
             "tmpfs" | "image" => {}
-            _ => return Err(mount["type"].error("the type must be bind, volume, tmpfs or image")),
+            _ => {
+                return Err(
+                    mount["type"].error("the type must be bind, volume, tmpfs, image or cluster")
+                );
+            }
         }
         Ok(body)
     };

@@ -2,6 +2,7 @@
 //! objects that carry its label. The cluster also stores its files and its expiry.
 
 mod bind_sources;
+mod csi_volumes;
 mod deploy;
 mod files;
 mod follow;

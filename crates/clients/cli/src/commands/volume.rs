@@ -1,6 +1,7 @@
 //! `shoal volume`. Removals that need confirmation never happen without it.
 
 pub(crate) mod cluster;
+mod csi;
 
 use std::collections::BTreeMap;
 
@@ -19,13 +20,15 @@ use crate::output::{ListLayout, Row, human, row_of};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Create a volume on this node
-    Create(Create),
-    /// List the volumes on this node
+    /// Create a volume on this node, or a cluster volume with a CSI plugin
+    Create(Box<Create>),
+    /// List the volumes on this node, and on a manager the cluster volumes too
     #[command(visible_alias = "list")]
     Ls(Ls),
     /// Show detailed information about volumes
     Inspect(Inspect),
+    /// Pause, drain or activate a cluster volume
+    Update(csi::Update),
     /// Remove volumes and their data
     #[command(visible_alias = "remove")]
     Rm(Rm),
@@ -49,6 +52,8 @@ pub(crate) struct Create {
     /// Volume name [default: a random name]
     #[arg(value_name = "VOLUME")]
     pub(crate) name: Option<String>,
+    #[command(flatten)]
+    pub(crate) csi: csi::CsiOptions,
 }
 
 #[derive(clap::Args, Debug)]
@@ -73,7 +78,8 @@ pub(crate) struct Inspect {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Rm {
-    /// Ignore volumes that do not exist, and forget those whose plugin is gone
+    /// Ignore volumes that do not exist, and forget those whose plugin is gone. A cluster volume is
+    /// only forgotten, and keeps its data
     #[arg(short, long)]
     pub(crate) force: bool,
     /// Volume names
@@ -97,6 +103,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Ls(args) if args.cluster => cluster::ls(daemon, &args).await,
         Command::Ls(args) => ls(daemon, &args).await,
         Command::Inspect(args) => inspect(daemon, &args).await,
+        Command::Update(args) => csi::update(daemon, &args).await,
         Command::Rm(args) => rm(daemon, &args).await,
         Command::Prune(args) => prune(daemon, &args).await,
     }
@@ -108,6 +115,7 @@ struct Volume {
     name: String,
     driver: String,
     mountpoint: String,
+    scope: String,
     labels: Labels,
 }
 
@@ -119,12 +127,15 @@ struct Volumes {
 }
 
 async fn create(daemon: &mut Daemon, args: &Create) -> Result<(), CliError> {
-    let request = json!({
+    let mut request = json!({
         "Name": args.name.clone().unwrap_or_default(),
         "Driver": args.driver,
         "DriverOpts": args.opt.iter().cloned().collect::<BTreeMap<_, _>>(),
         "Labels": args.label.iter().cloned().collect::<Labels>(),
     });
+    if let Some(spec) = args.csi.spec() {
+        request["ClusterVolumeSpec"] = json!(spec);
+    }
     print_line(daemon.post::<Volume>("/volumes/create", &request).await?.name)
 }
 
@@ -148,7 +159,7 @@ pub(super) async fn ls(daemon: &mut Daemon, args: &Ls) -> Result<(), CliError> {
     let row = |volume: &Volume| -> Row {
         row_of(json!({
             "Driver": volume.driver, "Name": volume.name, "Mountpoint": volume.mountpoint,
-            "Scope": "local", "Labels": human::labels(&volume.labels),
+            "Scope": volume.scope, "Labels": human::labels(&volume.labels),
         }))
     };
     let rows: Vec<Row> = all.iter().map(row).collect();

@@ -82,8 +82,9 @@ fn apply(mount: &mut Mount, key: &str, value: &str) -> Result<(), String> {
     };
     match key {
         "type" => {
-            mount.kind = MountKind::from_name(&value.to_ascii_lowercase())
-                .ok_or_else(|| format!("type `{value}`: use volume, bind, tmpfs or image"))?;
+            mount.kind = MountKind::from_name(&value.to_ascii_lowercase()).ok_or_else(|| {
+                format!("type `{value}`: use volume, bind, tmpfs, image or cluster")
+            })?;
         }
         "source" | "src" => mount.source = value.to_owned(),
         "target" | "dst" | "destination" => mount.target = value.to_owned(),

@@ -38,7 +38,7 @@ pub(super) type Ids = BTreeMap<(&'static str, String), String>;
 
 #[derive(Default)]
 pub(super) struct DeployPlan {
-    /// Networks, secrets and configs that are new or differ.
+    /// Networks, secrets, configs and cluster volumes that are new or differ.
     pub(super) resources: Vec<ResourceChange>,
     /// All services of the project, in their start order.
     pub(super) services: Vec<ServiceChange>,
@@ -132,6 +132,7 @@ impl DeployPlan {
                 plan.resources.extend(resource(daemon, project, (kind, key), old).await?);
             }
         }
+        plan.resources.extend(super::csi_volumes::plan(daemon, project).await?);
         let has_only_jobs = specs.iter().all(|(_, spec)| spec.mode.is_job());
         let mut digests = BTreeMap::new();
         for (name, mut spec) in specs {

@@ -150,7 +150,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         }
         Command::Backups { format, .. } => {
             return list(daemon, &format, |item| {
-                item.kept.is_none() && item.backup_age_ms.is_none()
+                item.kept.is_none() && item.backup_age_ms.is_none() && item.csi_driver.is_none()
             })
             .await;
         }
@@ -180,7 +180,8 @@ pub(super) async fn ls(daemon: &mut Daemon, args: &super::Ls) -> Result<(), CliE
     }
     let is_wanted = |item: &ClusterVolume| {
         (names.is_empty() || names.iter().any(|part| item.name.contains(*part)))
-            && (nodes.is_empty() || nodes.contains(&&item.node))
+            && (nodes.is_empty()
+                || nodes.iter().any(|node| item.node.split(',').any(|it| it == *node)))
     };
     list(daemon, &args.format, is_wanted).await
 }
@@ -272,7 +273,8 @@ pub(crate) async fn info_line(daemon: &mut Daemon) -> Option<String> {
 fn summary(mut all: Vec<ClusterVolume>) -> Option<String> {
     let kept = all.extract_if(.., |item| item.kept.is_some()).count();
     let ages: Vec<u64> = all.iter().filter_map(|item| item.copy_age_ms).collect();
-    let bare = all.iter().filter(|item| item.copy_age_ms.or(item.backup_age_ms).is_none());
+    let local = all.iter().filter(|item| item.csi_driver.is_none());
+    let bare = local.filter(|item| item.copy_age_ms.or(item.backup_age_ms).is_none());
     let mut bare: Vec<&str> = bare.map(|item| item.name.as_str()).collect();
     bare.sort_unstable();
     bare.dedup();
