@@ -140,8 +140,7 @@ impl Node {
             ids: ids.clone(),
             conditions,
         };
-        let description = machine.description(&options, &runtime, Vec::new(), Vec::new());
-        let mut description = machine.description(&options, Vec::new(), Vec::new());
+        let mut description = machine.description(&options, &runtime, Vec::new(), Vec::new());
         description.csi = csi.reports().borrow().clone();
         let membership =
             Membership::new(options.membership(), parts, Arc::clone(&status), description);

@@ -67,8 +67,6 @@ impl HostInfo {
             has_user_namespaces: runtime.userns_problem().is_none(),
             default_sandbox: sandbox.default_sandbox(),
             runtimes: sandbox.runtimes.keys().cloned().collect(),
-            has_user_namespaces: false,
-            runtimes: Vec::new(),
             csi: Default::default(),
             format_level: types::limits::FORMAT_LEVEL,
         }
