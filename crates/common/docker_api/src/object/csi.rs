@@ -5,13 +5,14 @@ use serde::{Deserialize, Serialize};
 use types::Labels;
 use types::csi::{CsiDriverInfo, CsiSpec, CsiTopology, CsiVolume};
 
-use super::ObjectVersion;
+use super::{ObjectVersion, time};
 
 /// A cluster volume, as `GET /volumes/NAME` shows it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct CsiVolumeObject {
     pub cluster_volume: CsiDetails,
+    #[serde(with = "time")]
     pub created_at: Timestamp,
     pub driver: String,
     pub labels: Labels,
@@ -30,7 +31,9 @@ pub struct CsiDetails {
     #[serde(rename = "ID")]
     pub id: String,
     pub version: ObjectVersion,
+    #[serde(with = "time")]
     pub created_at: Timestamp,
+    #[serde(with = "time")]
     pub updated_at: Timestamp,
     pub spec: CsiSpec,
     #[serde(skip_serializing_if = "Vec::is_empty")]
