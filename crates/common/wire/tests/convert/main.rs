@@ -7,6 +7,7 @@
 mod bind_sources;
 mod causes;
 mod cluster;
+mod csi;
 mod delivery;
 mod encryption;
 mod failing_loop;
