@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used)] // helpers of tests, outside a test function
 
+mod csi;
 mod health;
 mod jobs;
 mod safety;
