@@ -17,6 +17,7 @@ const CASES: &str = r#"
     Env ["A=1"] => allowed
     Mounts [{"Type":"volume","Source":"shop_data","Target":"/a"}] => allowed
     Mounts [{"Type":"bind","Source":"/","Target":"/a"}] => bind mounts
+    Mounts [{"Type":"cluster","Source":"shop_data","Target":"/a"}] => cluster volumes
     Mounts [{"Source":"/","Target":"/a"}] => cannot use volume /
     Mounts [{"Type":"volume","Source":"bank_data","Target":"/a"}] => must start with shop_
     Mounts [{"Type":"volume","Source":"shop_eu_data","Target":"/a"}] => for stack shop_eu
