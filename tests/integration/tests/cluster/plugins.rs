@@ -2,6 +2,7 @@
 
 mod cluster;
 mod crashes;
+mod csi;
 mod logs;
 mod managed;
 mod mock;
