@@ -67,7 +67,7 @@ fn decide_surplus(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, curre
             Some(node) if node.is_lost() => lost_nodes::may_return(decision, task),
             Some(_) if lost_nodes::predecessor_is_back(decision, slot) => true,
             Some(_) if secret_drivers::keeps_running(decision, task, current) => true,
-            Some(_) if secret_drivers::stops_first(decision, task, current) => false,
+            Some(_) if secret_drivers::stops_first(decision, slot, task, current) => false,
             Some(_) => {
                 !is_blocked_by_predecessor(decision, slot, current)
                     && lost_nodes::may_overlap(decision)

@@ -6,7 +6,7 @@
 //! the old task holds its host port, the dispatcher makes a trial fetch instead.
 
 use base::Timestamp;
-use types::{Task, TaskCause, TaskState, UpdateOrder};
+use types::{Task, TaskCause, TaskState, UpdateOrder, UpdateState};
 
 use crate::decision::ServiceDecision;
 use crate::parallelism::active_config;
@@ -19,12 +19,27 @@ pub(crate) fn fetches_first(decision: &ServiceDecision<'_>, old: &Task) -> bool 
 }
 
 /// `true` if `old` has to stop before `current` starts, although it was not stopped when `current`
-/// was created. A later update may have removed the secrets, so this doesn't depend on them.
-pub(crate) fn stops_first(decision: &ServiceDecision<'_>, old: &Task, current: &Task) -> bool {
-    let state = decision.service.update.as_ref().map(|update| update.state);
+/// was created. A later update may have removed the secrets, so any task of the slot may have them.
+pub(crate) fn stops_first(
+    decision: &ServiceDecision<'_>,
+    slot: &SlotView<'_>,
+    old: &Task,
+    current: &Task,
+) -> bool {
+    // A replacement goes on waiting after its rollback has paused.
+    let state = decision.service.update.as_ref().map(|update| match update.state {
+        UpdateState::RollbackPaused => UpdateState::RollbackStarted,
+        state => state,
+    });
     current.desired == TaskState::Ready
         && active_config(&decision.service.spec, state).order == UpdateOrder::StopFirst
         && awaits_update(decision, old)
+        && slot.tasks.iter().any(|task| uses_drivers(decision, task))
+}
+
+fn uses_drivers(decision: &ServiceDecision<'_>, task: &Task) -> bool {
+    let revision = decision.view.revision(task.service, task.revision);
+    revision.is_some_and(|revision| decision.view.uses_secret_drivers(&revision.spec))
 }
 
 /// `true` if the task is running, and only an update wants to replace it.
@@ -61,11 +76,7 @@ pub(crate) fn must_wait(
 /// The time from which a replacement's wait for its predecessor counts. A fetch may have delayed
 /// the stop for any length of time.
 pub(crate) fn stop_began(decision: &ServiceDecision<'_>, slot: &SlotView<'_>) -> Timestamp {
-    let uses_drivers = |task: &&std::sync::Arc<Task>| {
-        let revision = decision.view.revision(task.service, task.revision);
-        revision.is_some_and(|revision| decision.view.uses_secret_drivers(&revision.spec))
-    };
-
+    let has_fetched = slot.current().is_some_and(|task| uses_drivers(decision, task));
     let stops = slot.stopping().map(|task| task.meta.updated);
-    stops.max().filter(|_| slot.current().iter().any(uses_drivers)).unwrap_or(Timestamp::ZERO)
+    stops.max().filter(|_| has_fetched).unwrap_or(Timestamp::ZERO)
 }

@@ -20,15 +20,17 @@ struct Scene {
 impl Scene {
     /// An update has just created the replacement of the only task.
     fn new() -> Self {
-        let text = "now 12:00:00\nnode a ready\nservice web replicas=1\ntask web.1 @a running";
-        let fixture = fixture(text);
-        let old = fixture.view.tasks().next().unwrap().id;
-        let mut scene =
-            Self { view: fixture.view, now: fixture.now, ids: IdGenerator::new(7), old };
-
+        let mut scene = Self::without_driver();
         add_driver_secret(&mut scene.view, "web");
         scene.pass(0);
         scene
+    }
+
+    fn without_driver() -> Self {
+        let text = "now 12:00:00\nnode a ready\nservice web replicas=1\ntask web.1 @a running";
+        let fixture = fixture(text);
+        let old = fixture.view.tasks().next().unwrap().id;
+        Self { view: fixture.view, now: fixture.now, ids: IdGenerator::new(7), old }
     }
 
     fn write(&mut self, change_sets: Vec<ChangeSet>) {
@@ -155,4 +157,30 @@ fn a_replacement_without_a_node_waits_for_a_trial_fetch() {
     scene.act(ChangeAuthor::Dispatch, Change::ReportTasks(vec![(task.id, status)]));
     scene.pass(0);
     assert_eq!(scene.desired(), [Shutdown, Ready]);
+}
+
+#[test]
+fn a_failed_start_first_rollback_keeps_the_running_task() {
+    let mut scene = Scene::without_driver();
+    let order = types::UpdateOrder::StartFirst;
+    scene.edit(|spec| spec.rollback = Some(types::UpdateConfig { order, ..Default::default() }));
+    scene.edit(|spec| spec.task.container.image = "newer".into());
+    scene.report(scene.old, Shutdown);
+    scene.place();
+    scene.old = scene.newest().id;
+    scene.report(scene.old, Running);
+    scene.pass(60);
+
+    let web = scene.view.service(service_id("web")).unwrap();
+    let state = UpdateState::RollbackStarted;
+    let status = types::UpdateStatus { state, started: scene.now, ..web.update.clone().unwrap() };
+    let change =
+        Change::RollBack { id: web.id, expect: web.meta.spec_version, status, forget: false };
+    scene.act(ChangeAuthor::Api, change);
+    scene.pass(0);
+    scene.place();
+    scene.report(scene.newest().id, TaskState::Failed);
+
+    let update = scene.view.service(service_id("web")).unwrap().update.clone().unwrap();
+    assert_eq!((update.state, scene.desired()), (UpdateState::RollbackPaused, [Running, Ready]));
 }
