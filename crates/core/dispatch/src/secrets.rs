@@ -88,6 +88,8 @@ pub fn secrets_to_try(
         old.slot_key() == task.slot_key()
             && old.is_active()
             && old.status.state == TaskState::Running
+            && old.revision != task.revision
+            && view.node_of(old).is_some_and(|node| !node.is_lost())
     })?;
     Some((old.node?, secrets))
 }

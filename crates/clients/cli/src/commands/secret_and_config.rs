@@ -43,7 +43,7 @@ pub(crate) struct Create {
     /// Set to golang to expand the content as a Go template for each task
     #[arg(long, value_name = "DRIVER")]
     pub(crate) template_driver: Option<String>,
-    /// Plugin that provides a secret's value to each task, instead of FILE
+    /// Plugin that provides the value to each task, instead of FILE (secrets only)
     #[arg(short, long, value_name = "DRIVER")]
     pub(crate) driver: Option<String>,
     /// Name of the new secret or config

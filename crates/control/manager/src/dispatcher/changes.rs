@@ -73,7 +73,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             self.flush_soon();
         }
         if let StateEvent::Task { task, .. } = event {
-            self.follow_secret_trial(*task);
+            self.follow_secret_drivers(*task);
         }
         match event {
             StateEvent::Task { task, node: Some(node), .. } => {

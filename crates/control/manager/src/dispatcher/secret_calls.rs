@@ -12,6 +12,7 @@ use interfaces::store::Store;
 use supervision::{Backoff, Restarts};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
+use types::limits::SECRET_DRIVERS_LEVEL;
 use types::{NodeId, SecretOrConfigId, SensitiveBytes, ServiceId, TaskId, short_plugin_name};
 
 use super::event_loop::Dispatcher;
@@ -35,6 +36,8 @@ pub(crate) struct FetchTarget {
 pub(super) struct CallLimits {
     drivers: BTreeMap<String, Weak<Semaphore>>,
     services: BTreeMap<(String, ServiceId), Weak<Semaphore>>,
+    /// How often the node of each task that isn't running yet has asked for its values.
+    pub requests: BTreeMap<TaskId, u32>,
 }
 
 /// The attempts to get one value.
@@ -61,8 +64,16 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
 
         let session = Some(session.number);
         let secrets = dispatch::secrets_to_fetch(&self.view, node, task);
+        let mut delay = Millis::ZERO;
+        if !secrets.is_empty() {
+            // Otherwise a node could flood the provider by asking again and again.
+            let requests = self.secret_call_limits.requests.entry(task).or_default();
+            delay = requests.checked_sub(1).map_or(delay, |it| RETRY.millis_after(it));
+            *requests = requests.saturating_add(1);
+        }
+
         let targets = secrets.into_iter().map(|secret| FetchTarget { node, session, task, secret });
-        let fetches = self.start_fetches(targets, Millis::ZERO);
+        let fetches = self.start_fetches(targets, delay);
         if let Some(session) = self.sessions.get_mut(&node) {
             session.waiting_tasks.insert(task, fetches);
         }
@@ -117,15 +128,23 @@ impl<S: Store, C: Clock> SecretFetch<S, C> {
     }
 
     async fn fetch_until_done(&self) {
-        let mut last_error = None;
+        let mut shown: Option<String> = None;
+        let mut changes = 0;
         for failures in 0..u32::MAX {
             let Some(result) = self.call().await else { return };
-            let Err(error) = &result else { return self.send(result).await };
+            let Err(error) = result else { return self.send(result).await };
 
-            // The error is stored with the task, so it is only passed on when it changes.
-            if last_error.replace(error.clone()).as_ref() != Some(error) {
+            // Each new text is stored with the task, and some drivers put a request ID into it.
+            let may_change = changes < ERROR_CHANGES_MAX || failures % ERROR_REFRESH_CALLS == 0;
+            let is_new = may_change && shown.as_ref() != Some(&error);
+            if is_new {
                 tracing::warn!(task.id = %self.target.task, error, "task is waiting for a secret");
-                self.send(result).await;
+                shown = Some(error);
+                changes += 1;
+            }
+            // The report of a trial can be lost, so the dispatcher compares it with the stored one.
+            if let Some(error) = shown.clone().filter(|_| is_new || self.target.session.is_none()) {
+                self.send(Err(error)).await;
             }
             self.sleep(RETRY.millis_after(failures)).await;
         }
@@ -141,8 +160,17 @@ impl<S: Store, C: Clock> SecretFetch<S, C> {
         let _of_driver = self.driver_limit.acquire().await.ok()?;
 
         // Each attempt reads the labels again, because an administrator may have corrected them.
-        let (driver, request) = secret_request::build(&self.store.snapshot(), self.target)?;
+        let view = self.store.snapshot();
+        let (driver, request) = secret_request::build(&view, self.target)?;
         let name = request["SecretName"].as_str().unwrap_or_default();
+
+        // A successful trial would stop the old task there, and no replacement could follow it.
+        let node = &view.node(self.target.node)?.description;
+        if self.target.session.is_none() && node.format_level < SECRET_DRIVERS_LEVEL {
+            let host = &node.hostname;
+            return Some(Err(format!("cannot get secret {name}: upgrade Shoal on {host} first")));
+        }
+        drop(view);
 
         let result = self.dispatcher.plugins.get_secret(&driver, &request).await;
         Some(result.map_err(|error| format!("cannot get secret {name}: {error}")))
@@ -171,4 +199,7 @@ fn shared_limit<K: Ord>(
 const DRIVER_CALLS_MAX: usize = 8;
 /// A service whose calls hang leaves most of the driver's limit to other services.
 const SERVICE_CALLS_MAX: usize = 2;
+/// After this many different errors, a task's status is only updated at every 20th call.
+const ERROR_CHANGES_MAX: u32 = 3;
+const ERROR_REFRESH_CALLS: u32 = 20;
 const RETRY: Backoff = Backoff::from_millis(Millis(500), Millis::from_secs(15));

@@ -5,12 +5,13 @@
 //! The leader then fetches them with the old task's node in the request, and discards the values.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use base::Millis;
 use interfaces::Clock;
 use interfaces::store::Store;
 use tokio::task::JoinSet;
-use types::{SecretOrConfigId, TaskCause, TaskId, TaskStatus, limits};
+use types::{SecretOrConfigId, Task, TaskCause, TaskId, TaskState, TaskStatus, limits};
 
 use super::event_loop::Dispatcher;
 use super::secret_calls::FetchTarget;
@@ -24,8 +25,32 @@ pub(super) struct SecretTrial {
 }
 
 impl<S: Store, C: Clock> Dispatcher<S, C> {
-    /// Starts or ends the trial of a task that has changed.
-    pub(super) fn follow_secret_trial(&mut self, task: TaskId) {
+    /// Updates the fetches and trials that depend on a task that has changed.
+    pub(super) fn follow_secret_drivers(&mut self, id: TaskId) {
+        self.follow_secret_trial(id);
+        let task = self.view.task(id);
+        if task.is_none_or(|task| task.status.state >= TaskState::Running) {
+            self.secret_call_limits.requests.remove(&id);
+        }
+
+        // An outdated task that has only now started running may be some trial's predecessor.
+        let is_kept = |task: &&Arc<Task>| {
+            task.status.state == TaskState::Running
+                && self.view.service(task.service).is_some_and(|service| {
+                    service.revision != task.revision
+                        && self.view.uses_secret_drivers(&service.spec.task)
+                })
+        };
+        let Some(old) = task.filter(is_kept) else { return };
+        let slot =
+            self.view.tasks_of_service(old.service).filter(|it| it.slot_key() == old.slot_key());
+        for successor in slot.map(|it| it.id).collect::<Vec<_>>() {
+            self.follow_secret_trial(successor);
+        }
+    }
+
+    /// Starts or ends the trial of a task.
+    fn follow_secret_trial(&mut self, task: TaskId) {
         let known = self.view.task(task).filter(|_| self.led_term.is_some());
         let Some((node, missing)) = known.and_then(|it| dispatch::secrets_to_try(&self.view, it))
         else {
@@ -42,6 +67,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
 
     pub(super) fn restart_secret_trials(&mut self) {
         self.secret_trials.clear();
+        self.secret_call_limits.requests.clear();
         let view = self.view.clone();
         view.tasks().for_each(|task| self.follow_secret_trial(task.id));
     }
@@ -60,6 +86,9 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         };
         let error =
             error.map(|it| it[..it.floor_char_boundary(limits::STATUS_TEXT_BYTES_MAX)].into());
+        if cause == TaskCause::AwaitsSecrets && known.awaits_secrets() && known.error == error {
+            return;
+        }
         self.batch.report(target.task, TaskStatus { error, stated_cause: Some(cause), ..known });
         self.flush_soon();
 

@@ -12,7 +12,7 @@ use super::{StepOutcome, TaskLoop, is_wanted};
 use crate::secrets::{self, TaskSources};
 
 impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
-    /// Reports the next status, once the task has what that status stands for.
+    /// Reports the next status. Before `preparing`, it waits for the task's secrets and configs.
     pub(super) async fn advance(&mut self, status: TaskStatus) -> StepOutcome {
         if status.state != TaskState::Preparing {
             self.report(status).await;
@@ -99,7 +99,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         versions.resize(spec.files().count(), 0);
 
         let mut files = Vec::new();
-        for (number, _) in spec.files().enumerate().filter(|(_, file)| file.in_place) {
+        for (number, reference) in spec.files().enumerate().filter(|(_, file)| file.in_place) {
             match secrets::file(number, spec, &self.scope, &sources) {
                 Ok(Some((version, file))) if versions[number] != version => {
                     versions[number] = version;
@@ -107,7 +107,9 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
                 }
                 Ok(_) => {}
                 // The error may quote the template, which may be a secret.
-                Err(_) => tracing::warn!(task.id = %self.identity.id, "cannot refresh a template"),
+                Err(_) => {
+                    tracing::warn!(task.id = %self.identity.id, name = reference.name, "cannot refresh a template")
+                }
             }
         }
 
