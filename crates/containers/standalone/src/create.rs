@@ -185,6 +185,13 @@ impl Supervisor {
             Some(MountPoint { mount, ..MountPoint::default() })
         };
         let all = self.runtime().mounts(id).await.map_err(|error| invalid(error.to_string()))?;
+
+        // Only a task keeps such a volume attached to this node.
+        let csi_dir = self.runtime().options().data_dir.join(types::csi::MOUNTS_DIR);
+        if all.iter().any(|mount| std::path::Path::new(&mount.source).starts_with(&csi_dir)) {
+            let message = "that container has a CSI volume, which only services can mount";
+            return Err(Fault::invalid("--volumes-from", message));
+        }
         Ok(all.into_iter().filter_map(point).collect())
     }
 

@@ -1,7 +1,7 @@
 //! Makes one call to a driver's controller, and stores its outcome.
 
 use csi::{CsiController, CsiError};
-use manager::{ClusterApi, Freshness};
+use manager::ClusterApi;
 use plugin_client::PluginRegistry;
 use state::ChangeAuthor;
 use types::csi::{CsiSecrets, CsiVolume};
@@ -21,7 +21,10 @@ pub(crate) async fn perform(
 ) -> bool {
     let Some((volume, secrets)) = confirm(cluster, id, call).await else { return false };
     let result = match secrets {
-        Ok(secrets) => call_driver(cluster, registry, (&volume, &secrets), call).await,
+        Ok(secrets) => {
+            let result = call_driver(cluster, registry, (&volume, &secrets), call).await;
+            result.map_err(|error| error.without(&secrets))
+        }
         Err(error) => Err(error),
     };
 
@@ -50,8 +53,8 @@ async fn confirm(
     id: VolumeId,
     call: CsiCall,
 ) -> Option<(CsiVolume, Result<CsiSecrets, CsiError>)> {
-    let (view, freshness) = cluster.read().await.ok()?;
-    let volume = view.csi_volume(id).filter(|_| freshness == Freshness::CURRENT)?;
+    let view = cluster.confirmed_snapshot().await?;
+    let volume = view.csi_volume(id)?;
     pending_calls(&view, volume).contains(&call).then(|| {
         let secrets = view.csi_secrets(volume);
         (volume.clone(), secrets.map_err(|fault| CsiError::InDoubt(fault.message)))
@@ -68,7 +71,9 @@ async fn call_driver(
 
     // Connecting takes several queries, for which a slow driver may need many seconds.
     if confirm(cluster, volume.id, call).await.is_none() {
-        return Err(CsiError::InDoubt("the leader has lost its quorum".to_owned()));
+        return Err(CsiError::InDoubt(
+            "the call is no longer due, or the leader has changed".to_owned(),
+        ));
     }
 
     let incomplete = || CsiError::InDoubt("the volume's record is incomplete".to_owned());
@@ -79,9 +84,13 @@ async fn call_driver(
         CsiCall::Attach(node) => {
             controller.attach(disk()?, attachment(node)?).await.map(CsiOutcome::Attached)
         }
-        CsiCall::Detach(node) => {
-            controller.detach(disk()?, attachment(node)?).await.map(|()| CsiOutcome::Done)
-        }
+        CsiCall::Detach(node) => match controller.detach(disk()?, attachment(node)?).await {
+            // A user has removed the node, and the driver doesn't know its host any more either.
+            Err(CsiError::NotFound(_)) if cluster.snapshot().node(node).is_none() => {
+                Ok(CsiOutcome::Done)
+            }
+            result => result.map(|()| CsiOutcome::Done),
+        },
         // Only `volume rm` puts a volume into the phase that asks for this call.
         CsiCall::Delete => {
             let permit = DeletionPermit::named_by_user();

@@ -36,10 +36,7 @@ pub fn why_node_is_kept(view: &Snapshot, node: &Node) -> Option<String> {
     if node.spec.role == NodeRole::Manager || node.manager.is_some() {
         return Some("it is a manager".to_owned());
     }
-    // Removing the node would detach the volume, although its host may still be writing.
-    if let Some(volume) = view.csi_volumes().find(|volume| {
-        volume.attachments.contains_key(&node.id) || view.csi_awaited_node(volume) == Some(node.id)
-    }) {
+    if let Some(volume) = view.csi_volume_on(node.id) {
         return Some(format!("it may be using cluster volume {}", volume.name()));
     }
     sole_copies(view, node).or_else(|| {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use types::csi::CsiOrder;
+use types::csi::{CsiOrder, CsiSharing};
 
 /// Exists from before the first call for a volume until after the last.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +17,7 @@ pub struct CsiMountRecord {
     pub serial: u64,
     pub boot: String,
     pub is_block: bool,
+    pub sharing: CsiSharing,
     pub phase: CsiMountPhase,
     /// The tasks whose containers may be using the mount, by ID, and whether each of them writes.
     pub users: BTreeMap<String, bool>,
@@ -110,6 +111,7 @@ mod tests {
             serial: 7,
             boot: "first".into(),
             is_block: false,
+            sharing: CsiSharing::None,
             phase,
             users: BTreeMap::new(),
         }

@@ -156,11 +156,21 @@ impl Snapshot {
         let restored = self.restore_info().filter(|restored| volume.created < restored.at)?;
         let is_awaited = |node: &&Arc<Node>| {
             let report = &node.description.csi;
-            let has_driver = report.driver(volume.driver()).is_some();
-            self.is_unheard(node.id)
-                || has_driver && node.meta.created < restored.at && report.restore != restored.index
+            // A node that is down may have got the driver after the backup.
+            let may_have_driver = report.driver(volume.driver()).is_some()
+                || node.is_lost() && node.description.format_level >= limits::CSI_LEVEL;
+            let is_silent = node.meta.created < restored.at && report.restore < restored.index;
+            self.is_unheard(node.id) || may_have_driver && is_silent
         };
         self.nodes().find(is_awaited).map(|node| node.id)
+    }
+
+    /// Returns a volume that the node may be writing to. Removing the node would detach it.
+    #[must_use]
+    pub fn csi_volume_on(&self, node: NodeId) -> Option<&CsiVolume> {
+        self.csi_volumes().find(|volume| {
+            volume.attachments.contains_key(&node) || self.csi_awaited_node(volume) == Some(node)
+        })
     }
 
     /// The mounts from before a restore for which the store has no attachment.
@@ -205,10 +215,24 @@ impl Snapshot {
         events.extend(nodes.into_iter().map(StateEvent::Node));
         events.push(StateEvent::Volume(None));
 
+        let attached = old.into_iter().flat_map(|old| old.attachments.keys().copied());
+        let detached: Vec<NodeId> =
+            attached.filter(|it| !volume.attachments.contains_key(it)).collect();
+        detached.into_iter().for_each(|node| self.forget_csi_mount(node, volume.id));
+
         let volume = CsiVolume { version: volume.version + 1, ..volume.clone() };
         let record = Record::CsiVolume(Box::new(volume));
         self.records.insert(record.key(), Arc::new(record));
         Ok(())
+    }
+
+    /// A node that is down can't correct its report. After a restore, the mount in it would count as
+    /// an unknown one, and keep the volume from failing over.
+    fn forget_csi_mount(&mut self, node: NodeId, volume: VolumeId) {
+        let Some(node) = self.node(node).filter(|node| node.is_lost()) else { return };
+        let mut node = Node::clone(node);
+        node.description.csi.mounts.retain(|mount| mount.volume != volume);
+        self.store_node(node);
     }
 
     fn check_new_csi_volume(&self, volume: &CsiVolume) -> Result<(), ApplyError> {
@@ -257,12 +281,24 @@ impl Snapshot {
         Ok(())
     }
 
+    /// Checks that the volumes with this secret can still pass it to their drivers.
+    pub(crate) fn check_csi_secret(&self, name: &str) -> Result<(), Fault> {
+        self.csi_volumes_with_secret(name).try_for_each(|volume| self.csi_secrets(volume).map(drop))
+    }
+
+    pub fn csi_volumes_with_secret<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> impl Iterator<Item = &'a CsiVolume> {
+        self.csi_volumes()
+            .filter(move |it| it.request.spec.secrets.iter().any(|it| it.secret == name))
+    }
+
     /// Without its secrets, a volume could no longer be detached or deleted.
     pub(crate) fn check_unused_by_csi(&self, id: SecretOrConfigId) -> Result<(), ApplyError> {
         let secret = self.data(id).filter(|it| it.kind == SecretOrConfigKind::Secret);
         let Some(name) = secret.map(|secret| &secret.spec.name) else { return Ok(()) };
-        let uses = |it: &&CsiVolume| it.request.spec.secrets.iter().any(|it| it.secret == *name);
-        let Some(volume) = self.csi_volumes().find(uses) else { return Ok(()) };
+        let Some(volume) = self.csi_volumes_with_secret(name).next() else { return Ok(()) };
 
         let message = format!("secret '{name}' is in use by cluster volume {}", volume.name());
         Err(ApplyError::Invalid(Fault::new(ErrorCode::Invalid, message)))

@@ -24,6 +24,9 @@ pub use volume::{
 /// Replaces the name under which the driver creates a volume, for example to reuse a disk.
 pub const NAME_LABEL: &str = "shoal.csi-name";
 
+/// The directory, below a node's data directory, in which its volumes are mounted.
+pub const MOUNTS_DIR: &str = "csi";
+
 /// Finding a volume by its name or by a task scans all of them.
 pub const VOLUMES_MAX: usize = 1_000;
 /// A node reports each of its volumes in its description.

@@ -180,6 +180,10 @@ fn decide_absent_node(view: &Snapshot, volume: &mut CsiVolume, node: NodeId, dow
                 attachment.state = CsiAttachmentState::Detaching;
             }
         }
+        // An attach to a host that is gone may never end, and the specification allows this.
+        Some(attachment) if view.node(node).is_none() => {
+            attachment.state = CsiAttachmentState::Detaching;
+        }
         // No task can have started without an attachment.
         _ => volume.claims.retain(|claim| claim.node != node),
     }

@@ -373,6 +373,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     }
 
     async fn start(&mut self) -> StepOutcome {
+        // Mounting can take long, so it comes before the check of the lease.
         let _mounted = match self.hold_csi_volumes().await {
             Ok(mounted) => mounted,
             Err(outcome) => return outcome,
@@ -392,6 +393,11 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         if !self.take_volumes().await {
             return StepOutcome::Cancelled;
         }
+        // The waits above may have outlasted the volumes' attachments.
+        let _still_mounted = match self.hold_csi_volumes().await {
+            Ok(mounted) => mounted,
+            Err(outcome) => return outcome,
+        };
         if let Err(error) = self.node.runtime.start(&self.id()).await {
             return StepOutcome::Failed(error);
         }

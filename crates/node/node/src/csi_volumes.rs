@@ -14,7 +14,7 @@ pub(crate) fn open(runtime: &ContainerRuntime) -> CsiMounts {
         containers.inspect(id).is_some_and(|it| matches!(it.state, ContainerState::Running { .. }))
     };
     CsiMounts::open(CsiMountOptions {
-        dir: runtime.options().data_dir.join("csi"),
+        dir: runtime.options().data_dir.join(types::csi::MOUNTS_DIR),
         boot_id: runtime.boot_id().to_owned(),
         registry: runtime.options().plugins.clone(),
         is_running: Box::new(is_running),

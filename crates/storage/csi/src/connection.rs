@@ -18,7 +18,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 use types::PluginKind;
-use types::csi::error_text;
+use types::csi::{CsiSecrets, error_text};
 
 use crate::messages::{Empty, ProbeResponse};
 
@@ -34,6 +34,18 @@ pub enum CsiError {
     /// The driver may still be working on this call or on an earlier attempt. Repeat it.
     #[error("{0}")]
     InDoubt(String),
+}
+
+impl CsiError {
+    /// Removes the secrets that a driver has quoted, because errors are stored and shown.
+    #[must_use]
+    pub fn without(mut self, secrets: &CsiSecrets) -> Self {
+        let (Self::Rejected(text) | Self::NotFound(text) | Self::InDoubt(text)) = &mut self;
+        for secret in secrets.values().map(|it| it.0.trim()).filter(|it| !it.is_empty()) {
+            *text = text.replace(secret, "[secret]");
+        }
+        self
+    }
 }
 
 pub(crate) struct Connection {

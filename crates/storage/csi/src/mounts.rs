@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
-use interfaces::csi::csi_mount::CsiMountRecord;
+use interfaces::csi::csi_mount::{CsiMountPhase, CsiMountRecord};
 use interfaces::csi::{CsiMount, CsiMounter};
 use parking_lot::Mutex;
 use plugin_client::PluginRegistry;
@@ -70,7 +70,13 @@ impl CsiMounts {
         let entries = std::fs::read_dir(&shared.options.dir).into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
         for volume in names.filter_map(|name| name.strip_suffix(".json")?.parse().ok()) {
-            let serial = shared.read_record(volume).ok().flatten().map_or(0, |it| it.serial);
+            let record = shared.read_record(volume).ok().flatten();
+            // A reboot leaves the mount point behind, which a container must not get instead.
+            if record.as_ref().is_some_and(|record| record.boot != shared.options.boot_id) {
+                let _ = bind::unbind(&shared.options.dir.join(format!("{volume}")));
+            }
+
+            let serial = record.map_or(0, |record| record.serial);
             let report =
                 CsiMountReport { volume, serial, state: CsiMountState::Mounted, error: None };
             shared.set_report(volume, Some(report));
@@ -92,12 +98,15 @@ impl CsiMounts {
         self.0.orders.send_replace(orders.map(Arc::new));
     }
 
-    /// Returns the name of a volume that the plugin has mounted on this node.
+    /// Returns the name of a volume that the plugin has mounted on this node. One that is stuck in
+    /// a call doesn't count, because restarting the plugin may be the only repair.
     #[must_use]
     pub fn mounted_by(&self, plugin: &str) -> Option<String> {
         let mounts = self.0.report.borrow().mounts.clone();
         let mut records = mounts.iter().filter_map(|it| self.0.read_record(it.volume).ok()?);
-        records.find(|record| is_same_plugin(&record.driver, plugin)).map(|record| record.name)
+        records
+            .find(|it| it.phase == CsiMountPhase::Mounted && is_same_plugin(&it.driver, plugin))
+            .map(|record| record.name)
     }
 
     /// Runs a worker for each volume that has an order or a mount, until it is dropped.

@@ -119,7 +119,7 @@ impl CsiNode {
         self.unmount("/csi.v1.Node/NodeUnstageVolume", handle, staging).await
     }
 
-    /// The mount table has the last word, whatever the driver reports.
+    /// Trusts the mount table rather than the response of the driver.
     async fn unmount(
         &self,
         method: &'static str,

@@ -19,6 +19,7 @@ use super::{ClusterApi, ClusterRequest};
 const DRIVER_WAIT: Duration = Duration::from_secs(60);
 /// How long `volume rm` waits for a volume whose tasks are already stopping.
 const DETACH_WAIT: Duration = Duration::from_secs(30);
+const SLOT_DIGITS_MAX: usize = 7;
 const POLL_PERIOD: Duration = Duration::from_millis(50);
 /// The leader's loop and the scheduler write to the record too.
 const WRITE_ATTEMPTS_MAX: usize = 5;
@@ -64,8 +65,12 @@ impl ClusterRequest {
         let volume = volume.await.ok_or_else(|| missing(&name))?;
         if volume.phase == CsiPhase::Rejected {
             self.write(vec![Change::remove_csi_volume(id)]).await?;
+            let hint = format!(
+                "if the driver has left a disk behind, its name is {}",
+                volume.name_for_driver()
+            );
             let message = format!("create {name}: {}", volume.error.unwrap_or_default());
-            return Err(Fault::new(ErrorCode::Invalid, message));
+            return Err(Fault::new(ErrorCode::Invalid, message).hint(hint));
         }
         Ok(volume)
     }
@@ -100,7 +105,7 @@ impl ClusterRequest {
         self.check_not_rehearsal("cluster volumes")?;
         check_unused(&self.view, known)?;
         if known.phase == CsiPhase::Rejected {
-            return self.forget_csi_volume(known).await;
+            return self.forget_csi_volume(known).await.map(drop);
         }
 
         let name = known.name();
@@ -132,10 +137,19 @@ impl ClusterRequest {
         Err(fault.hint(format!("Shoal keeps trying; {forget}")))
     }
 
-    /// Removes a volume's record without calling its driver.
-    pub async fn forget_csi_volume(&self, known: &CsiVolume) -> Result<(), Fault> {
+    /// Removes a volume's record without deleting its disk, and returns the record's last state.
+    pub async fn forget_csi_volume(&self, known: &CsiVolume) -> Result<CsiVolume, Fault> {
         check_unused(&self.view, known)?;
-        self.write(vec![Change::remove_csi_volume(known.id)]).await.map(drop)
+        // Once the record is gone, nothing would detach the volume from a task that is stopping.
+        self.api.wait_for_csi(known.id, DETACH_WAIT, |it| it.nodes().is_empty()).await;
+
+        let view = self.api.snapshot();
+        let volume = view.csi_volume(known.id).ok_or_else(|| missing(known.name()))?.clone();
+        check_unused(&view, &volume)?;
+        // Storing the record first makes the removal fail if a task has claimed it meanwhile.
+        let changes =
+            vec![Change::set_csi_volume(volume.clone()), Change::remove_csi_volume(volume.id)];
+        self.write(changes).await.map(|_| volume)
     }
 
     /// The rows for `volume ls --cluster`.
@@ -248,11 +262,35 @@ fn check_unused(view: &Snapshot, volume: &CsiVolume) -> Result<(), Fault> {
     let tasks = volume.claims.iter().filter_map(|claim| view.task(claim.task));
     let mut users = tasks.filter(|task| task.is_active()).filter_map(|it| view.service(it.service));
     let user = users.next().or_else(|| view.services().find(|service| names_it(service)));
-    let Some(user) = user else { return Ok(()) };
+    let Some(user) = user else { return check_not_wanted_later(view, volume) };
 
     let message =
         format!("remove {}: volume is in use by service {}", volume.name(), user.spec.name);
     Err(Fault::new(ErrorCode::Conflict, message))
+}
+
+/// A service may come back to any volume of its group, and to those of slots that it had before it
+/// was scaled down. Draining such a volume says that it is no longer needed.
+fn check_not_wanted_later(view: &Snapshot, volume: &CsiVolume) -> Result<(), Fault> {
+    let name = volume.name();
+    let numbers =
+        (0..name.len()).flat_map(|start| (1..=SLOT_DIGITS_MAX).map(move |it| start..start + it));
+    let slots: Vec<u32> =
+        numbers.filter_map(|digits| name.get(digits)?.parse().ok()).chain([1]).collect();
+    let may_want = |service: &&std::sync::Arc<Service>| {
+        service.spec.task.container.csi_mounts().any(|(_, mount)| {
+            let source =
+                |slot: &u32| CsiSource::of(mount, &service.spec.name, Slot::Replica(*slot));
+            slots.iter().filter_map(source).any(|source| source.matches(volume))
+        })
+    };
+
+    let Some(user) = view.services().find(may_want).filter(|_| !volume.is_drained()) else {
+        return Ok(());
+    };
+    let message = format!("remove {name}: service {} may need the volume again", user.spec.name);
+    let hint = format!("if it won't, run `shoal volume update --availability drain {name}` first");
+    Err(Fault::new(ErrorCode::Conflict, message).hint(hint))
 }
 
 fn missing(name: &str) -> Fault {

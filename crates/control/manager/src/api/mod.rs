@@ -255,6 +255,12 @@ impl ClusterApi {
         Ok((view, Freshness { leader_known: leads, behind }))
     }
 
+    /// Returns the state if a quorum confirms that this manager is the leader.
+    pub async fn confirmed_snapshot(&self) -> Option<Snapshot> {
+        let is_confirmed = self.is_leader() && self.store.read_barrier().await.is_ok();
+        is_confirmed.then(|| self.store.snapshot())
+    }
+
     /// Starts a request by `caller` on this snapshot.
     #[must_use]
     pub fn request(&self, view: Snapshot, caller: Caller) -> ClusterRequest {

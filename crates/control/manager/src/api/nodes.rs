@@ -81,6 +81,13 @@ impl ClusterRequest {
 
     pub async fn remove_node(&self, node: &Node, force: bool) -> Result<(), Fault> {
         cluster::check_removal(node, force)?;
+        if let Some(volume) = self.view.csi_volume_on(node.id).filter(|_| !force) {
+            let host = node.hostname();
+            let message = format!("node {host} may still be writing to volume {}", volume.name());
+            let hint = "power that host off, and then remove the node with --force";
+            return Err(Fault::new(types::ErrorCode::FailedPrecondition, message).hint(hint));
+        }
+
         self.write(vec![Change::RemoveNode(node.id)]).await.map(drop)
     }
 }

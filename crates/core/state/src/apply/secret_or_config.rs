@@ -103,6 +103,7 @@ impl Snapshot {
             SecretOrConfig { spec: (**spec).clone(), content_version, content_changes, ..object };
         let revision = object.revision();
         self.data.insert(id, Arc::new(object));
+        self.check_readers(&old, spec).map_err(ApplyError::Invalid)?;
         events.push(StateEvent::SecretOrConfig(id));
         let is_resent = old.spec == **spec;
         for (service, history) in users {
@@ -116,6 +117,21 @@ impl Snapshot {
         }
         self.history.release([(id, old.revision())].into_iter());
         Ok(())
+    }
+
+    /// Checks that the users of `old` can use it now that it has been replaced with `new`.
+    fn check_readers(&self, old: &SecretOrConfig, new: &SecretOrConfigSpec) -> Result<(), Fault> {
+        if old.kind == SecretOrConfigKind::Secret {
+            self.check_csi_secret(&new.name)?;
+        }
+        if new.template.is_empty() || !old.spec.template.is_empty() {
+            return Ok(());
+        }
+
+        let is_in_place = |file: &FileReference| file.id == old.id && file.in_place;
+        let mut users =
+            self.services().filter(|it| it.spec.task.container.files().any(is_in_place));
+        users.try_for_each(|service| self.check_driver_secrets(&service.spec))
     }
 
     /// The services whose tasks can't receive new content in place. One-off commands are left to

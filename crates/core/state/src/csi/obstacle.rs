@@ -72,7 +72,7 @@ impl CsiObstacle<'_> {
             }
             Self::Topology(volume) => format!("outside the topology of volume {}", volume.name()),
             Self::NodeFull(volume) => {
-                format!("no room for more volumes of CSI plugin {}", volume.driver())
+                format!("at the volume limit of CSI plugin {}", volume.driver())
             }
         }
     }
@@ -126,7 +126,7 @@ impl Snapshot {
         attachment.error.as_ref().or(report.and_then(|report| report.error.as_ref()))
     }
 
-    /// Says how a volume gets away from a node that is down.
+    /// Says what has to happen before a volume can leave a node that is down.
     #[must_use]
     pub fn csi_advice(&self, volume: &CsiVolume, node: NodeId) -> Option<String> {
         use CsiAttachmentState::{Attached, Unmounting};

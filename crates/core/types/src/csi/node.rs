@@ -111,6 +111,9 @@ impl CsiReport {
     /// so it is cut to size, and their values for `since` are ignored.
     #[must_use]
     pub fn stored_after(mut self, old: &Self, index: u64) -> Self {
+        // A daemon that has just restarted doesn't know about the restore yet.
+        self.restore = self.restore.max(old.restore);
+
         self.drivers.retain(CsiDriverInfo::is_valid);
         self.drivers.truncate(limits::PLUGINS_MAX);
         for driver in &mut self.drivers {

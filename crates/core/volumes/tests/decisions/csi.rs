@@ -211,3 +211,28 @@ fn volumes_and_their_mounts_need_format_level_5() {
     assert!(is_accepted(&mut fixture("node a ready").view, ChangeAuthor::Api, create.clone()));
     assert!(!is_accepted(&mut old, ChangeAuthor::Api, create));
 }
+
+#[test]
+fn a_failover_clears_the_mount_that_the_lost_node_last_reported() {
+    let (mut scene, task) = Scene::attached(true, true);
+    scene.report("a", "host-a", Some(1));
+    scene.lose("a", LEASE);
+    scene.end(task);
+    assert!(scene.view.csi_volume_on(node_id("a")).is_some());
+
+    scene.finish(CsiCall::Detach(node_id("a")), CsiOutcome::Done);
+    assert_eq!(scene.view.node(node_id("a")).unwrap().description.csi.mounts, []);
+    assert_eq!(scene.view.csi_volume_on(node_id("a")), None);
+}
+
+#[test]
+fn removing_a_node_ends_an_attach_that_has_no_result() {
+    let mut scene = Scene::new(false, true);
+    scene.assign(1, "a").unwrap();
+    scene.finish(CsiCall::Attach(node_id("a")), CsiOutcome::InDoubt("timeout".into()));
+    scene.lose("a", LEASE);
+    assert_eq!(scene.calls(), [CsiCall::Attach(node_id("a"))]);
+
+    apply(&mut scene.view, ChangeAuthor::Api, Change::RemoveNode(node_id("a")));
+    assert_eq!(scene.calls(), [CsiCall::Detach(node_id("a"))]);
+}

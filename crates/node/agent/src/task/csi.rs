@@ -44,7 +44,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         Ok(mounted)
     }
 
-    /// Checks the volumes again before the container starts, which may be after a reboot.
+    /// Checks that the task may still use its volumes, and keeps them mounted until it has started.
     pub(super) async fn hold_csi_volumes(&mut self) -> Result<Vec<CsiMount>, StepOutcome> {
         let mut wanted = self.wanted.clone();
         tokio::select! {

@@ -15,7 +15,7 @@ use interfaces::csi::csi_mount::{
 use supervision::Backoff;
 use tokio::sync::{Mutex, oneshot};
 use tokio::time::{Instant, sleep, timeout};
-use types::csi::{CsiMountReport, CsiMountState, CsiOrder, CsiSharing};
+use types::csi::{CsiMountReport, CsiMountState, CsiOrder, CsiSecrets};
 use types::{ErrorCode, Fault, VolumeId};
 
 use super::{RETRY_DELAY_MAX, RETRY_DELAY_MIN, Request, Shared, allows, bind};
@@ -138,7 +138,10 @@ impl Worker {
             (CsiMountStep::Begin, Some(order)) => self.begin(order).await,
             (CsiMountStep::Grant, Some(order)) => self.grant(order).await,
             (CsiMountStep::Refuse, Some(order)) => {
-                self.fail(order, "it was attached before a restore, or its secrets are invalid");
+                self.fail(
+                    order,
+                    "it was attached before a restore; the next task attaches it again",
+                );
                 Ok(Pause::None)
             }
             _ => Ok(Pause::UntilChange),
@@ -160,6 +163,7 @@ impl Worker {
             serial: order.serial,
             boot: self.shared.options.boot_id.clone(),
             is_block: request.access_mode.block.is_some(),
+            sharing: request.access_mode.sharing,
             phase: CsiMountPhase::Staging,
             users: BTreeMap::new(),
         };
@@ -209,7 +213,9 @@ impl Worker {
             }
         };
 
-        match (result, order) {
+        let no_secrets = CsiSecrets::new();
+        let secrets = request.map_or(&no_secrets, |request| &request.secrets);
+        match (result.map_err(|error| error.without(secrets)), order) {
             (Err(error @ CsiError::InDoubt(_)), _) => return Err(error),
             (Ok(()), _) if is_wanted => self.enter(next).await?,
             (Err(error), Some(order)) => {
@@ -225,7 +231,7 @@ impl Worker {
     /// checked that too, but a task counts as failed before its container has stopped.
     async fn grant(&mut self, order: &CsiOrder) -> Result<Pause, CsiError> {
         let Some(record) = self.record.clone() else { return Ok(Pause::None) };
-        let sharing = order.request.as_ref().map_or(CsiSharing::All, |it| it.access_mode.sharing);
+        let sharing = record.sharing;
         let mut users = self.active_users();
         let granted = self.requests.extract_if(.., |request| {
             let task = request.claim.0.to_string();

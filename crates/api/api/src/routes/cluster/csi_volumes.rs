@@ -52,11 +52,15 @@ pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiR
         return Ok(docker_api::no_content());
     }
 
-    cluster.forget_csi_volume(volume).await?;
+    let volume = cluster.forget_csi_volume(volume).await?;
     let driver = volume.driver();
+    let name = volume.name_for_driver();
     let place = if volume.attachments.is_empty() { "" } else { ", and may still be attached" };
     let warning = volume.disk.as_ref().map(|disk| {
-        format!("WARNING: the volume still exists in {driver} as {}{place}", disk.handle)
+        format!(
+            "WARNING: the volume still exists in {driver} as {}, named {name}{place}",
+            disk.handle
+        )
     });
     Ok(docker_api::with_warning(docker_api::no_content(), warning))
 }

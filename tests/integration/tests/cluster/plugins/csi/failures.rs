@@ -234,6 +234,7 @@ fn without_a_lease_a_volume_waits_for_its_node_or_for_the_nodes_removal() {
     set_availability(manager, manager, "active");
     lose_worker();
     storage.set("lost-disk-host-2", "");
+    assert_has(&failure(manager, &format!("node rm {}", worker.name())), "may still be writing");
     manager.run(&format!("node rm --force {}", worker.name())).unwrap();
     assert_moves_with_its_data(&storage, manager, manager);
     storage.assert_no_violations();

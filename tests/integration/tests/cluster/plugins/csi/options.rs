@@ -62,6 +62,10 @@ fn a_stack_gets_a_volume_in_its_zone_with_the_drivers_secret() {
     assert!(!manager.run("volume inspect shop_data").unwrap().contains("sesame"));
     assert!(lab.hosts().iter().all(|host| !host.log().contains("sesame")));
     assert_has(&failure(manager, "secret rm storage-token"), "in use by cluster volume shop_data");
+    let binary = lab.folder().join("binary");
+    fs::write(&binary, [0xff]).unwrap();
+    let update = format!("secret update storage-token {}", binary.display());
+    assert_has(&failure(manager, &update), "must be text");
 
     fs::write(&file, STACK.replace("z2", "z1")).unwrap();
     assert_has(&failure(manager, &deploy), "exists with different settings");
@@ -95,6 +99,10 @@ fn tasks_share_volumes_only_as_their_access_modes_allow() {
         let write = "test -b /dev/disk && echo raw > /dev/disk && head -c 3 /dev/disk";
         assert_eq!(script(host_of(&task.node), &task.id, write).unwrap().trim(), "raw");
     }
+    manager.run(&format!("{CREATE} --group raw --availability pause raw-3")).unwrap();
+    assert_has(&failure(manager, "volume rm raw-3"), "service raw may need the volume again");
+    manager.run("volume update --availability drain raw-3").unwrap();
+    manager.run("volume rm raw-3").unwrap();
 
     manager.run(&format!("{CREATE} --type mount --scope multi --sharing onewriter site")).unwrap();
     start("writer", "--constraint node.role==worker", "source=site,target=/site");
@@ -111,7 +119,7 @@ fn tasks_share_volumes_only_as_their_access_modes_allow() {
     start("third", "--replicas 1", "source=later,target=/data");
     wait_for_text(manager, "explain third", "cluster volume later does not exist");
     manager.run(&format!("{CREATE} --type mount later")).unwrap();
-    wait_for_text(manager, "explain third", "no room for more volumes of CSI plugin disks");
+    wait_for_text(manager, "explain third", "at the volume limit of CSI plugin disks");
     assert!(manager.running_tasks("second").unwrap().is_empty());
     let mount = "--mount type=cluster,source=later,target=/data";
     assert_has(&failure(manager, &format!("run {mount} {IMAGE}")), "service");
