@@ -4,6 +4,7 @@
 //! function leaves every host on and every fault repaired. `checks` does the rest.
 
 mod bugs;
+mod csi;
 mod delivery;
 mod disasters;
 mod failures;
@@ -72,6 +73,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Event> {
         floating_ip::EVENTS,
         bugs::EVENTS,
         stacks::EVENTS,
+        csi::EVENTS,
         delivery::EVENTS,
         secret_drivers::EVENTS,
         team::EVENTS,
