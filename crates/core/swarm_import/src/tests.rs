@@ -134,6 +134,10 @@ fn anything_that_endangers_data_blocks_the_group() {
     blocks("anonymous volume", |it| add_container(it, "db", &"a".repeat(64)));
     blocks("already has a volume", |it| worker(it).shoal_volumes = ["data".to_owned()].into());
     blocks("already has a service", |it| it.shoal.services.clone_from(&it.swarm.services));
+    blocks("mounts the cluster volume disk", |it| {
+        let mounts = json!({ "Mounts": [{ "Type": "cluster", "Source": "disk" }] });
+        add_service(it, "upload", &mounts, &["b"]);
+    });
     blocks("mount the volume by name", |it| {
         let bind = json!({ "Type": "bind", "Source": "/var/lib/docker/volumes/data/_data" });
         add_service(it, "upload", &json!({ "Mounts": [bind] }), &["b"]);

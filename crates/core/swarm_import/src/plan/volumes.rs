@@ -21,6 +21,10 @@ impl<'a> Planner<'a> {
                 self.add_named_mount(service, mount, source, replicas);
             } else if specs::is_docker_socket(mount) {
                 self.note(format!("{name} gets Shoal's socket, and no longer sees the Swarm"));
+            } else if mount["Type"] == "cluster" {
+                self.block(format!(
+                    "{name} mounts the cluster volume {path}: move this service by hand"
+                ));
             } else if mount["Type"] == "bind" {
                 service.has_data |= mount["ReadOnly"] != true;
                 if self.hosts.iter().any(is_dockers) {
