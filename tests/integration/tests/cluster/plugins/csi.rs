@@ -51,7 +51,8 @@ fn a_volume_follows_its_task_with_every_call_in_order() {
     assert_eq!(manager.wait_for_running("db", 1, LONG).unwrap()[0].id, first.id);
 
     docker("service update --detach --constraint-rm node.role==worker db");
-    manager.run(&format!("node update --availability drain {}", worker.name())).unwrap();
+    manager.run(&format!("node drain {}", worker.name())).unwrap();
+    assert!(storage.volume("data")["attached"].get("disk-host-2").is_none());
     let moved = storage.wait_for_writer(manager, "db", manager);
     assert_eq!(script(manager, &moved.id, "cat /data/file").unwrap().trim(), "kept");
 

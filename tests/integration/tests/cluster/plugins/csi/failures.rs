@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use integration::steps::backups::{backup, restore};
 use integration::steps::busybox::script;
 use integration::{Host, LONG, Lab, Registry, SHORT, joined, wait_until};
+use serde_json::json;
 
 use super::storage::{Storage, wait_for_text};
 use crate::plugins::mock::{assert_has, failure};
@@ -313,7 +314,7 @@ fn a_call_that_hangs_is_repeated_and_delays_no_other_volume() {
         Ok(manager.run("volume ls --cluster")?.contains("another call is pending"))
     })
     .unwrap();
-    assert_ne!(storage.volume("data")["attached"], serde_json::json!({}));
+    assert_ne!(storage.volume("data")["attached"], json!({}));
 
     storage.clear("hold-ControllerPublishVolume-after");
     storage.wait_until_released();
@@ -336,5 +337,24 @@ fn nodes_that_get_one_id_from_a_cluster_plugin_do_not_both_get_volumes() {
     storage.create_writer(manager, "--name db --mode global", "data");
     wait_for_text(manager, "service ps --no-trunc db", "reports the same CSI node ID");
     wait_for_text(manager, "service ls", "1/2");
+    storage.assert_no_violations();
+}
+
+#[test]
+fn a_node_that_leaves_the_cluster_unmounts_its_volumes() {
+    if !testkit::is_long_run() {
+        return testkit::skip("it is left out to keep the default run short");
+    }
+    let lab = joined(1, 1).unwrap();
+    let storage = Storage::install(&lab, "");
+    let manager = lab.host(1);
+    let worker = lab.host(2);
+    start_on_worker(&lab, &storage, "--replicas 1");
+
+    worker.run("swarm leave").unwrap();
+    wait_until("the unmount", SHORT, || Ok(storage.volume("data")["staged"] == json!({}))).unwrap();
+    let remove = format!("node rm --force {}", worker.name());
+    wait_until("the removal", LONG, || manager.run(&remove).map(|_| true)).unwrap();
+    assert_moves_with_its_data(&storage, manager, manager);
     storage.assert_no_violations();
 }

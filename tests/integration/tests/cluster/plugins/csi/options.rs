@@ -113,6 +113,8 @@ fn tasks_share_volumes_only_as_their_access_modes_allow() {
         let read = "! touch /site/other && cat /site/index";
         assert_eq!(script(host_of(&task.node), &task.id, read).unwrap().trim(), "page");
     }
+    assert_has(&manager.run("service run readers -- cat /site/index").unwrap(), "page");
+    assert_has(&failure(manager, "service run writer -- true"), "--no-volumes");
     start("second", "--replicas 1", "source=site,target=/site");
     wait_for_text(manager, "explain second", "volume site is");
 
