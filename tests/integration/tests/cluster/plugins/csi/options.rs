@@ -23,7 +23,9 @@ volumes:
     x-cluster-spec:
       access_mode: { mount_volume: { fs_type: ext4, mount_flags: [noatime] } }
       accessibility_requirements: { requisite: [{ segments: { zone: z2 } }] }
-      secrets: [{ key: token, secret: storage-token }]
+      secrets: [{ key: token, secret: token }]
+secrets:
+  token: { file: token }
 ";
 
 #[test]
@@ -61,7 +63,6 @@ fn a_stack_gets_a_volume_in_its_zone_with_the_drivers_secret() {
     assert_has(storage.volume("shop_data")["capability"].as_str().unwrap(), "noatime");
     assert!(!manager.run("volume inspect shop_data").unwrap().contains("sesame"));
     assert!(lab.hosts().iter().all(|host| !host.log().contains("sesame")));
-    assert_has(&failure(manager, "secret rm storage-token"), "in use by cluster volume shop_data");
     let binary = lab.folder().join("binary");
     fs::write(&binary, [0xff]).unwrap();
     let update = format!("secret update storage-token {}", binary.display());
@@ -69,11 +70,12 @@ fn a_stack_gets_a_volume_in_its_zone_with_the_drivers_secret() {
 
     fs::write(&file, STACK.replace("z2", "z1")).unwrap();
     assert_has(&failure(manager, &deploy), "exists with different settings");
-    manager.run("stack rm shop").unwrap();
+    assert_has(&failure(manager, "stack rm shop"), "in use by cluster volume shop_data");
     manager.run("volume prune --all --force").unwrap();
     assert_eq!(storage.volumes().len(), 1);
 
     manager.run("volume rm shop_data").unwrap();
+    manager.run("stack rm shop").unwrap();
     assert!(storage.volumes().is_empty());
     storage.assert_no_violations();
 }
@@ -118,9 +120,9 @@ fn tasks_share_volumes_only_as_their_access_modes_allow() {
     start("second", "--replicas 1", "source=site,target=/site");
     wait_for_text(manager, "explain second", "volume site is");
 
-    start("third", "--replicas 1", "source=later,target=/data");
-    wait_for_text(manager, "explain third", "cluster volume later does not exist");
-    manager.run(&format!("{CREATE} --type mount later")).unwrap();
+    start("third", "--replicas 1", "source=later-{{.Task.Slot}},target=/data");
+    wait_for_text(manager, "explain third", "cluster volume later-1 does not exist");
+    manager.run(&format!("{CREATE} --type mount later-1")).unwrap();
     wait_for_text(manager, "explain third", "at the volume limit of CSI plugin disks");
     assert!(manager.running_tasks("second").unwrap().is_empty());
     let mount = "--mount type=cluster,source=later,target=/data";
