@@ -267,7 +267,7 @@ pub(super) fn record_changes() -> Vec<Change> {
             tasks: 1,
             memory_bytes: 2,
             cpu_nanos: 3,
-            requires_userns: true,
+            requires_userns: false,
         },
         created: Timestamp(1),
         created_by: "ann".into(),
