@@ -140,7 +140,12 @@ async fn stat_path(
         format!("/containers/{}/archive?path={}", percent_encode(name), percent_encode(path));
     let response = match daemon.send(request(Method::HEAD, &query, Body::default())?).await {
         Err(error) if error.is_not_found() => return Ok(None),
-        response => response?,
+        Ok(response) => response,
+        // A response to HEAD has no body, so only GET can say why.
+        Err(error) => {
+            let explained = daemon.send(request(Method::GET, &query, Body::default())?).await;
+            return Err(explained.err().unwrap_or(error));
+        }
     };
     let output = response.headers().get("x-docker-container-path-stat");
     let output = output.and_then(|output| STANDARD.decode(output.as_bytes()).ok());
