@@ -341,6 +341,10 @@ impl<'a> Deployer<'a> {
             return Err("cannot label containers with another stack".to_owned());
         }
         spec.task.networks.iter().try_for_each(|it| self.check_network(it.network()))?;
+        let is_drivers = |name: &&String| self.view.csi_volumes_with_secret(name).next().is_some();
+        if let Some(name) = container.secrets.iter().map(|file| &file.name).find(is_drivers) {
+            return Err(format!("cannot use secret {name}: a CSI volume depends on it"));
+        }
         for file in self.files(spec).iter().filter(|file| !is_shared(&file.spec.labels)) {
             self.check_owned(file.kind.name(), &file.spec.name, &file.spec.labels)?;
         }

@@ -226,3 +226,40 @@ fn only_an_administrator_creates_or_changes_a_secret_with_a_driver() {
     assert!(is_allowed(&view, update(secret("shop"))));
     assert!(is_allowed(&view, Change::RemoveSecretOrConfig(id)));
 }
+
+#[test]
+fn a_token_cannot_read_the_secret_of_a_csi_volume() {
+    let id = SecretOrConfigId::MAX;
+    let secret = Arc::new(SecretOrConfigSpec {
+        name: "shop_key".into(),
+        labels: [(labels::STACK.to_owned(), "shop".to_owned())].into(),
+        content: types::SensitiveBytes(b"text".to_vec()),
+        ..Default::default()
+    });
+    let mut view = cluster_with(service("bank"));
+    let kind = SecretOrConfigKind::Secret;
+    testkit::apply(
+        &mut view,
+        ChangeAuthor::Api,
+        Change::CreateSecretOrConfig { id, kind, spec: secret },
+    );
+
+    let mut value = service("shop");
+    let reference =
+        json!({ "SecretID": id.to_string(), "SecretName": "shop_key", "File": { "Name": "key" } });
+    value["TaskTemplate"]["ContainerSpec"]["Secrets"] = json!([reference]);
+    let changes = [Change::CreateService { id: service_id("reader"), spec: spec(value) }];
+    authorize_changes(&view, &deployer(), &changes).unwrap();
+
+    let mut request = types::csi::CsiVolumeRequest::default();
+    request
+        .spec
+        .secrets
+        .push(types::csi::CsiSecret { key: "key".into(), secret: "shop_key".into() });
+    let volume = types::csi::CsiVolume::new(types::VolumeId::MAX, request, view.time());
+    testkit::apply(&mut view, ChangeAuthor::Api, Change::set_csi_volume(volume));
+    for changes in [changes, [Change::RemoveSecretOrConfig(id)]] {
+        let fault = authorize_changes(&view, &deployer(), &changes).unwrap_err();
+        assert!(fault.message.contains("a CSI volume depends on it"), "{fault}");
+    }
+}
