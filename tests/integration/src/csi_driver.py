@@ -7,6 +7,7 @@ rule is rejected and listed under "violations" in state.json. Tests create these
   hold-METHOD-MOMENT     The call creates the file "held", and waits until this file is gone.
   crash-METHOD-MOMENT    The driver removes the file and exits.
   lost-NODE              Volumes may be detached from this node while it has them mounted.
+  bare-NODE              This node stages nothing, and publishes the empty directory.
   secrets                The JSON object that each call with secrets must carry.
 
 MOMENT is "before" or "after" the call's work.
@@ -54,6 +55,10 @@ def run(*words):
 
 def is_mounted(path):
     return any(line.split()[4] == path for line in Path("/proc/self/mountinfo").open())
+
+
+def is_bare():
+    return (STORAGE / f"bare-{NODE}").exists()
 
 
 def device_file(number):
@@ -196,7 +201,7 @@ def stage_volume(state, request):
     require(os.path.isdir(path), "the caller must create the staging directory")
     require(volume["staged"].setdefault(NODE, path) == path, "it is staged at another path")
 
-    if request.volume_capability.HasField("mount") and not is_mounted(path):
+    if request.volume_capability.HasField("mount") and not (is_mounted(path) or is_bare()):
         mount_device(device, request.volume_capability, path)
 
 
@@ -228,7 +233,7 @@ def publish_volume(state, request):
         Path(path).touch()
         run("mount", "--bind", device, path)
     elif staging:
-        require(is_mounted(staging), "the staged mount is gone")
+        require(is_mounted(staging) or is_bare(), "the staged mount is gone")
         Path(path).mkdir(exist_ok=True)
         run("mount", "--bind", "-o", "ro" if request.readonly else "rw", staging, path)
     else:

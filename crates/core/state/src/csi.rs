@@ -226,8 +226,8 @@ impl Snapshot {
         Ok(())
     }
 
-    /// A node that is down can't correct its report. After a restore, the mount in it would count as
-    /// an unknown one, and keep the volume from failing over.
+    /// A node that is down can't correct its report. After a restore, the mount in it would count
+    /// as an unknown one, and keep the volume from failing over.
     fn forget_csi_mount(&mut self, node: NodeId, volume: VolumeId) {
         let Some(node) = self.node(node).filter(|node| node.is_lost()) else { return };
         let mut node = Node::clone(node);

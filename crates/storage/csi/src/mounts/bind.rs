@@ -5,6 +5,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use nix::fcntl::OFlag;
@@ -23,7 +24,12 @@ pub(super) fn create_dirs(staging: Option<&SharedPath>, target: &SharedPath) -> 
     dirs.try_for_each(|dir| root.open_or_create_dir(dir).map(drop))
 }
 
-pub(super) fn bind(published: &SharedPath, is_block: bool, target: &Path) -> io::Result<()> {
+pub(super) fn bind(
+    published: &SharedPath,
+    staging: Option<&SharedPath>,
+    is_block: bool,
+    target: &Path,
+) -> io::Result<()> {
     const NONE: Option<&str> = None;
 
     let flags = OFlag::O_PATH | OFlag::O_CLOEXEC;
@@ -31,7 +37,11 @@ pub(super) fn bind(published: &SharedPath, is_block: bool, target: &Path) -> io:
     let kind = source.as_ref().ok().and_then(|fd| fstat(fd).ok()).map(|stat| safefs::kind(&stat));
     let is_published = match is_block {
         true => kind == Some(SFlag::S_IFBLK),
-        false => kind == Some(SFlag::S_IFDIR) && is_mounted(&published.on_host()),
+        false => {
+            kind == Some(SFlag::S_IFDIR)
+                && is_mounted(&published.on_host())
+                && !staging.is_some_and(|it| is_bare_staging(published, it))
+        }
     };
     if !is_published {
         return Err(io::Error::other("the driver reported success, but has mounted nothing"));
@@ -42,6 +52,20 @@ pub(super) fn bind(published: &SharedPath, is_block: bool, target: &Path) -> io:
     let source = source?;
     mount(Some(&safefs::fd_path(&source)), target, NONE, MsFlags::MS_BIND, NONE)?;
     Ok(mount(NONE, target, NONE, MsFlags::MS_PRIVATE, NONE)?)
+}
+
+/// `true` if the driver has published its staging directory, or one in it, without mounting the
+/// volume there. Other directories of the host are fine, because some drivers serve those.
+fn is_bare_staging(published: &SharedPath, staging: &SharedPath) -> bool {
+    let identity = |path: &Path| fs::symlink_metadata(path).ok().map(|it| (it.dev(), it.ino()));
+    let staging = staging.on_host();
+    if is_mounted(&staging) {
+        return false;
+    }
+
+    let below = fs::read_dir(&staging).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut bare = below.chain([staging]).filter(|path| !is_mounted(path));
+    bare.any(|path| identity(&path) == identity(&published.on_host()))
 }
 
 /// Writes cached data to the volume, and removes the bind mount if there is one.

@@ -197,8 +197,10 @@ impl Worker {
                 let mut result = node.publish(request).await;
                 if result.is_ok() && is_wanted {
                     let target = node.target.clone();
-                    result =
-                        self.on_thread(move || bind::bind(&target, record.is_block, &path)).await;
+                    let staging = node.staging.clone();
+                    let bind =
+                        move || bind::bind(&target, staging.as_ref(), record.is_block, &path);
+                    result = self.on_thread(bind).await;
                 }
                 (result, Mounted, Unpublishing)
             }

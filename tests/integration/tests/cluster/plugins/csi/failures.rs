@@ -86,6 +86,21 @@ fn failed_calls_are_reported_and_repeated_and_never_skipped() {
 }
 
 #[test]
+fn a_driver_that_stages_nothing_does_not_put_the_task_on_the_hosts_disk() {
+    let lab = joined(1, 0).unwrap();
+    let storage = Storage::install(&lab, "");
+    let manager = lab.host(1);
+    storage.set("bare-disk-host-1", "");
+
+    manager.run("volume create --driver disks --type mount data").unwrap();
+    let mount = "--mount type=cluster,source=data,target=/data";
+    manager
+        .run(&format!("service create --detach --name db {mount} {}", integration::IMAGE))
+        .unwrap();
+    wait_for_text(manager, "service ps --no-trunc db", "has mounted nothing");
+}
+
+#[test]
 fn a_daemon_or_driver_that_dies_around_any_call_leaves_no_second_writer_and_no_attachment() {
     let lab = joined(1, 1).unwrap();
     let storage = Storage::install(&lab, "");

@@ -65,7 +65,7 @@ fn a_stack_gets_a_volume_in_its_zone_with_the_drivers_secret() {
     assert!(lab.hosts().iter().all(|host| !host.log().contains("sesame")));
     let binary = lab.folder().join("binary");
     fs::write(&binary, [0xff]).unwrap();
-    let update = format!("secret update storage-token {}", binary.display());
+    let update = format!("secret update shop_token {}", binary.display());
     assert_has(&failure(manager, &update), "must be text");
 
     fs::write(&file, STACK.replace("z2", "z1")).unwrap();
