@@ -17,7 +17,7 @@ use crate::cgroup::Cgroups;
 use crate::executor::{self, NOT_STARTED, SpawnError, SpawnRequest};
 use crate::external::{self, ExternalRuntime};
 use crate::files;
-use crate::launch::LaunchRecord;
+use crate::launch::{LaunchRecord, VolumeSetup};
 use crate::oci::{Capabilities, DeviceRule, OciConfig};
 use crate::open_files;
 use crate::process::ProcessIdentity;
@@ -26,7 +26,7 @@ use crate::quota::{self, Access};
 use crate::rootfs::mount_root;
 use crate::sys::{self, check};
 use crate::userns::{MappedMounts, MappedRoot, UserNamespace};
-use crate::volumes;
+use crate::{view, volumes};
 
 /// A process that has been executed.
 pub(crate) struct RunningProcess {
@@ -142,8 +142,15 @@ fn prepare_files(
         let rootfs = mount_root(launch, &own, dir).map_err(root_step)?;
         volumes::mount_images(dir, &launch.layers_dir, &launch.more.images)
             .map_err(step("cannot mount an image"))?;
-        return complete_config(config, launch, &rootfs, None);
+        return complete_config(config, launch, &rootfs, &launch.more.volumes);
     };
+
+    // An idmapped root would show the wrong owners, and none at all above the namespace's range.
+    if launch.more.volumes.iter().any(|volume| volume.fill) {
+        view::fill_volumes(dir, launch).map_err(step("cannot prepare a volume"))?;
+    }
+    let filled = |volume: &VolumeSetup| VolumeSetup { fill: false, ..volume.clone() };
+    let volumes: Vec<VolumeSetup> = launch.more.volumes.iter().map(filled).collect();
 
     userns.add_to(&mut config.linux);
     let mut mounts = MappedMounts::prepare(userns, dir).map_err(root_step)?;
@@ -151,7 +158,7 @@ fn prepare_files(
     let rootfs = mounts.mount_root(launch, &own).map_err(root_step)?;
     mounts.mount_images(launch).map_err(step("cannot mount an image"))?;
 
-    let mut config = complete_config(config, launch, &rootfs, Some(&mounts))?;
+    let mut config = complete_config(config, launch, &rootfs, &volumes)?;
     mounts.rewrite(launch, &mut config).map_err(step("cannot map the owners of a mount"))?;
     Ok(config)
 }
@@ -266,13 +273,12 @@ fn complete_config(
     mut config: OciConfig,
     launch: &LaunchRecord,
     rootfs: &Path,
-    mapped: Option<&MappedMounts<'_>>,
+    volumes: &[VolumeSetup],
 ) -> Result<OciConfig, StartFailure> {
     let io_step = |name| move |error: io::Error| StartFailure::step(name, &error);
     let root = Root::open(rootfs).map_err(io_step("cannot open the root filesystem"))?;
     let user = find_user(&root, launch, &config)?;
-    volumes::prepare_mapped(&root, &launch.more.volumes, mapped)
-        .map_err(io_step("cannot prepare a volume"))?;
+    volumes::prepare(&root, volumes).map_err(io_step("cannot prepare a volume"))?;
     create_directories(&root, &launch.directories)?;
     create_workdir(&root, &config, &user)?;
     let process = &mut config.process;

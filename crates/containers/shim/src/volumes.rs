@@ -24,7 +24,6 @@ use crate::hard_links::HardLinks;
 use crate::launch::{ImageMount, SharedSource, VolumeSetup};
 use crate::process::ProcessIdentity;
 use crate::sys::{self, Submounts};
-use crate::userns::MappedMounts;
 
 const NONE: Option<&str> = None;
 
@@ -39,22 +38,10 @@ const OLD_MARK: &str = "filling";
 
 /// Does everything that has to happen before the configuration's mounts.
 pub(crate) fn prepare(root: &Root, volumes: &[VolumeSetup]) -> io::Result<()> {
-    prepare_mapped(root, volumes, None)
-}
-
-/// If the root is idmapped, volumes must be filled through the same mapping to keep the owners.
-pub(crate) fn prepare_mapped(
-    root: &Root,
-    volumes: &[VolumeSetup],
-    mapped: Option<&MappedMounts<'_>>,
-) -> io::Result<()> {
     volumes.iter().try_for_each(|volume| {
         let done = || {
             if volume.fill {
-                let copy = mapped.map(|it| it.detached(&volume.path, Submounts::Include));
-                let copy = copy.transpose()?;
-                let files = copy.as_ref().map_or_else(|| volume.path.clone(), safefs::fd_path);
-                fill(root, volume, &files).map_err(|error| {
+                fill(root, volume).map_err(|error| {
                     let message =
                         format!("cannot fill it from the image (`nocopy` skips this): {error}");
                     io::Error::new(error.kind(), message)
@@ -159,7 +146,7 @@ fn bind_subpath(source: io::Result<OwnedFd>, subpath: &Path, at: &Path) -> io::R
 
 /// Takes a lock, because several containers may start with the same empty volume. If a killed shim
 /// left a copy behind, it is redone, or moved into place if it was complete.
-fn fill(root: &Root, volume: &VolumeSetup, files: &Path) -> io::Result<()> {
+fn fill(root: &Root, volume: &VolumeSetup) -> io::Result<()> {
     let holder = volume
         .path
         .parent()
@@ -168,7 +155,7 @@ fn fill(root: &Root, volume: &VolumeSetup, files: &Path) -> io::Result<()> {
     lock.lock()?;
     ignore_missing(fs::remove_file(holder.join(OLD_MARK)))?;
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY;
-    let into = match Root::open(files)?.open_beneath(&volume.subpath, flags) {
+    let into = match Root::open(&volume.path)?.open_beneath(&volume.subpath, flags) {
         Ok(into) => into,
         // A subpath that is a file needs no filling, and mounting reports one that is invalid.
         Err(error)

@@ -107,6 +107,9 @@ async fn is_supervised(sandbox: &str) {
     let error = host.start(&missing).await.unwrap_err();
     assert!(matches!(error, RuntimeError::NotExecutable { code: 127, .. }), "{error}");
 
+    host.run(&inside(sandbox, shell("writer", "touch /tmp/new"))).await;
+    assert!(host.runtime.changes("writer").await.unwrap().contains(&("/tmp/new".to_owned(), 1)));
+
     dies_with_its_shim(host, sandbox).await;
 }
 

@@ -13,11 +13,14 @@ use types::{Mount, MountKind, TmpfsOptions};
 use crate::exec::{command, exec};
 use crate::files::{FILE, archive, pieces};
 use crate::sandboxes::{USERNS, inside, is_available};
-use crate::support::{IMAGE, TestHost, block_on, eventually, shell, with};
+use crate::support::{
+    IMAGE, TestHost, base_layer, block_on, config_json, eventually, image_archive, shell, with,
+};
 
 pub(crate) const TESTS: &[crate::Test] = &[
     ("each_user_namespace_has_its_own_host_ids", || block_on(ids_are_its_own())),
     ("a_user_namespace_keeps_owners_on_disk", || block_on(owners_are_kept())),
+    ("a_user_namespace_fills_volumes_with_any_owner", || block_on(fills_keep_owners())),
     ("a_user_namespace_never_falls_back", || block_on(there_is_no_fallback())),
 ];
 
@@ -89,19 +92,39 @@ fn owner_of(path: &Path) -> (u32, u32) {
     path.metadata().map(|found| (found.uid(), found.gid())).unwrap()
 }
 
-async fn owners_are_kept() {
+async fn fills_keep_owners() {
     let host = TestHost::new().await;
     if !is_available(&host, USERNS) {
         return;
     }
 
+    let mut header = tar::Header::new_gnu();
+    header.set_size(0);
+    header.set_mode(0o644);
+    header.set_uid(100_000);
+    header.set_gid(0);
+    header.set_mtime(0);
+    let mut layer = tar::Builder::new(Vec::new());
+    layer.append_data(&mut header, "etc/high", &b""[..]).unwrap();
+    let layers = [&base_layer(), &layer.into_inner().unwrap()];
+    host.load(image_archive(&layers, &["high:latest"], config_json())).await.unwrap();
+
     // This task fills the volume from the image, and creates its working directory.
     let filler = with(inside(USERNS, shell("fill", "stat -c %u:%g /etc/group .")), |c| {
+        c.spec.image = "high".into();
         c.spec.mounts = vec![mount(MountKind::Volume, "filled", "/etc")];
         (c.spec.user, c.spec.workdir) = ("app".into(), "/work".into());
     });
     assert_eq!(host.run(&filler).await.1, "0:0\n1000:1001\n");
-    assert_eq!(owner_of(&host.runtime.volumes().path("filled").join("group")), (0, 0));
+    let filled = host.runtime.volumes().path("filled");
+    assert_eq!(["group", "high"].map(|it| owner_of(&filled.join(it))), [(0, 0), (100_000, 0)]);
+}
+
+async fn owners_are_kept() {
+    let host = TestHost::new().await;
+    if !is_available(&host, USERNS) {
+        return;
+    }
 
     let script = "touch /data/f /f; busybox chown 5:6 /data/f /f /etc/passwd; \
                   busybox rm /bin/plain; echo ready; sleep 1000";
@@ -157,6 +180,10 @@ async fn there_is_no_fallback() {
     assert!(error.contains("can't have --privileged"), "{error}");
 
     host.start(&inside(USERNS, shell("c", "sleep 1000"))).await.unwrap();
+    let privileged = runtime::ExecConfig { privileged: true, ..command("true") };
+    let id = host.runtime.create_exec("c", privileged).unwrap();
+    assert!(host.runtime.start_exec(&id, None).await.is_err());
+
     let stranger = runtime::ExecConfig { user: "70000".into(), ..command("true") };
     let id = host.runtime.create_exec("c", stranger).unwrap();
     let error = host.runtime.start_exec(&id, None).await.unwrap_err().to_string();

@@ -25,6 +25,11 @@ pub(super) fn write(bundle: &Path, launch: &LaunchRecord, config: &OciConfig) ->
         add_init(bundle, &mut config)?;
     }
 
+    let is_gvisor = launch.more.runtime.as_ref().is_some_and(|runtime| runtime.is_gvisor);
+    if is_gvisor {
+        keep_tmp_in_layer(&mut config)?;
+    }
+
     // Runtimes for version 1.0 of the specification ignore the field.
     if !config.domainname.is_empty() {
         config.linux.sysctl.insert("kernel.domainname".into(), config.domainname.clone());
@@ -32,7 +37,7 @@ pub(super) fn write(bundle: &Path, launch: &LaunchRecord, config: &OciConfig) ->
     // Some runtimes know only the plain option, and would mount this writable.
     for mount in config.mounts.iter_mut().filter(|it| it.options.iter().any(|it| it == "rro")) {
         mount.options.push("ro".into());
-        if launch.more.runtime.as_ref().is_some_and(|runtime| runtime.is_gvisor) {
+        if is_gvisor {
             mount.options.retain(|option| option != "rro");
         }
     }
@@ -42,6 +47,33 @@ pub(super) fn write(bundle: &Path, launch: &LaunchRecord, config: &OciConfig) ->
         json["linux"]["seccomp"] = serde_json::from_slice::<Value>(&fs::read(&launch.seccomp)?)?;
     }
     fs::write(bundle.join(files::CONFIG), serde_json::to_vec(&json)?)
+}
+
+/// gVisor mounts a file system in memory on a `/tmp` that is empty or missing, unless the
+/// configuration has a mount there.
+fn keep_tmp_in_layer(config: &mut OciConfig) -> io::Result<()> {
+    let tmp = Path::new("/tmp");
+    if config.mounts.iter().any(|mount| mount.destination == tmp) {
+        return Ok(());
+    }
+
+    let root = safefs::open(&config.root.path)?;
+    match safefs::find(&root, "tmp".as_ref())? {
+        Some((_, stat)) if safefs::is_dir(&stat) => {}
+        // The host must not follow an image's symlink.
+        Some(_) => return Ok(()),
+        None => safefs::set_mode(safefs::create_dir(&root, "tmp".as_ref())?, 0o1777)?,
+    }
+
+    let access = if config.root.readonly { "ro" } else { "rw" };
+    let mount = Mount {
+        destination: tmp.into(),
+        kind: "bind".into(),
+        source: config.root.path.join("tmp").display().to_string(),
+        options: vec!["bind".into(), access.into()],
+    };
+    config.mounts.insert(0, mount);
+    Ok(())
 }
 
 /// The init program takes the paths to try, an empty argument, and the command.

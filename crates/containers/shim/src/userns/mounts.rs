@@ -61,7 +61,7 @@ impl<'a> MappedMounts<'a> {
     }
 
     /// Returns an idmapped mount that isn't attached anywhere.
-    pub(crate) fn detached(&self, source: &Path, submounts: Submounts) -> io::Result<OwnedFd> {
+    fn detached(&self, source: &Path, submounts: Submounts) -> io::Result<OwnedFd> {
         let named = |error: io::Error| {
             let problem = match error.raw_os_error() {
                 Some(libc::EINVAL | libc::EPERM | libc::ENOSYS) => format!(

@@ -122,6 +122,9 @@ fn all_fields_are_known(config: OciConfig) {
         resources,
         cgroups_path: _,
         namespaces: _,
+        // runc sets up a user namespace in another way, so the runtime tests cover these.
+        uid_mappings: _,
+        gid_mappings: _,
         devices: _,
         rootfs_propagation: _,
         masked_paths: _,
