@@ -361,6 +361,10 @@ fn launch(
 
 /// Returns the container's configuration with the exec command in place of its own.
 fn exec_spec(mut config: OciConfig, wanted: &ExecConfig) -> Result<OciConfig, RuntimeError> {
+    if wanted.privileged && config.linux.first_id().is_some() {
+        return Err(invalid("--privileged", "not possible in a container with a user namespace"));
+    }
+
     let process = &mut config.process;
     process.args.clone_from(&wanted.args);
     let term = wanted.tty.then(|| "TERM=xterm".to_owned());

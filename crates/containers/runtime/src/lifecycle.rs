@@ -190,7 +190,7 @@ pub(crate) async fn remove(inner: &Arc<Inner>, id: &str) -> Result<(), RuntimeEr
 }
 
 /// From spawning the shim until the process has been executed.
-const START_TIMEOUT: Duration = Duration::from_secs(50);
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// A healthy shim kills its container within milliseconds.
 const SHIM_KILL_TIMEOUT: Duration = Duration::from_secs(10);

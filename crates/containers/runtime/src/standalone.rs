@@ -143,6 +143,17 @@ impl ContainerRuntime {
         })
     }
 
+    /// Waits for the outcome of a start that an earlier daemon began, if there is one.
+    pub fn finish_adopted_start<'a>(&'a self, id: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let container = self.inner.container(id).filter(|it| it.phase() == Phase::Starting);
+            if let Some(container) = container {
+                let settled = container.wait_for(|phase| *phase != Phase::Starting);
+                let _ = tokio::time::timeout(lifecycle::START_TIMEOUT, settled).await;
+            }
+        })
+    }
+
     /// Prepares a run of a stopped container, which then is `Created`. Runs are counted from 1. A
     /// run whose process was never executed may be prepared again.
     pub fn prepare_run<'a>(

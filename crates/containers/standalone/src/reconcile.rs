@@ -104,6 +104,8 @@ impl Supervisor {
         release: PluginRelease,
     ) -> tokio::sync::MutexGuard<'a, PendingRequests> {
         let mut guard = container.pending.lock().await;
+        // Until then, the container would count as not started, although it may be running.
+        self.runtime().finish_adopted_start(&container.id).await;
         loop {
             match self.decide(container, &guard) {
                 StandaloneStep::Finish(record) => {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
-use integration::steps::cli::{CREATE, run};
+use integration::steps::cli::{CREATE, run, workstation};
 use integration::{Bank, Host, IMAGE, LONG, Loss, joined, load_image, wait_until};
 
 const FIRST_MAPPED_ID: u32 = 0x7000_0000;
@@ -57,6 +57,9 @@ fn a_node_remaps_by_default_and_a_container_opts_out() {
     assert!(is_mapped(host, "mapped") && !is_mapped(host, "plain"));
     let error = docker(&format!("run --privileged {IMAGE}")).failure().unwrap();
     assert!(error.contains("--userns host"), "{error}");
+
+    let error = docker(&format!("run --label shoal.userns= {IMAGE}")).failure().unwrap();
+    assert!(error.contains("must not be empty"), "{error}");
 
     // An image's label can't opt out.
     let change = "--change=LABEL shoal.userns=host";
@@ -163,4 +166,32 @@ fn postgres_in_a_user_namespace_fails_over_and_is_restored() {
     bank.back_up_and_restore().unwrap();
     let primary = bank.primary().unwrap();
     assert_eq!((is_mapped(primary, "db"), stamp(primary).0), (true, 70));
+}
+
+#[test]
+fn a_slow_start_is_adopted_by_the_next_daemon() {
+    if !testkit::is_long_run() {
+        return testkit::skip("set SHOAL_LONG_TESTS=1 to outlast the daemon's wait for its shims");
+    }
+    let lab = workstation();
+    let host = lab.host(1);
+    let [script, reached] = ["runtime", "reached"].map(|name| lab.folder().join(name));
+    let delay = format!("case $* in *' start '*) touch {}; sleep 12;; esac", reached.display());
+    fs::write(&script, format!("{delay}; exec runc \"$@\"")).unwrap();
+    restart_with(
+        host,
+        &format!("runtimes.slow = {{path = 'sh', runtime_args = ['{}']}}", script.display()),
+    );
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| host.attempt(&format!("run -d --name web --runtime slow {IMAGE}")));
+        wait_until("the start", LONG, || Ok(reached.exists())).unwrap();
+        host.kill().unwrap();
+    });
+    host.start().unwrap();
+
+    let is_running = || Ok(run(host, "inspect --format {{.State.Status}} web") == "running");
+    wait_until("the container", LONG, is_running).unwrap();
+    run(host, "stop web");
+    assert_eq!(run(host, "inspect --format {{.State.Status}} web"), "exited");
 }

@@ -14,6 +14,10 @@ pub(crate) fn resolve(request: &mut CreateRequest, node: &SandboxSettings) -> Re
         [(USERNS, "--userns", &mut host.userns_mode), (RUNTIME, "--runtime", &mut host.runtime)]
     {
         match config.labels.get(label) {
+            // An unset shell variable must not turn the sandbox off.
+            Some(value) if value.is_empty() => {
+                return Err(Fault::invalid(label, "must not be empty"));
+            }
             Some(value) if field.is_empty() => field.clone_from(value),
             Some(value) if value != field => {
                 let message = format!("{value:.64?} conflicts with {flag} {field}: remove one");

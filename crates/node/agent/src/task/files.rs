@@ -108,7 +108,8 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
                 Ok(_) => {}
                 // The error may quote the template, which may be a secret.
                 Err(_) => {
-                    tracing::warn!(task.id = %self.identity.id, name = reference.name, "cannot refresh a template")
+                    let name = &reference.name;
+                    tracing::warn!(task.id = %self.identity.id, name, "cannot refresh a template");
                 }
             }
         }
