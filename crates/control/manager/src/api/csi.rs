@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use docker_api::object::ClusterVolume;
 use interfaces::store::Store;
-use state::{Change, Snapshot};
+use state::{Change, RollbackTarget, Snapshot};
 use types::csi::{CsiPhase, CsiSource, CsiSpec, CsiVolume, CsiVolumeRequest};
 use types::{
     ErrorCode, Fault, Node, PluginKind, PluginRef, SecretOrConfigKind, Service, ServiceMode, Slot,
@@ -54,6 +54,7 @@ impl ClusterRequest {
         let id = match known.filter(|it| it.request == wanted && it.phase != CsiPhase::Deleting) {
             Some(known) => known.id,
             None => {
+                check_secrets_are_private(&self.view, &wanted.spec)?;
                 let volume = CsiVolume::new(VolumeId(self.api.new_id()), wanted, self.api.now());
                 let id = volume.id;
                 self.write(vec![Change::set_csi_volume(volume)]).await?;
@@ -244,6 +245,25 @@ impl ClusterApi {
     }
 }
 
+/// A deploy token may have put its own code into a service that mounts a secret. It would get each
+/// new value, even if only a rollback brings that mount back.
+fn check_secrets_are_private(view: &Snapshot, wanted: &CsiSpec) -> Result<(), Fault> {
+    let current = view.kept_specs().map(|spec| (spec.name.as_str(), &spec.task));
+    let running = view
+        .revisions()
+        .filter_map(|it| Some((view.service(it.service)?.spec.name.as_str(), &*it.spec)));
+
+    for (service, task) in current.chain(running) {
+        let mut names = task.container.secrets.iter().map(|file| &file.name);
+        if let Some(name) = names.find(|name| wanted.secrets.iter().any(|it| it.secret == **name)) {
+            let message = format!("service {service} mounts secret {name}, or has mounted it");
+            let hint = "create a separate secret for the driver";
+            return Err(Fault::invalid("--secret", message).hint(hint));
+        }
+    }
+    Ok(())
+}
+
 /// A service that names the volume counts even without a task, because it will want its data back.
 fn check_unused(view: &Snapshot, volume: &CsiVolume) -> Result<(), Fault> {
     let names_it = |service: &Service| {
@@ -269,8 +289,9 @@ fn check_unused(view: &Snapshot, volume: &CsiVolume) -> Result<(), Fault> {
     Err(Fault::new(ErrorCode::Conflict, message))
 }
 
-/// A service may come back to any volume of its group, and to those of slots that it had before it
-/// was scaled down. Draining such a volume says that it is no longer needed.
+/// A service may come back to any volume of its group, to the volumes of slots that it had before
+/// it was scaled down, and to those that a rollback would mount. Draining such a volume says that
+/// it is no longer needed.
 fn check_not_wanted_later(view: &Snapshot, volume: &CsiVolume) -> Result<(), Fault> {
     let name = volume.name();
     let numbers =
@@ -278,7 +299,11 @@ fn check_not_wanted_later(view: &Snapshot, volume: &CsiVolume) -> Result<(), Fau
     let slots: Vec<u32> =
         numbers.filter_map(|digits| name.get(digits)?.parse().ok()).chain([1]).collect();
     let may_want = |service: &&std::sync::Arc<Service>| {
-        service.spec.task.container.csi_mounts().any(|(_, mount)| {
+        // A change of scale during an update replaces the previous spec, but not this one.
+        let before_update = view.resolve_rollback(service, RollbackTarget::BeforeFailure).ok();
+        let specs = service.previous.iter().chain(before_update.as_ref().map(|(spec, _)| spec));
+        let mut mounts = specs.chain([&service.spec]).flat_map(|it| it.task.container.csi_mounts());
+        mounts.any(|(_, mount)| {
             let source =
                 |slot: &u32| CsiSource::of(mount, &service.spec.name, Slot::Replica(*slot));
             slots.iter().filter_map(source).any(|source| source.matches(volume))

@@ -38,7 +38,14 @@ fn a_stack_gets_a_volume_in_its_zone_with_the_drivers_secret() {
     manager.run(&format!("secret create storage-token {}", token.display())).unwrap();
     storage.set("secrets", r#"{"token": "open sesame"}"#);
 
+    manager.run(&format!("secret create mounted {}", token.display())).unwrap();
+    manager
+        .run(&format!("service create -d --name app --replicas 0 --secret mounted {IMAGE}"))
+        .unwrap();
+    manager.run("service update -d --secret-rm mounted app").unwrap();
+
     for (options, error) in [
+        ("--secret token=mounted", "service app mounts secret mounted, or has mounted it"),
         ("--type mount", "wrong credentials"),
         ("--secret token=storage-token --limit-bytes 1M", "the smallest disk has 8 MiB"),
         ("--secret token=other", "secret other not found"),
@@ -105,6 +112,11 @@ fn tasks_share_volumes_only_as_their_access_modes_allow() {
     assert_has(&failure(manager, "volume rm raw-3"), "service raw may need the volume again");
     manager.run("volume update --availability drain raw-3").unwrap();
     manager.run("volume rm raw-3").unwrap();
+
+    manager.run(&format!("{CREATE} --type mount former")).unwrap();
+    start("moved", "--replicas 0", "source=former,target=/data");
+    manager.run("service update -d --mount-rm /data moved").unwrap();
+    assert_has(&failure(manager, "volume rm former"), "service moved may need the volume again");
 
     manager.run(&format!("{CREATE} --type mount --scope multi --sharing onewriter site")).unwrap();
     start("writer", "--constraint node.role==worker", "source=site,target=/site");
