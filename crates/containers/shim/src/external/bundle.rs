@@ -60,8 +60,12 @@ fn keep_tmp_in_layer(config: &mut OciConfig) -> io::Result<()> {
     let root = safefs::open(&config.root.path)?;
     match safefs::find(&root, "tmp".as_ref())? {
         Some((_, stat)) if safefs::is_dir(&stat) => {}
-        // The host must not follow an image's symlink.
-        Some(_) => return Ok(()),
+        // The host must not follow an image's symlink, and gVisor would hide it.
+        Some(_) => {
+            let message = "/tmp is not a directory in this image, so gVisor would lose the files \
+                           that are written there: mount a volume or a tmpfs on /tmp";
+            return Err(io::Error::new(io::ErrorKind::NotADirectory, message));
+        }
         None => safefs::set_mode(safefs::create_dir(&root, "tmp".as_ref())?, 0o1777)?,
     }
 
@@ -103,4 +107,20 @@ pub(super) fn program_paths(process: &OciProcess) -> Vec<PathBuf> {
 
     let path = process.env.iter().rev().find_map(|entry| entry.strip_prefix("PATH="));
     path.unwrap_or_default().split(':').map(|dir| process.cwd.join(dir).join(name)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gvisor_cannot_run_an_image_whose_tmp_is_a_symlink() {
+        let root = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("/var/tmp", root.path().join("tmp")).unwrap();
+        let mut config = OciConfig::default();
+        config.root.path = root.path().to_owned();
+
+        let error = keep_tmp_in_layer(&mut config).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::NotADirectory);
+    }
 }
