@@ -94,18 +94,19 @@ impl Supervisor {
         &self,
         container: &'a StandaloneContainer,
     ) -> tokio::sync::MutexGuard<'a, PendingRequests> {
+        // Until then, the container would count as not started, although it may be running.
+        self.runtime().finish_adopted_start(&container.id).await;
         self.catch_up_with(container, PluginRelease::Wait).await
     }
 
-    /// Like [`Self::catch_up`]. `release` applies to the network of a container that has exited.
+    /// Like [`Self::catch_up`], but it doesn't wait for a start that may hang. `release` applies to
+    /// the network of a container that has exited.
     pub(crate) async fn catch_up_with<'a>(
         &self,
         container: &'a StandaloneContainer,
         release: PluginRelease,
     ) -> tokio::sync::MutexGuard<'a, PendingRequests> {
         let mut guard = container.pending.lock().await;
-        // Until then, the container would count as not started, although it may be running.
-        self.runtime().finish_adopted_start(&container.id).await;
         loop {
             match self.decide(container, &guard) {
                 StandaloneStep::Finish(record) => {

@@ -176,7 +176,8 @@ fn a_slow_start_is_adopted_by_the_next_daemon() {
     let lab = workstation();
     let host = lab.host(1);
     let [script, reached] = ["runtime", "reached"].map(|name| lab.folder().join(name));
-    let delay = format!("case $* in *' start '*) touch {}; sleep 12;; esac", reached.display());
+    let hold = format!("touch {0}; while [ -e {0} ]; do sleep 0.1; done", reached.display());
+    let delay = format!("case $* in *' start '*) {hold};; esac");
     fs::write(&script, format!("{delay}; exec runc \"$@\"")).unwrap();
     restart_with(
         host,
@@ -188,7 +189,9 @@ fn a_slow_start_is_adopted_by_the_next_daemon() {
         wait_until("the start", LONG, || Ok(reached.exists())).unwrap();
         host.kill().unwrap();
     });
+    // The daemon must come up while the start still hangs.
     host.start().unwrap();
+    fs::remove_file(&reached).unwrap();
 
     let is_running = || Ok(run(host, "inspect --format {{.State.Status}} web") == "running");
     wait_until("the container", LONG, is_running).unwrap();
