@@ -137,6 +137,12 @@ fn bench(root: &Path, args: &[String]) -> Result<()> {
             bench.env(variable, programs.join(name));
         }
     }
+
+    // `tests/tools/peers` puts newer versions there than most machines have.
+    let mut path = root.join("target/tools/peers/bin:").into_os_string();
+    path.push(std::env::var_os("PATH").unwrap_or_default());
+    bench.env("PATH", path);
+
     let status = bench.args(args).current_dir(root).status().context("cannot start bench")?;
     if !status.success() {
         bail!("the benchmarks failed: {status}");
