@@ -6,6 +6,9 @@
 
 mod agent;
 mod fleet;
+mod overlay_echo;
+mod real_worker;
+pub mod stacks;
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -14,10 +17,11 @@ use anyhow::{Context, Result, ensure};
 use integration::IMAGE;
 use serde_json::{Value, json};
 
-use self::fleet::Fleet;
+use self::agent::Startup;
+use self::fleet::{Fleet, MANAGERS};
 use crate::client::ApiClient;
 use crate::cpu::{exact_cpu_time, percent_of_a_core};
-use crate::figure::{Figure, median};
+use crate::figure::{Figure, median, p99};
 use crate::memory::memory_mib;
 
 /// The agents and tasks of each run. Every size is also measured at a tenth.
@@ -46,7 +50,7 @@ pub fn measure(
     effort: Effort,
     show: &mut dyn FnMut(Figure) -> Result<()>,
 ) -> Result<()> {
-    let mut fleet = Fleet::start()?;
+    let mut fleet = Fleet::start(0, Startup::Instant)?;
     let mut show = |what: &str, unit, ours| {
         let name = format!("{agents} simulated agents: {what}");
         show(Figure { name, unit, ours, peer: None, rounds: 1 })
@@ -103,7 +107,7 @@ fn measure_changes(fleet: &mut Fleet, trials: usize, show: Show<'_>) -> Result<(
     let pid = fleet.leader()?.pid()?;
     let updates = |fleet: &Fleet| fleet.counters.updates.load(Ordering::Relaxed) as f64;
     let before = updates(fleet);
-    let mut waits = fleet.runtime.block_on(async {
+    let waits = fleet.runtime.block_on(async {
         let mut client = ApiClient::connect(&socket).await?;
         let mut assigned = fleet.counters.last_assignment.subscribe();
         let mut waits = Vec::new();
@@ -117,9 +121,8 @@ fn measure_changes(fleet: &mut Fleet, trials: usize, show: Show<'_>) -> Result<(
         }
         anyhow::Ok(waits)
     })?;
-    waits.sort_by(f64::total_cmp);
     show("one replica, request to assignment, p50", "ms", median(&waits))?;
-    show("one replica, request to assignment, p99", "ms", waits[(trials - 1) * 99 / 100])?;
+    show("one replica, request to assignment, p99", "ms", p99(&waits))?;
     show("one replica, messages in total", "messages", (updates(fleet) - before) / trials as f64)?;
 
     let joins = trials.div_ceil(10);
@@ -156,6 +159,11 @@ fn start_tasks(fleet: &Fleet, name: &str, tasks: usize) -> Result<Duration> {
     })?;
     // Counting costs the leader a scan of all tasks, so it starts only when the agents are done.
     fleet.wait_until("all tasks", |it| it.started_tasks.load(Ordering::Relaxed) >= wanted)?;
+    wait_until_committed(fleet, wanted, started)
+}
+
+/// Returns the time from `started` until the leader lists this many tasks as running.
+fn wait_until_committed(fleet: &Fleet, wanted: usize, started: Instant) -> Result<Duration> {
     let assigned = Instant::now();
     while running_tasks(fleet)? < wanted {
         ensure!(assigned.elapsed() < TIMEOUT * 5, "the leader did not store all reports");
@@ -168,24 +176,28 @@ fn measure_burst(fleet: &Fleet, tasks: usize, show: Show<'_>) -> Result<()> {
     let took = start_tasks(fleet, "burst", tasks)?.as_secs_f64();
     show(&format!("{tasks} tasks, request to committed running"), "s", took)?;
     show(&format!("{tasks} tasks, rate"), "1/s", tasks as f64 / took)?;
+    show(&format!("{tasks} tasks, highest peak memory of a manager"), "MiB", peak_memory(fleet)?)
+}
+
+fn peak_memory(fleet: &Fleet) -> Result<f64> {
     let mut peak: f64 = 0.0;
-    for host in fleet.lab.hosts() {
+    for host in &fleet.lab.hosts()[..MANAGERS] {
         peak = peak.max(memory_mib(host.pid()?, "status", "VmHWM:")?);
     }
-    show(&format!("{tasks} tasks, highest peak memory of a manager"), "MiB", peak)
+    Ok(peak)
 }
 
 /// Kills the leader, and starts it again once the others have taken over.
 fn measure_failover(fleet: &Fleet, state: &str, show: Show<'_>) -> Result<()> {
     let counters = &fleet.counters;
     let tasks = counters.started_tasks.load(Ordering::Relaxed);
-    let sessions = counters.sessions.load(Ordering::SeqCst) + fleet.size;
+    let sessions = counters.sessions.load(Ordering::SeqCst) + fleet.size();
     let leader = fleet.leader()?;
     let started = Instant::now();
     leader.kill()?;
     fleet.wait_until("all agents to reconnect", |it| {
         it.sessions.load(Ordering::SeqCst) >= sessions
-            && it.connected.load(Ordering::SeqCst) == fleet.size
+            && it.connected.load(Ordering::SeqCst) == fleet.size()
     })?;
     show(
         &format!("leader killed with {state}, until all are back"),

@@ -1,10 +1,9 @@
 //! Runs a private Docker Swarm to compare with.
 //!
-//! It has its own network namespace, socket, data directory and cgroups, and uses nothing of the
+//! Each node has its own network namespace, socket and data directory, and uses nothing of the
 //! machine's own Docker. All of that is removed when it is dropped, even after a failure.
 
 use std::fs::{self, File};
-use std::io::Read as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -14,59 +13,94 @@ use integration::{Host, IMAGE, Lab};
 
 use crate::create::{Swarm, poll_until};
 
-/// One manager, with the image loaded.
+/// A swarm whose nodes all have the image. Its methods use the first manager.
 pub(crate) struct Docker {
-    daemon: Child,
-    folder: PathBuf,
+    daemons: Vec<Dockerd>,
     /// Dropped last, because it kills and removes whatever is left.
     lab: Lab,
 }
 
 impl Docker {
-    /// `archives` is where a lab of ours has put the image.
+    /// Starts one manager. `archives` is where a lab of ours has put the image.
     pub(crate) fn start(archives: &Path) -> Result<Self> {
-        for program in ["dockerd", "docker"] {
-            if find_program(program).is_none() {
-                bail!("{program} is not installed: it is in the package docker.io");
-            }
-        }
-        let lab = Lab::new(1)?;
-        let dir = lab.folder().join("docker");
-        fs::create_dir_all(&dir)?;
-        let daemon = spawn(lab.host(1), &dir).context("cannot start dockerd")?;
-        let mut docker = Self { daemon, folder: dir, lab };
-        docker.init_swarm(&archives.join("whoami.tar")).map_err(|error| {
-            let log = fs::read_to_string(docker.folder.join("log")).unwrap_or_default();
-            let last = log.lines().last().unwrap_or_default().to_owned();
-            error.context(format!("dockerd's last output: {last}"))
-        })?;
-        Ok(docker)
+        Self::cluster_of(1, 0, archives)
     }
 
-    fn init_swarm(&mut self, archive: &Path) -> Result<()> {
-        poll_until("a response from dockerd", || {
-            if let Some(status) = self.daemon.try_wait()? {
-                bail!("dockerd exited with {status}");
+    pub(crate) fn cluster_of(managers: usize, workers: usize, archives: &Path) -> Result<Self> {
+        for program in ["dockerd", "docker"] {
+            if find_program(program).is_none() {
+                bail!("{program} is not installed: run tests/tools/peers");
             }
-            Ok(self.docker(&["version"]).is_ok())
-        })?;
-        let address = self.lab.host(1).address();
-        self.docker(&["swarm", "init", "--advertise-addr", address])?;
+        }
+        let archive = archives.join("whoami.tar");
         let archive = archive.to_str().context("the directory's name is not UTF-8")?;
-        self.docker(&["load", "-q", "-i", archive]).map(drop)
+
+        let mut swarm = Self { daemons: Vec::new(), lab: Lab::new(managers + workers)? };
+        let remote = format!("{}:2377", swarm.lab.host(1).address());
+        for (index, host) in swarm.lab.hosts().iter().enumerate() {
+            let daemon = Dockerd::start(host, swarm.lab.folder().join(format!("docker{index}")))?;
+            daemon.docker(&["load", "-q", "-i", archive])?;
+
+            if let Some(first) = swarm.daemons.first() {
+                let role = if index < managers { "manager" } else { "worker" };
+                let token = first.docker(&["swarm", "join-token", "-q", role])?;
+                daemon.docker(&["swarm", "join", "--token", token.trim(), &remote])?;
+            } else {
+                daemon.docker(&["swarm", "init", "--advertise-addr", host.address()])?;
+            }
+            swarm.daemons.push(daemon);
+        }
+        Ok(swarm)
+    }
+
+    pub(crate) fn lab(&self) -> &Lab {
+        &self.lab
+    }
+
+    /// The API sockets, in the order of the lab's hosts.
+    pub(crate) fn sockets(&self) -> Vec<PathBuf> {
+        self.daemons.iter().map(|daemon| daemon.folder.join("docker.sock")).collect()
     }
 
     pub(crate) fn folder(&self) -> &Path {
-        &self.folder
+        &self.daemons[0].folder
     }
 
     /// The daemon's process, which also serves DNS.
     pub(crate) fn pid(&self) -> Result<u32> {
-        let text = fs::read_to_string(self.folder.join("pid"))?;
-        text.trim().parse().with_context(|| format!("`{text}` is not a process ID"))
+        Ok(self.daemons[0].process.id())
     }
 
     pub(crate) fn docker(&self, args: &[&str]) -> Result<String> {
+        self.daemons[0].docker(args)
+    }
+}
+
+struct Dockerd {
+    process: Child,
+    folder: PathBuf,
+}
+
+impl Dockerd {
+    fn start(host: &Host, folder: PathBuf) -> Result<Self> {
+        fs::create_dir_all(&folder)?;
+        let process = spawn(host, &folder).context("cannot start dockerd")?;
+        let mut daemon = Self { process, folder };
+
+        let started = poll_until("a response from dockerd", || {
+            if let Some(status) = daemon.process.try_wait()? {
+                bail!("dockerd exited with {status}");
+            }
+            Ok(daemon.docker(&["version"]).is_ok())
+        });
+        started.with_context(|| {
+            let log = fs::read_to_string(daemon.folder.join("log")).unwrap_or_default();
+            format!("dockerd's last output: {}", log.lines().last().unwrap_or_default())
+        })?;
+        Ok(daemon)
+    }
+
+    fn docker(&self, args: &[&str]) -> Result<String> {
         let url = format!("unix://{}", self.folder.join("docker.sock").display());
         let output = Command::new("docker")
             .args(["-H", &url])
@@ -135,17 +169,15 @@ impl Swarm for Docker {
     }
 }
 
-impl Drop for Docker {
+impl Drop for Dockerd {
     fn drop(&mut self) {
         drop(self.docker(&["swarm", "leave", "--force"]));
         // On SIGTERM, dockerd stops its own containerd. The lab kills anything that is left.
-        let mut pid = String::new();
-        let read = File::open(self.folder.join("pid")).and_then(|mut f| f.read_to_string(&mut pid));
-        if read.is_ok() {
-            drop(Command::new("kill").arg(pid.trim()).status());
-            drop(poll_until("dockerd to exit", || Ok(self.daemon.try_wait()?.is_some())));
+        if matches!(self.process.try_wait(), Ok(None)) {
+            drop(Command::new("kill").arg(self.process.id().to_string()).status());
+            drop(poll_until("dockerd to exit", || Ok(self.process.try_wait()?.is_some())));
         }
-        drop(self.daemon.kill());
-        drop(self.daemon.wait());
+        drop(self.process.kill());
+        drop(self.process.wait());
     }
 }

@@ -17,4 +17,11 @@ pub(crate) fn median(values: &[f64]) -> f64 {
     sorted[sorted.len() / 2]
 }
 
+/// `values` must not be empty.
+pub(crate) fn p99(values: &[f64]) -> f64 {
+    let mut sorted = values.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    sorted[(sorted.len() - 1) * 99 / 100]
+}
+
 pub(crate) const MEBI: f64 = 1_048_576.0;

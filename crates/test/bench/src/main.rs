@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use bench::raft::Commits;
 use bench::{
-    Figure, api, build, cluster, containers, create, dns, etcd, network, pull, raft, reach, run,
+    Figure, api, build, cluster, containers, create, dns, network, pull, raft, reach, run,
     scheduler, takeover, tunnel,
 };
 use clap::Parser;
@@ -26,13 +26,13 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 /// Runs benchmarks and writes the results to target/bench.jsonl.
 #[derive(Parser)]
 struct Args {
-    /// Benchmarks to run: containers, pull, scheduler, raft, failover, create, takeover,
-    /// elections, idle, rollout, cluster, plug, network, dns, reach, tunnel, api, run, build,
-    /// web, sites
-    /// [default: all]. The parts of plug are plug-database, plug-files, plug-resync, plug-restore
-    /// and plug-pgbench
+    /// Benchmarks to run: containers, pull, scheduler, raft, failover, writes, create,
+    /// takeover, recovery, elections, idle, rollout, cluster, plug, network, dns, reach, tunnel,
+    /// api, run, build, web, sites
+    /// [default: all]. The parts of cluster are cluster-tasks and cluster-stacks. The parts of plug
+    /// are plug-database, plug-files, plug-resync, plug-restore and plug-pgbench
     names: Vec<String>,
-    /// Duration of each Raft measurement, in seconds
+    /// Duration of each measurement of `raft` and `writes`, in seconds
     #[arg(long, default_value_t = 5)]
     seconds: u64,
     /// Number of rounds per measurement; the median is shown
@@ -44,7 +44,10 @@ struct Args {
     /// Duration of `elections`, in minutes
     #[arg(long, default_value_t = 30)]
     minutes: u64,
-    /// Run `cluster` with only this size
+    /// Run `cluster` with only this number of stacks
+    #[arg(long, conflicts_with = "size")]
+    stacks: Option<usize>,
+    /// Run `cluster` with only this size, and without stacks
     #[arg(long, num_args = 2, value_names = ["AGENTS", "TASKS"])]
     size: Option<Vec<usize>>,
     /// How long `cluster` samples the leader's CPU time, in seconds
@@ -78,18 +81,22 @@ impl From<Figure> for Row {
     }
 }
 
-const BENCHMARKS: [&str; 26] = [
+const BENCHMARKS: [&str; 30] = [
     "containers",
     "pull",
     "scheduler",
     "raft",
     "failover",
+    "writes",
     "create",
     "takeover",
+    "recovery",
     "elections",
     "idle",
     "rollout",
     "cluster",
+    "cluster-tasks",
+    "cluster-stacks",
     "plug",
     "plug-database",
     "plug-files",
@@ -147,8 +154,18 @@ fn measure_scale(args: &Args, wanted: &dyn Fn(&str) -> bool) -> Result<()> {
     if wanted("rollout") {
         show(bench::rollout::measure()?)?;
     }
-    if wanted("cluster") {
-        let effort = cluster::Effort { sample: Duration::from_secs(args.sample), trials: 200 };
+    measure_cluster(args, &|part| wanted("cluster") || wanted(part))
+}
+
+fn measure_cluster(args: &Args, wanted: &dyn Fn(&str) -> bool) -> Result<()> {
+    let effort = cluster::Effort { sample: Duration::from_secs(args.sample), trials: 200 };
+    if wanted("cluster-stacks") && args.size.is_none() {
+        for stacks in args.stacks.map_or(cluster::stacks::SIZES.to_vec(), |stacks| vec![stacks]) {
+            let effort = cluster::Effort { trials: 100, ..effort };
+            cluster::stacks::measure(stacks, effort, &mut |figure| show([figure]))?;
+        }
+    }
+    if wanted("cluster-tasks") && args.stacks.is_none() {
         let sizes = match args.size.as_deref() {
             Some(&[agents, tasks]) => vec![(agents, tasks)],
             _ => cluster::SIZES.to_vec(),
@@ -196,6 +213,13 @@ fn measure(args: &Args, runtime: &tokio::runtime::Runtime) -> Result<()> {
     }
     if wanted("failover") {
         show([runtime.block_on(measure_failover(args.trials))?])?;
+    }
+    if wanted("writes") {
+        let time = Duration::from_secs(args.seconds);
+        show(runtime.block_on(bench::writes::measure(args.rounds, time))?)?;
+    }
+    if wanted("recovery") {
+        show(runtime.block_on(bench::recovery::measure(args.rounds))?)?;
     }
     if wanted("create") {
         show(create::measure(args.rounds)?)?;
@@ -266,14 +290,9 @@ async fn measure_raft(args: &Args) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     for clients in [1, 500] {
         let mut ours: Vec<Commits> = Vec::new();
-        let mut peers: Vec<Commits> = Vec::new();
         for _ in 0..args.rounds {
             let dir = tempfile::tempdir()?;
             ours.push(raft::commits(dir.path(), clients, time).await?);
-            if etcd::is_installed() {
-                let dir = tempfile::tempdir()?;
-                peers.push(etcd::commits(dir.path(), clients, time).await?);
-            }
         }
         type Value = fn(&Commits) -> f64;
         let values: [(&str, &'static str, Value); 2] = [
@@ -290,7 +309,7 @@ async fn measure_raft(args: &Args) -> Result<Vec<Row>> {
                 name: format!("raft {what}, {clients} clients, 3 members, 1 KiB"),
                 unit,
                 ours: median(&ours).context("no round was run")?,
-                peer: median(&peers).map(|value| (value, "etcd")),
+                peer: None,
                 rounds: args.rounds,
             });
         }

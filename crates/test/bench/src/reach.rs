@@ -133,7 +133,7 @@ fn first_success(
 }
 
 /// The first address of a name, as a container's resolver gives it.
-fn look_up(name: &str) -> Result<Option<Ipv4Addr>> {
+pub(crate) fn look_up(name: &str) -> Result<Option<Ipv4Addr>> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     socket.connect((RESOLVER, 53))?;
     socket.set_read_timeout(Some(TIMEOUT))?;

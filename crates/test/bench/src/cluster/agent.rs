@@ -1,17 +1,18 @@
 //! A simulated agent: the real protocol over its own TLS connection, with no runtime behind it.
 //!
-//! It dials, backs off and times its heartbeats with the real agent's code. It reports each task as
-//! running as soon as it is assigned, and each network map as applied. It stores nothing on disk.
+//! It dials, backs off and times its heartbeats with the real agent's code. It decodes each network
+//! map and reports it as applied. It stores nothing on disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use agent::{GrpcDialer, HeartbeatSchedule, ManagerChoice};
 use base::{IdGenerator, Millis};
 use bytes::Bytes;
 use interfaces::{SessionDialer as _, SessionLink};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use types::limits::{BEAT_PERIOD_MAX, FORMAT_LEVEL, HEARTBEAT_DEFAULT};
 use types::{NodeDescription, TaskState};
@@ -32,7 +33,21 @@ pub(super) struct FleetCounters {
     pub updates: AtomicUsize,
     /// When an agent last received a new task.
     pub last_assignment: watch::Sender<Option<Instant>>,
+    /// When an agent last reported a task as running.
+    pub last_start: watch::Sender<Option<Instant>>,
 }
+
+/// How an agent reports the start of a task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Startup {
+    /// One report, as soon as the task is assigned.
+    Instant,
+    /// One report for each state, as from a real agent.
+    Stepwise,
+}
+
+/// Four of these are about as long as a real agent takes to start a container.
+const STEP_TIME: Duration = Duration::from_millis(10);
 
 pub(super) struct SimulatedAgent {
     pub dialer: GrpcDialer,
@@ -40,7 +55,12 @@ pub(super) struct SimulatedAgent {
     pub ids: IdGenerator,
     pub description: NodeDescription,
     pub counters: Arc<FleetCounters>,
+    pub startup: Startup,
     pub tasks: BTreeMap<Bytes, TaskState>,
+    /// The desired states of the tasks that haven't reached them yet.
+    pub goals: BTreeMap<Bytes, TaskState>,
+    /// Makes one of the running tasks fail.
+    pub failure: Arc<Notify>,
 }
 
 struct Session {
@@ -48,6 +68,7 @@ struct Session {
     opened: Instant,
     schedule: HeartbeatSchedule,
     has_assignments: bool,
+    next_step: Instant,
 }
 
 impl SimulatedAgent {
@@ -58,7 +79,8 @@ impl SimulatedAgent {
             if let Ok(Ok(link)) = timeout(limit, self.dialer.dial(&address)).await {
                 let opened = Instant::now();
                 let schedule = HeartbeatSchedule::new(Millis::ZERO);
-                let mut session = Session { link, opened, schedule, has_assignments: false };
+                let mut session =
+                    Session { link, opened, schedule, has_assignments: false, next_step: opened };
                 self.serve(&mut session).await;
                 self.counters.connected.fetch_sub(session.has_assignments.into(), Ordering::SeqCst);
                 self.managers.lost(address);
@@ -83,11 +105,15 @@ impl SimulatedAgent {
             let due = session.next_heartbeat();
             tokio::select! {
                 biased;
+                () = sleep_until(due) => session.send_heartbeat()?,
                 message = session.link.rx.recv() => {
                     last_received = Instant::now();
                     self.handle(session, message?.message?)?;
                 }
-                () = sleep_until(due) => session.send_heartbeat()?,
+                () = sleep_until(session.next_step), if !self.goals.is_empty() => {
+                    self.advance(session)?;
+                }
+                () = self.failure.notified() => self.fail_a_task(session)?,
             }
         }
         None
@@ -117,32 +143,67 @@ impl SimulatedAgent {
     }
 
     fn assign(&mut self, session: &mut Session, assignments: v1::Assignments) -> Option<()> {
-        let counters = &self.counters;
-        let mut tasks = Vec::new();
         for task in assignments.tasks {
-            let state = TaskState::from_number(task.desired)?.min(TaskState::Shutdown);
-            // A slice would keep the whole message in memory.
-            let id = Bytes::copy_from_slice(&task.task);
-            if self.tasks.insert(id.clone(), state) == Some(state) {
-                continue;
+            let goal = TaskState::from_number(task.desired)?.min(TaskState::Shutdown);
+            let state = self.tasks.get(&task.task).copied().unwrap_or(TaskState::Assigned);
+            if state < goal && !state.is_terminal() {
+                // A slice would keep the whole message in memory.
+                self.goals.insert(Bytes::copy_from_slice(&task.task), goal);
+                self.counters.last_assignment.send_replace(Some(Instant::now()));
             }
-            match state {
-                TaskState::Shutdown => counters.stopped_tasks.fetch_add(1, Ordering::Relaxed),
-                _ => counters.started_tasks.fetch_add(1, Ordering::Relaxed),
-            };
-            tasks.push(report(id, state));
         }
         for id in assignments.removed {
             self.tasks.remove(&id);
+            self.goals.remove(&id);
         }
+
         if !assignments.more && !std::mem::replace(&mut session.has_assignments, true) {
-            counters.connected.fetch_add(1, Ordering::SeqCst);
-            counters.sessions.fetch_add(1, Ordering::SeqCst);
+            self.counters.connected.fetch_add(1, Ordering::SeqCst);
+            self.counters.sessions.fetch_add(1, Ordering::SeqCst);
         }
-        if tasks.is_empty() {
+        if self.goals.is_empty() { Some(()) } else { self.advance(session) }
+    }
+
+    /// Moves each task to its next state, and reports them together.
+    fn advance(&mut self, session: &mut Session) -> Option<()> {
+        let mut tasks = Vec::new();
+        for (id, goal) in std::mem::take(&mut self.goals) {
+            let state = self.tasks.entry(id.clone()).or_insert(TaskState::Assigned);
+            *state = match (self.startup, *state) {
+                (Startup::Instant, _) => goal,
+                _ if goal == TaskState::Shutdown => goal,
+                (_, TaskState::Assigned) => TaskState::Accepted,
+                (_, TaskState::Accepted) => TaskState::Preparing,
+                (_, TaskState::Preparing) => TaskState::Ready,
+                (_, TaskState::Ready) => TaskState::Starting,
+                _ => goal,
+            };
+            tasks.push(report(id.clone(), *state));
+
+            if *state < goal {
+                self.goals.insert(id, goal);
+            } else if goal == TaskState::Running {
+                self.counters.started_tasks.fetch_add(1, Ordering::Relaxed);
+                self.counters.last_start.send_replace(Some(Instant::now()));
+            } else if goal == TaskState::Shutdown {
+                self.counters.stopped_tasks.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+
+        session.next_step = Instant::now() + STEP_TIME;
+        session.send(Out::Report(v1::StatusReport { tasks, complete: false }))
+    }
+
+    fn fail_a_task(&mut self, session: &Session) -> Option<()> {
+        let running = self.tasks.iter_mut().filter(|(_, state)| **state == TaskState::Running);
+        let mut running: Vec<_> = running.collect();
+        if running.is_empty() {
             return Some(());
         }
-        counters.last_assignment.send_replace(Some(Instant::now()));
+
+        let (id, state) = running.swap_remove(self.ids.random_below(running.len() as u64) as usize);
+        *state = TaskState::Failed;
+        let tasks = vec![report(id.clone(), *state)];
         session.send(Out::Report(v1::StatusReport { tasks, complete: false }))
     }
 }

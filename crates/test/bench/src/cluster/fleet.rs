@@ -1,7 +1,7 @@
 //! Three real managers, and simulated agents that join them as real nodes do.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -10,19 +10,30 @@ use agent::{GrpcDialer, ManagerChoice};
 use anyhow::{Context, Result, ensure};
 use base::IdGenerator;
 use futures::{StreamExt as _, TryStreamExt as _};
-use integration::{Host, Lab, in_namespace};
+use integration::{Host, IMAGE, Lab, in_namespace};
 use pki::{JoinToken, NodeKey, NodeTls, PinnedConnector};
 use tokio::runtime::Runtime;
-use types::{DataPath, NodeDescription, Platform, Resources};
+use tokio::sync::Notify;
+use tokio::task::AbortHandle;
+use types::{DataPath, ImageName, NodeDescription, Platform, Resources};
 use wire::v1;
 use wire::v1::bootstrap_client::BootstrapClient;
 
-use super::agent::{FleetCounters, SimulatedAgent};
+use super::agent::{FleetCounters, SimulatedAgent, Startup};
+use super::overlay_echo::OverlayEcho;
 use crate::production::{cluster_of, leader_of};
 
 const CONCURRENT_JOINS: usize = 32;
 /// The limit for any step of the benchmark.
 const TIMEOUT: Duration = Duration::from_secs(600);
+/// The cluster has settled once the agents have been sent nothing for this long.
+const QUIET_TIME: Duration = Duration::from_secs(3);
+/// Each agent has its own data path address in this range, which is routed to the agents' host.
+const AGENT_SUBNET: &str = "10.254.64.0/18";
+const FIRST_AGENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 254, 64, 1);
+/// With a route to both of its addresses, an agent doesn't appear to be behind NAT.
+const LAB_SUBNET: &str = "10.254.0.0/16";
+pub(super) const MANAGERS: usize = 3;
 
 pub(super) struct Fleet {
     /// Runs the agents, on threads in the network namespace of a host without a daemon. It is
@@ -30,20 +41,48 @@ pub(super) struct Fleet {
     pub runtime: Runtime,
     pub counters: Arc<FleetCounters>,
     pub lab: Lab,
-    pub size: usize,
+    pub agents: Vec<AgentHandle>,
+    startup: Startup,
+}
+
+pub(super) struct AgentHandle {
+    task: AbortHandle,
+    failure: Arc<Notify>,
+}
+
+impl AgentHandle {
+    /// The agent stops responding, both to the managers and on its overlays.
+    pub(super) fn kill(&self) {
+        self.task.abort();
+    }
+
+    pub(super) fn fail_a_task(&self) {
+        self.failure.notify_one();
+    }
 }
 
 impl Fleet {
-    /// Starts the managers. They are drained, so that every task goes to a simulated agent.
-    pub(super) fn start() -> Result<Self> {
+    /// Starts the real nodes. The managers are drained, so that they run no tasks.
+    pub(super) fn start(real_workers: usize, startup: Startup) -> Result<Self> {
         shim::open_files::raise().context("cannot raise the limit on open files")?;
-        let mut lab = cluster_of(3, 0)?;
+        let mut lab = cluster_of(MANAGERS, real_workers)?;
         lab.add_client()?;
-        for host in lab.hosts() {
+        for host in &lab.hosts()[..MANAGERS] {
             host.shoal(&["node", "update", "--availability", "drain", host.name()])?.ok()?;
         }
+
+        let client = lab.client();
+        client.inside("ip", &["route", "add", "local", AGENT_SUBNET, "dev", "lo"])?.ok()?;
+        for host in lab.hosts() {
+            host.inside("ip", &["route", "add", AGENT_SUBNET, "via", client.address()])?.ok()?;
+        }
+
         let runtime = in_namespace(&lab.client().netns(), || Ok(Runtime::new()?))?;
-        Ok(Self { runtime, counters: Arc::default(), lab, size: 0 })
+        Ok(Self { runtime, counters: Arc::default(), lab, agents: Vec::new(), startup })
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.agents.len()
     }
 
     pub(super) fn leader(&self) -> Result<&Host> {
@@ -55,22 +94,41 @@ impl Fleet {
         Ok(Enrolment {
             token: leader.run("swarm join-token -q worker")?.trim().parse()?,
             leader: format!("{}:2377", leader.address()),
-            address: self.lab.client().address().parse()?,
+            startup: self.startup,
             counters: Arc::clone(&self.counters),
         })
     }
 
     /// Joins `count` more agents, and waits until all are connected.
     pub(super) fn add_agents(&mut self, enrolment: Enrolment, count: usize) -> Result<()> {
-        let numbers = futures::stream::iter(self.size..self.size + count).map(Ok);
+        let numbers = futures::stream::iter(self.size()..self.size() + count);
         let joining = async move {
-            numbers.try_for_each_concurrent(CONCURRENT_JOINS, |it| enrolment.join(it)).await
+            numbers
+                .map(|it| enrolment.join(it))
+                .buffer_unordered(CONCURRENT_JOINS)
+                .try_collect()
+                .await
         };
-        self.runtime.block_on(self.runtime.spawn(joining))??;
-        self.size += count;
+        let joined: Vec<AgentHandle> = self.runtime.block_on(self.runtime.spawn(joining))??;
+        self.agents.extend(joined);
         self.wait_until("all agents to connect", |it| {
-            it.connected.load(Ordering::SeqCst) == self.size
+            it.connected.load(Ordering::SeqCst) == self.size()
         })
+    }
+
+    /// Waits until the leader has nothing more to send. Returns when its last update arrived.
+    pub(super) fn wait_until_quiet(&self) -> Result<Instant> {
+        let updates = || self.counters.updates.load(Ordering::Relaxed);
+        let started = Instant::now();
+        let mut last = (updates(), started);
+        while last.1.elapsed() < QUIET_TIME {
+            ensure!(started.elapsed() < TIMEOUT, "the agents keep getting updates");
+            std::thread::sleep(Duration::from_millis(50));
+            if updates() != last.0 {
+                last = (updates(), Instant::now());
+            }
+        }
+        Ok(last.1)
     }
 
     pub(super) fn wait_until(
@@ -96,13 +154,12 @@ impl Fleet {
 pub(super) struct Enrolment {
     token: JoinToken,
     leader: String,
-    /// The address of the host that all agents share.
-    address: IpAddr,
+    startup: Startup,
     counters: Arc<FleetCounters>,
 }
 
 impl Enrolment {
-    async fn join(&self, number: usize) -> Result<()> {
+    async fn join(&self, number: usize) -> Result<AgentHandle> {
         let hostname = format!("simulated-{number}");
         let key = NodeKey::generate()?;
         let pinned = PinnedConnector::new(self.token.digest)?;
@@ -114,31 +171,45 @@ impl Enrolment {
         };
         let mut client = BootstrapClient::new(pki::channel(&self.leader, pinned.connector())?);
         let issued = client.issue(request).await.context("cannot join an agent")?.into_inner();
+
+        let address = Ipv4Addr::from(u32::from(FIRST_AGENT_ADDRESS) + u32::try_from(number)?);
+        let echo = OverlayEcho::bind(address).await?;
+        let failure = Arc::new(Notify::new());
         let agent = SimulatedAgent {
             dialer: GrpcDialer::new(NodeTls::new(&key, &issued.certificate, &pinned.root_pem()?)?),
             managers: ManagerChoice::new(issued.managers),
             ids: IdGenerator::new(number as u128),
-            description: self.description(hostname),
+            description: description(hostname, address)?,
             counters: Arc::clone(&self.counters),
+            startup: self.startup,
             tasks: BTreeMap::new(),
+            goals: BTreeMap::new(),
+            failure: Arc::clone(&failure),
         };
-        tokio::spawn(agent.run());
-        Ok(())
+        let task = tokio::spawn(futures::future::join(agent.run(), echo.run()));
+        Ok(AgentHandle { task: task.abort_handle(), failure })
     }
+}
 
-    fn description(&self, hostname: String) -> NodeDescription {
-        let architecture = std::env::consts::ARCH.into();
-        NodeDescription {
-            hostname,
-            platform: Platform { architecture, os: "linux".into(), ..Platform::default() },
-            resources: Resources {
-                cpu_nanos: 64_000_000_000,
-                memory_bytes: 256 << 30,
-                ..Resources::default()
-            },
-            data_path: DataPath { address: Some(self.address), mtu: 1_500, ..DataPath::default() },
-            format_level: types::limits::FORMAT_LEVEL,
-            ..NodeDescription::default()
-        }
-    }
+fn description(hostname: String, address: Ipv4Addr) -> Result<NodeDescription> {
+    let architecture = std::env::consts::ARCH.into();
+    Ok(NodeDescription {
+        hostname,
+        platform: Platform { architecture, os: "linux".into(), ..Platform::default() },
+        resources: Resources {
+            cpu_nanos: 64_000_000_000,
+            memory_bytes: 256 << 30,
+            ..Resources::default()
+        },
+        data_path: DataPath {
+            address: Some(address.into()),
+            mtu: 1_500,
+            routes: vec![LAB_SUBNET.parse()?],
+            ..DataPath::default()
+        },
+        // The scheduler would otherwise prefer the real worker, which has the image.
+        images: vec![ImageName::parse(IMAGE)?.to_string()],
+        format_level: types::limits::FORMAT_LEVEL,
+        ..NodeDescription::default()
+    })
 }
