@@ -395,6 +395,7 @@ where
             format_level: types::limits::FORMAT_LEVEL,
             answers_calls: true,
             declines_web: self.declines_web,
+            reads_shared_parts: true,
             incarnation: self.stored.incarnation,
         };
         self.send(Out::Hello(hello));

@@ -19,6 +19,7 @@ impl From<&NetworkMapUpdate> for v1::NetworkMap {
             index: update.index,
             full: update.full,
             more: false,
+            shared: Vec::new(),
             web: super::web::changes_to_wire(&update.web),
             far: update.far.as_ref().map(Into::into),
             own: update.own.as_ref().map(Into::into),
@@ -45,7 +46,12 @@ impl From<&NetworkMapUpdate> for v1::NetworkMap {
 impl TryFrom<v1::NetworkMap> for NetworkMapUpdate {
     type Error = Fault;
 
-    fn try_from(update: v1::NetworkMap) -> Result<Self, Fault> {
+    fn try_from(mut update: v1::NetworkMap) -> Result<Self, Fault> {
+        for parts in std::mem::take(&mut update.shared) {
+            prost::Message::merge(&mut update, parts)
+                .map_err(|error| Fault::invalid("network_map.shared", error.to_string()))?;
+        }
+
         let network = |bytes: &Bytes| id(bytes, "network_map.removed_networks");
         Ok(Self {
             full: update.full,

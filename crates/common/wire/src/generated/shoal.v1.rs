@@ -5208,6 +5208,10 @@ pub struct NetworkMap {
     /// set if it has changed
     #[prost(message, optional, tag = "15")]
     pub far: ::core::option::Option<FarMap>,
+    /// More parts of this update. Each item is an encoded `NetworkMap`, which the leader encodes once
+    /// for all the nodes that need it. Only sent after `Hello.reads_shared_parts`.
+    #[prost(bytes = "bytes", repeated, tag = "16")]
+    pub shared: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// The tunnel between sites. Without peers, the node has none.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5565,6 +5569,9 @@ pub struct Hello {
     /// The node's proxy is turned off, so it needs no routes or keys.
     #[prost(bool, tag = "8")]
     pub declines_web: bool,
+    /// The node reads `NetworkMap.shared`.
+    #[prost(bool, tag = "9")]
+    pub reads_shared_parts: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Heartbeat {
