@@ -1,14 +1,16 @@
 //! Checks a request against the names, ports and secrets that the cluster has.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use state::Snapshot;
 use types::web::{
     CertificateSource, HTTP, HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS, HTTP_PORT, HTTP_PREVIEW,
     HTTP_PRIORITY, HTTPS_PORT, LEVEL_5_LABELS, LabelDialect, WebSpec, host_matches,
 };
-use types::{ErrorCode, Fault, PortProtocol, ServiceId, ServiceSpec, limits};
+use types::{ErrorCode, Fault, PortProtocol, Service, ServiceId, ServiceSpec, limits};
 
+use crate::neighbors::services_around;
 use crate::plan::{Owner, has_labels};
 use crate::{WebPlan, WebProblem};
 
@@ -21,6 +23,16 @@ pub fn check_service(
     view: &Snapshot,
     id: Option<ServiceId>,
     spec: &ServiceSpec,
+) -> Result<WebSpec, Fault> {
+    check_among(view, id, spec, || services_around(view, id, spec))
+}
+
+/// `services` returns the services whose routes are taken into account.
+pub(crate) fn check_among<'a>(
+    view: &'a Snapshot,
+    id: Option<ServiceId>,
+    spec: &ServiceSpec,
+    services: impl FnOnce() -> Vec<&'a Arc<Service>>,
 ) -> Result<WebSpec, Fault> {
     let dialect = view.label_dialect();
     if dialect == LabelDialect::None && spec.labels.contains_key(HTTP) {
@@ -35,7 +47,9 @@ pub fn check_service(
     if !had_labels && !has_labels(spec) && proxy_ports(spec).next().is_none() {
         return Ok(web);
     }
-    let plan = WebPlan::new(view);
+
+    let services = services();
+    let plan = WebPlan::among(view, services.clone(), None);
     let is_other = |service: Option<ServiceId>| service.is_none() || service != id;
     let others = plan.listed_routes().filter(|it| is_other(it.service)).count();
     let known = id.and_then(|id| view.service(id));
@@ -81,7 +95,12 @@ pub fn check_service(
     }
 
     let changed = Owner { id: id.unwrap_or(ServiceId::MAX), spec };
-    add_consequences(view, &plan, changed, &mut web.warnings);
+    add_consequences(
+        &plan,
+        WebPlan::among(view, services, Some(changed)),
+        changed.id,
+        &mut web.warnings,
+    );
     if !web.routes.is_empty() {
         web.warnings.extend(proxy_warnings(view, id, spec));
     }
@@ -125,14 +144,14 @@ fn check_conflicts(
 
 /// Adds the problems that the service will have, and those that it will cause for others.
 fn add_consequences(
-    view: &Snapshot,
-    plan: &WebPlan,
-    changed: Owner<'_>,
+    before: &WebPlan,
+    after: WebPlan,
+    changed: ServiceId,
     warnings: &mut Vec<String>,
 ) {
-    for (id, problems) in WebPlan::with_change(view, Some(changed)).problems {
+    for (id, problems) in after.problems {
         for problem in problems.into_iter().filter(|it| it.code != WebProblem::CERTIFICATE) {
-            let is_relevant = id == changed.id || !plan.problems(id).contains(&problem);
+            let is_relevant = id == changed || !before.problems(id).contains(&problem);
             if is_relevant && !warnings.contains(&problem.message) {
                 warnings.push(problem.message);
             }

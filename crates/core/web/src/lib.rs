@@ -13,6 +13,7 @@ mod delivery;
 pub mod follow_tag;
 mod identity_headers;
 mod keys;
+mod neighbors;
 mod parts;
 mod plan;
 mod port_holders;

@@ -1,6 +1,7 @@
 //! Derives the cluster's routes and wanted certificates from its services.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use base::Timestamp;
 use state::Snapshot;
@@ -8,7 +9,7 @@ use types::web::{
     ANY_HOST, CertificateSource, EntryPoints, LabelDialect, ProxyRoute, RouteAction, RouteTarget,
     WebRoute, WebSettings, WebSpec, is_private_name,
 };
-use types::{ClusterSpec, Fault, IssuedPair, ServiceId, ServiceSpec, limits};
+use types::{ClusterSpec, Fault, IssuedPair, Service, ServiceId, ServiceSpec, limits};
 
 use crate::catalog::Catalog;
 use crate::certificates::WantedCertificate;
@@ -65,7 +66,7 @@ impl WebPlan {
     /// The API rejects conflicting names. If there is a conflict anyway, the older service wins.
     #[must_use]
     pub fn new(view: &Snapshot) -> Self {
-        Self::with_change(view, None)
+        Self::among(view, labeled_services(view), None)
     }
 
     /// Returns the plan that the cluster would have with other settings.
@@ -74,9 +75,13 @@ impl WebPlan {
         Self::derive(view, spec.label_dialect(view.format_level()), &spec.web_settings(), None)
     }
 
-    /// Returns the plan that would result from creating or updating a service.
-    pub(crate) fn with_change(view: &Snapshot, change: Option<Owner<'_>>) -> Self {
-        Self::derive(view, view.label_dialect(), &view.web_settings(), change)
+    /// Returns the plan for only these services, after creating or updating one.
+    pub(crate) fn among(
+        view: &Snapshot,
+        services: Vec<&Arc<Service>>,
+        change: Option<Owner<'_>>,
+    ) -> Self {
+        Self::derive_among(view, services, view.label_dialect(), &view.web_settings(), change)
     }
 
     pub(crate) fn derive(
@@ -85,8 +90,17 @@ impl WebPlan {
         settings: &WebSettings,
         change: Option<Owner<'_>>,
     ) -> Self {
+        Self::derive_among(view, labeled_services(view), dialect, settings, change)
+    }
+
+    fn derive_among(
+        view: &Snapshot,
+        mut services: Vec<&Arc<Service>>,
+        dialect: LabelDialect,
+        settings: &WebSettings,
+        change: Option<Owner<'_>>,
+    ) -> Self {
         let api_name = settings.api_name.clone().filter(|_| dialect != LabelDialect::None);
-        let mut services: Vec<_> = view.services().filter(|it| has_labels(&it.spec)).collect();
         services.retain(|service| change.is_none_or(|changed| changed.id != service.id));
         services.sort_by_key(|service| (service.meta.created, service.id));
 
@@ -272,6 +286,13 @@ fn automatic(host: &str) -> WantedCertificate {
 
 /// A quick test that spares most services the parsers.
 pub(crate) fn has_labels(spec: &ServiceSpec) -> bool {
-    let is_traefik = |key: &str| key.get(..8).is_some_and(|it| it.eq_ignore_ascii_case("traefik."));
-    spec.labels.keys().any(|key| key.starts_with("shoal.http") || is_traefik(key))
+    spec.labels.keys().any(|key| key.starts_with("shoal.http") || is_traefik_label(key))
+}
+
+pub(crate) fn is_traefik_label(key: &str) -> bool {
+    key.get(..8).is_some_and(|it| it.eq_ignore_ascii_case("traefik."))
+}
+
+pub(crate) fn labeled_services(view: &Snapshot) -> Vec<&Arc<Service>> {
+    view.services().filter(|it| has_labels(&it.spec)).collect()
 }

@@ -1,6 +1,7 @@
 //! Tests how the labels of several services and Traefik's file become routes.
 
 mod migration;
+mod neighbors;
 mod sharing;
 
 use std::cmp::Reverse;
