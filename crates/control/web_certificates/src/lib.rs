@@ -18,7 +18,7 @@ use std::time::Duration;
 use base::Timestamp;
 use manager::ClusterApi;
 use state::{Change, ChangeAuthor, Snapshot, StoredObject};
-use tokio::task::{Id, JoinSet};
+use tokio::task::{Id, JoinError, JoinSet};
 use types::{Fault, RecordKind};
 use web::certificates::WantedCertificate;
 use web::{KeyPolicy, WebPlan, WebWatch};
@@ -31,6 +31,8 @@ use crate::renewal_info::RenewalChecks;
 const ORDERS_AT_ONCE: usize = 4;
 /// The wall clock may jump, so no wait relies on it for longer.
 const WAIT_MAX: Duration = Duration::from_secs(3_600);
+/// Each round derives the whole plan, so a cluster with many routes handles its changes in batches.
+const PAUSE_PER_ROUTE: Duration = Duration::from_micros(250);
 const STORE_RETRY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
@@ -74,9 +76,14 @@ async fn lead(issuer: Issuer) {
     let mut port = PortWatch::default();
     let mut checks = RenewalChecks::default();
     loop {
+        while let Some(ended) = tasks.try_join_next_with_id() {
+            forget_task(&mut busy, ended);
+        }
+
         let view = cluster.snapshot();
         let now = cluster.now();
         let plan = WebPlan::new(&view);
+        let pause = PAUSE_PER_ROUTE * u32::try_from(plan.routes.len()).unwrap_or(u32::MAX);
         let watch = WebWatch::new(&view);
         let settings = view.web_settings();
         let mut next = remove_unused(cluster, &view, &plan).await;
@@ -102,6 +109,8 @@ async fn lead(issuer: Issuer) {
             }
         }
         drop(view);
+        tokio::time::sleep(pause).await;
+
         let wait = next.map(|at| at.since(now).as_duration().clamp(STORE_RETRY, WAIT_MAX));
         let affected = async {
             loop {
@@ -114,16 +123,18 @@ async fn lead(issuer: Issuer) {
         };
         tokio::select! {
             biased;
-            Some(ended) = tasks.join_next_with_id() => {
-                let id = ended.map_or_else(|error| error.id(), |(id, ())| id);
-                busy.retain(|_, task| task.0 != id);
-            }
+            Some(ended) = tasks.join_next_with_id() => forget_task(&mut busy, ended),
             () = affected => {}
             () = port.changed(cluster) => {}
             () = checks.finished() => {}
             () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
         }
     }
+}
+
+fn forget_task(busy: &mut BTreeMap<String, (Id, bool)>, ended: Result<(Id, ()), JoinError>) {
+    let id = ended.map_or_else(|error| error.id(), |(id, ())| id);
+    busy.retain(|_, task| task.0 != id);
 }
 
 /// Makes one attempt, and repeats it after a panic for as long as the certificate is wanted.
