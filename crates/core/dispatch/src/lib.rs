@@ -39,7 +39,7 @@ pub use network_check::{
     NodeCheckResult, PathVerdict, data_path_address, diagnose_paths, is_down, members,
     path_condition, paths_on,
 };
-pub use network_map::{NetworkMap, SentNetworkMap, TemplateExpander};
+pub use network_map::{NetworkMap, SentNetworkMap, SharedKey, TemplateExpander};
 pub use orphans::OrphanDecider;
 pub use reachability::ReachabilityProblems;
 pub use secrets::{SecretChanges, SentSecrets, secrets_to_fetch, secrets_to_try};

@@ -10,21 +10,20 @@ mod hostnames;
 mod journal;
 mod parts;
 mod site_table;
+mod updates;
 mod web_table;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use state::{Snapshot, StateEvent, StoredObject};
-use types::{
-    LocalNodePart, NetworkId, NetworkMapUpdate, NodeId, PeerPart, ServiceId, ServicePart, TaskId,
-};
-use web::WebAudience;
+use types::{NetworkId, NodeId, PeerPart, ServiceId, ServicePart, TaskId};
 
 use self::hostnames::Hostnames;
 pub use self::hostnames::TemplateExpander;
 use self::journal::Journal;
-use self::site_table::{SentSites, SiteTable};
-use self::web_table::{WebParts, WebTable};
+use self::site_table::SiteTable;
+pub use self::updates::{SentNetworkMap, SharedKey};
+use self::web_table::WebTable;
 
 /// An object for which this step fails keeps the parts that it has.
 const STEP: &str = "network-map";
@@ -63,28 +62,6 @@ pub struct NetworkMap {
     sites: SiteTable,
     /// Which labels were read when the services' parts were built.
     dialect: types::web::LabelDialect,
-}
-
-/// Parts of the network map that one session was sent.
-#[derive(Debug, Default)]
-pub struct SentNetworkMap {
-    any: bool,
-    /// It was sent the sparse view of the ingress network.
-    is_sparse: bool,
-    own: Option<LocalNodePart>,
-    /// The last change that was sent for each network.
-    networks: BTreeMap<NetworkId, u64>,
-    web: WebParts,
-    sites: SentSites,
-    /// The node has turned its proxy off.
-    pub declines_web: bool,
-}
-
-impl SentNetworkMap {
-    /// Makes the next update a full one.
-    pub fn reset(&mut self) {
-        *self = Self { declines_web: self.declines_web, ..Self::default() };
-    }
 }
 
 impl NetworkMap {
@@ -222,86 +199,6 @@ impl NetworkMap {
             return;
         }
         self.refresh_endpoints_on(view, node);
-    }
-
-    /// Returns the network map update that a session must be sent now, and counts it as sent;
-    /// `None` if there is nothing to send.
-    pub fn update(
-        &self,
-        view: &Snapshot,
-        node: NodeId,
-        received: &mut SentNetworkMap,
-    ) -> Option<NetworkMapUpdate> {
-        // Until its first report is stored, a node has no site, and would send to all in the clear.
-        let status = view.node(node).map(|node| &node.status);
-        if status.is_some_and(|it| it.address.is_empty() && it.state == types::NodeState::Unknown) {
-            return None;
-        }
-        // A full update without the routes would remove them from the node's proxy.
-        if self.web.is_missing {
-            return None;
-        }
-
-        let none = BTreeSet::new();
-        let wanted = self.memberships.get(&node).unwrap_or(&none);
-        let missed = |(id, reported): (&NetworkId, &u64)| {
-            self.journals.get(id).is_some_and(|journal| *reported < journal.floor())
-        };
-        let is_sparse = self.ingress_journal().is_some_and(|journal| journal.is_sparse_for(node));
-        // A node ignores the networks that it gets before its number.
-        let is_newly_numbered =
-            received.own.is_none() && view.node(node).is_some_and(|it| it.number != 0);
-        if !received.any
-            || is_newly_numbered
-            || received.is_sparse != is_sparse
-            || received.networks.iter().any(missed)
-        {
-            received.reset();
-            received.any = true;
-            received.is_sparse = is_sparse;
-            let mut update = NetworkMapUpdate { full: true, ..NetworkMapUpdate::default() };
-            self.gather(view, node, wanted, received, &mut update);
-            return Some(update);
-        }
-        let mut update = NetworkMapUpdate::default();
-        let left: Vec<NetworkId> =
-            received.networks.keys().filter(|id| !wanted.contains(id)).copied().collect();
-        for id in left {
-            received.networks.remove(&id);
-            update.removed_networks.push(id);
-        }
-        self.gather(view, node, wanted, received, &mut update);
-        (!update.is_empty()).then_some(update)
-    }
-
-    fn gather(
-        &self,
-        view: &Snapshot,
-        node: NodeId,
-        wanted: &BTreeSet<NetworkId>,
-        received: &mut SentNetworkMap,
-        update: &mut NetworkMapUpdate,
-    ) {
-        update.index = self.index;
-        let serving = view.node(node).filter(|_| !received.declines_web);
-        let audience = serving.map_or(WebAudience::Others, |node| WebAudience::of(node));
-        update.web = self.web.changes_since(audience, &mut received.web);
-        update.far = self.sites.changes_since(node, &mut received.sites);
-        let own = parts::local_node(view, node, self.sites.placed_address(node));
-        if own != received.own {
-            received.own.clone_from(&own);
-            update.own = own;
-        }
-        for id in wanted {
-            let Some(journal) = self.journals.get(id) else { continue };
-            let reported = received.networks.insert(*id, self.sequence);
-            journal.append_changes(view, node, reported, update);
-        }
-
-        // Nobody looks up names on the ingress network.
-        for part in update.endpoints.iter_mut().filter(|part| Some(part.network) != self.ingress) {
-            self.hostnames.add_to(part);
-        }
     }
 
     fn refresh_network(&mut self, view: &Snapshot, id: NetworkId) {

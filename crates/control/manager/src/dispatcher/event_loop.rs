@@ -356,6 +356,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             session.format_level = hello.format_level;
             self.published.set_session(node, session.number, hello.format_level);
             session.answers_calls = hello.answers_calls;
+            session.reads_shared_parts = hello.reads_shared_parts;
             session.sent_network_map.declines_web = hello.declines_web;
             self.handle.add_floating_node(node, hello.declines_web);
         }

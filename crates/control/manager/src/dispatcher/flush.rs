@@ -10,18 +10,25 @@ use state::{Change, ChangeSet, Proposal, Snapshot, StoredObject};
 use types::TaskState;
 
 use super::event_loop::{Dispatcher, dispatch_change_set};
+use super::networks::Outdated;
 use super::session::Inventory;
+use super::shared_parts::SharedParts;
 use crate::options::{CHANGE_SETS_PER_PROPOSAL_MAX, FLUSH_PAUSE_MAX, NODES_PER_PAUSE_MS};
 use crate::proposals::{dry_run, propose_in_parts};
 
 /// Without this delay, an update that keeps panicking would make the loop spin.
 const RESEND_DELAY: Millis = Millis::from_secs(1);
+/// A quiet cluster skips this much of its pauses. One new task takes two flushes to all of its
+/// network's nodes: one for its address, and one when it runs.
+const PAUSE_CREDIT: Millis = Millis(400);
 
 /// When the next flush is due.
 #[derive(Debug, Default)]
 pub(super) struct FlushTimer {
     is_requested: bool,
     not_before: Millis,
+    /// When all pauses so far would have ended, had none been skipped.
+    rested_at: Millis,
     /// Set while a node has to be sent everything again.
     resend_at: Option<Millis>,
 }
@@ -29,6 +36,14 @@ pub(super) struct FlushTimer {
 impl FlushTimer {
     pub(super) fn due_at(&self) -> Option<Millis> {
         self.is_requested.then_some(self.not_before).or(self.resend_at)
+    }
+
+    /// Delays the next flush by `pause`, less any credit from quiet times, and at least by `least`.
+    fn pause(&mut self, now: Millis, pause: Millis, least: Millis) {
+        let start = self.rested_at.0.clamp(now.0, now.0 + PAUSE_CREDIT.0);
+        self.rested_at = Millis(start + pause.0);
+        self.not_before =
+            Millis(self.rested_at.0.saturating_sub(PAUSE_CREDIT.0).max(now.0 + least.0));
     }
 
     /// Shortens the pause, so that it ends at `latest` or earlier.
@@ -55,23 +70,27 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         // Don't pause while reports are still queued.
         let reached = if self.batch.has_reports() { 0 } else { reached as u64 };
         let pause = Millis(reached / NODES_PER_PAUSE_MS).min(FLUSH_PAUSE_MAX);
-        let pause = pause.max(self.timing.coalesce_period);
-        self.flush.not_before = Millis(self.clock.monotonic().0 + pause.0);
+        self.flush.pause(self.clock.monotonic(), pause, self.timing.coalesce_period);
     }
 
     /// Sends networks first, since tasks refer to them. Returns how many nodes were sent anything.
     fn flush_sessions(&mut self) -> usize {
         self.refresh_suspects();
         self.release_drained_tasks();
+        let others = std::mem::take(&mut self.dirty);
         let mut dirty = self.networks.take_dirty();
-        dirty.append(&mut self.dirty);
+        dirty.extend(&others);
+
+        let mut shared = SharedParts::default();
         let now = self.clock.monotonic();
         let mut reached = 0;
         for node in dirty {
             self.wake_if_needed(node);
             let Some(session) = self.sessions.get_mut(&node) else { continue };
             let before = session.sent_messages;
-            let keeps_up = self.networks.send_updates(node, session, now);
+            let outdated =
+                if others.contains(&node) { Outdated::Anything } else { Outdated::Networks };
+            let keeps_up = self.networks.send_updates(node, session, outdated, &mut shared, now);
             reached += usize::from(session.sent_messages > before);
             if std::mem::take(&mut session.must_resend) {
                 self.dirty.insert(node);

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use dispatch::{AssignmentChanges, SecretChanges};
 use prost::Message;
 use state::{Snapshot, StoredObject};
@@ -32,11 +33,12 @@ struct MessageList<M> {
     head: M,
     /// Bytes of the last message.
     bytes: usize,
+    bytes_max: usize,
 }
 
 impl<M: Message + Clone> MessageList<M> {
     fn new(head: M, first: M) -> Self {
-        Self { bytes: first.encoded_len(), messages: vec![first], head }
+        Self { bytes: first.encoded_len(), messages: vec![first], head, bytes_max: PART_BYTES_MAX }
     }
 
     /// An oversized part gets a message to itself.
@@ -52,7 +54,7 @@ impl<M: Message + Clone> MessageList<M> {
     }
 
     fn with_room(&mut self, bytes: usize) -> &mut M {
-        if self.bytes + bytes > PART_BYTES_MAX {
+        if self.bytes + bytes > self.bytes_max {
             self.messages.push(self.head.clone());
             self.bytes = 0;
         }
@@ -71,6 +73,10 @@ impl<M: Message + Clone> MessageList<M> {
 
 /// Bytes in front of each part of a message: its field and its length.
 const FIELD_BYTES: usize = 6;
+/// A session's buffer keeps the size of its largest message, and all nodes get large network maps
+/// at the same time. These are therefore split into this many messages, which fit the queue.
+const MAP_MESSAGES: usize = 32;
+const MAP_MESSAGE_BYTES_MIN: usize = 64 * 1024;
 
 /// Builds the messages for these assignment changes. A task follows the revision that it runs.
 ///
@@ -276,10 +282,22 @@ pub(crate) fn images(
     (message.full || !message.changed.is_empty() || !message.removed.is_empty()).then_some(message)
 }
 
-/// An update of the network map, in as many messages as it takes.
-pub(crate) fn network_map(view: &Snapshot, update: NetworkMapUpdate) -> Vec<NetworkMap> {
+/// An update of the network map and its shared parts, in as many messages as it takes.
+pub(crate) fn network_map(
+    view: &Snapshot,
+    update: &NetworkMapUpdate,
+    shared: Vec<Bytes>,
+) -> Vec<NetworkMap> {
     let epoch = view.cluster().map_or(0, |cluster| cluster.epoch);
-    let whole = NetworkMap { epoch, ..(&update).into() };
+    let whole = NetworkMap { epoch, shared, ..update.into() };
+    let bytes = (whole.encoded_len() / MAP_MESSAGES).clamp(MAP_MESSAGE_BYTES_MIN, PART_BYTES_MAX);
+
+    let mut messages = split_network_map(whole, bytes);
+    messages.iter_mut().rev().skip(1).for_each(|message| message.more = true);
+    messages
+}
+
+pub(crate) fn split_network_map(whole: NetworkMap, bytes_max: usize) -> Vec<NetworkMap> {
     let head = NetworkMap { epoch: whole.epoch, index: whole.index, ..NetworkMap::default() };
     let first = NetworkMap {
         full: whole.full,
@@ -289,7 +307,7 @@ pub(crate) fn network_map(view: &Snapshot, update: NetworkMapUpdate) -> Vec<Netw
         removed_networks: whole.removed_networks,
         ..head.clone()
     };
-    let mut filled = MessageList::new(head, first);
+    let mut filled = MessageList { bytes_max, ..MessageList::new(head, first) };
     filled.push_all(whole.removed_peers, |to| &mut to.removed_peers);
     filled.push_all(whole.removed_services, |to| &mut to.removed_services);
     filled.push_all(whole.removed_endpoints, |to| &mut to.removed_endpoints);
@@ -297,7 +315,8 @@ pub(crate) fn network_map(view: &Snapshot, update: NetworkMapUpdate) -> Vec<Netw
     filled.push_all(whole.services, |to| &mut to.services);
     filled.push_all(whole.endpoints, |to| &mut to.endpoints);
     filled.push_all(whole.web, |to| &mut to.web);
-    filled.finish(|message| &mut message.more)
+    filled.push_all(whole.shared, |to| &mut to.shared);
+    filled.messages
 }
 
 /// Returns the settings that the node itself should know and follow, such as its role, the

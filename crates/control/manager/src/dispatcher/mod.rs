@@ -23,6 +23,7 @@ mod secret_values;
 mod session;
 mod session_info;
 mod session_reader;
+mod shared_parts;
 mod subscriptions;
 mod suspicion;
 mod templates;

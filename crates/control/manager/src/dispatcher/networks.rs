@@ -15,12 +15,20 @@ use wire::v1;
 
 use super::event_loop::{Dispatcher, dispatch_change_set};
 use super::session::Session;
+use super::shared_parts::SharedParts;
 use super::suspicion::SuspicionTracker;
 
 type Sessions = BTreeMap<NodeId, Session>;
 
 /// How long a busy leader may hold back the news that a node is silent.
 const SUSPICION_DELAY_MAX: Millis = Millis(100);
+
+/// What may have changed for a node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outdated {
+    Networks,
+    Anything,
+}
 
 /// The network map, and the stops that wait for nodes to apply it.
 #[derive(Default)]
@@ -68,6 +76,8 @@ impl NetworkSync {
         &mut self,
         node: NodeId,
         session: &mut Session,
+        outdated: Outdated,
+        shared: &mut SharedParts,
         now: Millis,
     ) -> bool {
         let network_map = &self.network_map;
@@ -78,8 +88,8 @@ impl NetworkSync {
         };
 
         let keeps_up = self.view.isolate("node-updates", node, || {
-            session.update_network_map(&self.view, node, network_map, now)
-                && session.update(&self.view, node, holds)
+            session.update_network_map(&self.view, node, network_map, shared, now)
+                && (outdated == Outdated::Networks || session.update(&self.view, node, holds))
         });
         if keeps_up.is_none() {
             session.forget_sent();

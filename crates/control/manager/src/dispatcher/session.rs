@@ -14,6 +14,7 @@ use wire::v1::{Directive, ManagerMessage, manager_message::Message as Out};
 
 use super::messages;
 use super::secret_values::WaitingTasks;
+use super::shared_parts::SharedParts;
 
 /// Progress in learning which tasks the node has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +43,7 @@ pub(crate) struct Session {
     pub sent_messages: u64,
     /// The node opens connections on request.
     pub answers_calls: bool,
+    pub reads_shared_parts: bool,
     pub inventory: Inventory,
     /// It has reported unknown tasks after a restore, and that is not stored yet.
     pub is_unsettled: bool,
@@ -84,6 +86,7 @@ impl Session {
             heartbeat_period: Millis::ZERO,
             sent_messages: 0,
             answers_calls: false,
+            reads_shared_parts: false,
             inventory: Inventory::Awaited,
             is_unsettled: false,
             sent_volumes: None,
@@ -177,22 +180,33 @@ impl Session {
 
     /// Sends network map changes. Returns `false` if the node doesn't keep up.
     #[must_use]
-    pub(crate) fn update_network_map(
+    pub(super) fn update_network_map(
         &mut self,
         view: &Snapshot,
         node: NodeId,
         network_map: &NetworkMap,
+        shared: &mut SharedParts,
         now: Millis,
     ) -> bool {
         if !self.has_hello {
             return true;
         }
-        let Some(update) = network_map.update(view, node, &mut self.sent_network_map) else {
+
+        let sent = &mut self.sent_network_map;
+        let mut pieces = Vec::new();
+        let update = match self.reads_shared_parts {
+            true => network_map.update_sharing(view, node, sent, &mut |key, derive| {
+                pieces.extend(shared.pieces_for(node, key, derive));
+            }),
+            false => network_map.update(view, node, sent),
+        };
+        let Some(update) = update.filter(|it| !it.is_empty() || !pieces.is_empty()) else {
             return true;
         };
+
         self.last_sent_index = update.index;
         self.pending_update.get_or_insert((update.index, now));
-        let messages = messages::network_map(view, update);
+        let messages = messages::network_map(view, &update, pieces);
         messages.into_iter().all(|message| self.send(Out::NetworkMap(message)))
     }
 

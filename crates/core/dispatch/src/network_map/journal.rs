@@ -69,6 +69,14 @@ impl ServingCounts {
     }
 }
 
+/// The node that changes are listed for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Receiver {
+    /// `None` stands for any node that isn't suspected.
+    pub(crate) node: Option<NodeId>,
+    pub(crate) is_sparse: bool,
+}
+
 /// The journal of one network.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
@@ -107,6 +115,10 @@ impl Journal {
 
     fn is_ingress(&self) -> bool {
         self.network.as_ref().is_some_and(|kept| kept.part.ingress)
+    }
+
+    pub(crate) fn is_per_node(&self) -> bool {
+        self.network.as_ref().is_some_and(|kept| kept.part.driver.is_per_node())
     }
 
     /// `true` if the node knows only the peers with tasks, and only they know it.
@@ -274,9 +286,9 @@ impl Journal {
 
     /// `true` if `node` may open connections to a task. It always may to its own tasks: if it is
     /// suspected, the problem lies between it and this manager.
-    fn serves(&self, entry: &EndpointEntry, node: NodeId) -> bool {
+    fn serves(&self, entry: &EndpointEntry, node: Option<NodeId>) -> bool {
         let counts = self.counts.get(&entry.service).copied().unwrap_or_default();
-        entry.running && (!entry.suspected || entry.node == node || counts.all_suspected())
+        entry.running && (!entry.suspected || Some(entry.node) == node || counts.all_suspected())
     }
 
     fn log(&mut self, key: PartKey, before: Option<u64>, at: u64) {
@@ -319,21 +331,20 @@ impl Journal {
     pub(crate) fn append_changes(
         &self,
         view: &Snapshot,
-        node: NodeId,
+        Receiver { node, is_sparse }: Receiver,
         reported: Option<u64>,
         update: &mut NetworkMapUpdate,
     ) {
         let Some(network) = &self.network else { return };
         let id = network.part.id;
         let from = reported.map_or(0, |reported| reported + 1);
-        let is_sparse = self.is_sparse_for(node);
         // For a per-node network, a node only needs its own external endpoints.
         let concerns = |key: &PartKey| match key {
             _ if !network.part.driver.is_per_node() => true,
             PartKey::Network => true,
             PartKey::Peer(_) | PartKey::Service(_) => false,
             PartKey::Endpoint(task) => match self.endpoints.get(task) {
-                Some(kept) => kept.part.service.is_none() && kept.part.node == node,
+                Some(kept) => kept.part.service.is_none() && Some(kept.part.node) == node,
                 None => view.network(id).is_some_and(|network| network.spec.attachable),
             },
         };
@@ -347,7 +358,7 @@ impl Journal {
                 PartKey::Network => {
                     update.networks.extend(self.network.as_ref().map(|kept| kept.part.clone()));
                 }
-                PartKey::Peer(peer) if peer == node => {}
+                PartKey::Peer(peer) if Some(peer) == node => {}
                 PartKey::Peer(peer)
                     if is_sparse && self.tasks_on(peer) == 0 && self.peers.contains_key(&peer) =>
                 {

@@ -10,11 +10,26 @@ use types::{Service, ServiceId};
 use web::{WebAudience, WebPlan, WebWatch};
 
 /// All parts by key. Sessions share the version that they were last sent.
-pub(super) type WebParts = Arc<BTreeMap<String, Arc<WebPart>>>;
+#[derive(Clone, Debug, Default)]
+pub(super) struct WebParts {
+    /// No other content in the table has had this number. Zero has no parts.
+    pub(super) version: u64,
+    parts: Arc<BTreeMap<String, Arc<WebPart>>>,
+}
+
+impl WebParts {
+    pub(super) fn changes_since(&self, before: &Self) -> WebChanges {
+        let removed = before.parts.keys().filter(|key| !self.parts.contains_key(*key));
+        let changed = self.parts.iter().filter(|(key, part)| before.parts.get(*key) != Some(part));
+        let changed = changed.map(|(key, part)| (key.clone(), Some(Arc::clone(part))));
+        removed.map(|key| (key.clone(), None)).chain(changed).collect()
+    }
+}
 
 #[derive(Debug, Default)]
 pub(super) struct WebTable {
     parts: BTreeMap<WebAudience, WebParts>,
+    last_version: u64,
     watch: WebWatch,
     deliveries: BTreeMap<ServiceId, DeliveryFacts>,
     pub(super) is_stale: bool,
@@ -88,29 +103,21 @@ impl WebTable {
             // Unchanged parts keep their allocation, so comparing them for each session is cheap.
             let share = |part: WebPart| {
                 let key = part.key();
-                let same = known.get(&key).filter(|known| ***known == part).cloned();
+                let same = known.parts.get(&key).filter(|known| ***known == part).cloned();
                 (key, same.unwrap_or_else(|| Arc::new(part)))
             };
             let parts = plan.parts(view, audience).into_iter().chain(for_all.iter().cloned());
             let parts: BTreeMap<_, _> = parts.map(share).collect();
-            if parts != **known {
-                *known = Arc::new(parts);
+            if parts != *known.parts {
+                self.last_version += 1;
+                *known = WebParts { version: self.last_version, parts: Arc::new(parts) };
                 has_changed = true;
             }
         }
         has_changed
     }
 
-    /// Returns what a session doesn't have yet, and counts it as sent.
-    pub(super) fn changes_since(&self, audience: WebAudience, sent: &mut WebParts) -> WebChanges {
-        let Some(parts) = self.parts.get(&audience) else { return WebChanges::new() };
-        if Arc::ptr_eq(sent, parts) {
-            return WebChanges::new();
-        }
-        let before = std::mem::replace(sent, Arc::clone(parts));
-        let removed = before.keys().filter(|key| !parts.contains_key(*key));
-        let changed = parts.iter().filter(|(key, part)| before.get(*key) != Some(part));
-        let changed = changed.map(|(key, part)| (key.clone(), Some(Arc::clone(part))));
-        removed.map(|key| (key.clone(), None)).chain(changed).collect()
+    pub(super) fn get(&self, audience: WebAudience) -> Option<&WebParts> {
+        self.parts.get(&audience)
     }
 }

@@ -211,10 +211,25 @@ impl World {
     /// Updates every session, and compares its node's copy with a full update.
     fn send_updates(&mut self) {
         let touched = self.network_map.take_dirty();
+        // A session must be able to get its updates both ways.
+        let is_sharing = !self.view.index().is_multiple_of(3);
+        let mut shared = BTreeMap::new();
         for (node, (received, known)) in &mut self.sessions {
             if touched.contains(node) || known.own.is_none() {
-                let update = self.network_map.update(&self.view, *node, received);
-                update.into_iter().for_each(|update| known.apply(update));
+                let mut keys = Vec::new();
+                let mut share = |key, derive: &dyn Fn() -> NetworkMapUpdate| {
+                    shared.entry(key).or_insert_with(derive);
+                    keys.push(key);
+                };
+                let update = match is_sharing {
+                    true => {
+                        self.network_map.update_sharing(&self.view, *node, received, &mut share)
+                    }
+                    false => self.network_map.update(&self.view, *node, received),
+                };
+                let updates = update.into_iter().chain(keys.iter().map(|key| shared[key].clone()));
+                updates.for_each(|update| known.apply(update));
+                known.peers.retain(|(_, peer), _| !is_sharing || peer != node);
             }
             let mut fresh = NodeCopy::default();
             let full =

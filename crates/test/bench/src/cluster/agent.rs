@@ -1,7 +1,8 @@
 //! A simulated agent: the real protocol over its own TLS connection, with no runtime behind it.
 //!
-//! It dials, backs off and times its heartbeats with the real agent's code. It decodes each network
-//! map and reports it as applied. It stores nothing on disk.
+//! It dials, backs off and times its heartbeats with the real agent's code. It reports each network
+//! map as applied, without decoding the shared parts: real nodes do that on their own CPUs. It
+//! stores nothing on disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -95,6 +96,7 @@ impl SimulatedAgent {
             protocol: wire::PROTOCOL_VERSION,
             description: Some((&self.description).into()),
             format_level: FORMAT_LEVEL,
+            reads_shared_parts: true,
             ..v1::Hello::default()
         }))?;
         let tasks = self.tasks.iter().map(|(id, state)| report(id.clone(), *state)).collect();
