@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use netplan::probes::AllPeers;
 use tokio::time::{Instant, sleep};
 
 use crate::probe::paths::send_if_changed;
@@ -22,6 +23,7 @@ impl DataPath {
         let mut in_use = self.inner.in_use.subscribe();
         let mut compared_at = Instant::now();
         let mut is_settled = false;
+        let mut busy_period = COMPARISON_PERIOD;
         let progress = supervision::LoopProgress::new("network-repair");
         loop {
             let is_idle = is_settled && !*in_use.borrow_and_update();
@@ -37,7 +39,7 @@ impl DataPath {
                 () = clock::next_tick(IDLE_CHECK_PERIOD), if is_idle => {}
                 () = sleep(CHECK_PERIOD), if !is_idle => {}
             }
-            let period = if is_idle { IDLE_COMPARISON_PERIOD } else { COMPARISON_PERIOD };
+            let period = if is_idle { IDLE_COMPARISON_PERIOD } else { busy_period };
             let is_due = compared_at.elapsed() >= period;
             if is_idle && !is_due && !self.may_have_changed() {
                 continue;
@@ -54,6 +56,7 @@ impl DataPath {
             if thoroughly {
                 self.update_conditions().await;
                 compared_at = Instant::now();
+                busy_period = comparison_period(&self.inner.paths.peers.borrow());
                 is_settled = repaired.is_ok() && self.inner.conditions.borrow().is_empty();
             }
         }
@@ -93,9 +96,17 @@ impl DataPathState {
     }
 }
 
+/// A comparison reads the entries for every peer on every network, and blocks changes meanwhile.
+fn comparison_period(networks: &AllPeers) -> Duration {
+    let peers: usize = networks.values().map(|network| network.peers.len()).sum();
+    let factor = u32::try_from(peers / PEERS_PER_COMPARISON_PERIOD).unwrap_or(u32::MAX);
+    COMPARISON_PERIOD.saturating_mul(factor).clamp(COMPARISON_PERIOD, IDLE_COMPARISON_PERIOD)
+}
+
 /// How soon an outside change is noticed.
 const CHECK_PERIOD: Duration = Duration::from_millis(500);
 const IDLE_CHECK_PERIOD: Duration = Duration::from_secs(2);
 /// How often everything is compared even if no change was noticed.
 const COMPARISON_PERIOD: Duration = Duration::from_secs(5);
+const PEERS_PER_COMPARISON_PERIOD: usize = 300;
 const IDLE_COMPARISON_PERIOD: Duration = Duration::from_secs(120);
