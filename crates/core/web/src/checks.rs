@@ -65,7 +65,26 @@ pub(crate) fn check_among<'a>(
     }
     check_conflicts(view, &plan, id, &web)?;
     crate::delegation::check_running_updates(view, id, spec, &web)?;
+    check_names_and_secrets(view, spec, &mut web)?;
 
+    let changed = Owner { id: id.unwrap_or(ServiceId::MAX), spec };
+    add_consequences(
+        &plan,
+        WebPlan::among(view, services, Some(changed)),
+        changed.id,
+        &mut web.warnings,
+    );
+    if !web.routes.is_empty() {
+        web.warnings.extend(proxy_warnings(view, id, spec));
+    }
+    Ok(web)
+}
+
+fn check_names_and_secrets(
+    view: &Snapshot,
+    spec: &ServiceSpec,
+    web: &mut WebSpec,
+) -> Result<(), Fault> {
     let api_name = view.web_settings().api_name;
     for route in &web.routes {
         let host = route.host.as_str();
@@ -93,18 +112,7 @@ pub(crate) fn check_among<'a>(
         }
         crate::catalog::check_secrets(view, spec, route).map_err(|it| Fault::invalid(HTTP, it))?;
     }
-
-    let changed = Owner { id: id.unwrap_or(ServiceId::MAX), spec };
-    add_consequences(
-        &plan,
-        WebPlan::among(view, services, Some(changed)),
-        changed.id,
-        &mut web.warnings,
-    );
-    if !web.routes.is_empty() {
-        web.warnings.extend(proxy_warnings(view, id, spec));
-    }
-    Ok(web)
+    Ok(())
 }
 
 fn check_level(view: &Snapshot, spec: &ServiceSpec, web: &WebSpec) -> Result<(), Fault> {
