@@ -4,6 +4,7 @@
 //! A check never writes anything, and it names the file and line of each finding.
 
 mod architecture;
+mod chart;
 mod codegen;
 mod docs;
 mod mutants;
@@ -62,6 +63,8 @@ enum Chore {
         #[arg(allow_hyphen_values = true)]
         args: Vec<String>,
     },
+    /// Draw the chart in docs/benchmarks.md from the latest benchmark results
+    Chart,
     /// Run a real application through random failures and maintenance; needs root
     #[command(trailing_var_arg = true, disable_help_flag = true)]
     Soak {
@@ -93,6 +96,7 @@ fn run(chore: &Chore) -> Result<()> {
         }
         Chore::Package(options) => package::run(&root, options),
         Chore::Bench { args } => bench(&root, args),
+        Chore::Chart => chart::run(&root),
         Chore::Soak { args } => soak(&root, args),
     }
 }
