@@ -109,6 +109,8 @@ pub(crate) struct Container {
     announced: watch::Sender<Phase>,
     pub(crate) shared: Arc<SharedAcrossRuns>,
     pub(crate) started_at: OnceLock<Timestamp>,
+    /// Until when requests wait for a start that an earlier daemon began.
+    pub(crate) adoption_deadline: OnceLock<tokio::time::Instant>,
     /// Checks that ended before this time were reported by an earlier daemon.
     known_since_ms: u64,
     /// A copy of the freezer's state, which only this daemon changes.
@@ -153,6 +155,7 @@ impl Container {
                 ..SharedAcrossRuns::default()
             }),
             started_at: started_at.map(OnceLock::from).unwrap_or_default(),
+            adoption_deadline: OnceLock::new(),
             known_since_ms: clock::now_ms(),
             paused: AtomicBool::new(paused),
             control: Mutex::new(None),

@@ -149,7 +149,10 @@ impl ContainerRuntime {
             let container = self.inner.container(id).filter(|it| it.phase() == Phase::Starting);
             if let Some(container) = container {
                 let settled = container.wait_for(|phase| *phase != Phase::Starting);
-                let _ = tokio::time::timeout(lifecycle::START_TIMEOUT, settled).await;
+                // A start that hangs must not delay every later request again.
+                let first_wait = || tokio::time::Instant::now() + lifecycle::START_TIMEOUT;
+                let deadline = *container.adoption_deadline.get_or_init(first_wait);
+                let _ = tokio::time::timeout_at(deadline, settled).await;
             }
         })
     }
