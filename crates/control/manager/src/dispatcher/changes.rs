@@ -91,6 +91,12 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             StateEvent::SecretOrConfig(id) => {
                 let users = self.sessions.iter().filter(|(_, session)| session.needs_secret(*id));
                 self.dirty.extend(users.map(|(node, _)| *node));
+
+                // A CSI driver's secrets reach a node with its orders, and not with a task.
+                if let Some(secret) = self.view.data(*id) {
+                    let volumes = self.view.csi_volumes_with_secret(&secret.spec.name);
+                    self.dirty.extend(volumes.flat_map(|volume| volume.attachments.keys()));
+                }
             }
             StateEvent::Images => self.dirty.extend(self.sessions.keys()),
             StateEvent::Task { node: None, .. }
