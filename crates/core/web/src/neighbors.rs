@@ -32,6 +32,11 @@ fn neighbors<'a>(
     spec: &ServiceSpec,
 ) -> Option<Vec<&'a Arc<Service>>> {
     let old = id.and_then(|id| view.service(id)).map(|it| &*it.spec).filter(|it| has_labels(it));
+    // Other services may have named it without its former stack's prefix.
+    if old.is_some_and(|old| old.stack() != spec.stack()) {
+        return None;
+    }
+
     let mut hosts = Vec::new();
     for changed in old.into_iter().chain([spec]) {
         if reaches_further(changed) || proxy_ports(changed).next().is_some() {
