@@ -111,6 +111,7 @@ async fn lead(issuer: Issuer) {
         drop(view);
         tokio::time::sleep(pause).await;
 
+        let now = cluster.now();
         let wait = next.map(|at| at.since(now).as_duration().clamp(STORE_RETRY, WAIT_MAX));
         let affected = async {
             loop {
