@@ -239,7 +239,8 @@ impl PathMonitor {
         if now < self.idle_due {
             return;
         }
-        self.idle_due = Millis(now.0 + IDLE_PERIOD.0);
+        let period = Millis(IDLE_PERIOD_PER_PEER.0 * self.idle.len() as u64);
+        self.idle_due = Millis(now.0 + period.clamp(IDLE_PERIOD_MIN, IDLE_PERIOD_MAX).0);
         self.last_idle = next_in(&self.idle, self.last_idle);
         if let Some(key) = self.last_idle.filter(|key| !self.doubtful.contains(key)) {
             self.probe_full_size(key, now, all);
@@ -386,8 +387,11 @@ const TICK: Millis = Millis(100);
 /// The pause otherwise. Waking up costs more than sending a probe.
 const SLOW_TICK: Millis = Millis(500);
 const SLOW_TICK_PATHS_MAX: usize = 100;
-/// How often one of the idle peers is probed.
-const IDLE_PERIOD: Millis = Millis::from_secs(4);
+/// How often one of the idle peers is probed. The host has usually forgotten that peer's hardware
+/// address by then, and every node gets the ARP request, so larger clusters probe less often.
+const IDLE_PERIOD_PER_PEER: Millis = Millis(500);
+const IDLE_PERIOD_MIN: Millis = Millis::from_secs(4);
+const IDLE_PERIOD_MAX: Millis = Millis::from_secs(60);
 
 /// The headers, plus the fields that identify a reply.
 pub const SMALL_BYTES: u32 = 72;

@@ -140,16 +140,16 @@ fn run_paced(watch: &mut PathMonitor, from: u64, to: u64, silent: u32) -> (Vec<P
 }
 
 #[test]
-fn idle_peers_are_probed_when_they_appear_and_then_cost_the_same_however_many_there_are() {
+fn idle_peers_are_probed_when_they_appear_and_then_less_often_the_more_there_are() {
     assert_eq!(PathMonitor::default().pause(), None);
-    for count in [2, 98, 1_000] {
+    for (count, probes) in [(2, 150), (100, 12), (1_000, 10)] {
         let mut watch = PathMonitor::default();
         watch.set_peers(&idle_mesh(count, &[]));
         let (first, _) = run_paced(&mut watch, 0, 30_000, 0);
         let probed: BTreeSet<u32> = first.iter().map(|probe| probe.number).collect();
         assert_eq!(probed.len(), count as usize);
-        let (later, wakeups) = run_paced(&mut watch, 30_000, 90_000, 0);
-        assert!((14..=16).contains(&later.len()) && wakeups <= 16, "{count}: {later:?}");
+        let (later, wakeups) = run_paced(&mut watch, 30_000, 630_000, 0);
+        assert!(later.len().abs_diff(probes) <= 1 && wakeups <= probes + 1, "{count}: {later:?}");
     }
 }
 
