@@ -1,7 +1,8 @@
 //! Sends pending updates to the nodes, and stores their buffered reports.
 //!
 //! A change in a quiet cluster is sent at once. Each flush is followed by a pause that grows with
-//! the number of nodes that it reached, so that a busy cluster sends fewer and larger messages.
+//! the number of nodes that it reached and with the time that it took, so that a busy cluster sends
+//! fewer and larger messages.
 
 use base::Millis;
 use interfaces::Clock;
@@ -21,6 +22,7 @@ const RESEND_DELAY: Millis = Millis::from_secs(1);
 /// A quiet cluster skips this much of its pauses. One new task takes two flushes to all of its
 /// network's nodes: one for its address, and one when it runs.
 const PAUSE_CREDIT: Millis = Millis(400);
+const PAUSE_PER_FLUSH_TIME: u64 = 3;
 
 /// When the next flush is due.
 #[derive(Debug, Default)]
@@ -60,6 +62,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     pub(super) async fn flush(&mut self) {
         self.flush.is_requested = false;
         self.flush.resend_at = None;
+        let started = self.clock.monotonic();
         let reached = self.flush_sessions();
         let view = self.store.snapshot();
         let change_sets = self.take_reports(&view);
@@ -67,10 +70,12 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             return;
         }
         self.store_reports(change_sets).await;
+
         // Don't pause while reports are still queued.
         let reached = if self.batch.has_reports() { 0 } else { reached as u64 };
-        let pause = Millis(reached / NODES_PER_PAUSE_MS).min(FLUSH_PAUSE_MAX);
-        self.flush.pause(self.clock.monotonic(), pause, self.timing.coalesce_period);
+        let now = self.clock.monotonic();
+        let pause = pause_after(reached, Millis(now.0 - started.0));
+        self.flush.pause(now, pause, self.timing.coalesce_period);
     }
 
     /// Sends networks first, since tasks refer to them. Returns how many nodes were sent anything.
@@ -180,6 +185,14 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
         change_sets
     }
+}
+
+/// A flush only queues its messages. Sending them and reading the replies takes the leader longer
+/// still, and API requests wait behind that work. A slow disk doesn't slow a small cluster down,
+/// because the pause is at most a millisecond for each node.
+fn pause_after(nodes: u64, took: Millis) -> Millis {
+    let pause = (took.0 * PAUSE_PER_FLUSH_TIME).clamp(nodes / NODES_PER_PAUSE_MS, nodes);
+    Millis(pause).min(FLUSH_PAUSE_MAX)
 }
 
 /// Task reports are exempt, because there are too many to apply them twice.

@@ -180,3 +180,10 @@ async fn a_node_confirms_only_the_network_changes_that_it_was_sent() {
     scene.dispatcher.networks.sent_index = index + 1;
     assert!(scene.dispatcher.has_reached(index + 1));
 }
+
+#[test]
+fn only_a_slow_flush_to_many_nodes_is_followed_by_a_long_pause() {
+    let pause = |nodes, took| super::pause_after(nodes, base::Millis(took)).0;
+    assert_eq!([pause(3, 0), pause(3, 5_000)], [0, 3]);
+    assert_eq!([pause(1_000, 10), pause(1_000, 200), pause(5_000, 900)], [200, 600, 1_000]);
+}
