@@ -30,6 +30,31 @@ impl SentSecrets {
     /// Computes the difference and counts it as sent.
     pub fn update(&mut self, view: &Snapshot, node: NodeId) -> SecretChanges {
         self.needed = needed(view, view.tasks_on_node(node));
+        self.take_changes(view)
+    }
+
+    /// Like [`Self::update`], if only these tasks have changed since the last update.
+    pub fn update_tasks(
+        &mut self,
+        view: &Snapshot,
+        node: NodeId,
+        changed: &BTreeSet<TaskId>,
+    ) -> SecretChanges {
+        let tasks = changed.iter().filter_map(|id| view.task(*id));
+        let wanted: Vec<_> =
+            tasks.filter(|task| task.node == Some(node) && may_run(task)).collect();
+        let has_stopped = wanted.len() < changed.len();
+        self.needed.extend(needed(view, wanted.into_iter()));
+
+        // Which credentials a task needs can change without the task.
+        let has_credentials = || self.needed.iter().any(|id| view.content(*id).is_none());
+        match !self.needed.is_empty() && (has_stopped || has_credentials()) {
+            true => self.update(view, node),
+            false => self.take_changes(view),
+        }
+    }
+
+    fn take_changes(&mut self, view: &Snapshot) -> SecretChanges {
         let unused = self.versions.extract_if(.., |id, _| !self.needed.contains(id));
         let removed = unused.map(|(id, _)| id).collect();
         let versions = self.needed.iter().filter_map(|id| Some((*id, version(view, *id)?)));
@@ -42,13 +67,6 @@ impl SentSecrets {
     #[must_use]
     pub fn is_needed(&self, id: SecretOrConfigId) -> bool {
         self.needed.contains(&id)
-    }
-
-    /// `false` if [`Self::update`] can be skipped, given that only these tasks have changed.
-    #[must_use]
-    pub fn may_change(&self, view: &Snapshot, changed: &BTreeSet<TaskId>) -> bool {
-        !self.needed.is_empty()
-            || !needed(view, changed.iter().filter_map(|id| view.task(*id))).is_empty()
     }
 }
 
@@ -104,17 +122,18 @@ fn version(view: &Snapshot, id: SecretOrConfigId) -> Option<u64> {
     view.content(id).map(|data| data.meta.version).or_else(login)
 }
 
+fn may_run(task: &Task) -> bool {
+    let state = task.status.state;
+    state >= TaskState::Assigned && !state.is_terminal() && task.desired <= TaskState::Running
+}
+
 fn needed<'a>(
     view: &Snapshot,
     tasks: impl Iterator<Item = &'a Arc<Task>>,
 ) -> BTreeSet<SecretOrConfigId> {
-    let may_run = tasks.filter(|task| {
-        let state = task.status.state;
-        state >= TaskState::Assigned && !state.is_terminal() && task.desired <= TaskState::Running
-    });
     let mut revisions = BTreeSet::new();
     let mut needed = BTreeSet::new();
-    for task in may_run {
+    for task in tasks.filter(|task| may_run(task)) {
         revisions.insert((task.service, task.revision));
         needed.extend(view.stable_login(task).map(|_| SecretOrConfigId(task.id.0)));
     }
@@ -234,16 +253,18 @@ mod tests {
         let task = view.tasks().next().unwrap().id;
         apply(&mut view, ChangeAuthor::Allocator, Change::AdmitTasks(vec![task]));
         apply(&mut view, ChangeAuthor::Scheduler, Change::AssignTasks(vec![(task, node_id("a"))]));
-        assert_eq!(on_a.update(&view, node_id("a")).added, [id]);
+        assert_eq!(on_b.update_tasks(&view, node_id("b"), &[task].into()).added, []);
+        assert_eq!(on_a.update_tasks(&view, node_id("a"), &[task].into()).added, [id]);
         assert_eq!(on_a.update(&view, node_id("a")), SecretChanges::default());
         assert_eq!(on_b.update(&view, node_id("b")), SecretChanges::default());
         let expect = view.data(id).unwrap().meta.spec_version;
         let update = Change::UpdateSecretOrConfig { id, expect, spec: spec("two") };
         apply(&mut view, ChangeAuthor::Api, update);
-        assert_eq!(on_a.update(&view, node_id("a")).added, [id], "it has new content");
+        let added = on_a.update_tasks(&view, node_id("a"), &BTreeSet::new()).added;
+        assert_eq!(added, [id], "it has new content");
         let desired = TaskState::Shutdown;
         let stop = Change::SetDesiredState { desired, tasks: vec![task] };
         apply(&mut view, ChangeAuthor::Orchestrator, stop);
-        assert_eq!(on_a.update(&view, node_id("a")).removed, [id]);
+        assert_eq!(on_a.update_tasks(&view, node_id("a"), &[task].into()).removed, [id]);
     }
 }

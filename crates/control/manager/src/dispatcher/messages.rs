@@ -74,8 +74,8 @@ impl<M: Message + Clone> MessageList<M> {
 /// Bytes in front of each part of a message: its field and its length.
 const FIELD_BYTES: usize = 6;
 /// A session's buffer keeps the size of its largest message, and all nodes get large network maps
-/// at the same time. These are therefore split into this many messages, which fit the queue.
-const MAP_MESSAGES: usize = 32;
+/// at the same time. Each is therefore split into enough messages to fill this part of the queue.
+const UPDATES_PER_QUEUE: usize = 8;
 const MAP_MESSAGE_BYTES_MIN: usize = 64 * 1024;
 
 /// Builds the messages for these assignment changes. A task follows the revision that it runs.
@@ -282,15 +282,18 @@ pub(crate) fn images(
     (message.full || !message.changed.is_empty() || !message.removed.is_empty()).then_some(message)
 }
 
-/// An update of the network map and its shared parts, in as many messages as it takes.
+/// An update of the network map and its shared parts, in as many messages as it takes. `room` is
+/// the free space in the session's queue: a node that is behind gets fewer and larger messages.
 pub(crate) fn network_map(
     view: &Snapshot,
     update: &NetworkMapUpdate,
     shared: Vec<Bytes>,
+    room: usize,
 ) -> Vec<NetworkMap> {
     let epoch = view.cluster().map_or(0, |cluster| cluster.epoch);
     let whole = NetworkMap { epoch, shared, ..update.into() };
-    let bytes = (whole.encoded_len() / MAP_MESSAGES).clamp(MAP_MESSAGE_BYTES_MIN, PART_BYTES_MAX);
+    let count = (room / UPDATES_PER_QUEUE).max(1);
+    let bytes = (whole.encoded_len() / count).clamp(MAP_MESSAGE_BYTES_MIN, PART_BYTES_MAX);
 
     let mut messages = split_network_map(whole, bytes);
     messages.iter_mut().rev().skip(1).for_each(|message| message.more = true);

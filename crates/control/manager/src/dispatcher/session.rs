@@ -206,7 +206,7 @@ impl Session {
 
         self.last_sent_index = update.index;
         self.pending_update.get_or_insert((update.index, now));
-        let messages = messages::network_map(view, &update, pieces);
+        let messages = messages::network_map(view, &update, pieces, self.tx.capacity());
         messages.into_iter().all(|message| self.send(Out::NetworkMap(message)))
     }
 
@@ -240,12 +240,13 @@ impl Session {
         }
         let full = !self.has_sent_assignments;
         let changed = self.changed_tasks.replace(BTreeSet::new());
-        if changed.as_ref().is_none_or(|tasks| self.sent_secrets.may_change(view, tasks)) {
-            let changes = self.sent_secrets.update(view, node);
-            let data_files = messages::secrets_and_configs(view, &changes, full);
-            if !data_files.into_iter().all(|message| self.send(Out::DataFiles(message))) {
-                return false;
-            }
+        let changes = match &changed {
+            Some(tasks) => self.sent_secrets.update_tasks(view, node, tasks),
+            None => self.sent_secrets.update(view, node),
+        };
+        let data_files = messages::secrets_and_configs(view, &changes, full);
+        if !data_files.into_iter().all(|message| self.send(Out::DataFiles(message))) {
+            return false;
         }
 
         let (items, removed) = self.waiting_tasks.take_changes(view);

@@ -99,7 +99,7 @@ mod tests {
             let key = SharedKey::Web { from: 0, to: 1 };
             let pieces = shared.pieces_for(node_id(name), key, &derive).collect();
             let view = state::Snapshot::default();
-            let sent = messages::network_map(&view, &NetworkMapUpdate::default(), pieces);
+            let sent = messages::network_map(&view, &NetworkMapUpdate::default(), pieces, 256);
             assert!(sent.len() > 1 && sent.iter().rev().skip(1).all(|message| message.more));
 
             let mut received = NetworkMapUpdate::default();
