@@ -27,7 +27,7 @@ const CACHE_REPLICAS: usize = 5;
 const TASKS_PER_STACK: usize = WEB_REPLICAS + APP_REPLICAS + CACHE_REPLICAS;
 const FIRST_PORT: usize = 20_000;
 /// This many clients deploy stacks at the same time.
-const CLIENTS: usize = 8;
+const CLIENTS: usize = 100;
 const READS: usize = 5;
 
 /// # Errors
@@ -77,7 +77,7 @@ fn measure_deploy(fleet: &Fleet, stacks: usize, show: Show<'_>) -> Result<()> {
     show("until all tasks are committed as running", "s", took.as_secs_f64())?;
 
     let settled = fleet.wait_until_quiet()? - started;
-    show("until the agents have all routes and certificates", "s", settled.as_secs_f64())?;
+    show("until the agents get no more updates", "s", settled.as_secs_f64())?;
     show("highest peak memory of a manager", "MiB", peak_memory(fleet)?)?;
 
     let stopped = fleet.counters.stopped_tasks.load(Ordering::Relaxed);
