@@ -36,6 +36,7 @@ mod store;
 mod thread;
 mod timers;
 mod wal;
+mod write_queue;
 
 pub use disk_monitor::{DiskSpace, SpaceNeeded};
 pub use errors::{MembershipError, OpenError, ProposeError, ReadError};

@@ -18,8 +18,6 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{
     ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError,
 };
-use openraft::impls::ProgressResponder;
-use openraft::raft::ClientWriteResult;
 use openraft::{Raft, ReadPolicy};
 use parking_lot::Mutex;
 use pki::{DivertedConnection, ProtocolDivert};
@@ -45,6 +43,7 @@ use crate::snapshot::{SnapshotFile, SnapshotStore};
 use crate::state_machine::StateMachine;
 use crate::thread::RaftThread;
 use crate::wal::{Wal, WalOptions};
+use crate::write_queue::WriteQueue;
 
 pub(crate) type RaftOf<M> = Raft<Types, StateMachine<M>>;
 
@@ -65,6 +64,7 @@ pub(crate) struct Inner<M: Machine> {
     pub(crate) peer: Peer,
     pub(crate) tuning: StoreTuning,
     pub(crate) halt: Halt,
+    writes: WriteQueue,
     applier: Applier<M>,
     progress: AppliedIndex,
     wal: Wal,
@@ -175,6 +175,8 @@ impl<M: Machine> RaftStore<M> {
         let thread = RaftThread::start().map_err(OpenError::Thread)?;
         let raft = thread.run(parts.start()).await.ok_or(OpenError::Panicked)??;
         members.get_or_init(|| raft.server_metrics());
+        let (writes, forwarding) = WriteQueue::new(raft.clone());
+        thread.spawn(supervision::essential("proposals", forwarding));
         let peer = Peer { node: node.as_u128(), address };
         Ok(Self {
             inner: Arc::new(Inner {
@@ -183,6 +185,7 @@ impl<M: Machine> RaftStore<M> {
                 peer,
                 tuning,
                 halt,
+                writes,
                 applier,
                 progress,
                 wal,
@@ -320,13 +323,15 @@ impl<M: Machine> RaftStore<M> {
             return Err(ProposeError::TooLarge { bytes, max });
         }
         let payload = Bytes::from(payload);
+        let leader = term.map(|term| Leader { term, node_id: self.raft_id() });
         let started = Instant::now();
         let deadline = started + self.inner.tuning.proposal_timeout.as_duration();
         let mut backoff = Backoff::new(PROPOSE_RETRY, self.inner.tuning.timing.heartbeat());
         loop {
             self.check_writable(room, payload.len())?;
             // Unconstrained: it is handed over at the first poll, whatever else the task polls.
-            let write = tokio::task::unconstrained(self.write(Payload(payload.clone()), term));
+            let write = self.inner.writes.write(Payload(payload.clone()), leader);
+            let write = tokio::task::unconstrained(write);
             // A timeout doesn't withdraw the entry. It may still be committed, so the outcome is
             // unknown.
             let forward = match tokio::time::timeout_at(deadline, write).await {
@@ -345,18 +350,6 @@ impl<M: Machine> RaftStore<M> {
             }
             tokio::time::sleep(backoff.next_delay()).await;
         }
-    }
-
-    /// `None` when openraft has stopped. It compares the term where it appends, so no election can
-    /// come between the two.
-    async fn write(&self, payload: Payload, term: Option<u64>) -> Option<ClientWriteResult<Types>> {
-        let (responder, result) = ProgressResponder::complete_only();
-        let mut request = self.inner.raft.write(payload).responder(responder);
-        if let Some(term) = term {
-            request = request.with_leader(Leader { term, node_id: self.raft_id() });
-        }
-        request.await.ok()?;
-        result.await.ok()
     }
 
     /// Waits until the local view includes everything that was acknowledged before the call. Fails

@@ -41,6 +41,11 @@ impl RaftThread {
         self.handle.spawn(future).await.ok()
     }
 
+    /// Runs `future` on the thread, at most until the thread is stopped.
+    pub(crate) fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
+        self.handle.spawn(future);
+    }
+
     /// Ends the thread and waits for it. Calling it again does nothing.
     pub(crate) fn stop(&self) {
         self.stop.send_replace(true);
