@@ -13,7 +13,7 @@ use types::{IpFamily, Network, NetworkId, Subnet};
 use crate::network::extend;
 
 /// Which quarantine period applies.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Quarantine {
     Full,
     /// Used when no other address is free.
@@ -26,13 +26,22 @@ pub(crate) struct Allocations<'a> {
     now: Timestamp,
     taken: BTreeSet<(NetworkId, IpAddr)>,
     cursors: BTreeMap<(NetworkId, usize), u64>,
+    /// Subnets that need no further search.
+    exhausted: BTreeSet<(NetworkId, usize, Quarantine)>,
     /// Networks that were found to have nothing left.
     full: BTreeSet<(NetworkId, IpFamily)>,
 }
 
 impl<'a> Allocations<'a> {
     pub(crate) fn new(view: &'a Snapshot, now: Timestamp) -> Self {
-        Self { view, now, taken: BTreeSet::new(), cursors: BTreeMap::new(), full: BTreeSet::new() }
+        Self {
+            view,
+            now,
+            taken: BTreeSet::new(),
+            cursors: BTreeMap::new(),
+            exhausted: BTreeSet::new(),
+            full: BTreeSet::new(),
+        }
     }
 
     /// The next free address; `None` when there is none.
@@ -58,7 +67,30 @@ impl<'a> Allocations<'a> {
     fn find(&mut self, network: &Network, family: IpFamily, rest: Quarantine) -> Option<IpAddr> {
         let subnets = network.subnets.iter().enumerate();
         let mut of_family = subnets.filter(|(_, subnet)| subnet.family() == family);
-        of_family.find_map(|(place, subnet)| self.next_of(network.id, place, subnet, rest))
+        of_family.find_map(|(place, subnet)| {
+            if self.exhausted.contains(&(network.id, place, rest)) {
+                return None;
+            }
+
+            // A network that has grown usually has nothing left in its earlier subnets.
+            let is_earlier = network.subnets[place + 1..].iter().any(|it| it.family() == family);
+            let is_full = is_earlier
+                && !self.cursors.contains_key(&(network.id, place))
+                && self.is_fully_owned(network.id, subnet);
+            let found = if is_full { None } else { self.next_of(network.id, place, subnet, rest) };
+            self.exhausted.extend(found.is_none().then_some((network.id, place, rest)));
+            found
+        })
+    }
+
+    /// Reads the owners in order, which is many times faster than looking up each address.
+    fn is_fully_owned(&self, network: NetworkId, subnet: &Subnet) -> bool {
+        let first = subnet.address_at(0);
+        let owned = self.view.addresses_on_network(network);
+        let mut owned = owned.skip_while(|address| *address < first).peekable();
+
+        let mut addresses = (0..subnet.size()).map(|offset| subnet.address_at(offset));
+        addresses.all(|it| owned.next_if_eq(&it).is_some() || !subnet.is_assignable(it))
     }
 
     fn next_of(
