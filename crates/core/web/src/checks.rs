@@ -175,7 +175,12 @@ fn proxy_warnings(view: &Snapshot, id: Option<ServiceId>, spec: &ServiceSpec) ->
         warnings.push(format!("the proxy cannot reach tasks on {name} until you upgrade it"));
     }
 
-    let publishers = view.services().filter(|service| Some(service.id) != id);
+    let requests = [HTTP_PORT, HTTPS_PORT]
+        .into_iter()
+        .flat_map(|port| view.services_requesting_port(PortProtocol::Tcp, port));
+    let publishers: BTreeSet<ServiceId> = requests.map(|(_, service)| service).collect();
+    let others = publishers.into_iter().filter(|service| Some(*service) != id);
+    let publishers = others.filter_map(|service| view.service(service));
     for spec in publishers.map(|service| &*service.spec).chain([spec]) {
         warnings.extend(proxy_ports(spec).map(|port| {
             let name = &spec.name;

@@ -23,16 +23,13 @@ impl PortHolders {
             |protocol: PortProtocol, port: u16| protocol == PortProtocol::Tcp && port == HTTP_PORT;
         let mut names = BTreeSet::new();
         let mut nodes = BTreeSet::<NodeId>::new();
-        for service in view.services() {
-            for port in service.spec.ports().iter().filter(|it| is_http(it.protocol, it.published))
-            {
-                names.insert(format!("service {}", service.spec.name));
-                if port.mode == PublishMode::Host {
-                    let tasks = view.tasks_of_service(service.id).filter(|it| it.is_active());
-                    nodes.extend(tasks.filter_map(|task| task.node));
-                } else {
-                    nodes.extend(view.nodes().map(|node| node.id));
-                }
+        for (mode, id) in view.services_requesting_port(PortProtocol::Tcp, HTTP_PORT) {
+            names.extend(view.service(id).map(|service| format!("service {}", service.spec.name)));
+            if mode == PublishMode::Host {
+                let tasks = view.tasks_of_service(id).filter(|it| it.is_active());
+                nodes.extend(tasks.filter_map(|task| task.node));
+            } else {
+                nodes.extend(view.nodes().map(|node| node.id));
             }
         }
 
