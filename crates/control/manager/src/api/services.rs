@@ -16,14 +16,22 @@ use super::{ClusterRequest, find};
 impl ClusterRequest {
     /// Returns the new service's ID.
     pub async fn create_service(&self, spec: ServiceSpec) -> Result<ServiceId, Fault> {
+        self.create_service_with_warnings(spec).await.map(|(id, _)| id)
+    }
+
+    /// Like [`Self::create_service`], and also returns the warnings about the service's routes.
+    pub async fn create_service_with_warnings(
+        &self,
+        spec: ServiceSpec,
+    ) -> Result<(ServiceId, Vec<String>), Fault> {
         let spec = Arc::new(validated(&self.view, spec)?);
         spec.validate_delivery(self.view.format_level(), None)?;
         let id = self.api.new_id();
         let change = Change::CreateService { id: ServiceId(id), spec: Arc::clone(&spec) };
         // Errors about routes name other services, so permissions are checked first.
         access::authorize_changes(&self.view, &self.caller, std::slice::from_ref(&change))?;
-        self.check_routes(None, &spec)?;
-        Ok(ServiceId(self.write(vec![change]).await?.unwrap_or(id)))
+        let warnings = self.check_routes(None, &spec)?;
+        Ok((ServiceId(self.write(vec![change]).await?.unwrap_or(id)), warnings))
     }
 
     /// Replaces a service's spec; `expect` is the version that the user has seen.

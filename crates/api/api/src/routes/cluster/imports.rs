@@ -92,6 +92,7 @@ pub(super) fn check_create(view: &state::Snapshot, spec: &ServiceSpec) -> Result
     let name = &spec.name;
     let is_reserved = view
         .secrets_and_configs()
+        .filter(|it| it.kind == types::SecretOrConfigKind::Config)
         .filter(|it| {
             labels::import_progress(&it.spec.labels)
                 .is_some_and(|(_, phase)| phase != Phase::Finishing.name())

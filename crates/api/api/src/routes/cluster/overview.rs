@@ -3,6 +3,7 @@
 //! It contains no specs or secret content, and its size doesn't grow with the number of tasks.
 //! Times are in milliseconds.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::Millis;
@@ -11,8 +12,8 @@ use manager::ClusterRequest;
 use manager::api::{completed, find, sole_volumes, task_counts};
 use serde_json::{Value as Json, json};
 use types::{
-    Fault, MountKind, Network, Node, SecretOrConfig, Service, ServiceMode, ServiceReason, Task,
-    TaskState,
+    Fault, MountKind, Network, Node, NodeId, SecretOrConfig, Service, ServiceMode, ServiceReason,
+    Task, TaskState,
 };
 
 use crate::token_access::{check_stack, check_task, is_visible, is_visible_or_shared};
@@ -32,12 +33,15 @@ pub(crate) async fn cluster(cluster: ClusterRequest, _: ApiRequest) -> ApiResult
         view.secrets_and_configs().filter(|it| is_visible_or_shared(caller, &it.spec.labels));
     let services = view.services().filter(|it| is_visible(caller, &it.spec.labels));
     let services = services.map(|item| service(&cluster, item, &problems.reasons(item)));
+    let tasks = active_tasks_by_node(view);
+    let nodes = view.nodes().map(|it| node(&cluster, it, tasks.get(&it.id).copied().unwrap_or(0)));
+
     let parts: [(&str, Json); 7] = [
         ("Caller", identity),
         ("Now", cluster.api.now().0.into()),
         ("Problems", json!(super::alerts::current_problems(&cluster))),
         ("Services", services.collect()),
-        ("Nodes", view.nodes().map(|item| node(&cluster, item)).collect()),
+        ("Nodes", nodes.collect()),
         ("Networks", networks.map(|item| network(&cluster, item)).collect()),
         ("Files", files.map(|item| secret_or_config(item)).collect()),
     ];
@@ -135,7 +139,16 @@ fn slow_start(cluster: &ClusterRequest, service: &Service) -> Option<Json> {
     Some(json!({ "Code": "slow-start", "Message": cluster.explain_task(task).first(), "Count": 1 }))
 }
 
-fn node(cluster: &ClusterRequest, node: &Node) -> Json {
+/// One pass over all tasks is several times faster than looking up those of each node.
+fn active_tasks_by_node(view: &state::Snapshot) -> BTreeMap<NodeId, usize> {
+    let mut counts = BTreeMap::new();
+    for node in view.tasks_by_service().filter(|task| task.is_active()).filter_map(|it| it.node) {
+        *counts.entry(node).or_default() += 1;
+    }
+    counts
+}
+
+fn node(cluster: &ClusterRequest, node: &Node, active_tasks: usize) -> Json {
     let facts = cluster.api.node_facts(&cluster.view, node);
     let lists_volumes = node.is_lost() && cluster.caller.role.stacks.is_none();
     let described = &node.description;
@@ -156,7 +169,7 @@ fn node(cluster: &ClusterRequest, node: &Node) -> Json {
         "Cores": described.resources.cpu_nanos as f64 / 1e9,
         "Memory": described.resources.memory_bytes,
         "Labels": node.spec.labels,
-        "Tasks": cluster.view.tasks_on_node(node.id).filter(|task| task.is_active()).count(),
+        "Tasks": active_tasks,
         "OnlyCopies": if lists_volumes { sole_volumes(&cluster.view, node) } else { Vec::new() },
         "Site": node.site().unwrap_or(types::site::NO_SITE),
         "Certificate": facts.tls_status,

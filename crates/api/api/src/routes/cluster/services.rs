@@ -92,12 +92,13 @@ pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> 
     let adapted = spec.adapt_swarm_settings();
     let kept = store_credentials(&cluster, &mut spec, request.headers());
     let source = worker_image_warning(&cluster.view, &spec.task.container.image);
-    let notes = adapted.into_iter().chain(source).chain(route_warnings(&cluster, None, &spec));
-    let notes = notes.chain(manager::api::writer_warnings(&cluster.view, &spec));
-    let notes = notes.chain(secret_env_warning(&cluster.view, &spec));
+    let writers = manager::api::writer_warnings(&cluster.view, &spec);
+    let secrets = secret_env_warning(&cluster.view, &spec);
+
+    let (id, routes) = cluster.create_service_with_warnings(spec.clone()).await?;
+    let notes = adapted.into_iter().chain(source).chain(routes).chain(writers).chain(secrets);
     let warnings = warnings(&spec, kept, notes.collect());
-    let id = cluster.create_service(spec).await?.to_string();
-    Ok(docker_api::created(&Created { id, warnings }))
+    Ok(docker_api::created(&Created { id: id.to_string(), warnings }))
 }
 
 pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
