@@ -340,7 +340,11 @@ impl DataPathState {
             let known = scope == NamespaceId::Host || self.handles.contains_key(&scope);
             let applied = match changes.get(&scope) {
                 Some(changes) if known && !changes.balances && !whole.contains(&scope) => {
-                    self.handle(scope).map_or(Ok(()), |handle| handle.apply(changes))
+                    self.handle(scope).map_or(Ok(()), |handle| match scope {
+                        // Other processes create links there, which must not go unnoticed.
+                        NamespaceId::Host | NamespaceId::Tunnel => handle.apply(changes),
+                        _ => handle.apply_quietly(changes),
+                    })
                 }
                 _ => {
                     // The changes were not applied incrementally, so the cached state is stale.

@@ -266,6 +266,22 @@ impl NamespaceHandle {
         self.apply_after(Vec::new(), changes)
     }
 
+    /// Like [`NamespaceHandle::apply`], but drops the notifications about the changes, which would
+    /// cause a comparison of the whole network. An outside change at the same moment is left to the
+    /// periodic comparison.
+    pub(crate) fn apply_quietly(&mut self, changes: &StateChanges) -> io::Result<()> {
+        // Removing an address also removes routes, which only a comparison restores.
+        self.needs_repair |= !changes.addresses_gone.is_empty();
+        self.needs_repair |= self.has_notifications();
+        let result = self.apply(changes);
+        self.has_notifications();
+        result
+    }
+
+    fn has_notifications(&mut self) -> bool {
+        self.filter.as_mut().is_some_and(|filter| filter.changes.has_notifications())
+    }
+
     /// Like [`NamespaceHandle::apply`], but sends the messages in `first` before the changes.
     pub(crate) fn apply_after(
         &mut self,
