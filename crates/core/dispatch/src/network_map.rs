@@ -9,6 +9,7 @@
 mod hostnames;
 mod journal;
 mod parts;
+mod recent;
 mod site_table;
 mod updates;
 mod web_table;
@@ -21,6 +22,7 @@ use types::{NetworkId, NodeId, PeerPart, ServiceId, ServicePart, TaskId};
 use self::hostnames::Hostnames;
 pub use self::hostnames::TemplateExpander;
 use self::journal::Journal;
+use self::recent::RecentChanges;
 use self::site_table::SiteTable;
 pub use self::updates::{SentNetworkMap, SharedKey};
 use self::web_table::WebTable;
@@ -54,6 +56,8 @@ pub struct NetworkMap {
     generation: u32,
     /// Networks that have changed since the last `take_dirty`.
     dirty_networks: BTreeSet<NetworkId>,
+    /// Those that changed before it.
+    recent: RecentChanges,
     /// A peer has changed that only the nodes with tasks on the ingress network know.
     has_dirty_idle_peers: bool,
     /// Nodes whose own part or memberships have changed.
@@ -143,6 +147,7 @@ impl NetworkMap {
             nodes.extend(self.ingress_journal().into_iter().flat_map(Journal::members_with_tasks));
         }
         for network in std::mem::take(&mut self.dirty_networks) {
+            self.recent.add(self.sequence, network);
             if let Some(journal) = self.journals.get(&network) {
                 nodes.extend(journal.members());
             }
@@ -183,6 +188,11 @@ impl NetworkMap {
         self.suspected.clone()
     }
 
+    #[must_use]
+    pub fn is_suspected(&self, node: NodeId) -> bool {
+        self.suspected.contains(&node)
+    }
+
     /// Raft index of the state that it was derived from.
     #[must_use]
     pub fn index(&self) -> u64 {
@@ -211,6 +221,8 @@ impl NetworkMap {
             if self.journals.remove(&id).is_some() {
                 let left = self.leave_all(id);
                 self.dirty_nodes.extend(left);
+                self.sequence += 1;
+                self.dirty_networks.insert(id);
             }
             if self.ingress == Some(id) {
                 self.ingress = None;

@@ -380,7 +380,7 @@ impl Journal {
                 PartKey::Endpoint(task) => {
                     let entry = self.endpoints.get(&task).map(|kept| kept.part);
                     let part = entry.and_then(|entry| {
-                        parts::endpoint(view, id, task, self.serves(&entry, node))
+                        parts::endpoint(view, &network.part, task, self.serves(&entry, node))
                     });
                     match part {
                         Some(part) => update.endpoints.push(part),

@@ -195,10 +195,11 @@ pub(super) fn locate(view: &Snapshot, id: TaskId) -> Option<EndpointLocation> {
 
 pub(super) fn endpoint(
     view: &Snapshot,
-    network: NetworkId,
+    network: &NetworkPart,
     id: TaskId,
     serving: bool,
 ) -> Option<EndpointPart> {
+    let NetworkPart { id: network, ingress: is_ingress, .. } = *network;
     if let Some(endpoint) = view.external_endpoint(id) {
         let connection = endpoint.connection(network)?;
         return Some(EndpointPart {
@@ -219,7 +220,8 @@ pub(super) fn endpoint(
     let held = given.all().find(|item| item.network == network)?;
     let node = task.node?;
     let connection = given.connection(network);
-    let mut names = dns_names(view, task);
+    // Nobody looks up names on the ingress network, whose endpoints are sent to every node.
+    let mut names = if is_ingress { Vec::new() } else { dns_names(view, task) };
     names.extend(connection.into_iter().flat_map(|connection| connection.aliases.clone()));
     Some(EndpointPart {
         network,

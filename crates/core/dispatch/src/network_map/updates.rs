@@ -23,6 +23,8 @@ pub struct SentNetworkMap {
     own: Option<LocalNodePart>,
     /// The last change that was sent for each network.
     networks: BTreeMap<NetworkId, u64>,
+    /// The map's sequence number at the last update.
+    sequence: u64,
     web: WebParts,
     sites: SentSites,
     /// The node has turned its proxy off.
@@ -87,7 +89,10 @@ impl NetworkMap {
     ) -> Option<NetworkMapUpdate> {
         let none = BTreeSet::new();
         let wanted = self.memberships.get(&node).unwrap_or(&none);
-        let mut update = self.begin_update(view, node, wanted, received)?;
+        let changed = self.changed_networks(wanted, received);
+        let mut update = self.begin_update(view, node, &changed, received)?;
+        let changed = if update.full { wanted } else { &changed };
+        received.sequence = self.sequence;
 
         let serving = view.node(node).filter(|_| !received.declines_web);
         let audience = serving.map_or(WebAudience::Others, |node| WebAudience::of(node));
@@ -104,7 +109,11 @@ impl NetworkMap {
             }
         }
 
-        for (&id, journal) in wanted.iter().filter_map(|id| Some((id, self.journals.get(id)?))) {
+        for &id in changed {
+            let Some(journal) = self.journals.get(&id).filter(|_| wanted.contains(&id)) else {
+                update.removed_networks.extend(received.networks.remove(&id).map(|_| id));
+                continue;
+            };
             let after = received.networks.insert(id, journal.last());
             if after == Some(journal.last()) {
                 continue;
@@ -128,13 +137,27 @@ impl NetworkMap {
         Some(update)
     }
 
+    /// Returns the networks that may have changed for the session, including those it has left.
+    fn changed_networks(
+        &self,
+        wanted: &BTreeSet<NetworkId>,
+        received: &SentNetworkMap,
+    ) -> BTreeSet<NetworkId> {
+        let is_known = |id: &NetworkId| wanted.contains(id) || received.networks.contains_key(id);
+        match self.recent.since(received.sequence).filter(|_| self.dirty_networks.is_empty()) {
+            // A change to an idle peer doesn't make the ingress network dirty.
+            Some(recent) => recent.chain(self.ingress).filter(is_known).collect(),
+            None => wanted.iter().chain(received.networks.keys()).copied().collect(),
+        }
+    }
+
     /// Decides whether the update is a full one, and adds the parts that are only for this node.
     /// Returns `None` if the node must not get an update yet.
     fn begin_update(
         &self,
         view: &Snapshot,
         node: NodeId,
-        wanted: &BTreeSet<NetworkId>,
+        changed: &BTreeSet<NetworkId>,
         received: &mut SentNetworkMap,
     ) -> Option<NetworkMapUpdate> {
         // Until its first report is stored, a node has no site, and would send to all in the clear.
@@ -147,8 +170,9 @@ impl NetworkMap {
             return None;
         }
 
-        let missed = |(id, reported): (&NetworkId, &u64)| {
-            self.journals.get(id).is_some_and(|journal| *reported < journal.floor())
+        let missed = |id: &NetworkId| {
+            let known = received.networks.get(id).zip(self.journals.get(id));
+            known.is_some_and(|(reported, journal)| *reported < journal.floor())
         };
         let is_sparse = self.ingress_journal().is_some_and(|journal| journal.is_sparse_for(node));
         // A node ignores the networks that it gets before its number.
@@ -157,7 +181,7 @@ impl NetworkMap {
         let full = !received.any
             || is_newly_numbered
             || received.is_sparse != is_sparse
-            || received.networks.iter().any(missed);
+            || changed.iter().any(missed);
         if full {
             received.reset();
             received.any = true;
@@ -165,8 +189,6 @@ impl NetworkMap {
         }
 
         let mut update = NetworkMapUpdate { full, index: self.index, ..Default::default() };
-        let left = received.networks.extract_if(.., |id, _| !wanted.contains(id));
-        update.removed_networks = left.map(|(id, _)| id).collect();
         update.far = self.sites.changes_since(node, &mut received.sites);
         let own = parts::local_node(view, node, self.sites.placed_address(node));
         if own != received.own {
