@@ -212,7 +212,11 @@ impl<S: Store, C: Clock> Dispatcher for DispatcherService<S, C> {
         let (tx, outbox) = mpsc::channel(OUTBOX_MAX);
         let rx = Box::pin(request.into_inner().map_while(Result::ok));
         self.managers.dispatcher.attach_stream(node, address, NodeLink { tx, rx }).await;
-        Ok(Response::new(Box::pin(ReceiverStream::new(outbox).map(Ok))))
+
+        let gate = Arc::clone(&self.managers.dispatcher.bulk_gate);
+        let messages =
+            ReceiverStream::new(outbox).then(move |message| Arc::clone(&gate).pass(message));
+        Ok(Response::new(Box::pin(messages.map(Ok))))
     }
 
     async fn managers(

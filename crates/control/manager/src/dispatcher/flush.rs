@@ -19,6 +19,7 @@ use crate::proposals::{dry_run, propose_in_parts};
 
 /// Without this delay, an update that keeps panicking would make the loop spin.
 const RESEND_DELAY: Millis = Millis::from_secs(1);
+const CONGESTION_DELAY: Millis = Millis(100);
 /// A quiet cluster skips this much of its pauses. One new task takes two flushes to all of its
 /// network's nodes: one for its address, and one when it runs.
 const PAUSE_CREDIT: Millis = Millis(400);
@@ -31,7 +32,7 @@ pub(super) struct FlushTimer {
     not_before: Millis,
     /// When all pauses so far would have ended, had none been skipped.
     rested_at: Millis,
-    /// Set while a node has to be sent everything again.
+    /// Set while a node has to be sent everything again, or while all updates have to wait.
     resend_at: Option<Millis>,
 }
 
@@ -82,19 +83,36 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     fn flush_sessions(&mut self) -> usize {
         self.refresh_suspects();
         self.release_drained_tasks();
+        let now = self.clock.monotonic();
+        // New messages would only queue up. Later, the changes can be sent merged, and in one
+        // encoding for all nodes.
+        if self.handle.bulk_gate.is_congested() {
+            self.flush.resend_at = Some(Millis(now.0 + CONGESTION_DELAY.0));
+            return 0;
+        }
+
         let others = std::mem::take(&mut self.dirty);
         let mut dirty = self.networks.take_dirty();
         dirty.extend(&others);
 
         let mut shared = SharedParts::default();
-        let now = self.clock.monotonic();
         let mut reached = 0;
         for node in dirty {
             self.wake_if_needed(node);
             let Some(session) = self.sessions.get_mut(&node) else { continue };
-            let before = session.sent_messages;
             let outdated =
                 if others.contains(&node) { Outdated::Anything } else { Outdated::Networks };
+
+            // A suspected node needs its own version of each change, and is unlikely to get it.
+            if outdated == Outdated::Networks
+                && self.silence.is_silent(node)
+                && self.networks.is_suspected(node)
+            {
+                self.networks.postponed.insert(node);
+                continue;
+            }
+
+            let before = session.sent_messages;
             let keeps_up = self.networks.send_updates(node, session, outdated, &mut shared, now);
             reached += usize::from(session.sent_messages > before);
             if std::mem::take(&mut session.must_resend) {

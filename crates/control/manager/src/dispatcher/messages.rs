@@ -75,7 +75,7 @@ impl<M: Message + Clone> MessageList<M> {
 const FIELD_BYTES: usize = 6;
 /// A session's buffer keeps the size of its largest message, and all nodes get large network maps
 /// at the same time. Each is therefore split into enough messages to fill this part of the queue.
-const UPDATES_PER_QUEUE: usize = 8;
+const UPDATES_PER_QUEUE: usize = 4;
 const MAP_MESSAGE_BYTES_MIN: usize = 64 * 1024;
 
 /// Builds the messages for these assignment changes. A task follows the revision that it runs.

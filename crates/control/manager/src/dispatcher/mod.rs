@@ -3,6 +3,7 @@
 //! A session is a pair of channels, so this code runs over gRPC and in the simulation alike. Only
 //! the leader has sessions, and it closes them when it loses leadership.
 
+mod bulk_gate;
 mod changes;
 mod duplicates;
 mod event_loop;
@@ -121,6 +122,7 @@ pub struct DispatcherHandle {
     pub(crate) unknown_tasks: watch::Sender<BTreeMap<NodeId, Vec<dispatch::UnknownTask>>>,
     pub(crate) load: Arc<load::SharedLoad>,
     pub(crate) plugins: PluginRegistry,
+    pub(crate) bulk_gate: Arc<bulk_gate::BulkGate>,
     calls: PendingCalls,
 }
 
@@ -163,6 +165,7 @@ impl DispatcherHandle {
                 unknown_tasks: watch::Sender::default(),
                 load: Arc::default(),
                 plugins: PluginRegistry::default(),
+                bulk_gate: Arc::default(),
                 calls: PendingCalls::default(),
             },
             ends,

@@ -38,6 +38,8 @@ pub(super) struct NetworkSync {
     network_map: NetworkMap,
     /// The index of `view` at the last flush.
     pub(super) sent_index: u64,
+    /// Suspected nodes that have yet to be sent the latest changes.
+    pub(super) postponed: BTreeSet<NodeId>,
     pub(super) draining: DrainingTasks,
     /// A node has fallen silent or responded since the suspects were last determined.
     suspects_are_stale: bool,
@@ -63,7 +65,13 @@ impl NetworkSync {
     pub(super) fn take_dirty(&mut self) -> BTreeSet<NodeId> {
         self.sent_index = self.view.index();
         self.network_map.refresh_routes(&self.view);
-        self.network_map.take_dirty()
+        let mut nodes = self.network_map.take_dirty();
+        nodes.append(&mut self.postponed);
+        nodes
+    }
+
+    pub(super) fn is_suspected(&self, node: NodeId) -> bool {
+        self.network_map.is_suspected(node)
     }
 
     pub(super) fn has_endpoints_for(&self, node: NodeId) -> bool {
@@ -133,14 +141,15 @@ impl NetworkSync {
         for network in &departed.networks {
             for node in self.network_map.members(*network) {
                 let session = sessions.get(&node).filter(|session| session.has_hello);
-                if session.is_some_and(|session| session.programmed < departed.index) {
+                if session.is_some_and(|session| session.programmed < departed.index)
+                    && laggards.insert(node)
+                {
                     let task = departed.task;
                     let name = self.view.node(node).map(|n| n.hostname());
                     tracing::warn!(
                         task.id = %task, node.id = %node, name,
                         "stopping a task that a node may still send traffic to"
                     );
-                    laggards.insert(node);
                 }
             }
         }
@@ -237,8 +246,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.view.nodes().filter(|node| !node.is_lost()).all(|node| {
             let Some(session) = self.sessions.get(&node.id) else { return false };
             // A node that the change doesn't affect gets no update to confirm.
-            session.programmed >= index
-                || is_sent && !self.dirty.contains(&node.id) && session.has_applied_all()
+            let is_waiting = self.dirty.contains(&node.id) || networks.postponed.contains(&node.id);
+            session.programmed >= index || is_sent && !is_waiting && session.has_applied_all()
         })
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures::FutureExt as _;
 use interfaces::{
     AppliedProposal, ChangeCursor, ChangeLog, Clock, Latencies, Leadership, ProposeError, Store,
 };
@@ -12,7 +13,7 @@ use testkit::{fixture, node_id};
 use tokio::sync::{mpsc, watch};
 use types::NodeId;
 use wire::v1::manager_message::Message as Out;
-use wire::v1::{Assignments, ManagerMessage};
+use wire::v1::{Assignments, ManagerMessage, NetworkMap};
 
 use crate::dispatcher::event_loop::Dispatcher;
 use crate::dispatcher::session::{Inventory, Session};
@@ -186,4 +187,38 @@ fn only_a_slow_flush_to_many_nodes_is_followed_by_a_long_pause() {
     let pause = |nodes, took| super::pause_after(nodes, base::Millis(took)).0;
     assert_eq!([pause(3, 0), pause(3, 5_000)], [0, 3]);
     assert_eq!([pause(1_000, 10), pause(1_000, 200), pause(5_000, 900)], [200, 600, 1_000]);
+}
+
+#[tokio::test]
+async fn updates_wait_while_many_sessions_are_sending_large_messages() {
+    let mut scene = Scene::failing_once("no step");
+    let gate = Arc::clone(&scene.dispatcher.handle.bulk_gate);
+    let pass = |bytes: usize| {
+        let map = NetworkMap { shared: vec![vec![0; bytes].into()], ..NetworkMap::default() };
+        Box::pin(Arc::clone(&gate).pass(ManagerMessage { message: Some(Out::NetworkMap(map)) }))
+    };
+    let mut large: Vec<_> = (0..100).map(|_| pass(64 * 1024)).collect();
+    assert!(large.iter_mut().all(|passing| passing.now_or_never().is_none()));
+    assert!(pass(100).now_or_never().is_some());
+
+    assert_eq!(scene.flush().await, None);
+    assert!(scene.dispatcher.flush.due_at().is_some());
+
+    futures::future::join_all(large).await;
+    assert_eq!(scene.flush().await.unwrap().tasks.len(), 2);
+}
+
+#[tokio::test]
+async fn a_suspected_node_gets_the_network_changes_when_it_is_heard_again() {
+    let mut scene = Scene::failing_once("no step");
+    scene.dispatcher.dirty.clear();
+    scene.dispatcher.silence.mark_silent(node_id("a"));
+    scene.dispatcher.suspect_down_node(node_id("a"));
+    scene.dispatcher.flush().await;
+    assert!(scene.sent.is_empty());
+
+    scene.dispatcher.record_contact(node_id("a"));
+    assert!(scene.dispatcher.flush.due_at().is_some());
+    scene.dispatcher.flush().await;
+    assert!(matches!(scene.sent.try_recv().unwrap().message, Some(Out::NetworkMap(_))));
 }
