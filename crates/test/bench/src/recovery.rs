@@ -66,15 +66,15 @@ impl Cluster<'_> {
     /// Returns the median seconds of each scenario.
     async fn run(&self, rounds: usize) -> Result<[f64; 3]> {
         let mut times: [Vec<f64>; 3] = Default::default();
-        let mut client = ApiClient::connect(&self.sockets[0]).await?;
+        let client = async || ApiClient::connect(&self.sockets[0]).await;
         for _ in 0..rounds {
             self.wait_until_healthy().await?;
-            client.create("services", &service(0)).await?;
+            client().await?.create("services", &service(0)).await?;
             self.wait_for_replicas(|_| true).await?;
 
             times[0].push(self.update().await?.as_secs_f64());
             times[1].push(self.lose_worker().await?.as_secs_f64());
-            client.delete("services/web").await?;
+            client().await?.delete("services/web").await?;
         }
         for round in 0..rounds {
             self.wait_until_healthy().await?;
