@@ -1,4 +1,4 @@
-//! Draws the chart at the top of `docs/benchmarks.md` from the results in `target/bench.jsonl`.
+//! Draws `docs/benchmarks/ratios.svg` from the results in `target/bench.jsonl`.
 //!
 //! It shows every measurement that has a peer, so that no loss can be left out. Only the results of
 //! the commit that was measured last count.

@@ -63,7 +63,7 @@ enum Chore {
         #[arg(allow_hyphen_values = true)]
         args: Vec<String>,
     },
-    /// Draw the chart in docs/benchmarks.md from the latest benchmark results
+    /// Draw docs/benchmarks/ratios.svg from the latest benchmark results
     Chart,
     /// Run a real application through random failures and maintenance; needs root
     #[command(trailing_var_arg = true, disable_help_flag = true)]
