@@ -126,6 +126,8 @@ fn spawn(host: &Host, dir: &Path) -> Result<Child> {
     let mut command = Command::new("nsenter");
     command.arg(format!("--net=/run/netns/{}", host.namespace())).arg("dockerd");
     add_private_paths(&mut command, dir)?;
+    // Otherwise Swarm tries to pull the image for each task, and no registry can be reached.
+    command.env("DOCKER_SERVICE_PREFER_OFFLINE_IMAGE", "1");
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
     Ok(command.spawn()?)
 }

@@ -59,6 +59,10 @@ impl Engine {
         let dir = host.data_dir().parent().context("the host has no directory")?.to_owned();
         let mut engine = Self { kind, program, dir, daemon: None, sandbox: Sandbox::new(host)? };
         fs::write(engine.dir.join("containers.conf"), PODMAN_CONFIG)?;
+        if kind == EngineKind::Docker {
+            engine.link_buildx()?;
+        }
+
         engine.start_daemon()?;
         if kind == EngineKind::Runc {
             engine.create_bundles(&archive.with_file_name("fs"))?;
@@ -75,6 +79,14 @@ impl Engine {
         let version = engine.output(engine.sandbox.command(&engine.program).arg("--version"))?;
         println!("engine: {}", version.lines().next().unwrap_or_default());
         Ok(engine)
+    }
+
+    /// From version 23, Docker's CLI needs this plugin for BuildKit, and doesn't search `PATH`.
+    fn link_buildx(&self) -> Result<()> {
+        let Some(buildx) = find_program("docker-buildx") else { return Ok(()) };
+        let plugins = self.dir.join("cli-plugins");
+        fs::create_dir_all(&plugins)?;
+        Ok(std::os::unix::fs::symlink(buildx, plugins.join("docker-buildx"))?)
     }
 
     pub(crate) fn socket(&self) -> PathBuf {
