@@ -442,18 +442,26 @@ async fn secrets_are_files_in_memory() {
 /// Returns the files that contain the text.
 pub(crate) fn found_below(dir: &Path, text: &[u8]) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(dir).unwrap().flatten() {
+    for entry in unless_gone(std::fs::read_dir(dir)).into_iter().flatten().flatten() {
         let path = entry.path();
-        let meta = entry.metadata().unwrap();
+        let Some(meta) = unless_gone(entry.metadata()) else { continue };
         if meta.is_dir() {
             found.extend(found_below(&path, text));
         } else if meta.is_file() {
-            let bytes = std::fs::read(&path).unwrap();
+            let bytes = unless_gone(std::fs::read(&path)).unwrap_or_default();
             let has = bytes.windows(text.len()).any(|window| window == text);
             found.extend(has.then_some(path));
         }
     }
     found
+}
+
+/// The files of an exec or a health check may be removed during a search.
+fn unless_gone<T>(result: std::io::Result<T>) -> Option<T> {
+    match result {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+        result => Some(result.unwrap()),
+    }
 }
 
 async fn logging_can_be_disabled() {
