@@ -23,6 +23,7 @@ pub(crate) const TESTS: &[crate::Test] = &[
     ("a_container_of_crun_is_supervised", || block_on(is_supervised("crun"))),
     ("a_container_of_gvisor_is_supervised", || block_on(is_supervised(GVISOR))),
     ("another_runtime_applies_the_filter_and_limits", || block_on(confinement_holds())),
+    ("a_checks_timeout_excludes_the_runtimes_delay", || block_on(slow_checks_pass())),
     ("a_runtime_that_breaks_a_guarantee_starts_nothing", || block_on(bad_runtimes_fail())),
 ];
 
@@ -38,6 +39,7 @@ pub(crate) fn settings() -> SandboxSettings {
         (GVISOR, OciRuntime { is_gvisor: true, ..runtime("runsc".into()) }),
         ("missing", runtime("/no/such/runtime".into())),
         ("hidden", runtime(script_path("hidden"))),
+        ("slow", runtime(script_path("slow"))),
     ];
     let runtimes = runtimes.into_iter().map(|(name, runtime)| (name.to_owned(), runtime)).collect();
     SandboxSettings { runtimes, ..SandboxSettings::default() }
@@ -165,9 +167,19 @@ async fn execs_and_health_checks_work(host: &TestHost) {
         checks().iter().filter(|it| it.code == -1).count() > 1
     })
     .await;
+    eventually("another check hangs", async || has_hung_check(host).await).await;
+
     exec(host, "a", command("touch /tmp/well")).await;
     eventually("a check passes", async || checks().last().is_some_and(|it| it.code == 0)).await;
-    assert!(!exec(host, "a", command("ps")).await.0.contains("sleep 1000"), "they were killed");
+
+    // gVisor kills in the background.
+    eventually("the hung checks are killed", async || !has_hung_check(host).await).await;
+}
+
+async fn has_hung_check(host: &TestHost) -> bool {
+    // Every check's shell has the same words in its arguments, even if it is about to pass.
+    let (commands, _, _) = exec(host, "a", command("ps -o args")).await;
+    commands.lines().any(|line| line.contains("sleep 1000") && !line.contains("test -e"))
 }
 
 async fn execs_wait_for_a_thaw_and_are_hung_up(host: &TestHost) {
@@ -248,6 +260,28 @@ async fn confinement_holds() {
         (privileges.seccomp_mode, privileges.seccomp_profile) = ("custom".into(), profile.into());
         assert_eq!(host.run(&inside(sandbox, custom)).await.1, "99\n", "{sandbox}");
     }
+}
+
+async fn slow_checks_pass() {
+    let host = TestHost::new().await;
+    if !is_available(&host, "real-runc") {
+        return;
+    }
+    write_script("slow", r#"case " $* " in *" exec "*) sleep 2 ;; esac; exec runc "$@""#);
+
+    let config = with(inside("slow", shell("a", "sleep 1000")), |c| {
+        c.spec.healthcheck = Some(Healthcheck {
+            test: vec!["CMD-SHELL".into(), "true".into()],
+            interval: Millis(100).into(),
+            timeout: Millis(1_500).into(),
+            ..Healthcheck::default()
+        });
+    });
+    host.start(&config).await.unwrap();
+
+    let checks = || host.runtime.inspect("a").unwrap().checks;
+    eventually("a check ends", async || !checks().is_empty()).await;
+    assert_eq!(checks()[0].code, 0, "{}", checks()[0].output);
 }
 
 async fn bad_runtimes_fail() {

@@ -40,8 +40,10 @@ pub(super) struct HealthChecker {
 struct RunningCheck {
     pid: i32,
     began: CheckStart,
-    /// When it times out, and after that, when waiting for its death does.
+    /// When to look at it again: to see if it has started, to kill it, or to give up on its death.
     deadline: Instant,
+    /// Set while another runtime is still starting it, to the time at which the shim stops waiting.
+    start_deadline: Option<Instant>,
     timed_out: bool,
     output: Option<File>,
     text: Vec<u8>,
@@ -129,6 +131,17 @@ impl HealthChecker {
             if now < check.deadline {
                 return None;
             }
+            if let Some(start_deadline) = check.start_deadline {
+                // As in Docker, the timeout counts from the start of the process. Before that, the
+                // shim wouldn't know which process to kill either.
+                let has_started = self.runtime.iter().all(ExternalRuntime::has_started_check);
+                check.deadline = now + START_POLL_PERIOD;
+                if has_started || now >= start_deadline {
+                    check.start_deadline = None;
+                    check.deadline = now + Duration::from_millis(self.plan.timeout_ms);
+                }
+                return None;
+            }
             if check.timed_out {
                 // It is stuck in the kernel, for example on a dead file server, and will exit
                 // eventually.
@@ -170,9 +183,21 @@ impl HealthChecker {
         let stdin: OwnedFd = File::open("/dev/null").map_err(text)?.into();
         let copy = writer.try_clone().map_err(text)?;
         let pid = self.spawn([stdin, writer, copy], cgroups)?;
-        let deadline = Instant::now() + Duration::from_millis(self.plan.timeout_ms);
-        let output = Some(File::from(reader));
-        Ok(RunningCheck { pid, began, deadline, timed_out: false, output, text: Vec::new() })
+
+        let now = Instant::now();
+        let (deadline, start_deadline) = match self.runtime {
+            Some(_) => (now + START_POLL_PERIOD, Some(now + START_TIMEOUT)),
+            None => (now + Duration::from_millis(self.plan.timeout_ms), None),
+        };
+        Ok(RunningCheck {
+            pid,
+            began,
+            deadline,
+            start_deadline,
+            timed_out: false,
+            output: Some(File::from(reader)),
+            text: Vec::new(),
+        })
     }
 
     fn spawn(&mut self, streams: [OwnedFd; 3], cgroups: &Cgroups) -> Result<i32, String> {
@@ -259,6 +284,10 @@ impl RunningCheck {
         }
     }
 }
+
+/// How long another runtime may take to start a check. This is Docker's limit.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+const START_POLL_PERIOD: Duration = Duration::from_millis(50);
 
 /// How long a killed check may take to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
