@@ -7,9 +7,40 @@ use integration::steps::web::{curl, get_json, lab_with_client, status, wait_for_
 use integration::{Host, IMAGE, LONG, wait_until};
 
 const PORT_REUSE_SETTING: &str = "/proc/sys/net/ipv4/tcp_tw_reuse";
+const RIVALS: usize = 9;
 
 fn is_listening(host: &Host) -> bool {
     !host.inside("ss", &["-Hltn", "sport = :443"]).unwrap().ok().unwrap().trim().is_empty()
+}
+
+#[test]
+fn only_one_of_several_concurrent_requests_gets_a_name() {
+    let lab = lab_with_client(3, 0);
+    let expect_one_winner = |command: &(dyn Fn(usize) -> String + Sync)| {
+        let failures: Vec<String> = std::thread::scope(|scope| {
+            let attempt = |number: usize| {
+                let host = lab.host(1 + number % 3);
+                scope.spawn(move || host.attempt(&command(number)).unwrap().failure().ok())
+            };
+            let attempts: Vec<_> = (0..RIVALS).map(attempt).collect();
+            attempts.into_iter().filter_map(|it| it.join().unwrap()).collect()
+        });
+        assert_eq!(failures.len(), RIVALS - 1, "{failures:?}");
+        assert!(failures.iter().all(|it| it.contains("already used by service")), "{failures:?}");
+    };
+
+    let create = "service create -d --no-resolve-image --replicas 0";
+    for number in 0..RIVALS {
+        lab.host(1).run(&format!("{create} --name old{number} {IMAGE}")).unwrap();
+    }
+    for round in 0..3 {
+        expect_one_winner(&|it| {
+            format!("{create} --name new{round}-{it} --http new{round}.test {IMAGE}")
+        });
+        expect_one_winner(&|it| {
+            format!("service update -d --label-add shoal.http=old{round}.test old{it}")
+        });
+    }
 }
 
 #[test]

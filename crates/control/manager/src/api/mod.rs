@@ -16,6 +16,7 @@ mod follow_logs;
 mod follow_tags;
 mod git_follows;
 mod history;
+mod host_claims;
 mod leading;
 mod load;
 mod log_lines;
@@ -95,6 +96,7 @@ pub struct ClusterApi {
     floating: watch::Sender<floating_ips::FloatingStatuses>,
     one_off_leases: Arc<one_off::Leases>,
     certificate_writes: Arc<tokio::sync::Mutex<()>>,
+    host_locks: Arc<host_claims::HostLocks>,
     signer: Arc<CertificateSigner>,
 }
 
@@ -165,6 +167,7 @@ impl ClusterApi {
             floating: watch::Sender::default(),
             one_off_leases: Arc::default(),
             certificate_writes: Arc::default(),
+            host_locks: Arc::default(),
             deliveries,
             signer,
         })

@@ -30,8 +30,8 @@ impl ClusterRequest {
         let change = Change::CreateService { id: ServiceId(id), spec: Arc::clone(&spec) };
         // Errors about routes name other services, so permissions are checked first.
         access::authorize_changes(&self.view, &self.caller, std::slice::from_ref(&change))?;
-        let warnings = self.check_routes(None, &spec)?;
-        Ok((ServiceId(self.write(vec![change]).await?.unwrap_or(id)), warnings))
+        let claim = self.claim_hosts(None, &spec).await?;
+        Ok((ServiceId(self.write(vec![change]).await?.unwrap_or(id)), claim.warnings))
     }
 
     /// Replaces a service's spec; `expect` is the version that the user has seen.
@@ -58,7 +58,7 @@ impl ClusterRequest {
         let spec = Arc::new(spec);
         let change = Change::UpdateService { id, expect, spec: Arc::clone(&spec) };
         access::authorize_changes(&self.view, &self.caller, std::slice::from_ref(&change))?;
-        self.check_routes(Some(id), &spec)?;
+        let _claim = self.claim_hosts(Some(id), &spec).await?;
         self.write(vec![change]).await.map(drop)
     }
 

@@ -23,6 +23,15 @@ impl ClusterRequest {
         id: Option<ServiceId>,
         spec: &ServiceSpec,
     ) -> Result<Vec<String>, Fault> {
+        self.check_routes_in(&self.view, id, spec)
+    }
+
+    pub(super) fn check_routes_in(
+        &self,
+        view: &Snapshot,
+        id: Option<ServiceId>,
+        spec: &ServiceSpec,
+    ) -> Result<Vec<String>, Fault> {
         if spec.follow_tag_period()?.is_some() {
             self.require_level(limits::WEB_LEVEL, labels::FOLLOW_TAG)?;
             if ::web::follow_tag::followed_name(spec).is_none() {
@@ -32,15 +41,15 @@ impl ClusterRequest {
                 ));
             }
         }
-        let web = ::web::check_service(&self.view, id, spec)?;
-        let known = id.and_then(|id| self.view.service(id));
+        let web = ::web::check_service(view, id, spec)?;
+        let known = id.and_then(|id| view.service(id));
         // A certificate that has expired meanwhile must not prevent scaling or a new image.
         if known.is_some_and(|known| known.spec.labels == spec.labels) {
             return Ok(web.warnings);
         }
         for route in &web.routes {
             let CertificateSource::Secret(name) = &route.certificate else { continue };
-            let Some(secret) = self.view.secret_for(spec, name) else { continue };
+            let Some(secret) = view.secret_for(spec, name) else { continue };
             let text = base::decode_text(&secret.spec.content.0).unwrap_or_default();
             pki::web::check(&text, &route.host, self.api.now())
                 .map_err(|error| Fault::invalid(HTTP_CERT, format!("secret {name}: {error}")))?;
