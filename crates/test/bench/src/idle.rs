@@ -33,11 +33,14 @@ fn single_manager() -> Result<Figure> {
     let lab = cluster_of(1, 0)?;
     let docker =
         Docker::start(lab.folder()).inspect_err(|reason| println!("idle: no peer: {reason:#}"));
+
+    // dockerd has short-lived children while it sets up the ingress network.
+    std::thread::sleep(SETTLE_TIME);
     let mut groups = vec![processes(lab.host(1))?];
     if let Ok(docker) = &docker {
         groups.push(with_children(docker.pid()?)?);
     }
-    std::thread::sleep(SETTLE_TIME);
+
     let loads = percent_of_a_core(&groups, MEASURED_TIME)?;
     let peer = loads.get(1).map(|load| (*load, "Docker Swarm"));
     Ok(Figure { peer, ..figure("CPU of a single idle manager".into(), "%", loads[0]) })

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use base::Id;
-use datapath::{DataPath, DataPathOptions, EncryptionMode};
+use datapath::{DataPath, DataPathOptions, EncryptionMode, UnrelatedTraffic};
 pub(crate) use testkit::netns::path_of;
 use testkit::netns::{self, Wire};
 use types::{
@@ -54,7 +54,8 @@ impl Host {
             subnet: None,
             address: Some(host_address(number)),
             encryption: EncryptionMode::Auto,
-            unrelated_traffic: Default::default(),
+            // The paths that are set up by hand go through the same hosts.
+            unrelated_traffic: UnrelatedTraffic::Forward,
             resolver_port: netd::RESOLVER_PORT,
         };
         let path = netns::await_in(&namespace, DataPath::open(options)).await??;
