@@ -541,8 +541,8 @@ impl DataPathState {
             self.host.remove_table(linux_net::nft::INET, table)?;
         }
         self.remove_firewall_rules()?;
-        if let Some(index) = self.host_link()? {
-            self.host.route.delete_links(&[index], self.names.group)?;
+        if let Some(link) = self.host_link()? {
+            self.host.route.delete_links(&[link.index], self.names.group)?;
         }
         self.release_forwarding()?;
         self.records.remove_all()?;

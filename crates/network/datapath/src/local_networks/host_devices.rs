@@ -193,6 +193,8 @@ impl LocalDevices<'_> {
             if !addresses.contains(&(index, net)) {
                 differs = true;
                 self.host.route.request(route::add_connected_address(index, net))?;
+            } else if ours {
+                differs |= self.host.route.restore_prefix_route(index, net)?;
             }
         }
         Ok(differs)

@@ -279,14 +279,15 @@ impl DataPathState {
         let near = self.host_link()?;
         let Some(handle) = self.handles.get_mut(&NamespaceId::Mesh) else { return Ok(()) };
         let far = handle.refresh_links()?.into_iter().find(|link| link.name == link::UP);
-        if let (Some(_), Some(far)) = (near, &far)
+        if let (Some(near), Some(far)) = (&near, &far)
+            && near.up
             && far.up
         {
             return Ok(());
         }
         // Without its peer, the link is useless.
         if let Some(near) = near {
-            self.host.route.batch(vec![route::delete_link(near)], route::ABSENT)?;
+            self.host.route.batch(vec![route::delete_link(near.index)], route::ABSENT)?;
         } else if let Some(far) = far {
             handle.route.batch(vec![route::delete_link(far.index)], route::ABSENT)?;
         }
@@ -323,9 +324,9 @@ impl DataPathState {
     }
 
     /// Returns the host's end of the link to the mesh.
-    pub(crate) fn host_link(&mut self) -> io::Result<Option<u32>> {
+    pub(crate) fn host_link(&mut self) -> io::Result<Option<route::Link>> {
         let links = self.host.refresh_links()?;
-        Ok(links.into_iter().find(|link| link.name == self.names.gateway).map(|link| link.index))
+        Ok(links.into_iter().find(|link| link.name == self.names.gateway))
     }
 
     /// Removes a namespace. Its device is deleted first, because the kernel would do that only

@@ -201,7 +201,8 @@ fn a_manually_removed_bridge_is_restored() {
         };
         assert!(works());
         let device = host.path.inner.node().names.local_device(&own);
-        for removal in [format!("ip link del {device}"), format!("ip addr flush dev {device}")] {
+        for command in ["ip link del", "ip addr flush dev", "ip route flush dev"] {
+            let removal = format!("{command} {device}");
             run_in(&host.namespace, &removal);
             assert!(host.path.repair().await.unwrap() > 0, "{removal}");
             assert!(works(), "{removal}");

@@ -110,6 +110,31 @@ fn a_new_daemon_keeps_and_repairs() {
     });
 }
 
+#[test]
+fn the_gateway_link_and_its_routes_are_restored() {
+    in_lab(1, async |lab| {
+        let host = &lab.hosts[0];
+        let container = host.path.attach(&plain("one")).await.unwrap();
+        let mesh = namespace_of(&host.dir.path().join("sandboxes/mesh"));
+        let gateway = host.path.inner.node().names.gateway.clone();
+
+        for (namespace, removal) in [
+            (&host.namespace, format!("ip -4 route flush dev {gateway}")),
+            (&host.namespace, format!("ip link set {gateway} down")),
+            (&mesh, "ip -4 route flush proto kernel".to_owned()),
+        ] {
+            let before = run_in(namespace, "ip -4 route");
+            run_in(namespace, &removal);
+            assert_ne!(run_in(namespace, "ip -4 route"), before, "{removal}");
+
+            assert!(host.path.repair().await.unwrap() > 0, "{removal}");
+            assert_eq!(run_in(namespace, "ip -4 route"), before, "{removal}");
+            reaches_the_world(lab, &container.netns);
+        }
+        assert_eq!(host.path.repair().await.unwrap(), 0);
+    });
+}
+
 /// Checks that a container has links to these networks in order, reaches `far` on them from its own
 /// addresses, and has outbound access.
 fn is_connected(lab: &Lab, netns: &std::path::Path, networks: &[u8], number: u8) {
