@@ -21,10 +21,10 @@ pub(super) fn services(
         .collect();
 
     for part in &parts.endpoints {
-        if let Some((_, service)) = part.service.and_then(|id| services.get_mut(&id)) {
+        if let Some((name, service)) = part.service.and_then(|id| services.get_mut(&id)) {
             // A node is not among its own peers.
             let host = peers.get(&part.node).copied().or_else(|| node.address());
-            service.tasks.push(task(part, host));
+            service.tasks.push(task(part, name, host));
         }
     }
     services.into_values().collect()
@@ -44,9 +44,11 @@ fn service(part: &ServicePart, network: &LocalNetwork) -> NetworkService {
     }
 }
 
-fn task(part: &EndpointPart, host: Option<IpAddr>) -> NetworkTask {
+fn task(part: &EndpointPart, service: &str, host: Option<IpAddr>) -> NetworkTask {
+    // Nodes get no names or slots for the tasks on the ingress network.
+    let without_slot = || format!("{service}.{}", part.task);
     NetworkTask {
-        name: part.names.first().cloned().unwrap_or_default(),
+        name: part.names.first().cloned().unwrap_or_else(without_slot),
         endpoint_id: part.task.to_string(),
         endpoint_ip: text(part.v4.map(IpAddr::V4).or(part.v6.map(IpAddr::V6))),
         info: BTreeMap::from([("Host IP".to_owned(), text(host))]),
