@@ -1,6 +1,9 @@
 //! Tests services that are served by host name, with curl as the client.
 
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use integration::steps::login::{PASSWORD, PASSWORD_HASH, USER};
 use integration::steps::web::{curl, get_json, lab_with_client, status, wait_for_status};
@@ -41,6 +44,55 @@ fn only_one_of_several_concurrent_requests_gets_a_name() {
             format!("service update -d --label-add shoal.http=old{round}.test old{it}")
         });
     }
+}
+
+#[test]
+fn a_name_stays_claimed_if_its_client_disconnects() {
+    let lab = lab_with_client(3, 0);
+    let name = lab.host(1).leader().unwrap();
+    let leader = lab.hosts().iter().find(|host| host.name() == name).unwrap();
+    let send = |service: String, host: &str| {
+        let spec = serde_json::json!({
+            "Name": service,
+            "Labels": { "shoal.http": format!("{host}.test") },
+            "TaskTemplate": { "ContainerSpec": { "Image": IMAGE } },
+            "Mode": { "Replicated": { "Replicas": 0 } },
+        });
+        let body = spec.to_string();
+        let request = format!(
+            "POST /services/create HTTP/1.1\r\nHost: shoal\r\nConnection: close\r\n\
+             Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        let mut stream = UnixStream::connect(leader.socket()).unwrap();
+        stream.write_all(request.as_bytes()).unwrap();
+        stream
+    };
+
+    let rounds = 40;
+    for round in 0..rounds {
+        let host = format!("host{round}");
+        let impatient = send(format!("first{round}"), &host);
+        std::thread::sleep(Duration::from_micros(500 * round));
+        drop(impatient);
+        send(format!("second{round}"), &host).read_to_end(&mut Vec::new()).unwrap();
+    }
+    let services = leader.run("service ls -q").unwrap();
+    assert_eq!(services.lines().count() as u64, rounds);
+}
+
+#[test]
+fn a_rollback_warns_about_a_name_that_is_taken() {
+    let lab = lab_with_client(1, 0);
+    let manager = lab.host(1);
+    let create = "service create -d --replicas 0 --http shop.test";
+    manager.run(&format!("{create} --name old {IMAGE}")).unwrap();
+    manager.run("service update -d --label-rm shoal.http old").unwrap();
+    manager.run(&format!("{create} --name new {IMAGE}")).unwrap();
+
+    let output = manager.attempt("service rollback -d old").unwrap();
+    assert!(output.err.contains("shop.test is already used by service new"), "{}", output.err);
+    output.ok().unwrap();
 }
 
 #[test]

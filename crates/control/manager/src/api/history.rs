@@ -52,6 +52,15 @@ impl ClusterRequest {
         Some(RollbackPreview { undoes, warning })
     }
 
+    /// Warns if the previous spec has a name that is taken now. That doesn't prevent a rollback,
+    /// which may be urgent.
+    #[must_use]
+    pub fn rollback_route_warning(&self, service: &Service) -> Option<String> {
+        let checked = self.check_routes(Some(service.id), service.previous.as_deref()?);
+        let conflict = checked.err().filter(|fault| fault.code == ErrorCode::Conflict)?;
+        Some(format!("{}: run `shoal web ls` to see which of the two serves it", conflict.message))
+    }
+
     /// Returns a service to a version in its history. `expect` is the version of the object that
     /// the user has seen.
     pub async fn restore_version(

@@ -6,10 +6,12 @@
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
 
-use base::Millis;
+use base::{Id, Millis};
 use interfaces::Clock;
-use tokio::sync::{Mutex, MutexGuard};
+use state::Change;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 use types::{ErrorCode, Fault, ServiceId, ServiceSpec};
 
 use super::ClusterRequest;
@@ -18,53 +20,65 @@ use super::ClusterRequest;
 const LOCKS: usize = 1_024;
 const WAIT_MAX: Millis = Millis::from_secs(15);
 
-pub(super) struct HostLocks([Mutex<()>; LOCKS]);
+pub(super) struct HostLocks([Arc<Mutex<()>>; LOCKS]);
 
 impl Default for HostLocks {
     fn default() -> Self {
-        Self(std::array::from_fn(|_| Mutex::default()))
+        Self(std::array::from_fn(|_| Arc::default()))
     }
 }
 
-/// Keep it until the service has been written.
-pub(super) struct HostClaim<'a> {
-    pub(super) warnings: Vec<String>,
-    _locks: Vec<MutexGuard<'a, ()>>,
-}
-
 impl ClusterRequest {
-    /// Reserves the host names of a new spec, and then checks its routes.
-    pub(super) async fn claim_hosts(
+    /// Checks the routes of a new spec, and makes the change that stores it. Returns the result of
+    /// [`Self::write`], and the warnings about the routes.
+    pub(super) async fn write_service(
         &self,
         id: Option<ServiceId>,
         spec: &ServiceSpec,
-    ) -> Result<HostClaim<'_>, Fault> {
+        change: Change,
+    ) -> Result<(Option<Id>, Vec<String>), Fault> {
         let wanted = self.locks_needed(id, spec);
         if wanted.is_empty() {
-            return Ok(HostClaim { warnings: self.check_routes(id, spec)?, _locks: Vec::new() });
+            let warnings = self.check_routes(id, spec)?;
+            return Ok((self.write(vec![change]).await?, warnings));
         }
 
+        let locks = self.lock_hosts(wanted).await?;
+        // The request's own snapshot may lack the write of the last holder.
+        let warnings = self.check_routes_in(&self.api.snapshot(), id, spec)?;
+
+        // If the client disconnects, this future is dropped, but its proposal is still committed.
+        let request = Self {
+            deploy: self.deploy.clone(),
+            legacy_leader: self.legacy_leader.clone(),
+            ..self.api.request(self.view.clone(), self.caller.clone())
+        };
+        let writing = tokio::spawn(async move {
+            let _locks = locks;
+            request.write(vec![change]).await
+        });
+        let stopped = |_| Fault::new(ErrorCode::Internal, "the write stopped unexpectedly");
+        Ok((writing.await.map_err(stopped)??, warnings))
+    }
+
+    async fn lock_hosts(&self, wanted: BTreeSet<usize>) -> Result<Vec<OwnedMutexGuard<()>>, Fault> {
         // Every request takes its locks in the same order, which rules out a deadlock.
         let lock_all = async {
             let mut locks = Vec::new();
             for index in wanted {
-                locks.push(self.api.host_locks.0[index].lock().await);
+                locks.push(Arc::clone(&self.api.host_locks.0[index]).lock_owned().await);
             }
             locks
         };
         let deadline = Millis(self.api.clock.monotonic().0 + WAIT_MAX.0);
-        let locks = tokio::select! {
+        tokio::select! {
             biased;
-            locks = lock_all => locks,
+            locks = lock_all => Ok(locks),
             () = self.api.clock.sleep_until(deadline) => {
                 let message = "timed out waiting for other requests that change HTTP routes";
-                return Err(Fault::new(ErrorCode::Unavailable, message).hint("try again"));
+                Err(Fault::new(ErrorCode::Unavailable, message).hint("try again"))
             }
-        };
-
-        // The request's own snapshot may lack the write of the last holder.
-        let warnings = self.check_routes_in(&self.api.snapshot(), id, spec)?;
-        Ok(HostClaim { warnings, _locks: locks })
+        }
     }
 
     fn locks_needed(&self, id: Option<ServiceId>, spec: &ServiceSpec) -> BTreeSet<usize> {

@@ -30,8 +30,8 @@ impl ClusterRequest {
         let change = Change::CreateService { id: ServiceId(id), spec: Arc::clone(&spec) };
         // Errors about routes name other services, so permissions are checked first.
         access::authorize_changes(&self.view, &self.caller, std::slice::from_ref(&change))?;
-        let claim = self.claim_hosts(None, &spec).await?;
-        Ok((ServiceId(self.write(vec![change]).await?.unwrap_or(id)), claim.warnings))
+        let (chosen, warnings) = self.write_service(None, &spec, change).await?;
+        Ok((ServiceId(chosen.unwrap_or(id)), warnings))
     }
 
     /// Replaces a service's spec; `expect` is the version that the user has seen.
@@ -58,8 +58,7 @@ impl ClusterRequest {
         let spec = Arc::new(spec);
         let change = Change::UpdateService { id, expect, spec: Arc::clone(&spec) };
         access::authorize_changes(&self.view, &self.caller, std::slice::from_ref(&change))?;
-        let _claim = self.claim_hosts(Some(id), &spec).await?;
-        self.write(vec![change]).await.map(drop)
+        self.write_service(Some(id), &spec, change).await.map(drop)
     }
 
     /// Starts a run of a job now, whatever its schedule.

@@ -121,9 +121,7 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
             imports::check_rollback(&cluster.view, &service.spec)?;
             imports::check_previous(&service.spec, &previous)?;
             if cluster.view.format_level() >= 2 {
-                let warning = cluster.preview_rollback(&service).and_then(|it| it.warning);
-                cluster.roll_back_service(service.id, spec_version).await?;
-                return Ok(docker_api::json(&json!({ "Warnings": warning.map(|it| [it]) })));
+                return roll_back(&cluster, &service, spec_version).await;
             }
             previous
         }
@@ -162,6 +160,14 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     }
     cluster.update_service(service.id, spec_version, spec).await?;
     Ok(docker_api::json(&json!({ "Warnings": warnings })))
+}
+
+async fn roll_back(cluster: &ClusterRequest, service: &Service, version: u64) -> ApiResult {
+    let mut warnings = Vec::from_iter(cluster.preview_rollback(service).and_then(|it| it.warning));
+    warnings.extend(cluster.rollback_route_warning(service));
+
+    cluster.roll_back_service(service.id, version).await?;
+    Ok(docker_api::json(&json!({ "Warnings": (!warnings.is_empty()).then_some(warnings) })))
 }
 
 /// Docker's command sends `none` with every update since its version 29.
