@@ -63,7 +63,7 @@ fn label_and_ratio(result: &Value) -> Option<(String, f64)> {
     let peer = result["peer"].as_f64()?;
 
     // More is only better for rates.
-    let ratio = if result["unit"].as_str()?.ends_with("/s") { ours / peer } else { peer / ours };
+    let ratio = if result["unit"].as_str()?.contains("/s") { ours / peer } else { peer / ours };
     (!ratio.is_nan()).then_some((label, ratio))
 }
 
@@ -130,6 +130,7 @@ mod tests {
             ("new", "a <b> & c", "ms", 1.0, Some(3.0)),
             ("new", "a <b> & c", "ms", 2.0, Some(8.0)),
             ("new", "writes", "1/s", 2.0, Some(8.0)),
+            ("new", "tunnel", "Gb/s/core", 4.0, Some(2.0)),
             ("new", "alone", "s", 1.0, None),
         ];
         let lines = results.map(|(commit, name, unit, ours, peer)| {
@@ -144,7 +145,12 @@ mod tests {
         let document = roxmltree::Document::parse(&chart).unwrap();
         let texts = document.descendants().filter(|node| node.has_tag_name("text"));
         let rows: Vec<&str> = texts.skip(5).filter_map(|node| node.text()).collect();
-        assert_eq!(rows, ["a <b> & c (vs. etcd)", "4.00×", "writes (vs. etcd)", "0.25×"]);
+        let expected = [
+            ["a <b> & c (vs. etcd)", "4.00×"],
+            ["tunnel (vs. etcd)", "2.00×"],
+            ["writes (vs. etcd)", "0.25×"],
+        ];
+        assert_eq!(rows, expected.concat());
         assert!(comparisons("").is_err() && comparisons("{").is_err());
     }
 }
