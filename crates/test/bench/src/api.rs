@@ -94,7 +94,7 @@ async fn compare(
         let peer = (!peers.is_empty()).then(|| (of(&peers), "docker"));
         Figure { name, unit, ours: of(&own), peer, rounds }
     };
-    let memory = figure(", resident memory meanwhile", "MiB", |read| read.mib);
+    let memory = figure(", peak memory", "MiB", |read| read.mib);
     Ok(vec![figure("", "ms", |read| read.ms), memory])
 }
 

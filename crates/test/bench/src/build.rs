@@ -174,10 +174,10 @@ const KINDS: [EngineKind; 3] = [EngineKind::Shoal, EngineKind::Docker, EngineKin
 const STEPS: usize = 20;
 const FILES: usize = 10_000;
 const CASES: [&str; 4] = [
-    "20 times RUN true, a step",
-    "the same, all cached",
+    "build: one RUN true step",
+    "build: fully cached",
     "COPY of 10,000 files",
-    "the same, one changed",
+    "build: COPY of 10,000 files, one changed",
 ];
 const SERVER_CASES: [(&str, &str); 5] = [
     ("all cached, the server alone", "ms"),

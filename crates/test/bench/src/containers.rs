@@ -63,7 +63,7 @@ pub async fn measure(trials: usize) -> Result<Vec<Figure>> {
         rounds: trials,
     };
     let with_userns = (!remapped.is_empty()).then(|| Figure {
-        peer: Some((median(&starts.0), "without")),
+        peer: Some((median(&starts.0), "Shoal without one")),
         ..figure("container with a user namespace created and running, p50", (remapped, Vec::new()))
     });
     let mut figures =

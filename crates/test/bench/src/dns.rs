@@ -59,13 +59,13 @@ pub async fn measure(rounds: usize) -> Result<Vec<Figure>> {
 type Measured = fn(&File, &Queries) -> Result<f64>;
 
 const MEASUREMENTS: [(&str, &str, Measured); 3] = [
-    ("dns: questions of one container, asker on the other core", "1/s", |namespace, asked| {
+    ("dns: queries per second from one container", "1/s", |namespace, asked| {
         rate(namespace, asked, OTHER_CORE)
     }),
-    ("dns: one question at a time on the same core, p50", "us", |namespace, asked| {
+    ("dns: latency, p50", "us", |namespace, asked| {
         latencies(namespace, asked, SERVER_CORE).map(|times| percentile(&times, 50))
     }),
-    ("dns: one question at a time on the same core, p99", "us", |namespace, asked| {
+    ("dns: latency, p99", "us", |namespace, asked| {
         latencies(namespace, asked, SERVER_CORE).map(|times| percentile(&times, 99))
     }),
 ];
@@ -144,7 +144,7 @@ impl ShoalResolver {
         };
         Ok(vec![
             figure("resident memory of the resolver without names", "MiB", self.idle, 1),
-            figure("10,000 services x 10, loaded from nothing", "ms", median(&loads), rounds),
+            figure("load 10,000 services with 10 tasks each", "ms", median(&loads), rounds),
             figure("resident memory of the resolver with them", "MiB", used, 1),
             figure("one endpoint swapped, told and answered, p50", "us", median(&swaps), 1),
         ])

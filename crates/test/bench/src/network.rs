@@ -85,16 +85,16 @@ async fn one_round() -> Result<Vec<Row>> {
     host.path.remove_all().await?;
     let routes = baseline::routes(SERVICES * BACKENDS)? / 1e3;
     let route = baseline::routes(REMOTES)? / f64::from(REMOTES);
-    let container = "a container on one network connected, its names served, p50";
+    let container = "connect a container, p50";
     Ok(vec![
-        Row::new("10,000 services x 10, loaded from nothing", "ms", load)
-            .with_peer(routes, "ip -batch, routes alone"),
+        Row::new("load 10,000 services with 10 tasks each", "ms", load)
+            .with_peer(routes, "ip -batch, routes only"),
         Row::new("memory of the kernel for them", "MiB", memory),
         Row::new("one endpoint swapped beside them, p50", "us", swap),
         Row::new("one service grown beside them, p50", "us", grow),
         Row::new("one service shrunk beside them, p50", "us", shrink),
-        Row::new("one of 1,000 remote endpoints", "us", remote).with_peer(route, "ip -batch"),
-        Row::new(container, "us", apart).with_peer(baseline::container()?, "ip, links alone"),
+        Row::new("add one of 1,000 remote endpoints", "us", remote).with_peer(route, "ip -batch"),
+        Row::new(container, "us", apart).with_peer(baseline::container()?, "ip, links only"),
         Row::new("the same, one right after another, p50", "us", at_once),
     ])
 }
@@ -258,7 +258,7 @@ pub async fn packets(rounds: usize) -> Result<Vec<Figure>> {
     let lines = traffic::TrafficPaths::set_up(&rig).await?;
     let mut figures = Vec::new();
     for (name, ours, peer, peer_name) in lines.comparisons() {
-        let name = format!("network: {name}, a new connection and its answer");
+        let name = format!("network: {name}, new connection");
         let measure = traffic::microseconds_per_connection;
         figures.push(compare(name, "us", (ours, peer), peer_name, rounds, measure)?);
     }
@@ -266,7 +266,7 @@ pub async fn packets(rounds: usize) -> Result<Vec<Figure>> {
     let name = "network: overlay between hosts, a round trip".into();
     let measure = traffic::microseconds_per_round_trip;
     figures.push(compare(name, "us", pair, "VXLAN bridge", rounds, measure)?);
-    let name = "network: overlay between hosts, a gibibyte by one connection".into();
+    let name = "network: overlay between hosts, 1 GiB over one connection".into();
     let measure = traffic::milliseconds_per_gibibyte;
     figures.push(compare(name, "ms", pair, "VXLAN bridge", rounds, measure)?);
     figures.extend(crowded(&lines, rounds).await?);
@@ -321,10 +321,7 @@ async fn crowded(lines: &traffic::TrafficPaths, rounds: usize) -> Result<Vec<Fig
         peer: Some((median(few), "one service")),
         rounds,
     };
-    Ok(vec![
-        figure("a new connection and its answer", &many.0, &few.0),
-        figure("a round trip", &many.1, &few.1),
-    ])
+    Ok(vec![figure("new connection", &many.0, &few.0), figure("a round trip", &many.1, &few.1)])
 }
 
 /// In 10.0.0.0/8, the subnet of the network.

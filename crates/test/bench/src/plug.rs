@@ -54,7 +54,7 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     }
     let data = primary.data_dir().join("volumes/data/_data");
     let peer = find_program("rsync").map(|_| rsync_share(&data, lab.folder())).transpose()?;
-    figures.push(Figure { peer, ..figure("copying, on both", SHARE, both, 1) });
+    figures.push(Figure { peer, ..figure("replication on both nodes", SHARE, both, 1) });
     figures.push(backup(primary, &data, lab.folder())?);
     let mut moves = Vec::new();
     let mut losses = Vec::new();

@@ -42,7 +42,7 @@ pub fn measure(rounds: usize, trials: usize) -> Result<Vec<Figure>> {
     }
     let names = [
         "run --rm true".to_owned(),
-        format!("{AT_ONCE} times run -d at once"),
+        format!("{AT_ONCE} run -d commands at once"),
         format!("{AT_ONCE} containers found by a new daemon"),
     ];
     let mut figures = Vec::new();

@@ -53,7 +53,7 @@ pub(crate) enum Underlay {
 impl Underlay {
     fn name(self) -> &'static str {
         match self {
-            Self::Segments => "underlay segments UDP",
+            Self::Segments => "with offload",
             Self::Packets => "underlay takes packets",
         }
     }
@@ -125,8 +125,8 @@ fn rates(
     type Value = fn(&Flow) -> f64;
     let values: [(&str, &'static str, Value); 3] = [
         ("one stream", "Gb/s", |flow| flow.rate),
-        ("of the sender's daemon", "Gb/s/core", |flow| flow.per_core_sent),
-        ("of the receiver's daemon", "Gb/s/core", |flow| flow.per_core_received),
+        ("per core of the sender", "Gb/s/core", |flow| flow.per_core_sent),
+        ("per core of the receiver", "Gb/s/core", |flow| flow.per_core_received),
     ];
     let mut figures = Vec::new();
     for (at, sender) in senders.iter().enumerate() {
