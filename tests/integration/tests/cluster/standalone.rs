@@ -158,7 +158,9 @@ fn a_daemon_killed_in_a_storm_of_commands_loses_and_doubles_nothing() {
     let rounds = std::env::var("SHOAL_ROUNDS").ok().and_then(|text| text.parse().ok());
     let lab = lab();
     let host = lab.host(1);
-    run(host, "--name stays", SERVER);
+    // The baseline counts processes, so the shell must have started its child by then.
+    run(host, "--name stays", "/bin/sh -c 'sleep 600' & echo x >/out/forked; wait");
+    wait_until("the child to start", LONG, || Ok(!written(host, "forked").is_empty())).unwrap();
     let pid = field(host, "stays", ".State.Pid");
     let before = Leftovers::baseline(host).unwrap();
     let started = std::time::Instant::now();
