@@ -4,7 +4,7 @@ name: Manual
 on:
   push:
     branches: [main]
-    paths: ["docs/**", "tests/book/**", .github/workflows/manual.yml]
+    paths: ["docs/**", "tests/docs/book/**", .github/workflows/manual.yml]
   workflow_dispatch:
 
 permissions:
@@ -29,7 +29,7 @@ jobs:
         env:
           SHOAL_SOURCE_URL: ${{ github.server_url }}/${{ github.repository }}/blob/${{ github.sha }}
           MDBOOK_OUTPUT__HTML__SITE_URL: /${{ github.event.repository.name }}/
-        run: tests/book/run
+        run: tests/docs/book/run
 
       - uses: actions/upload-pages-artifact@v3
         with:

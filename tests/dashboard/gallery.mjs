@@ -18,7 +18,7 @@ async function capture(page, name) {
 }
 
 deployShop();
-shoal('config create sample', `${root}tests/page/shop.yml`);
+shoal('config create sample', `${root}tests/dashboard/shop.yml`);
 breakCheckout();
 await drive(async ({ page, newPage }) => {
   const address = await share(page);

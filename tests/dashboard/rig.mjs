@@ -32,7 +32,7 @@ export function loadImage(name) {
 
 export function deployShop() {
   loadImage('shop/app:2.14');
-  shoal('stack deploy --resolve-image never --wait-timeout 2m shop -c', `${root}tests/page/shop.yml`);
+  shoal('stack deploy --resolve-image never --wait-timeout 2m shop -c', `${root}tests/dashboard/shop.yml`);
 }
 
 export const breakCheckout = () => shoal('service update -d --env-add DATABASE=db-next shop_checkout');

@@ -52,7 +52,7 @@ wait_for() {
 
 # begin_daemon SETTING...: takes lines of shoal.toml, and waits until the daemon responds
 begin_daemon() {
-    printf '%s\n' "$@" | cat "$here/tests/ignore-disk-usage.toml" - >"$work/shoal.toml"
+    printf '%s\n' "$@" | cat "$here/tests/support/ignore-disk-usage.toml" - >"$work/shoal.toml"
     in_background "$work/daemon.log" "$program" daemon --data-dir "$work/data" --run-dir "$run" \
         --config "$work/shoal.toml"
     wait_for "$work/daemon.log" shoal version

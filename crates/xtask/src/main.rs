@@ -142,7 +142,7 @@ fn bench(root: &Path, args: &[String]) -> Result<()> {
         }
     }
 
-    // `tests/tools/peers` puts newer versions there than most machines have.
+    // `tests/support/tools/peers` puts newer versions there than most machines have.
     let mut path = root.join("target/tools/peers/bin:").into_os_string();
     path.push(std::env::var_os("PATH").unwrap_or_default());
     bench.env("PATH", path);

@@ -1,5 +1,5 @@
-//! Mutation testing for the deciders. It applies each fault in `tests/mutants/list.txt` to a copy
-//! of the sources, and checks that some test fails. The repository itself is not changed.
+//! Mutation testing for the deciders. It applies each fault in `tests/support/mutants/list.txt` to
+//! a copy of the sources, and checks that some test fails. The repository itself is not changed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ enum Check {
 }
 
 const DECIDERS: Suite = Suite {
-    list: "tests/mutants/list.txt",
+    list: "tests/support/mutants/list.txt",
     checks: &[
         Check::Tests("--package orchestrator --package scheduler --package dispatch --tests"),
         Check::Tests("--package sim --test fixpoint"),
@@ -30,7 +30,7 @@ const DECIDERS: Suite = Suite {
     ],
 };
 const VOLUMES: Suite = Suite {
-    list: "tests/mutants/volumes.txt",
+    list: "tests/support/mutants/volumes.txt",
     checks: &[Check::Simulation("--volumes --count 100")],
 };
 /// Some mutations cause endless loops.

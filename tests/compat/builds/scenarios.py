@@ -20,7 +20,7 @@ from typing import Callable
 from common import DOCKER, OLD_DOCKER, SHOAL, WORK, call, must, write
 
 RANDOM = "cat /proc/sys/kernel/random/uuid"
-# The host's address in tests/host.sh.
+# The host's address in tests/support/host.sh.
 HOST = "10.254.9.2"
 
 

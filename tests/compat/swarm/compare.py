@@ -24,7 +24,7 @@ SKIPPED = 77
 
 
 def parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="tests/swarm/run", description=__doc__)
+    parser = argparse.ArgumentParser(prog="tests/compat/swarm/run", description=__doc__)
     parser.add_argument("scenarios", nargs="*", help=f"default: {' '.join(SCENARIOS)}")
     parser.add_argument("--client", choices=CLIENTS, help="deploy on Shoal with this client only")
     mode = parser.add_mutually_exclusive_group()
@@ -49,7 +49,7 @@ def observe(side: str, output: Path, names: list[str]) -> bool:
 def observe_swarm(names: list[str]) -> bool:
     native = [name for name in names if name not in NEED_IPVS]
     emulated = [name for name in names if name in NEED_IPVS]
-    subprocess.run([lab.ROOT / "tests/builds/dockerd", "fetch"], check=True)
+    subprocess.run([lab.ROOT / "tests/compat/builds/dockerd", "fetch"], check=True)
     hosts.fetch_iptables()
     if emulated:
         subprocess.run([lab.HERE / "guest", "fetch"], check=True)
@@ -67,7 +67,7 @@ def differences(
             yield f"{file.parent.name} {file.stem}: the scenario didn't finish"
             continue
         if not (swarm / file.name).exists():
-            yield f"{file.stem} isn't recorded; run `tests/swarm/run --record {file.stem}`"
+            yield f"{file.stem} isn't recorded; run `tests/compat/swarm/run --record {file.stem}`"
             continue
 
         theirs = facts.read(swarm / file.name)

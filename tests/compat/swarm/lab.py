@@ -12,7 +12,7 @@ from pathlib import Path
 import sandbox
 
 HERE = Path(__file__).resolve().parent
-ROOT = HERE.parent.parent
+ROOT = HERE.parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 SHOAL = Path(os.environ.get("SHOAL_BIN", TARGET / "debug/shoal")).resolve()
 DOCKER = ROOT / "target/clients/conda/bin/docker"
@@ -55,12 +55,12 @@ def run_isolated(name: str, script: Path, *arguments: str) -> bool:
     LOGS.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="swarm-", dir="/var/tmp") as top:
         work = Path(top)
-        shutil.copytree(ROOT / "tests/manual/bin", work / "bin")
+        shutil.copytree(ROOT / "tests/docs/manual/bin", work / "bin")
         (work / "bin/shoal").symlink_to(SHOAL)
         directory = work / "sandbox"
         environment = {
             "PATH": f"{ROOT}/target/tools/servers/usr/bin:{sandbox.SYSTEM_PATH}",
-            "PYTHONPATH": f"{HERE}:{ROOT}/tests/manual:{ROOT}/tests/clustered",
+            "PYTHONPATH": f"{HERE}:{ROOT}/tests/docs/manual:{ROOT}/tests/docs/clustered",
             "HOME": top,
             "SHOAL_BIN": str(SHOAL),
             "CARGO_TARGET_DIR": str(TARGET),

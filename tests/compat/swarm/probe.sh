@@ -24,7 +24,7 @@ limit memory memory/memory.limit_in_bytes memory.max
 limit cpu cpu/cpu.cfs_quota_us cpu.max
 limit pids pids/pids.max pids.max
 
-# tests/isolation compares the mounts below /proc, /sys and /dev.
+# tests/compat/isolation compares the mounts below /proc, /sys and /dev.
 awk '$5 !~ "^/(proc|sys|dev)" { print "mount " $5 "=" substr($6, 1, 2) }' /proc/1/mountinfo
 echo "propagation=$(grep -c ' /data/bind .* master:' /proc/1/mountinfo)"
 for path in /dev/shm /data/tmpfs /data/options; do

@@ -12,7 +12,7 @@ OPAQUE = re.compile(
     r"Index$|PID$|\.Pid$|^Created$|^Status$|\w+Path$|Mountpoint$|SandboxKey$|vxlanid_list$"
     r"|^Mounts.*Source$|Architecture$|^Peers\.Name$"
 )
-# These repeat another object, depend on the machine, or are compared by tests/isolation.
+# These repeat another object, depend on the machine, or are compared by tests/compat/isolation.
 OMITTED = re.compile(
     r"NetworksAttachments\.Network\.(?!ID|Spec\.Name)|State\.Health\.Log|GraphDriver"
     r"|HostConfig\.(MaskedPaths|ReadonlyPaths|CgroupnsMode|ConsoleSize)|ExecIDs|AppArmorProfile"

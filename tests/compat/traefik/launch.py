@@ -14,7 +14,7 @@ SKIPPED = 77
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="tests/traefik/run", description=__doc__)
+    parser = argparse.ArgumentParser(prog="tests/compat/traefik/run", description=__doc__)
     parser.add_argument("--seed", type=int, default=0, help="the first configuration (default: 0)")
     parser.add_argument("--count", type=int, default=50, help="configurations (default: 50)")
     parser.add_argument("--trace", help="write every request and result to this file, as JSON")

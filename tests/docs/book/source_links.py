@@ -10,7 +10,7 @@ import sys
 from functools import partial
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 DOCS = ROOT / "docs"
 SOURCE_URL = os.environ.get("SHOAL_SOURCE_URL", ROOT.as_uri()).rstrip("/") + "/"
 LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#)])")

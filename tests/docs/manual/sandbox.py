@@ -17,12 +17,12 @@ from pathlib import Path
 
 import images
 
-ROOT = Path(__file__).resolve().parent.parent.parent
+ROOT = Path(__file__).resolve().parents[3]
 SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 NODES = {"node1": "10.0.0.1", "node2": "10.0.0.2", "node3": "10.0.0.3"}
 SWITCH = "10.0.0.254"
 COMMAND_SECONDS = 240
-DISK_CONFIG = (Path(__file__).resolve().parents[1] / "ignore-disk-usage.toml").read_text()
+DISK_CONFIG = (ROOT / "tests/support/ignore-disk-usage.toml").read_text()
 CONFIG = """\
 registry_mirrors = ["http://registry.internal:5000"]
 insecure_registries = ["registry.internal:5000"]

@@ -67,7 +67,8 @@ impl CsiStorage {
             symlink(format!("usr/{name}"), rootfs.join(name))?;
         }
         fs::write(rootfs.join("driver.py"), DRIVER)?;
-        fs::copy(BINDINGS, rootfs.join("csi_pb2.py")).context("run tests/tools/csi-bindings")?;
+        fs::copy(BINDINGS, rootfs.join("csi_pb2.py"))
+            .context("run tests/support/tools/csi-bindings")?;
 
         let setting = |name, value| json!({ "name": name, "value": value, "settable": ["value"] });
         let bind = |from: &Path, to, mode| {

@@ -139,7 +139,7 @@ impl Host {
             return Ok(options);
         }
 
-        let mut config = include_str!("../../ignore-disk-usage.toml").to_owned();
+        let mut config = include_str!("../../support/ignore-disk-usage.toml").to_owned();
         if let Some(index) = options.iter().position(|option| option == "--config") {
             config.push_str(&fs::read_to_string(options.remove(index + 1))?);
             options.remove(index);
@@ -441,7 +441,7 @@ fn pid_of(child: &Child) -> Result<Pid> {
 }
 
 /// Finds the Docker CLI: `DOCKER_BIN`, then the installed one, then the one that
-/// `tests/clients/docker` has unpacked.
+/// `tests/compat/clients/docker` has unpacked.
 fn docker_command() -> Result<PathBuf> {
     if let Some(path) = std::env::var_os("DOCKER_BIN") {
         return Ok(path.into());
@@ -450,7 +450,7 @@ fn docker_command() -> Result<PathBuf> {
     let unpacked = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/clients"));
     let mut dirs = std::env::split_paths(&path).chain([unpacked]);
     let found = dirs.find_map(|dir| Some(dir.join("docker")).filter(|path| path.is_file()));
-    found.context("docker's command is missing: run tests/clients/docker")
+    found.context("docker's command is missing: run tests/compat/clients/docker")
 }
 
 /// Open files and memory that a daemon uses.

@@ -1,6 +1,7 @@
 //! Upgrades a cluster from an earlier release node by node, and tests going back.
 //!
-//! `tests/upgrade/run` builds both releases, and passes them in `SHOAL_BIN` and `SHOAL_NEW_BIN`.
+//! `tests/machines/upgrade/run` builds both releases, and passes them in `SHOAL_BIN` and
+//! `SHOAL_NEW_BIN`.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;

@@ -19,7 +19,7 @@ import threading
 import time
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parent.parent / "clients"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "compat/clients"))
 import image  # noqa: E402
 
 WORK, KERNEL, CUTS, SEED = Path(sys.argv[1]), sys.argv[2], int(sys.argv[3]), int(sys.argv[4])
@@ -84,7 +84,7 @@ def boot():
     with open(WORK / "guest.log", "ab") as log:
         machine = subprocess.Popen(
             [
-                "tests/tools/qemu",
+                "tests/support/tools/qemu",
                 "x86_64",
                 "-accel",
                 "tcg,thread=single",

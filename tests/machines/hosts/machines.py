@@ -13,7 +13,7 @@ from sandbox import CONFIG, ROOT, SWITCH, Sandbox, ip
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 SYSTEMS = TARGET / "hosts"
 GUEST = SYSTEMS / "guest"
-QEMU = ROOT / "tests/tools/qemu"
+QEMU = ROOT / "tests/support/tools/qemu"
 # Emulated code is up to 20 times slower.
 WAIT_SECONDS = 420
 SSH_CONFIG = f"""

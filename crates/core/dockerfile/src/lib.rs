@@ -2,7 +2,7 @@
 //!
 //! This covers syntax, variables, build checks, ignore patterns, and the image's config and
 //! history. It does no I/O: the planner asks the caller for the base images it needs. Results and
-//! messages match BuildKit's, as recorded in `tests/builds/dockerfiles`.
+//! messages match BuildKit's, as recorded in `tests/compat/builds/dockerfiles`.
 
 mod budget;
 mod chmod;

@@ -29,7 +29,7 @@ impl Docker {
     pub(crate) fn cluster_of(managers: usize, workers: usize, archives: &Path) -> Result<Self> {
         for program in ["dockerd", "docker"] {
             if find_program(program).is_none() {
-                bail!("{program} is not installed: run tests/tools/peers");
+                bail!("{program} is not installed: run tests/support/tools/peers");
             }
         }
         let archive = archives.join("whoami.tar");

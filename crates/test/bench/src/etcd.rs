@@ -28,7 +28,10 @@ pub(crate) struct Etcd {
 
 impl Etcd {
     pub(crate) fn start() -> Result<Self> {
-        ensure!(find_program("etcd").is_some(), "etcd is not installed: run tests/tools/peers");
+        ensure!(
+            find_program("etcd").is_some(),
+            "etcd is not installed: run tests/support/tools/peers"
+        );
         let mut etcd = Self { members: Vec::new(), lab: Lab::new(MEMBERS)? };
         let url = |host: &Host| format!("https://{}:2380", host.address());
         let members = etcd.lab.hosts().iter().map(|host| format!("{}={}", host.name(), url(host)));

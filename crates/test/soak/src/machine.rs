@@ -1,7 +1,7 @@
 //! A test host with its own disk and a power switch.
 //!
 //! A host that loses power loses its processes, its run directory, its boot ID and the state of its
-//! network stack. Its unsynced pages survive; `tests/guest/power` tests the loss of those.
+//! network stack. Its unsynced pages survive; `tests/machines/guest/power` tests the loss of those.
 
 use std::path::PathBuf;
 

@@ -38,7 +38,7 @@ impl Release {
 
 pub(crate) fn install(world: &World) -> Result<()> {
     shell("/usr/bin/python3 -c 'import psycopg2'", &[])
-        .context("psycopg2 is missing: run `tests/tools/install soak`")?;
+        .context("psycopg2 is missing: run `tests/support/tools/install soak`")?;
     write_sources(world)?;
 
     world.run(&format!("alert add ops --after 10s --url {}", world.webhook.url("/")))?;

@@ -13,11 +13,11 @@ pub const NGINX: &str = in_checkout!("target/tools/servers/usr/sbin/nginx");
 pub const REGISTRY: &str = in_checkout!("target/tools/servers/usr/bin/docker-registry");
 pub const KEEPALIVED: &str = in_checkout!("target/tools/keepalived/run");
 pub const CFSSL: &str = in_checkout!("target/tools/cfssl/usr/bin/cfssl");
-pub const GIT_HTTP: &str = in_checkout!("tests/tools/git-http");
+pub const GIT_HTTP: &str = in_checkout!("tests/support/tools/git-http");
 pub const SOPS: &str = in_checkout!("target/tools/sops/bin/sops");
 pub const TRAEFIK: &str = in_checkout!("target/tools/traefik/bin/traefik");
 pub const HAPROXY: &str = in_checkout!("target/tools/servers/usr/sbin/haproxy");
-pub const SSHD: &str = in_checkout!("tests/tools/sshd");
+pub const SSHD: &str = in_checkout!("tests/support/tools/sshd");
 
 /// The reason to give if they aren't there.
 pub const MISSING: &str = "the test servers are missing: run `./test packages`";

@@ -1,5 +1,5 @@
 //! Runs `deploy/install.sh` in a mount namespace with an empty `/usr/local` and a fake systemd.
-//! `tests/guest/systemd` runs the real daemon under the real systemd.
+//! `tests/machines/guest/systemd` runs the real daemon under the real systemd.
 
 use super::tests::{fake_release, write_script};
 use super::*;

@@ -124,8 +124,8 @@ const EXCLUDED: [&str; 5] = [
     "crates/core/dockerfile/tests",
     "crates/xtask/src/tidy/links.rs",
     "fuzz/corpus",
-    "tests/builds/applications",
-    "tests/builds/dockerfiles",
+    "tests/compat/builds/applications",
+    "tests/compat/builds/dockerfiles",
 ];
 
 #[cfg(test)]

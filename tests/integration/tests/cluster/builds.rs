@@ -1,5 +1,5 @@
 //! Tests builds across crashes, cache limits and nodes. The tests for a single daemon are in
-//! `tests/builds`.
+//! `tests/compat/builds`.
 
 use integration::steps::cli::run;
 use integration::{Host, Lab, SHORT, joined, wait_until};

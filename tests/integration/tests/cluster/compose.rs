@@ -15,7 +15,7 @@ fn other_tool() -> Tool {
     if Path::new(PLUGIN).is_file() {
         return Tool::Plugin;
     }
-    testkit::skip("docker compose is left out: tests/clients/docker installs it");
+    testkit::skip("docker compose is left out: tests/compat/clients/docker installs it");
     Tool::Shoal
 }
 

@@ -101,12 +101,14 @@ fn differences(case: &Case, answer: &CommandOutput) -> String {
     text
 }
 
-/// Returns the latest Docker CLI, as installed by `tests/clients/docker`. Returns `None` if it is
-/// missing or `DOCKER_BIN` is set.
+/// Returns the latest Docker CLI, as installed by `tests/compat/clients/docker`. Returns `None` if
+/// it is missing or `DOCKER_BIN` is set.
 fn current() -> Option<PathBuf> {
     let path = Some(PathBuf::from(CURRENT_CLI)).filter(|path| path.is_file());
     if path.is_none() {
-        testkit::skip("the current docker command is left out: tests/clients/docker installs it");
+        testkit::skip(
+            "the current docker command is left out: tests/compat/clients/docker installs it",
+        );
     }
     path.filter(|_| std::env::var_os("DOCKER_BIN").is_none())
 }

@@ -1,5 +1,5 @@
 //! Tests the dashboard in Chromium, and the resource usage that it shows. The browser's steps are
-//! in `tests/page`.
+//! in `tests/dashboard`.
 
 use std::path::Path;
 use std::process::Command;
@@ -27,7 +27,7 @@ fn run_script(script: &str) {
         return testkit::skip("chromium is not installed");
     }
 
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../page");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../dashboard");
     assert!(Command::new(dir.join("tools")).status().unwrap().success());
     let lab = joined(1, 2).unwrap();
     let sockets: Json =

@@ -137,7 +137,7 @@ impl Ssh {
         let shoal = program("shoal", "SHOAL_BIN", false).unwrap();
         let path = format!("PATH={}:{}", self.path.display(), std::env::var("PATH").unwrap());
         let url = format!("ssh://root@10.254.0.1:{port}");
-        let browser = concat!("BROWSER=", env!("CARGO_MANIFEST_DIR"), "/../page/visit.mjs");
+        let browser = concat!("BROWSER=", env!("CARGO_MANIFEST_DIR"), "/../dashboard/visit.mjs");
         let words = [&path, browser, shoal.to_str().unwrap(), "-H", &url];
         near.inside("env", &[&words[..], args].concat()).unwrap()
     }

@@ -159,7 +159,7 @@ fn a_preview_is_edited_within_its_quota_and_expires_with_its_volume() {
 #[test]
 fn a_deploy_token_deploys_its_stack_and_reaches_nothing_else() {
     if !std::path::Path::new(CURRENT_CLI).is_file() {
-        return testkit::skip("the current Docker CLI is missing: run tests/clients/docker");
+        return testkit::skip("the current Docker CLI is missing: run tests/compat/clients/docker");
     }
     let lab = lab_with_client(2, 0);
     let admin = lab.host(1);

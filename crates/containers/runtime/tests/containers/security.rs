@@ -134,7 +134,7 @@ async fn devices_cannot_be_opened() {
     assert_eq!(output.trim(), "3");
 }
 
-/// The VM of `tests/guest/run` always has AppArmor.
+/// The VM of `tests/machines/guest/run` always has AppArmor.
 async fn apparmor_confines() {
     let enabled = std::fs::read_to_string("/sys/module/apparmor/parameters/enabled");
     if !enabled.is_ok_and(|text| text.starts_with('Y')) {

@@ -1,4 +1,5 @@
-//! Parser and planner, without a daemon. `tests/builds` compares whole images with BuildKit's.
+//! Parser and planner, without a daemon. `tests/compat/builds` compares whole images with
+//! BuildKit's.
 
 #![allow(clippy::unwrap_used)]
 

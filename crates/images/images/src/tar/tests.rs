@@ -163,7 +163,7 @@ fn pax(kind: u8, records: &str) -> Vec<u8> {
     )
 }
 
-/// `tests/builds/run archives` checks such cases against dockerd.
+/// `tests/compat/builds/run archives` checks such cases against dockerd.
 #[test]
 fn conflicting_headers_are_read_as_docker_reads_them() {
     let local = |records: &str| pax(b'x', records);

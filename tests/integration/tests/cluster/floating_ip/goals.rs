@@ -112,7 +112,7 @@ fn failover_meets_its_goals_beside_keepalived() {
         return testkit::skip("set SHOAL_LONG_TESTS=1 to measure floating IPs");
     }
     if !Path::new(KEEPALIVED).exists() {
-        return testkit::skip("keepalived is missing: run tests/tools/keepalived");
+        return testkit::skip("keepalived is missing: run tests/support/tools/keepalived");
     }
 
     let lab = lab_with_client(1, 2);

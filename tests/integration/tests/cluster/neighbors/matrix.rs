@@ -1,5 +1,5 @@
 //! Compares what a neighbor reaches with a recording of Docker, for each way to publish a port on
-//! each kind of network. `tests/neighbors` has the recording and the accepted differences.
+//! each kind of network. `tests/compat/neighbors` has the recording and the accepted differences.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -10,7 +10,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::{SECOND_ADDRESS, is_router, mesh_addresses, neighborhood, reached, whoami_archive};
 
-const DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../neighbors");
+const DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../compat/neighbors");
 
 /// The name and options of each network besides `bridge`.
 const NETWORKS: [(&str, &str); 5] = [

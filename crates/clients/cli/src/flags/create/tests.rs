@@ -1,5 +1,5 @@
 //! Compares request bodies with those that the Docker CLI sent for the same command lines, recorded
-//! in `tests/clients/docker-run`.
+//! in `tests/compat/clients/docker-run`.
 //!
 //! Each line must give Docker's body, be rejected by both, or be listed as an exception.
 
@@ -81,8 +81,10 @@ fn arguments(step: &Json) -> Option<Vec<String>> {
 }
 
 fn recorded_steps() -> Vec<Json> {
-    let path =
-        concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/clients/docker-run/cases.jsonl");
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../../tests/compat/clients/docker-run/cases.jsonl"
+    );
     let text = std::fs::read_to_string(path).unwrap();
     let text = text.replace("<dir>", "/dir").replace("/proc/<pid>", "/proc/1");
     let cases = text.lines().map(|line| serde_json::from_str::<Json>(line).unwrap());
