@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import lab
 
-MANUAL = lab.ROOT / "docs/explanation/differences-from-swarm.md"
+MANUAL = lab.ROOT / "docs/reference/swarm-compatibility.md"
 SECTION = "## What tasks and tools see\n"
 
 
