@@ -1,4 +1,4 @@
-# Prometheus alerting rules for Shoal. docs/how-to/monitor.md explains how to load them.
+# Prometheus alerting rules for Shoal. docs/how-to/set-up-alerts.md shows how to load them.
 #
 # They expect one scrape job per cluster, with a name that starts with "shoal".
 groups:

@@ -27,6 +27,7 @@ NGINX = {
     "etc/nginx/nginx.conf": "events {}\n",
     "usr/share/nginx/html/index.html": "<title>Welcome to nginx!</title>\n",
 }
+NGINX_TAGS = ["latest", "alpine", "1.28", "1.29", "1.28-alpine", "1.29-alpine"]
 POSTGRES = {
     "bin/start": SERVER.format(start=f"[ -e {DATA}/base ] || {INITDB}; sleep 1d"),
     "bin/pg_isready": f"#!/bin/sh\ntest -e {DATA}/base\n",
@@ -34,7 +35,7 @@ POSTGRES = {
 # The repository, its tags, the image's configuration and the files on top of busybox.
 IMAGES = [
     ("busybox", ["latest"], {"Cmd": ["sh"]}, {}),
-    ("nginx", ["latest", "alpine", "1.28", "1.29"], {"Cmd": ["start"]}, NGINX),
+    ("nginx", NGINX_TAGS, {"Cmd": ["start"]}, NGINX),
     ("postgres", ["17"], {"Cmd": ["start"], "Volumes": {DATA: {}}}, POSTGRES),
 ]
 # The registry is inside the sandbox, where the machine's proxy can't be reached.

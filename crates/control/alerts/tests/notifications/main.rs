@@ -63,7 +63,7 @@ async fn a_rehearsal_sends_no_alerts() {
 #[test]
 fn each_kind_has_a_prometheus_rule_and_a_row_in_the_manual() {
     let rules = include_str!("../../../../../deploy/prometheus/rules.yml");
-    let manual = include_str!("../../../../../docs/how-to/set-up-alerts.md");
+    let manual = include_str!("../../../../../docs/reference/alerts.md");
     for name in ProblemKind::ALL.map(ProblemKind::name) {
         assert!(rules.contains(&format!("shoal_problem{{kind=\"{name}\"}}")), "{name}");
         assert!(manual.contains(&format!("| `{name}` |")), "{name}");
