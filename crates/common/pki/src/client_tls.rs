@@ -60,23 +60,28 @@ fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, ClientTlsError> {
     if chain.is_empty() { Err(wrong()) } else { Ok(chain) }
 }
 
+/// Reads trusted CAs. Unlike a chain, a system's bundle has hundreds of certificates, and one that
+/// can't be parsed must not disable the others.
+fn trust_store(path: &Path) -> Result<Arc<RootCertStore>, ClientTlsError> {
+    let wrong = || ClientTlsError::Certificates { path: path.display().to_string() };
+    let blocks = pem::parse_many(read(path)?).map_err(|_| wrong())?;
+    let certificates = blocks.into_iter().filter(|block| block.tag() == "CERTIFICATE");
+
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(certificates.map(|block| block.into_contents().into()));
+    if roots.is_empty() { Err(wrong()) } else { Ok(Arc::new(roots)) }
+}
+
 impl ClientTlsFiles {
     fn key(&self) -> Result<PrivateKeyDer<'static>, ClientTlsError> {
         let wrong = |_| ClientTlsError::Key { path: self.key.display().to_string() };
         PrivateKeyDer::from_pem_slice(read(&self.key)?.as_bytes()).map_err(wrong)
     }
 
-    fn roots(&self) -> Result<Arc<RootCertStore>, ClientTlsError> {
-        let mut roots = RootCertStore::empty();
-        for root in chain(&self.ca)? {
-            roots.add(root).map_err(ClientTlsError::Mismatch)?;
-        }
-        Ok(Arc::new(roots))
-    }
-
     /// Builds the daemon's side. The error names the file that can't be used.
     pub fn acceptor(&self) -> Result<ClientAcceptor, ClientTlsError> {
-        let clients = WebPkiClientVerifier::builder_with_provider(self.roots()?, provider());
+        let clients =
+            WebPkiClientVerifier::builder_with_provider(trust_store(&self.ca)?, provider());
         let config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(ClientTlsError::Mismatch)?
@@ -88,7 +93,8 @@ impl ClientTlsFiles {
 
     /// Builds the client's side. The error names the file that can't be used.
     pub fn connector(&self) -> Result<ClientConnector, ClientTlsError> {
-        let servers = WebPkiServerVerifier::builder_with_provider(self.roots()?, provider());
+        let servers =
+            WebPkiServerVerifier::builder_with_provider(trust_store(&self.ca)?, provider());
         let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(ClientTlsError::Mismatch)?
@@ -105,9 +111,7 @@ impl ClientConnector {
     /// # Errors
     /// Fails if the file has no usable certificate.
     pub fn anonymous(ca: &Path) -> Result<Self, ClientTlsError> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(chain(ca)?);
-        let servers = WebPkiServerVerifier::builder_with_provider(roots.into(), provider());
+        let servers = WebPkiServerVerifier::builder_with_provider(trust_store(ca)?, provider());
         let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(ClientTlsError::Mismatch)?
@@ -170,5 +174,25 @@ impl ClientConnector {
     ) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>> {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         timeout(CLIENT_HANDSHAKE_TIMEOUT, self.0.connect(name, stream)).await?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{RootCa, wall_now};
+
+    #[test]
+    fn a_bundle_may_have_more_cas_than_a_chain_and_some_that_are_invalid() {
+        let ca = |_| format!("# A CA\n{}", RootCa::generate(wall_now()).unwrap().certificate_pem());
+        let invalid = pem::encode(&pem::Pem::new("CERTIFICATE", "invalid"));
+        let file = tempfile::NamedTempFile::new().unwrap();
+
+        std::fs::write(&file, invalid.clone() + &(0..150).map(ca).collect::<String>()).unwrap();
+        assert_eq!(trust_store(file.path()).unwrap().len(), 150);
+        assert!(ClientConnector::anonymous(file.path()).is_ok());
+
+        std::fs::write(&file, invalid).unwrap();
+        assert!(matches!(trust_store(file.path()), Err(ClientTlsError::Certificates { .. })));
     }
 }
