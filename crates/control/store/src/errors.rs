@@ -32,13 +32,16 @@ pub enum OpenError {
     /// The newest snapshot fails its checksums.
     #[error("snapshot cannot be used")]
     DamagedSnapshot(#[source] io::Error),
+    /// The log was purged further than the newest snapshot reaches.
+    #[error("entries {from} to {to} are neither in the log nor in a snapshot")]
+    Gap { from: u64, to: u64 },
     /// The address is too long to be kept.
     #[error("address must be at most {} bytes", crate::limits::ADDRESS_BYTES_MAX)]
     Address,
     /// The timings contradict each other.
     #[error("invalid Raft timing: {reason}")]
     Timing { reason: String },
-    /// Log and snapshot contradict each other, or Raft refuses them.
+    /// Raft refuses the log or the snapshot.
     #[error("raft could not be started: {reason}")]
     Raft { reason: String },
     /// The system refused a thread.
@@ -56,7 +59,12 @@ impl OpenError {
     /// `true` if the log or the snapshot is damaged, so that the manager needs a new copy.
     #[must_use]
     pub fn is_damage(&self) -> bool {
-        matches!(self, Self::Log(WalError::Corrupt { .. }) | Self::DamagedSnapshot(_))
+        matches!(
+            self,
+            Self::Log(WalError::Corrupt { .. } | WalError::Missing(_))
+                | Self::DamagedSnapshot(_)
+                | Self::Gap { .. }
+        )
     }
 }
 

@@ -14,6 +14,7 @@ use openraft::storage::{RaftLogReader, RaftLogStorage};
 use crate::codec;
 use crate::disk::{Disk, RealDisk};
 use crate::errors::OpenError;
+use crate::files::StoreFiles;
 use crate::identity;
 use crate::log_store::LogStore;
 use crate::machine::Machine;
@@ -22,7 +23,7 @@ use crate::raft_types::{
     Ballot, Entry, Leader, LogId, Membership, Peer, SnapshotMeta, StoredMembership,
 };
 use crate::snapshot::SnapshotStore;
-use crate::wal::{Wal, WalOptions};
+use crate::wal::WalOptions;
 
 /// Turns the store in `options.dir` into a cluster of only this manager. The Raft ID in `options`
 /// must be new, so that messages from returning members are rejected. `begin` receives the full
@@ -59,8 +60,8 @@ async fn write_single_member_store<M: Machine>(
         RealDisk::open(&dir).map_err(|source| OpenError::Dir { path: dir.clone(), source })?;
     let disk: Arc<dyn Disk> = Arc::new(disk);
     let on_poison = Box::new(|reason| tracing::error!(%reason, "log stopped"));
-    let wal = Wal::open(Arc::clone(&disk), key.clone(), WalOptions::default(), on_poison)?;
-    let snapshots = SnapshotStore::new(disk, key);
+    let StoreFiles { wal, snapshots } =
+        StoreFiles::open(&disk, key, WalOptions::default(), on_poison)?;
     let mut log = LogStore::new(wal.clone(), None);
     let failed = |error: io::Error| OpenError::Raft { reason: error.to_string() };
     let (view, last) = match given {
@@ -103,7 +104,7 @@ async fn replay<M: Machine>(
 ) -> io::Result<(M::View, LogId)> {
     let mut machine = machine;
     let mut last = None;
-    if let Some(snapshot) = snapshots.open_current()? {
+    if let Some(snapshot) = snapshots.current() {
         machine = M::restore(&mut snapshots.read(&snapshot)?)?;
         last = snapshot.meta.last_log_id;
     }

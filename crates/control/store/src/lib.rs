@@ -14,6 +14,7 @@ mod disk_monitor;
 mod encryption;
 mod errors;
 pub mod export;
+mod files;
 mod force_new_cluster;
 #[doc(hidden)]
 pub mod fuzzing;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use pki::DataKey;
 
 use crate::codec;
@@ -24,6 +25,9 @@ pub(crate) struct SnapshotStore {
     key: Arc<DataKey>,
     /// How many stay beside the newest.
     kept: Arc<AtomicU64>,
+    current: Arc<Mutex<Option<SnapshotFile>>>,
+    /// Held while a file is installed. It is separate, so that readers never wait for the disk.
+    installing: Arc<Mutex<()>>,
 }
 
 /// An open, complete snapshot. It stays readable after its file has been replaced.
@@ -36,8 +40,36 @@ pub(crate) struct SnapshotFile {
 }
 
 impl SnapshotStore {
-    pub(crate) fn new(disk: Arc<dyn Disk>, key: DataKey) -> Self {
-        Self { disk, key: Arc::new(key), kept: Arc::default() }
+    /// Finds the newest snapshot and verifies all its checksums, without changing a file.
+    pub(crate) fn open(disk: Arc<dyn Disk>, key: DataKey) -> Result<Self, OpenError> {
+        let store = Self {
+            disk,
+            key: Arc::new(key),
+            kept: Arc::default(),
+            current: Arc::default(),
+            installing: Arc::default(),
+        };
+        *store.current.lock() = store.verify_newest().map_err(|error| {
+            match error.get_ref().is_some_and(|cause| cause.is::<Damage>()) {
+                true => OpenError::DamagedSnapshot(error),
+                false => OpenError::Snapshot(error),
+            }
+        })?;
+        Ok(store)
+    }
+
+    fn verify_newest(&self) -> io::Result<Option<SnapshotFile>> {
+        let Some(name) = self.disk.list()?.into_iter().rfind(|name| is_snapshot(name)) else {
+            return Ok(None);
+        };
+        let snapshot = self.open_file(&name)?;
+        io::copy(&mut self.read(&snapshot)?, &mut io::sink())?;
+        Ok(Some(snapshot))
+    }
+
+    /// The snapshot that the next start would restore.
+    pub(crate) fn current(&self) -> Option<SnapshotFile> {
+        self.current.lock().clone()
     }
 
     /// Sets how many older snapshots are kept. Excess ones are removed with the next snapshot.
@@ -45,17 +77,14 @@ impl SnapshotStore {
         self.kept.store(older, Ordering::Relaxed);
     }
 
-    /// The newest snapshot; leftovers of interrupted writes are removed.
-    pub(crate) fn open_current(&self) -> io::Result<Option<SnapshotFile>> {
-        let mut newest = None;
+    /// Removes the leftovers of interrupted writes.
+    pub(crate) fn remove_unfinished(&self) -> io::Result<()> {
         for name in self.disk.list()? {
             if name.starts_with(PREFIX) && name.ends_with(".tmp") {
                 self.disk.remove(&name)?;
-            } else if name.starts_with(PREFIX) && name.ends_with(SUFFIX) {
-                newest = Some(name);
             }
         }
-        newest.map(|name| self.open(&name)).transpose()
+        Ok(())
     }
 
     /// Begins a file; `purpose` tells concurrent writers apart.
@@ -87,8 +116,19 @@ impl SnapshotStore {
         Ok(writer)
     }
 
-    /// Gives a written file its final name, and removes older snapshots beyond those retained.
+    /// Makes a written file the current snapshot, and removes older ones beyond those retained.
+    /// Returns the current snapshot.
+    ///
+    /// A snapshot from the leader can overtake one that is being built here. The late file is then
+    /// discarded, because the log has been purged up to the newer one.
     pub(crate) fn install(&self, snapshot: &SnapshotFile) -> io::Result<SnapshotFile> {
+        let _installing = self.installing.lock();
+        let newer = self.current().filter(|it| it.meta.last_log_id > snapshot.meta.last_log_id);
+        if let Some(newer) = newer {
+            self.disk.remove(&snapshot.name)?;
+            return Ok(newer);
+        }
+
         let (term, index) = match &snapshot.meta.last_log_id {
             Some(id) => (id.leader_id.term, id.index + 1),
             None => (0, 0),
@@ -98,18 +138,20 @@ impl SnapshotStore {
             self.disk.rename(&snapshot.name, &name)?;
             self.disk.sync_dir()?;
         }
-        let is_other =
-            |other: &String| other.starts_with(PREFIX) && other.ends_with(SUFFIX) && *other != name;
+        let installed = SnapshotFile { name: name.clone(), ..snapshot.clone() };
+        *self.current.lock() = Some(installed.clone());
+
+        let is_other = |other: &String| is_snapshot(other) && *other != name;
         let others = self.disk.list()?.into_iter().filter(is_other).rev();
         let kept = usize::try_from(self.kept.load(Ordering::Relaxed)).unwrap_or(usize::MAX);
         for (place, other) in others.enumerate() {
-            // A newer file would be loaded as the state at the next start.
+            // A file of an earlier term with a higher index would be loaded at the next start.
             if place >= kept || other > name {
                 self.disk.remove(&other)?;
             }
         }
         self.disk.sync_dir()?;
-        Ok(SnapshotFile { name, ..snapshot.clone() })
+        Ok(installed)
     }
 
     /// Reads the state's bytes.
@@ -120,20 +162,7 @@ impl SnapshotStore {
         Ok(reader)
     }
 
-    /// Finds out why the current snapshot could not be restored. It reads the file again, because
-    /// the state machine reports its reader's errors only as text.
-    pub(crate) fn diagnose(&self, error: io::Error) -> OpenError {
-        let read = self.open_current().and_then(|found| match found {
-            Some(snapshot) => io::copy(&mut self.read(&snapshot)?, &mut io::sink()),
-            None => Ok(0),
-        });
-        match read.is_err_and(|error| error.downcast::<Damage>().is_ok()) {
-            true => OpenError::DamagedSnapshot(error),
-            false => OpenError::Snapshot(error),
-        }
-    }
-
-    fn open(&self, name: &str) -> io::Result<SnapshotFile> {
+    fn open_file(&self, name: &str) -> io::Result<SnapshotFile> {
         let file = self.disk.open(name)?;
         let mut reader = self.reader(Arc::clone(&file), name)?;
         reader.next_chunk()?;
@@ -175,6 +204,10 @@ impl SnapshotStore {
             at: 0,
         })
     }
+}
+
+fn is_snapshot(name: &str) -> bool {
+    name.starts_with(PREFIX) && name.ends_with(SUFFIX)
 }
 
 /// A snapshot being written; dropped unfinished, its file is removed.
@@ -334,8 +367,13 @@ mod tests {
         SnapshotMeta { last_log_id, ..SnapshotMeta::default() }
     }
 
-    fn snapshots(disk: &FaultyDisk, key: u8) -> SnapshotStore {
-        SnapshotStore::new(Arc::new(disk.clone()), DataKey::from_bytes([key; 32]))
+    fn open(disk: &FaultyDisk, key: u8) -> Result<SnapshotStore, OpenError> {
+        SnapshotStore::open(Arc::new(disk.clone()), DataKey::from_bytes([key; 32]))
+    }
+
+    /// The snapshot that a restart finds.
+    fn stored(disk: &FaultyDisk) -> Option<SnapshotFile> {
+        open(disk, 1).unwrap().current()
     }
 
     fn write(snapshots: &SnapshotStore, index: u64, bytes: &[u8]) -> SnapshotFile {
@@ -351,12 +389,12 @@ mod tests {
     #[test]
     fn every_size_round_trips_and_the_newest_wins() {
         let disk = FaultyDisk::new();
-        let snapshots = snapshots(&disk, 1);
-        assert!(snapshots.open_current().unwrap().is_none());
+        let snapshots = open(&disk, 1).unwrap();
+        assert!(stored(&disk).is_none());
         let piece = SNAPSHOT_CHUNK_BYTES;
         for (index, len) in [0, 1, piece - 1, piece, piece + 1, 3 * piece].into_iter().enumerate() {
             write(&snapshots, index as u64, &state(len));
-            let found = snapshots.open_current().unwrap().unwrap();
+            let found = stored(&disk).unwrap();
             assert_eq!(found.meta, meta(index as u64));
             let mut back = Vec::new();
             snapshots.read(&found).unwrap().read_to_end(&mut back).unwrap();
@@ -369,46 +407,53 @@ mod tests {
     #[test]
     fn older_ones_stay_as_long_as_they_are_wanted() {
         let disk = FaultyDisk::new();
-        let snapshots = snapshots(&disk, 1);
+        let snapshots = open(&disk, 1).unwrap();
         for (index, kept, files) in [(1, 0, 1), (2, 2, 2), (3, 2, 3), (4, 2, 3), (5, 1, 2)] {
             snapshots.set_retained(kept);
             write(&snapshots, index, &state(10));
             assert_eq!(disk.list().unwrap().len(), files, "{index}");
-            assert_eq!(snapshots.open_current().unwrap().unwrap().meta, meta(index));
+            assert_eq!(stored(&disk).unwrap().meta, meta(index));
         }
     }
 
     #[test]
     fn truncated_damaged_and_foreign_files_are_rejected() {
         let disk = FaultyDisk::new();
-        let snapshots_1 = snapshots(&disk, 1);
-        let file = write(&snapshots_1, 5, &state(2 * SNAPSHOT_CHUNK_BYTES));
-        let read = |snapshots: &SnapshotStore| -> io::Result<Vec<u8>> {
-            let found = snapshots.open_current()?.ok_or(io::ErrorKind::NotFound)?;
-            let mut back = Vec::new();
-            snapshots.read(&found)?.read_to_end(&mut back)?;
-            Ok(back)
-        };
-        assert!(read(&snapshots(&disk, 2)).is_err());
+        let snapshots = open(&disk, 1).unwrap();
+        let file = write(&snapshots, 5, &state(2 * SNAPSHOT_CHUNK_BYTES));
+        assert!(open(&disk, 2).is_err());
         for offset in [3, 20, 47, 60, 70_000, 500_000] {
             disk.damage(&file.name, offset);
-            assert!(read(&snapshots_1).is_err(), "{offset}");
             // With another magic number, it is not a snapshot at all.
-            let diagnosis = snapshots_1.diagnose(io::Error::other("reworded"));
-            assert_eq!(diagnosis.is_damage(), offset != 3, "{offset}");
+            assert_eq!(open(&disk, 1).err().unwrap().is_damage(), offset != 3, "{offset}");
             disk.damage(&file.name, offset);
         }
-        assert!(read(&snapshots_1).is_ok());
-        assert!(!snapshots_1.diagnose(io::Error::other("damaged")).is_damage());
+        assert!(open(&disk, 1).is_ok());
         let len = file.file.len().unwrap();
         file.file.set_len(len - 4 - TAG_BYTES as u64).unwrap();
-        assert!(read(&snapshots_1).is_err());
+        assert!(open(&disk, 1).is_err());
+    }
+
+    #[test]
+    fn a_late_snapshot_never_replaces_a_newer_one() {
+        for kept in [0, 2] {
+            let disk = FaultyDisk::new();
+            let snapshots = open(&disk, 1).unwrap();
+            snapshots.set_retained(kept);
+            write(&snapshots, 800, &state(10));
+
+            assert_eq!(write(&snapshots, 100, &state(20)).meta, meta(800));
+
+            assert_eq!(snapshots.current().unwrap().meta, meta(800));
+            assert_eq!(stored(&disk).unwrap().meta, meta(800));
+            assert_eq!(disk.list().unwrap().len(), 1);
+        }
     }
 
     #[test]
     fn an_unfinished_file_leaves_nothing() {
         let disk = FaultyDisk::new();
-        let snapshots = snapshots(&disk, 1);
+        let snapshots = open(&disk, 1).unwrap();
         write(&snapshots, 5, &state(10));
         let mut writer = snapshots.create("build", &meta(9)).unwrap();
         writer.write(&state(10)).unwrap();
@@ -416,7 +461,8 @@ mod tests {
         let left = disk.list().unwrap();
         assert_eq!(left.len(), 1, "{left:?}");
         disk.create("snapshot-receive-1.tmp").unwrap();
-        assert_eq!(snapshots.open_current().unwrap().unwrap().meta, meta(5));
+        snapshots.remove_unfinished().unwrap();
+        assert_eq!(stored(&disk).unwrap().meta, meta(5));
         assert_eq!(disk.list().unwrap().len(), 1);
     }
 }

@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures::{Stream, TryStreamExt};
 use openraft::EntryPayload as Kind;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
-use parking_lot::Mutex;
 
 use crate::apply::Applier;
 use crate::disk::is_full;
@@ -25,7 +24,6 @@ type Snapshot = openraft::alias::SnapshotOf<Types, SnapshotFile>;
 pub(crate) struct StateMachine<M: Machine> {
     applier: Applier<M>,
     snapshots: SnapshotStore,
-    current: Arc<Mutex<Option<SnapshotFile>>>,
     last_applied: Option<LogId>,
     membership: StoredMembership,
     halt: Halt,
@@ -39,11 +37,10 @@ impl<M: Machine> StateMachine<M> {
         snapshots: SnapshotStore,
         halt: Halt,
     ) -> io::Result<Self> {
-        let found = snapshots.open_current()?;
+        let found = snapshots.current();
         let mut machine = Self {
             applier,
             snapshots,
-            current: Arc::default(),
             last_applied: None,
             membership: StoredMembership::default(),
             halt,
@@ -51,13 +48,8 @@ impl<M: Machine> StateMachine<M> {
         };
         if let Some(snapshot) = found {
             machine.restore(&snapshot).await?;
-            machine.set_current(snapshot);
         }
         Ok(machine)
-    }
-
-    pub(crate) fn current(&self) -> Arc<Mutex<Option<SnapshotFile>>> {
-        Arc::clone(&self.current)
     }
 
     /// While this is set, an entry that can't be applied halts the store but doesn't fail opening
@@ -78,10 +70,6 @@ impl<M: Machine> StateMachine<M> {
         self.last_applied = snapshot.meta.last_log_id;
         self.membership = snapshot.meta.last_membership.clone();
         Ok(())
-    }
-
-    fn set_current(&self, snapshot: SnapshotFile) {
-        *self.current.lock() = Some(snapshot);
     }
 }
 
@@ -136,12 +124,7 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
             last_log_id: self.last_applied,
             last_membership: self.membership.clone(),
         };
-        SnapshotJob {
-            view: self.applier.view(),
-            meta,
-            snapshots: self.snapshots.clone(),
-            current: self.current(),
-        }
+        SnapshotJob { view: self.applier.view(), meta, snapshots: self.snapshots.clone() }
     }
 
     async fn install_snapshot(
@@ -151,14 +134,13 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
     ) -> io::Result<()> {
         let snapshot = SnapshotFile { meta: meta.clone(), ..snapshot };
         self.restore(&snapshot).await?;
-        let installed = self.snapshots.install(&snapshot)?;
-        self.set_current(installed);
+        self.snapshots.install(&snapshot)?;
         tracing::info!(raft.index = ?meta.last_log_id.map(|id| id.index), "snapshot installed");
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        let current = self.current.lock().clone();
+        let current = self.snapshots.current();
         Ok(current.map(|file| Snapshot { meta: file.meta.clone(), snapshot: file }))
     }
 }
@@ -168,7 +150,6 @@ pub(crate) struct SnapshotJob<M: Machine> {
     view: M::View,
     meta: SnapshotMeta,
     snapshots: SnapshotStore,
-    current: Arc<Mutex<Option<SnapshotFile>>>,
 }
 
 impl<M: Machine> RaftSnapshotBuilder<Types> for SnapshotJob<M> {
@@ -187,13 +168,11 @@ impl<M: Machine> RaftSnapshotBuilder<Types> for SnapshotJob<M> {
             });
             match written.await.map_err(io::Error::other)? {
                 Ok(file) => {
-                    tracing::info!(
-                        raft.index = ?self.meta.last_log_id.map(|id| id.index),
-                        bytes = file.bytes,
-                        "snapshot written"
-                    );
-                    *self.current.lock() = Some(file.clone());
-                    return Ok(Snapshot { meta: self.meta.clone(), snapshot: file });
+                    if file.meta == self.meta {
+                        let index = file.meta.last_log_id.map(|id| id.index);
+                        tracing::info!(raft.index = ?index, bytes = file.bytes, "snapshot written");
+                    }
+                    return Ok(Snapshot { meta: file.meta.clone(), snapshot: file });
                 }
                 Err(error) if is_full(&error) => {
                     tracing::warn!(%error, "no disk space for a snapshot");

@@ -19,7 +19,6 @@ use openraft::errors::{
     ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError,
 };
 use openraft::{Raft, ReadPolicy};
-use parking_lot::Mutex;
 use pki::{DivertedConnection, ProtocolDivert};
 use supervision::Backoff;
 use tokio::sync::{mpsc, watch};
@@ -32,6 +31,7 @@ use crate::client::{ClientFactory, PROTOCOL};
 use crate::disk::{Disk, RealDisk};
 use crate::disk_monitor::{DiskSpace, SpaceNeeded};
 use crate::errors::{OpenError, ProposeError, ReadError};
+use crate::files::StoreFiles;
 use crate::halt::Halt;
 use crate::identity;
 use crate::leadership::{LeaderRef, RaftLeadership};
@@ -39,7 +39,7 @@ use crate::limits::{CONNECTIONS_QUEUED, PROPOSAL_BYTES_MAX, PROPOSE_RETRY};
 use crate::machine::Machine;
 use crate::options::{StoreOptions, StoreTuning};
 use crate::raft_types::{Leader, Payload, Peer, Types};
-use crate::snapshot::{SnapshotFile, SnapshotStore};
+use crate::snapshot::SnapshotStore;
 use crate::state_machine::StateMachine;
 use crate::thread::RaftThread;
 use crate::wal::{Wal, WalOptions};
@@ -68,7 +68,6 @@ pub(crate) struct Inner<M: Machine> {
     applier: Applier<M>,
     progress: AppliedIndex,
     wal: Wal,
-    snapshot: Arc<Mutex<Option<SnapshotFile>>>,
     leadership: watch::Receiver<RaftLeadership>,
     space: watch::Receiver<DiskSpace>,
     may_lead: watch::Sender<bool>,
@@ -82,9 +81,8 @@ impl<M: Machine> Inner<M> {
     /// `true` if disk or memory hold anything of a cluster. Metrics would not do: openraft
     /// publishes the first ones after it has started.
     pub(crate) fn has_history(&self) -> bool {
-        let snapshot = self.snapshot.lock();
         let (_, end) = self.wal.range();
-        end > 0 || self.wal.vote().is_some() || snapshot.is_some()
+        end > 0 || self.wal.vote().is_some() || self.snapshots.current().is_some()
     }
 }
 
@@ -132,16 +130,13 @@ impl<M: Machine> RaftStore<M> {
         let halt = Halt::new();
         let poisoned = halt.clone();
         let on_poison = Box::new(move |reason| drop(poisoned.stop(reason)));
-        let wal = Wal::open(Arc::clone(&disk), key.clone(), wal_options, on_poison)?;
-        let snapshots = SnapshotStore::new(Arc::clone(&disk), key);
+        let StoreFiles { wal, snapshots } = StoreFiles::open(&disk, key, wal_options, on_poison)?;
         let (progress, last_served) = AppliedIndex::open(&*disk, wal.range().1);
         let applier =
             Applier::start(machine, on_apply, progress.clone()).map_err(OpenError::Thread)?;
         let machine = StateMachine::open(applier.clone(), snapshots.clone(), halt.clone())
             .await
-            .map_err(|error| snapshots.diagnose(error))?;
-        let snapshot = machine.current();
-        check_no_gap(&wal, &snapshot)?;
+            .map_err(OpenError::Snapshot)?;
         let (divert_tx, diverted) = mpsc::channel(CONNECTIONS_QUEUED);
         let (leadership, leadership_seen) = watch::channel(RaftLeadership::default());
         let (space, space_seen) = watch::channel(DiskSpace::Enough);
@@ -189,7 +184,6 @@ impl<M: Machine> RaftStore<M> {
                 applier,
                 progress,
                 wal,
-                snapshot,
                 leadership: leadership_seen,
                 space: space_seen,
                 may_lead,
@@ -283,14 +277,13 @@ impl<M: Machine> RaftStore<M> {
         let raft = raft.borrow_watched();
         let index = |id: Option<crate::raft_types::LogId>| id.map_or(0, |id| id.index);
         let (first, end) = self.inner.wal.range();
-        let snapshot = self.inner.snapshot.lock();
         StoreMetrics {
             term: raft.current_term,
             last_index: raft.last_log_index.unwrap_or(0),
             committed_index: index(raft.cluster_committed),
             applied_index: index(raft.last_applied),
             snapshot_index: index(raft.snapshot),
-            snapshot_bytes: snapshot.as_ref().map_or(0, |file| file.bytes),
+            snapshot_bytes: self.inner.snapshots.current().map_or(0, |file| file.bytes),
             log_entries: end - first,
             log_bytes: self.inner.wal.live_bytes() as u64,
             log_commits: self.inner.wal.commits(),
@@ -420,24 +413,6 @@ impl<M: Machine> RaftStore<M> {
             }
         }
     }
-}
-
-/// Checks that the snapshot has all entries that the log has dropped: otherwise one of the files is
-/// gone.
-fn check_no_gap(wal: &Wal, snapshot: &Mutex<Option<SnapshotFile>>) -> Result<(), OpenError> {
-    let Some((purged, _)) = wal.purged() else { return Ok(()) };
-    let snapshot = snapshot.lock();
-    let covered = snapshot.as_ref().and_then(|file| file.meta.last_log_id).map(|id| id.index);
-    if covered.is_some_and(|covered| covered >= purged) {
-        return Ok(());
-    }
-    let reason = match covered {
-        Some(covered) => {
-            format!("entries {} to {purged} are missing from the log files", covered + 1)
-        }
-        None => format!("the snapshot with the entries up to {purged} is missing"),
-    };
-    Err(OpenError::Raft { reason })
 }
 
 pub(crate) fn leader_of(forward: &ForwardToLeader<Types>) -> Option<LeaderRef> {

@@ -13,7 +13,7 @@ use pki::{CertificateRole, CertificateSubject, DataKey, NodeKey, NodeTls, RootCa
 
 use crate::disk::RealDisk;
 use crate::wal::WalOptions;
-use crate::{ApplyHalt, Machine, RaftStore, StoreOptions, StoreTuning, identity};
+use crate::{ApplyHalt, Machine, OpenError, RaftStore, StoreOptions, StoreTuning, identity};
 
 /// Length of each entry's payload, by index.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
@@ -108,13 +108,59 @@ fn copy() -> (tempfile::TempDir, Vec<String>) {
     (dir, names)
 }
 
+fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    paths.map(|path| (path.clone(), std::fs::read(path).unwrap())).collect()
+}
+
+/// Checks that a start and a forced new cluster both refuse the directory, and change no file.
+async fn assert_refused(dir: &Path, is_expected: fn(&OpenError) -> bool) {
+    let before = contents(dir);
+
+    let started = RaftStore::open(options(dir)).await.map(drop);
+    let forced = crate::force_new_cluster(options(dir), |view, _| view.clone()).await;
+
+    for error in [started.unwrap_err(), forced.unwrap_err()] {
+        assert!(is_expected(&error) && error.is_damage(), "{error}");
+    }
+    assert!(contents(dir) == before, "a file has changed");
+}
+
 #[tokio::test]
 async fn a_deleted_snapshot_is_detected() {
     let (dir, names) = copy();
     let name = names.iter().find(|name| name.ends_with(".snap")).unwrap();
     std::fs::remove_file(dir.path().join(name)).unwrap();
-    let error = RaftStore::open(options(dir.path())).await.err().unwrap().to_string();
-    assert!(error.contains("snapshot with the entries up to"), "{error}");
+
+    assert_refused(dir.path(), |error| matches!(error, OpenError::Gap { from: 0, .. })).await;
+}
+
+#[tokio::test]
+async fn a_snapshot_that_ends_before_the_log_begins_is_refused() {
+    let (dir, names) = copy();
+    let name = names.iter().find(|name| name.ends_with(".snap")).unwrap();
+    std::fs::remove_file(dir.path().join(name)).unwrap();
+
+    let earlier = tempfile::tempdir().unwrap();
+    crate::seed_store(options(earlier.path()), Lengths::default(), 9).await.unwrap();
+    for (path, bytes) in contents(earlier.path()) {
+        if path.extension().is_some_and(|extension| extension == "snap") {
+            std::fs::write(dir.path().join(path.file_name().unwrap()), bytes).unwrap();
+        }
+    }
+
+    assert_refused(dir.path(), |error| matches!(error, OpenError::Gap { from: 10, .. })).await;
+}
+
+#[tokio::test]
+async fn a_damaged_snapshot_is_refused_before_the_log_is_rewritten() {
+    let (dir, names) = copy();
+    let path = dir.path().join(names.iter().find(|name| name.ends_with(".snap")).unwrap());
+    let mut bytes = std::fs::read(&path).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    std::fs::write(path, bytes).unwrap();
+
+    assert_refused(dir.path(), |error| matches!(error, OpenError::DamagedSnapshot(_))).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

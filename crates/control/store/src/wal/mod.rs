@@ -23,12 +23,12 @@ use index::Index;
 use interfaces::Latencies;
 use parking_lot::{Mutex, MutexGuard};
 use pki::DataKey;
-use replay::ReplayedLog;
 use writer::{Start, WriteRequest, Writer};
 
 use crate::disk::Disk;
 use crate::limits::{CACHE_BYTES_MAX, SEGMENT_BYTES, SEGMENT_RESERVE_BYTES, WRITER_QUEUE_MAX};
 
+pub(crate) use replay::{ReplayedLog, replay};
 pub(crate) use writer::Completion;
 
 /// Sizes of the log.
@@ -64,6 +64,10 @@ pub enum WalError {
     /// trusted.
     #[error("{path} is damaged at byte {offset}: {reason}")]
     Corrupt { path: PathBuf, offset: u64, reason: String },
+    /// A segment with entries that no snapshot covers is gone: put the file back, or replace this
+    /// manager.
+    #[error("{0} is missing; if you have a copy of this file, put it back and restart the daemon")]
+    Missing(PathBuf),
     /// Another version wrote it: run that version.
     #[error("{path} cannot be read by this version: {reason}")]
     Newer { path: PathBuf, reason: String },
@@ -153,15 +157,27 @@ impl Drop for ThreadGuard {
 }
 
 impl Wal {
-    /// Replays the existing segments and starts a new one. `on_poison` is called once if the log
-    /// stops.
+    /// Replays the existing segments and continues them, without regard to snapshots.
+    #[cfg(test)]
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         key: DataKey,
         options: WalOptions,
         on_poison: Box<dyn Fn(Arc<str>) + Send + Sync>,
     ) -> Result<Self, WalError> {
-        let mut replayed = replay::replay(&*disk, &key, options.cache_bytes_max)?;
+        let replayed = replay(&*disk, &key, options.cache_bytes_max)?;
+        Self::resume(disk, key, options, replayed, on_poison)
+    }
+
+    /// Continues a replayed log in a new segment, and removes the files that it no longer needs.
+    /// `on_poison` is called once if the log stops.
+    pub(crate) fn resume(
+        disk: Arc<dyn Disk>,
+        key: DataKey,
+        options: WalOptions,
+        mut replayed: ReplayedLog,
+        on_poison: Box<dyn Fn(Arc<str>) + Send + Sync>,
+    ) -> Result<Self, WalError> {
         for name in std::mem::take(&mut replayed.leftovers) {
             disk.remove(&name)
                 .map_err(|source| WalError::io("remove", disk.path(&name), source))?;

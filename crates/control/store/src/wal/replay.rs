@@ -1,7 +1,7 @@
 //! Reads the log back at startup, and tells a torn write from corruption.
 //!
 //! Only the end of the newest segment may be torn, and only if no later commit follows the tear.
-//! Anything else would lose acknowledged entries, and is an error.
+//! Anything else would lose acknowledged entries, and is an error. Replay changes no file.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,12 +45,7 @@ pub(crate) fn replay(
     }
     let first = first_live_segment(&headers);
     leftovers.extend(headers.range(..first).map(|(sequence, _)| segment_name(*sequence)));
-    let mut state = ReplayedLog {
-        index: Index::new(cache_bytes_max),
-        segments: vec![],
-        valid_to: 0,
-        leftovers,
-    };
+    let mut state = ReplayedLog { leftovers, ..ReplayedLog::new(cache_bytes_max) };
     let counted: Vec<_> = headers.split_off(&first).into_iter().collect();
     for (position, (sequence, header)) in counted.iter().enumerate() {
         let bound = match counted.get(position + 1).map(|(_, next)| next.previous) {
@@ -59,6 +54,11 @@ pub(crate) fn replay(
             Some(Previous::None) => unreachable!("segments before such a one do not count"),
         };
         state.segment(disk, key, *sequence, header, bound)?;
+    }
+
+    let lacks_predecessor = counted.first().is_some_and(|(_, it)| it.previous != Previous::None);
+    if lacks_predecessor && !state.is_purged_before(disk, key, &headers)? {
+        return Err(WalError::Missing(disk.path(&segment_name(first - 1))));
     }
     state.check_complete(disk)?;
     Ok(state)
@@ -73,6 +73,11 @@ enum SegmentEnd {
 }
 
 impl ReplayedLog {
+    fn new(cache_bytes_max: usize) -> Self {
+        let index = Index::new(cache_bytes_max);
+        Self { index, segments: Vec::new(), valid_to: 0, leftovers: Vec::new() }
+    }
+
     fn segment(
         &mut self,
         disk: &dyn Disk,
@@ -150,6 +155,31 @@ impl ReplayedLog {
             }
         }
         Ok(())
+    }
+
+    /// `true` if a purge explains why the segment before the first live one is gone. A crash during
+    /// a purge can leave `older` segments behind, but none with an entry that is still needed.
+    fn is_purged_before(
+        &self,
+        disk: &dyn Disk,
+        key: &DataKey,
+        older: &BTreeMap<u64, Header>,
+    ) -> Result<bool, WalError> {
+        let Some((purged, _)) = self.index.purged else { return Ok(false) };
+        let (first, end) = self.index.range();
+        if first < end {
+            return Ok(first <= purged + 1);
+        }
+
+        // The live segments have no entry whose index could reveal the gap.
+        for (sequence, header) in older {
+            let mut leftover = Self::new(0);
+            leftover.segment(disk, key, *sequence, header, SegmentEnd::Torn)?;
+            if leftover.segments.iter().any(|(_, highest)| *highest > Some(purged)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     fn check_complete(&self, disk: &dyn Disk) -> Result<(), WalError> {

@@ -161,7 +161,37 @@ async fn a_deleted_segment_is_detected() {
         disk.list().unwrap().into_iter().filter(|name| name != super::SPARE).collect();
     assert!(segments.len() >= 3, "{segments:?}");
     disk.remove(&segments[0]).unwrap();
-    assert!(matches!(open(&disk).err(), Some(WalError::Corrupt { .. })));
+    assert!(matches!(open(&disk).err(), Some(WalError::Missing(_))));
+}
+
+#[tokio::test]
+async fn a_missing_segment_is_named_and_the_others_stay() {
+    for (purge, restarts) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
+        let disk = FaultyDisk::new();
+        let wal = open(&disk).unwrap();
+        fill(&wal, 0, 10, 1_000).await;
+        if purge {
+            wal.purge(0, Bytes::new()).await.unwrap();
+        }
+        fill(&wal, 10, 60, 1_000).await;
+        let whole = state(&wal);
+        drop(wal);
+        // A restart begins a segment without entries.
+        (0..restarts).for_each(|_| drop(open(&disk).unwrap()));
+
+        let segments = disk.list().unwrap().into_iter().filter(|name| name != super::SPARE);
+        let segments: Vec<String> = segments.collect();
+        for name in &segments[1..segments.len() - 1] {
+            disk.rename(name, "aside").unwrap();
+            let files = disk.list().unwrap();
+
+            let error = open(&disk).err().unwrap();
+            assert!(matches!(&error, WalError::Missing(path) if path.ends_with(name)), "{error}");
+            assert_eq!(disk.list().unwrap(), files);
+            disk.rename("aside", name).unwrap();
+        }
+        assert_eq!(state(&open(&disk).unwrap()), whole);
+    }
 }
 
 #[tokio::test]
