@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use base::Timestamp;
-use types::{ManagerStatus, NodeId, NodeRole, NodeState, RestoreInfo, limits};
+use types::{ManagerStatus, NodeId, NodeRole, NodeState, RaftGroupId, RestoreInfo, limits};
 
 use crate::Snapshot;
 
@@ -111,6 +111,14 @@ impl Snapshot {
     #[must_use]
     pub fn restore_info(&self) -> Option<&RestoreInfo> {
         self.cluster.as_ref()?.restored.as_ref()
+    }
+
+    #[must_use]
+    pub fn raft_group(&self) -> RaftGroupId {
+        RaftGroupId {
+            epoch: self.cluster().map_or(0, |cluster| cluster.epoch),
+            incarnation: self.restore_info().map_or(0, |restored| restored.incarnation),
+        }
     }
 
     /// Workers that a restore still waits for.

@@ -115,6 +115,15 @@ pub struct Cluster {
     pub floating_ips: Vec<crate::floating_ip::FloatingIp>,
 }
 
+/// Identifies one Raft group in a cluster's life. A forced new cluster or a restore begins another,
+/// which may lack entries of the previous one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RaftGroupId {
+    pub epoch: u64,
+    /// Tells restores of the same backup apart, and is zero before the first restore.
+    pub incarnation: u64,
+}
+
 /// A restore from a backup file. Afterwards, nodes may know more than the managers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoreInfo {

@@ -49,7 +49,7 @@ pub enum Deletion<'a> {
     RaftLog {
         /// The user passed `--force`.
         is_forced: bool,
-        /// The other managers have removed this one, so they have the cluster's state.
+        /// The log's own Raft group has removed this manager, so it has the committed entries.
         is_replaced: bool,
     },
 }

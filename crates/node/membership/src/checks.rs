@@ -2,7 +2,7 @@
 
 use std::net::Ipv6Addr;
 
-use types::last_copy::{self, Deletion, DeletionPermit, LastCopyError};
+use types::last_copy::{self, Deletion, DeletionPermit};
 use types::{ErrorCode, Fault};
 
 use super::{Active, Member};
@@ -70,12 +70,6 @@ pub(super) fn check_log(dir: &SwarmDir, is_forced: bool) -> Result<DeletionPermi
         Fault::new(ErrorCode::FailedPrecondition, message)
             .hint("`shoal info` shows why the manager is not running")
     })
-}
-
-/// Returns the permit to delete the log of a manager that the leader has removed or given a new
-/// identity.
-pub(super) fn replaced_log() -> Result<DeletionPermit, LastCopyError> {
-    last_copy::check(Deletion::RaftLog { is_forced: false, is_replaced: true })
 }
 
 /// Adds recovery instructions to the error of a manager whose log or snapshot is damaged.

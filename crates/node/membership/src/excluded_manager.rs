@@ -1,6 +1,6 @@
 //! Rejoins the Raft group when the cluster has continued without this manager.
 //!
-//! The old log is deleted only after a leader has accepted this node as a new member.
+//! The old log is given up only after a leader has accepted this node as a new member.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result};
 use types::ErrorCode;
 
 use super::{Member, Membership};
-use crate::{checks, leader_calls};
+use crate::leader_calls;
 
 /// Longer than an election, or than it takes to learn of a manager that has joined.
 const EXCLUSION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -60,14 +60,11 @@ impl Membership {
         let joined =
             leader_calls::join_managers(&member.tls, managers, &address, Default::default()).await;
         let raft_id = joined.context("the managers did not accept this node")?;
-        if let Some(part) = member.manager.take() {
-            part.stop().await;
-        }
-        self.dir.clear_raft(checks::replaced_log()?)?;
+        self.retire_manager(member).await?;
         member.settings.set_remotes(managers);
         self.dir.save(&member.settings)?;
-        let part = self.open_manager(&member.settings, &member.tls, raft_id).await?;
-        member.manager = Some(part);
+        let opened = self.open_manager(&member.settings, &member.tls, raft_id).await;
+        member.manager = Some(self.discard_log_on_failure(opened)?);
         tracing::info!("this node is a manager again, with a new Raft log");
         Ok(())
     }

@@ -5,15 +5,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use agent::TaskDb;
 use anyhow::Context as _;
 use interfaces::store::Store as _;
-use manager::ClusterApi;
 use pki::NodeTls;
 use types::{ErrorCode, Fault, NodeId};
 
-use super::{FirstManager, InitOptions, Membership, internal, stop_member, unlock};
-use crate::address;
+use super::{FirstManager, InitOptions, Member, Membership, internal, stop_member, unlock};
 use crate::swarm_dir::MemberSettings;
+use crate::{address, leader_calls};
 
 /// How long to wait for a leader to respond.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,9 +39,7 @@ impl Membership {
         if tls.identity().role != pki::CertificateRole::Manager {
             return Err(rejection("this node is a worker").hint("run the command on a manager"));
         }
-        if let Some(manager) = active.member.as_ref().and_then(|member| member.manager.as_ref()) {
-            check_quorum_lost(&manager.cluster, manager.store().members().len()).await?;
-        }
+        self.check_quorum_lost(active.member.as_ref(), &known, &tls).await?;
         let settings = addresses(request, &known).await?;
         active.mark_starting();
         if let Some(member) = active.member.take() {
@@ -73,22 +71,52 @@ impl Membership {
         })
     }
 
+    /// Forcing a new cluster while there is a leader would create two clusters. This manager's own
+    /// view isn't enough, because it may have failed to start, or be cut off from the leader alone.
+    async fn check_quorum_lost(
+        &self,
+        member: Option<&Member>,
+        known: &MemberSettings,
+        tls: &Arc<NodeTls>,
+    ) -> Result<(), Fault> {
+        if let Some(manager) = member.and_then(|member| member.manager.as_ref()) {
+            if manager.store().members().len() == 1 {
+                return Ok(());
+            }
+            let leader = manager.cluster.leader();
+            if tokio::time::timeout(LEADER_TIMEOUT, leader.is_confirmed()).await == Ok(true) {
+                return Err(has_leader().hint("to remove managers, use `shoal node demote`"));
+            }
+        }
+
+        // The settings lack the managers that joined after this node.
+        let mut managers = match member {
+            Some(member) => member.agent.directives.borrow().managers.clone(),
+            None => TaskDb::open(&self.dir.tasks())
+                .and_then(|db| db.managers())
+                .map_err(|error| internal(&error.into()))?,
+        };
+        managers.extend(known.remotes.iter().cloned());
+
+        // A follower still names this node for a moment after it has stopped leading.
+        let own = known.advertise.to_string();
+        let leaders = leader_calls::named_leaders(tls, &managers).await;
+        match leaders.into_iter().find(|leader| *leader != own) {
+            Some(leader) => Err(has_leader().hint(format!(
+                "the leader is at {leader}; `shoal info` shows why this manager doesn't follow it"
+            ))),
+            None => Ok(()),
+        }
+    }
+
     pub(super) fn own_tls(&self) -> anyhow::Result<Arc<NodeTls>> {
         let stored = self.dir.identity().load()?.context("this node's certificate is missing")?;
         Ok(NodeTls::new(&stored.key, &stored.chain_pem, &stored.roots_pem)?)
     }
 }
 
-/// Forcing a new cluster while there is a leader would create two clusters.
-async fn check_quorum_lost(cluster: &ClusterApi, members: usize) -> Result<(), Fault> {
-    let is_led = tokio::time::timeout(LEADER_TIMEOUT, cluster.leader().is_confirmed()).await;
-    match is_led.unwrap_or(false) && members != 1 {
-        true => {
-            Err(rejection("the swarm has a leader, so there is no need to force a new cluster")
-                .hint("to remove managers, use `shoal node demote`"))
-        }
-        false => Ok(()),
-    }
+fn has_leader() -> Fault {
+    rejection("the swarm has a leader, so there is no need to force a new cluster")
 }
 
 /// Returns the previous addresses, unless the request specifies new ones.

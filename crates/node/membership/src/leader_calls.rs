@@ -351,6 +351,15 @@ pub(crate) async fn report_image(
     .map(drop)
 }
 
+/// How long to wait for a manager to name the leader. A lost manager uses all of this time.
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Asks all these managers at once, and returns the leaders that they name.
+pub(crate) async fn named_leaders(tls: &Arc<NodeTls>, managers: &[String]) -> Vec<String> {
+    let probes = managers.iter().map(|address| leader_at(tls, address, PROBE_TIMEOUT));
+    futures::future::join_all(probes).await.into_iter().flatten().collect()
+}
+
 /// Asks the manager at this address who the leader is, without retrying.
 pub(crate) async fn leader_at(
     tls: &Arc<NodeTls>,

@@ -25,6 +25,7 @@ mod remote_unlock;
 mod renewal;
 mod requests;
 mod restore;
+mod role_change;
 #[cfg(test)]
 mod rpc_access;
 mod shutdown;
@@ -370,38 +371,6 @@ impl Membership {
         if let Some(member) = self.change().await.member.take() {
             stop_member(member).await;
         }
-    }
-
-    /// Starts or stops the manager to match the certificate's role. A manager that is no longer a
-    /// Raft member rejoins, for example after it was demoted and immediately promoted again.
-    async fn follow_role(self: &Arc<Self>, managers: &[String], must_rejoin: bool) -> Result<()> {
-        let mut active = self.change().await;
-        let Some(member) = active.member.as_mut() else { return Ok(()) };
-        let role = member.tls.identity().role;
-        if must_rejoin && role == pki::CertificateRole::Manager && member.manager.is_some() {
-            return self.rejoin_raft(member, managers).await;
-        }
-        match (role, member.manager.is_some()) {
-            (pki::CertificateRole::Manager, false) => {
-                member.settings.set_remotes(managers);
-                self.dir.save(&member.settings)?;
-                self.dir.clear_raft(checks::replaced_log()?)?;
-                let part = self.start_manager(&member.settings, &member.tls).await?;
-                member.manager = Some(part);
-                tracing::info!("this node is now a manager");
-            }
-            (pki::CertificateRole::Worker, true) => {
-                if let Some(part) = member.manager.take() {
-                    part.stop().await;
-                }
-                self.dir.clear_raft(checks::replaced_log()?)?;
-                // A worker isn't notified when the unlock key changes.
-                self.dir.keys().lock_with("")?;
-                tracing::info!("this node is now a worker");
-            }
-            _ => {}
-        }
-        Ok(())
     }
 }
 

@@ -3,7 +3,6 @@
 //! Containers keep running. A cluster that still has a leader is never split in two.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use agent::TaskDb;
 use anyhow::Result;
@@ -15,14 +14,12 @@ use state::{Change, ChangeAuthor, ChangeSet, EntryStamp, Snapshot};
 use types::{Availability, ErrorCode, Fault, ImageKey, NodeId, NodeRole, RedactedString};
 
 use crate::checks::{add_default_ports, check_joined_ports, check_not_member};
+use crate::leader_calls::PROBE_TIMEOUT;
 use crate::swarm_dir::MemberSettings;
 use crate::{
     BackupContents, JOIN_TIMEOUT, JoinOptions, Member, Membership, RestoreSource, address,
     internal, join_timed_out, leader_calls, stop_member, unlock,
 };
-
-/// How long to wait for a manager to name the leader. A lost manager uses all of this time.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestoreMode {
@@ -247,9 +244,7 @@ impl Membership {
 }
 
 async fn check_no_leader(tls: &Arc<NodeTls>, managers: &[String]) -> Result<(), Fault> {
-    let probes =
-        managers.iter().map(|address| leader_calls::leader_at(tls, address, PROBE_TIMEOUT));
-    let Some(leader) = futures::future::join_all(probes).await.into_iter().flatten().next() else {
+    let Some(leader) = leader_calls::named_leaders(tls, managers).await.into_iter().next() else {
         return Ok(());
     };
     let fault =

@@ -206,12 +206,48 @@ impl SwarmDir {
     /// left of a cluster whose `node.json` was lost, so it is renamed together with its keys.
     pub(crate) fn begin(&self, now: base::Timestamp) -> Result<()> {
         if self.has_log() {
-            let aside = self.path.with_added_extension(format!("orphaned-{}", now.0));
+            let aside = self.orphaned(now).path;
             fs::rename(&self.path, &aside)
                 .with_context(|| format!("cannot move {} aside", self.path.display()))?;
             tracing::warn!(path = %aside.display(), "kept the Raft log of an earlier cluster");
         }
         self.abandon()
+    }
+
+    /// Moves the Raft log out of this membership, together with its key. With autolock, that key
+    /// stays encrypted with the unlock key of this moment.
+    pub(crate) fn set_log_aside(&self, now: base::Timestamp) -> Result<()> {
+        let aside = self.orphaned(now);
+        let key = self.keys().data;
+        let failed = || format!("cannot move the Raft log to {}", aside.path.display());
+
+        // The key is durable in its new place first, so that a crash never separates the two.
+        pki::create_private_dir(&aside.path)?;
+        pki::create_private_dir(&aside.certificates())?;
+        let has_key = key.exists();
+        if has_key {
+            pki::write_atomic(&aside.keys().data, &fs::read(&key).with_context(failed)?, 0o600)?;
+        }
+
+        fs::rename(self.raft(), aside.raft()).with_context(failed)?;
+        for dir in [&aside.path, &self.path, &self.path.join("..")] {
+            fs::File::open(dir).and_then(|dir| dir.sync_all()).with_context(failed)?;
+        }
+        if has_key {
+            fs::remove_file(&key).with_context(failed)?;
+        }
+
+        tracing::warn!(
+            path = %aside.path.display(),
+            "kept this node's Raft log, because the current managers may lack some of its changes"
+        );
+        Ok(())
+    }
+
+    /// The directory for the files of an earlier membership.
+    fn orphaned(&self, now: base::Timestamp) -> Self {
+        let path = self.path.with_added_extension(format!("orphaned-{}", now.0));
+        Self { path, lock: DiskLock::default() }
     }
 
     /// Removes what a failed or interrupted `init`, `join` or `restore` has left.

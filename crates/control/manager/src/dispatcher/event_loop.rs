@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use types::DataPath;
 use types::site::SiteOrigin;
-use types::{ConditionCode, NodeDescription, NodeId, NodeState, TaskId};
+use types::{ConditionCode, NodeDescription, NodeId, NodeState, RaftGroupId, TaskId};
 use wire::v1::manager_message::Message as Out;
 use wire::v1::node_message::Message as In;
 use wire::v1::{self, NodeMessage};
@@ -345,7 +345,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         tracing::info!(node.id = %node, "node connected");
         let heartbeat_ms = self.view.cluster().map_or(0, |c| c.spec.heartbeat().0);
         let protocol = wire::PROTOCOL_VERSION;
-        let (epoch, incarnation) = self.lineage();
+        let RaftGroupId { epoch, incarnation } = self.view.raft_group();
         self.send(node, Out::Welcome(v1::Welcome { protocol, heartbeat_ms, epoch, incarnation }));
         if let Some(description) = hello.description {
             self.handle_description(node, description);

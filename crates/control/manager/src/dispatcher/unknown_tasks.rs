@@ -10,8 +10,8 @@ use dispatch::UnknownTask;
 use interfaces::{Clock, Store};
 use state::{Change, ChangeSet, Proposal, Snapshot};
 use types::{
-    Fault, Labels, NodeId, ObjectMeta, ServiceId, Slot, Task, TaskId, TaskSpec, TaskState,
-    TaskStatus, limits,
+    Fault, Labels, NodeId, ObjectMeta, RaftGroupId, ServiceId, Slot, Task, TaskId, TaskSpec,
+    TaskState, TaskStatus, limits,
 };
 use wire::v1;
 use wire::v1::manager_message::Message as Out;
@@ -20,17 +20,9 @@ use super::event_loop::{Dispatcher, dispatch_change_set};
 use crate::options::CHANGE_SETS_PER_PROPOSAL_MAX;
 
 impl<S: Store, C: Clock> Dispatcher<S, C> {
-    /// Epoch and incarnation of these managers.
-    pub(super) fn lineage(&self) -> (u64, u64) {
-        (
-            self.view.cluster().map_or(0, |cluster| cluster.epoch),
-            self.view.restore_info().map_or(0, |restored| restored.incarnation),
-        )
-    }
-
     /// `true` if the node belongs to a later epoch, or to another restore of the same file.
     pub(super) fn has_other_lineage(&self, node: NodeId, hello: &v1::Hello) -> bool {
-        let (epoch, incarnation) = self.lineage();
+        let RaftGroupId { epoch, incarnation } = self.view.raft_group();
         let knows_restores = hello.incarnation != 0;
         let is_lost = hello.epoch > epoch
             || knows_restores && hello.epoch == epoch && hello.incarnation != incarnation;

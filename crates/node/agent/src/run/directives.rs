@@ -7,7 +7,7 @@ use base::Millis;
 use interfaces::network::NodeNetworking;
 use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
-use types::NodeRole;
+use types::{NodeRole, RaftGroupId};
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
 use super::{Agent, Connection, NodeDirectives};
@@ -37,7 +37,10 @@ where
         self.set_heartbeat(welcome.heartbeat_ms);
         if let Connection::Up(session) = &self.connection {
             self.orders.send_modify(|orders| {
-                (orders.connected, orders.leader) = (true, session.address.clone())
+                orders.connected = true;
+                orders.leader.clone_from(&session.address);
+                orders.raft_group =
+                    RaftGroupId { epoch: welcome.epoch, incarnation: welcome.incarnation };
             });
         }
     }

@@ -69,6 +69,8 @@ pub struct NodeDirectives {
     pub connected: bool,
     /// Address of the manager of the last session.
     pub leader: String,
+    /// The Raft group of the managers of the last session.
+    pub raft_group: types::RaftGroupId,
     /// The managers have marked this node as ready, and may assign tasks to it.
     pub ready: bool,
     /// The managers have rejected this node, because the host at this address has its identity.
