@@ -4,6 +4,7 @@
 //! the store lists its node as a manager.
 
 use base::Timestamp;
+use interfaces::AnyStore;
 use interfaces::store::Store;
 use pki::{AllowedRoles, require_role};
 use state::Snapshot;
@@ -14,8 +15,8 @@ use wire::fault_to_status;
 /// Returns the caller's node if its certificate has one of `roles` and it has not been removed. The
 /// leader also requires the store to agree. A follower may not know of a new manager yet, and only
 /// responds with the leader's address.
-pub(crate) fn authorize_node<S: Store, T>(
-    store: &S,
+pub(crate) fn authorize_node<T>(
+    store: &AnyStore,
     request: &Request<T>,
     roles: AllowedRoles,
     now: Timestamp,
@@ -31,8 +32,8 @@ pub(crate) fn authorize_node<S: Store, T>(
 
 /// For calls that read or change the cluster. A follower may answer those from its own copy, so the
 /// store must always agree.
-pub(crate) fn authorize_manager<S: Store, T>(
-    store: &S,
+pub(crate) fn authorize_manager<T>(
+    store: &AnyStore,
     request: &Request<T>,
     now: Timestamp,
 ) -> Result<NodeId, Status> {

@@ -8,8 +8,8 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use base::{Id, IdGenerator};
-use interfaces::Clock;
 use interfaces::store::Store;
+use interfaces::{AnyClock, AnyStore, Clock};
 use parking_lot::Mutex;
 use pki::{AllowedRoles, JoinToken};
 use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
@@ -35,18 +35,18 @@ const HOSTNAME_BYTES_MAX: usize = 255;
 
 /// The certificate services of one manager.
 #[derive(Clone)]
-pub struct CertificateApi<S, C> {
-    store: S,
-    clock: C,
+pub struct CertificateApi {
+    store: AnyStore,
+    clock: AnyClock,
     ids: Arc<Mutex<IdGenerator>>,
     tls: Arc<pki::NodeTls>,
     signer: Arc<CertificateSigner>,
 }
 
-impl<S: Store, C: Clock> CertificateApi<S, C> {
+impl CertificateApi {
     pub fn new(
-        store: S,
-        clock: C,
+        store: AnyStore,
+        clock: AnyClock,
         ids: IdGenerator,
         tls: Arc<pki::NodeTls>,
         signer: Arc<CertificateSigner>,
@@ -328,7 +328,7 @@ fn to_response<T>(result: Result<T, Fault>) -> Result<Response<T>, Status> {
 }
 
 #[tonic::async_trait]
-impl<S: Store, C: Clock> Bootstrap for CertificateApi<S, C> {
+impl Bootstrap for CertificateApi {
     async fn get_root(
         &self,
         _: Request<v1::GetRootRequest>,
@@ -355,7 +355,7 @@ impl<S: Store, C: Clock> Bootstrap for CertificateApi<S, C> {
 }
 
 #[tonic::async_trait]
-impl<S: Store, C: Clock> Certificates for CertificateApi<S, C> {
+impl Certificates for CertificateApi {
     async fn renew(
         &self,
         request: Request<v1::RenewRequest>,
@@ -366,7 +366,7 @@ impl<S: Store, C: Clock> Certificates for CertificateApi<S, C> {
 }
 
 #[tonic::async_trait]
-impl<S: Store, C: Clock> Membership for CertificateApi<S, C> {
+impl Membership for CertificateApi {
     async fn join(
         &self,
         request: Request<v1::MembershipJoinRequest>,

@@ -3,16 +3,13 @@
 //! If no manager may campaign, each store eventually does so anyway.
 
 use cluster::may_campaign;
+use interfaces::AnyStore;
 use interfaces::store::Store;
 use state::{StateEvent, StoredObject};
 use tokio::sync::watch;
 
 /// Calls `tell` whenever the permission changes, until shutdown.
-pub async fn run<S: Store>(
-    store: S,
-    tell: impl Fn(bool) + Send,
-    mut shutdown: watch::Receiver<bool>,
-) {
+pub async fn run(store: AnyStore, tell: impl Fn(bool) + Send, mut shutdown: watch::Receiver<bool>) {
     let mut reported = true;
     let mut changes = store.watch();
     loop {

@@ -5,8 +5,9 @@
 
 use base::Millis;
 use cluster::{MembershipStep, decide_ca_rotation, decide_format_level, decide_membership};
-use interfaces::Clock;
+use futures::future::BoxFuture;
 use interfaces::store::{ProposeError, Store};
+use interfaces::{AnyClock, AnyStore, Clock};
 use state::{Proposal, StateEvent, StoredObject};
 use tokio::sync::watch;
 use types::NodeId;
@@ -15,40 +16,38 @@ use crate::dispatcher::DispatcherHandle;
 use crate::options::ManagerTiming;
 
 /// Runs while the manager does; acts while it leads.
-pub async fn run<S: Store, C: Clock>(
-    store: S,
-    clock: C,
+pub fn run(
+    store: AnyStore,
+    clock: AnyClock,
     timing: ManagerTiming,
     dispatcher: DispatcherHandle,
     mut shutdown: watch::Receiver<bool>,
-) {
-    let mut leadership = store.leadership();
-    let mut changes = store.watch();
-    loop {
-        let leads = leadership.borrow_and_update().is_leader;
-        let is_settled = !leads || is_settled(&store);
-        let at = Millis(clock.monotonic().0 + timing.membership_period.0);
-        let concerns = |event: &_| matches!(event, StateEvent::Node(_) | StateEvent::Cluster);
-        tokio::select! {
-            biased;
-            _ = shutdown.wait_for(|stop| *stop) => return,
-            Ok(()) = leadership.changed() => {}
-            () = changes.wait_for(concerns), if leads && is_settled => continue,
-            () = clock.sleep_until(at), if !is_settled => {}
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut leadership = store.leadership();
+        let mut changes = store.watch();
+        loop {
+            let leads = leadership.borrow_and_update().is_leader;
+            let is_settled = !leads || is_settled(&store);
+            let at = Millis(clock.monotonic().0 + timing.membership_period.0);
+            let concerns = |event: &_| matches!(event, StateEvent::Node(_) | StateEvent::Cluster);
+            tokio::select! {
+                biased;
+                _ = shutdown.wait_for(|stop| *stop) => return,
+                Ok(()) = leadership.changed() => {}
+                () = changes.wait_for(concerns), if leads && is_settled => continue,
+                () = clock.sleep_until(at), if !is_settled => {}
+            }
+            if leads {
+                step(&store, &clock, &dispatcher).await;
+            }
         }
-        if leads {
-            step(&store, &clock, &dispatcher).await;
-        }
-    }
+    })
 }
 
 /// Waits until a demoted node has left Raft. Returns `false` if it hasn't after
 /// [`DEMOTION_WAIT_MAX`].
-pub(crate) async fn wait_until_demoted<S: Store, C: Clock>(
-    store: &S,
-    clock: &C,
-    node: NodeId,
-) -> bool {
+pub(crate) async fn wait_until_demoted(store: &AnyStore, clock: &AnyClock, node: NodeId) -> bool {
     let deadline = Millis(clock.monotonic().0 + DEMOTION_WAIT_MAX.0);
     loop {
         // A leader that was demoted itself gets no further updates.
@@ -67,13 +66,13 @@ pub(crate) async fn wait_until_demoted<S: Store, C: Clock>(
 const DEMOTION_WAIT_MAX: Millis = Millis::from_secs(20);
 const DEMOTION_POLL_PERIOD: Millis = Millis(50);
 
-fn is_settled(store: &impl Store) -> bool {
+fn is_settled(store: &AnyStore) -> bool {
     let view = store.snapshot();
     let check = || cluster::is_settled(&view, &store.members());
     view.isolate("membership-check", StoredObject::Cluster, check).unwrap_or(false)
 }
 
-async fn step<S: Store, C: Clock>(store: &S, clock: &C, dispatcher: &DispatcherHandle) {
+async fn step(store: &AnyStore, clock: &AnyClock, dispatcher: &DispatcherHandle) {
     let view = store.snapshot();
     let members = store.members();
     let step = view.isolate("membership", StoredObject::Cluster, || {
@@ -91,9 +90,9 @@ async fn step<S: Store, C: Clock>(store: &S, clock: &C, dispatcher: &DispatcherH
 
 /// A new leader first gives the nodes time to reconnect, because the whole cluster may have been
 /// off for longer than the policy allows.
-fn expired_node<C: Clock>(
+fn expired_node(
     view: &state::Snapshot,
-    clock: &C,
+    clock: &AnyClock,
     dispatcher: &DispatcherHandle,
 ) -> Option<MembershipStep> {
     let after = view.cluster()?.spec.remove_down_nodes_after()?;
@@ -104,9 +103,9 @@ fn expired_node<C: Clock>(
 
 const RECONNECT_WAIT_MAX: Millis = Millis::from_secs(3_600);
 
-async fn perform<S: Store, C: Clock>(
-    store: &S,
-    clock: &C,
+async fn perform(
+    store: &AnyStore,
+    clock: &AnyClock,
     step: MembershipStep,
 ) -> Result<(), ProposeError> {
     match step {

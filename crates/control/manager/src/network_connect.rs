@@ -5,8 +5,8 @@
 use std::net::IpAddr;
 
 use allocator::{ConnectOutcome, allocate_external_endpoint, connect};
-use interfaces::Clock;
 use interfaces::store::Store;
+use interfaces::{AnyClock, AnyStore, Clock};
 use state::{ApplyError, Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
 use types::{
     Attachment, ErrorCode, ExternalEndpoint, Fault, NetworkConnection, NetworkDriver, NetworkId,
@@ -21,14 +21,14 @@ use crate::leader::{not_leader, proposal_fault};
 const TRIES_MAX: u32 = 8;
 
 /// The part of the dispatcher service that handles these requests.
-pub(crate) struct NetworkConnector<'a, S, C> {
-    pub(crate) store: &'a S,
-    pub(crate) clock: &'a C,
+pub(crate) struct NetworkConnector<'a> {
+    pub(crate) store: &'a AnyStore,
+    pub(crate) clock: &'a AnyClock,
     /// Node that sent the request.
     pub(crate) node: NodeId,
 }
 
-impl<S: Store, C: Clock> NetworkConnector<'_, S, C> {
+impl NetworkConnector<'_> {
     /// Resolves a network reference that a user typed on the node.
     pub(crate) async fn find(
         &self,

@@ -1,6 +1,7 @@
 //! Stores a batch of change sets that may be too large for one Raft entry.
 
 use base::Timestamp;
+use interfaces::AnyStore;
 use interfaces::store::{ProposeError, Store};
 use state::{ChangeSet, Proposal, Snapshot};
 
@@ -13,8 +14,8 @@ pub(crate) struct Skipped {
 }
 
 /// Stores the change sets in order, in as many proposals as they need.
-pub(crate) async fn propose_in_parts<S: Store>(
-    store: &S,
+pub(crate) async fn propose_in_parts(
+    store: &AnyStore,
     term: Option<u64>,
     now: Timestamp,
     change_sets: Vec<ChangeSet>,

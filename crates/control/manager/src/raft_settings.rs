@@ -1,8 +1,8 @@
 //! Passes the cluster's snapshot settings on to this manager's store.
 
 use base::Millis;
-use interfaces::Clock;
 use interfaces::store::Store;
+use interfaces::{AnyClock, AnyStore, Clock};
 use state::StateEvent;
 use tokio::sync::watch;
 use types::Cluster;
@@ -10,9 +10,9 @@ use types::Cluster;
 use crate::options::ManagerTiming;
 
 /// Calls `tell` whenever the cluster's settings change, and again as long as it returns `false`.
-pub async fn run<S: Store, C: Clock>(
-    store: S,
-    clock: C,
+pub async fn run(
+    store: AnyStore,
+    clock: AnyClock,
     timing: ManagerTiming,
     tell: impl Fn(&Cluster) -> bool + Send,
     mut shutdown: watch::Receiver<bool>,

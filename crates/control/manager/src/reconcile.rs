@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{IdGenerator, Millis, Timestamp};
+use futures::future::BoxFuture;
 use interfaces::store::{ProposeError, Store};
-use interfaces::{ChangeBatch, ChangeCursor, Clock};
+use interfaces::{AnyClock, AnyStore, ChangeBatch, ChangeCursor, Clock};
 use state::{
     ChangeSet, Decider, DecisionContext, EntryStamp, Plan, Snapshot, StateEvent, StoredObject,
 };
@@ -31,41 +32,43 @@ enum WakeCause {
 }
 
 /// Drives the deciders while this manager leads; returns on shutdown.
-pub async fn run<S: Store, C: Clock>(
-    store: S,
-    clock: C,
+pub fn run(
+    store: AnyStore,
+    clock: AnyClock,
     ids: IdGenerator,
     timing: ManagerTiming,
     mut shutdown: watch::Receiver<bool>,
-) {
-    let mut leadership = store.leadership();
-    let mut cluster = Reconciler::new(store, clock, ids, timing);
-    let progress = LoopProgress::new("deciders");
-    loop {
-        cluster.set_leading(leadership.borrow_and_update().led_term());
-        let leads = cluster.led_term.is_some();
-        let at = cluster.next_wake();
-        let clock = cluster.clock.clone();
-        let changes = &mut cluster.changes;
-        let cause = tokio::select! {
-            biased;
-            _ = shutdown.wait_for(|stop| *stop) => WakeCause::Shutdown,
-            Ok(()) = leadership.changed() => WakeCause::Leadership,
-            batch = changes.next() => WakeCause::Changes(batch),
-            () = clock.sleep_until(at), if leads => WakeCause::Timer,
-        };
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut leadership = store.leadership();
+        let mut cluster = Reconciler::new(store, clock, ids, timing);
+        let progress = LoopProgress::new("deciders");
+        loop {
+            cluster.set_leading(leadership.borrow_and_update().led_term());
+            let leads = cluster.led_term.is_some();
+            let at = cluster.next_wake();
+            let clock = cluster.clock.clone();
+            let changes = &mut cluster.changes;
+            let cause = tokio::select! {
+                biased;
+                _ = shutdown.wait_for(|stop| *stop) => WakeCause::Shutdown,
+                Ok(()) = leadership.changed() => WakeCause::Leadership,
+                batch = changes.next() => WakeCause::Changes(batch),
+                () = clock.sleep_until(at), if leads => WakeCause::Timer,
+            };
 
-        let _turn = progress.begin_turn();
-        match cause {
-            WakeCause::Shutdown | WakeCause::Changes(ChangeBatch::Closed) => return,
-            WakeCause::Leadership => continue,
-            WakeCause::Changes(batch) => cluster.mark(&batch),
-            WakeCause::Timer => {}
+            let _turn = progress.begin_turn();
+            match cause {
+                WakeCause::Shutdown | WakeCause::Changes(ChangeBatch::Closed) => return,
+                WakeCause::Leadership => continue,
+                WakeCause::Changes(batch) => cluster.mark(&batch),
+                WakeCause::Timer => {}
+            }
+            if leads {
+                cluster.decide_all().await;
+            }
         }
-        if leads {
-            cluster.decide_all().await;
-        }
-    }
+    })
 }
 
 /// Dirty keys and wake-up times of one decider.
@@ -130,9 +133,9 @@ impl<K: Ord + Copy> Timers<K> {
 }
 
 /// The state of the loop.
-struct Reconciler<S, C> {
-    store: S,
-    clock: C,
+struct Reconciler {
+    store: AnyStore,
+    clock: AnyClock,
     ids: IdGenerator,
     timing: ManagerTiming,
     changes: ChangeCursor,
@@ -152,8 +155,8 @@ struct Reconciler<S, C> {
     retry_at: Option<Millis>,
 }
 
-impl<S: Store, C: Clock> Reconciler<S, C> {
-    fn new(store: S, clock: C, ids: IdGenerator, timing: ManagerTiming) -> Self {
+impl Reconciler {
+    fn new(store: AnyStore, clock: AnyClock, ids: IdGenerator, timing: ManagerTiming) -> Self {
         let changes = store.watch();
         Self {
             store,

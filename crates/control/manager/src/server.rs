@@ -11,8 +11,8 @@ use std::task::{Context, Poll};
 
 use docker_api::{Body, ErrorOrigin};
 use futures::future::BoxFuture;
-use interfaces::Clock;
 use interfaces::store::Store;
+use interfaces::{AnyClock, AnyStore, Clock};
 use pki::{AllowedRoles, PeerInfo, Shares, TlsConn, peer_info};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -47,10 +47,10 @@ pub type ForwardedHandler = Arc<
 
 /// The parts of a manager that its port serves.
 #[derive(Clone)]
-pub struct ManagerServices<S, C> {
-    pub store: S,
-    pub clock: C,
-    pub certificates: CertificateApi<S, C>,
+pub struct ManagerServices {
+    pub store: AnyStore,
+    pub clock: AnyClock,
+    pub certificates: CertificateApi,
     pub dispatcher: DispatcherHandle,
     pub broker: LogBroker,
     pub forwarded_handler: ForwardedHandler,
@@ -58,7 +58,7 @@ pub struct ManagerServices<S, C> {
 }
 
 /// All services of the managers' port, Raft's own aside.
-pub fn router<S: Store, C: Clock>(managers: ManagerServices<S, C>) -> Routes {
+pub fn router(managers: ManagerServices) -> Routes {
     let dispatcher = DispatcherServer::new(DispatcherService { managers: managers.clone() })
         .max_decoding_message_size(wire::MESSAGE_BYTES_MAX)
         .max_encoding_message_size(wire::MESSAGE_BYTES_MAX);
@@ -71,9 +71,9 @@ pub fn router<S: Store, C: Clock>(managers: ManagerServices<S, C>) -> Routes {
 }
 
 /// Serves the Docker API requests that other managers forward, until the stream ends.
-pub async fn serve_managers<S: Store, C: Clock>(
+pub async fn serve_managers(
     incoming: impl Stream<Item = std::io::Result<TlsConn>>,
-    managers: ManagerServices<S, C>,
+    managers: ManagerServices,
 ) {
     let mut incoming = std::pin::pin!(incoming);
     let mut connections = JoinSet::new();
@@ -114,7 +114,7 @@ pub async fn serve_managers<S: Store, C: Clock>(
     }
 }
 
-impl<S: Store, C: Clock> ManagerServices<S, C> {
+impl ManagerServices {
     fn authorize(&self, peer: Option<PeerInfo>) -> Result<NodeId, Status> {
         let mut from = Request::new(());
         if let Some(peer) = peer {
@@ -128,7 +128,7 @@ impl<S: Store, C: Clock> ManagerServices<S, C> {
         &self,
         peer: Option<PeerInfo>,
         request: http::Request<Body>,
-    ) -> impl Future<Output = Result<http::Response<Body>, Status>> + Send + use<S, C> {
+    ) -> impl Future<Output = Result<http::Response<Body>, Status>> + Send + use<> {
         let node = self.authorize(peer);
         let answerer = Arc::clone(&self.forwarded_handler);
         async move { Ok(answerer(node?, request).await) }
@@ -137,17 +137,15 @@ impl<S: Store, C: Clock> ManagerServices<S, C> {
 
 /// The service `Control` of the first release, whose managers forward its calls.
 #[derive(Clone)]
-struct ForwardedControl<S, C> {
-    managers: ManagerServices<S, C>,
+struct ForwardedControl {
+    managers: ManagerServices,
 }
 
-impl<S, C> tonic::server::NamedService for ForwardedControl<S, C> {
+impl tonic::server::NamedService for ForwardedControl {
     const NAME: &'static str = CONTROL;
 }
 
-impl<S: Store, C: Clock> tower::Service<http::Request<tonic::body::Body>>
-    for ForwardedControl<S, C>
-{
+impl tower::Service<http::Request<tonic::body::Body>> for ForwardedControl {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
@@ -173,17 +171,17 @@ const CONNECTIONS_MAX: usize = 1_024;
 const REJECTED_CONNECTIONS_MAX: usize = 32;
 
 /// The `Dispatcher` gRPC service.
-struct DispatcherService<S, C> {
-    managers: ManagerServices<S, C>,
+struct DispatcherService {
+    managers: ManagerServices,
 }
 
-impl<S: Store, C: Clock> DispatcherService<S, C> {
+impl DispatcherService {
     fn caller<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let now = self.managers.clock.now();
         authorize_node(&self.managers.store, request, AllowedRoles::AnyNode, now)
     }
 
-    fn connections(&self, node: NodeId) -> NetworkConnector<'_, S, C> {
+    fn connections(&self, node: NodeId) -> NetworkConnector<'_> {
         NetworkConnector { store: &self.managers.store, clock: &self.managers.clock, node }
     }
 }
@@ -195,7 +193,7 @@ fn to_response<T>(result: Result<T, Fault>) -> Result<Response<T>, Status> {
 type Out = Pin<Box<dyn Stream<Item = Result<ManagerMessage, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl<S: Store, C: Clock> Dispatcher for DispatcherService<S, C> {
+impl Dispatcher for DispatcherService {
     type SessionStream = Out;
 
     async fn session(

@@ -1,6 +1,7 @@
 //! Opens a manager's log and snapshots together, for a start or a recovery.
 //!
-//! Everything is verified before any file changes, so a refusal leaves repairable damage repairable.
+//! Everything is verified before any file changes, so a refusal leaves repairable damage
+//! repairable.
 
 use std::sync::Arc;
 

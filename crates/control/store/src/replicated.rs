@@ -6,8 +6,9 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use interfaces::store::{AppliedProposal, Leadership, ProposeError, Store};
-use interfaces::{ChangeCursor, ChangeLog, Latencies};
+use interfaces::{AnyStore, ChangeCursor, ChangeLog, Latencies};
 use state::{PanicGuard, Proposal, RaftMember, Snapshot, StateEvent};
 use tokio::sync::watch;
 
@@ -76,9 +77,9 @@ impl ReplicatedStore {
     ///
     /// # Errors
     /// As [`RaftStore::open`].
-    pub async fn open(
+    pub fn open(
         options: impl FnOnce(StateMachine, OnApply<Reply>) -> StoreOptions<StateMachine>,
-    ) -> Result<Self, OpenError> {
+    ) -> BoxFuture<'static, Result<Self, OpenError>> {
         let changes = ChangeLog::default();
         let log = changes.clone();
         let on_apply: OnApply<Reply> = Box::new(move |applied| match applied {
@@ -87,11 +88,27 @@ impl ReplicatedStore {
             }
             crate::ApplyEvent::Restored { .. } => log.reset(),
         });
-        let store = RaftStore::open(options(StateMachine::default(), on_apply)).await?;
-        let (tx, leadership) = watch::channel(Leadership::default());
-        let forwarding = forward_leadership(store.leadership(), tx);
-        tokio::spawn(supervision::essential("leadership", forwarding));
-        Ok(Self { store, changes, leadership, guard: None })
+        Self::start(options(StateMachine::default(), on_apply), changes)
+    }
+
+    /// This is neither generic nor `async`, so that Raft is compiled here and not in the caller.
+    fn start(
+        options: StoreOptions<StateMachine>,
+        changes: ChangeLog,
+    ) -> BoxFuture<'static, Result<Self, OpenError>> {
+        Box::pin(async move {
+            let store = RaftStore::open(options).await?;
+            let (tx, leadership) = watch::channel(Leadership::default());
+            let forwarding = forward_leadership(store.leadership(), tx);
+            tokio::spawn(supervision::essential("leadership", forwarding));
+            Ok(Self { store, changes, leadership, guard: None })
+        })
+    }
+
+    /// Returns the handle that the manager's loops hold.
+    #[must_use]
+    pub fn erased(&self) -> AnyStore {
+        AnyStore::new(self.clone())
     }
 
     /// Gives this guard to every snapshot that readers get. Entries are applied without it.

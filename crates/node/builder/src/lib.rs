@@ -109,14 +109,16 @@ impl Builder {
     }
 
     /// Builds and exports, for `POST /build`. Returns the exporters' response.
-    pub async fn build(
-        &self,
-        job: &BuildJob,
+    pub fn build<'a>(
+        &'a self,
+        job: &'a BuildJob,
         context: Option<UploadedContext>,
         pace: StepOrder,
-    ) -> Result<BTreeMap<String, String>> {
-        let build = Build { builder: self, job };
-        build.export(&build.solve(context, pace).await?).await
+    ) -> BoxFuture<'a, Result<BTreeMap<String, String>>> {
+        Box::pin(async move {
+            let build = Build { builder: self, job };
+            build.export(&build.solve(context, pace).await?).await
+        })
     }
 }
 

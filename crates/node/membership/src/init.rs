@@ -7,6 +7,7 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use anyhow::Result;
 use base::{IdGenerator, Timestamp};
+use futures::future::BoxFuture;
 use interfaces::Clock as _;
 use interfaces::store::Store as _;
 use ipnet::Ipv6Net;
@@ -123,36 +124,41 @@ impl InitPlan {
 
 impl Membership {
     /// Makes this node the first manager of a new cluster.
-    pub async fn init(self: &Arc<Self>, request: InitOptions) -> Result<FirstManager, Fault> {
-        // Outside a cluster there is no state to keep, so create a new cluster, as Docker does.
-        let has_cluster = || self.dir.load().map(|known| known.is_some());
-        if request.force_new_cluster && has_cluster().map_err(|error| internal(&error))? {
-            return self.force_new_cluster(&request).await;
-        }
-        let mut active = self.change().await;
-        check_not_member(&active)?;
-        let listen = &request.listen_addr;
-        let advertise = &request.advertise_addr;
-        let addresses = address::read(listen, advertise, &request.data_path_addr).await?;
-        let advertise = addresses.advertise;
-        let plan = InitPlan::new(&request, self.parts.ids.fork(), self.clock.now())?;
-        let settings = MemberSettings::new(addresses, vec![advertise.to_string()]);
-        plan.check_ports().await?;
-        self.dir.begin(self.clock.now()).map_err(|error| internal(&error))?;
-        active.mark_starting();
-        match self.create_cluster(&plan, settings).await {
-            Ok(member) => active.member = Some(member),
-            Err(error) => {
-                let _ = self.dir.abandon();
-                return Err(internal(&error));
+    pub fn init(
+        self: &Arc<Self>,
+        request: InitOptions,
+    ) -> BoxFuture<'_, Result<FirstManager, Fault>> {
+        Box::pin(async move {
+            // Outside a cluster there is no state to keep, so create a new cluster, as Docker does.
+            let has_cluster = || self.dir.load().map(|known| known.is_some());
+            if request.force_new_cluster && has_cluster().map_err(|error| internal(&error))? {
+                return self.force_new_cluster(&request).await;
             }
-        }
-        active.error = None;
-        active.wait_until_ready().await?;
-        Ok(FirstManager {
-            node: plan.node,
-            worker_token: plan.cluster.worker_token.clone(),
-            address: advertise.to_string(),
+            let mut active = self.change().await;
+            check_not_member(&active)?;
+            let listen = &request.listen_addr;
+            let advertise = &request.advertise_addr;
+            let addresses = address::read(listen, advertise, &request.data_path_addr).await?;
+            let advertise = addresses.advertise;
+            let plan = InitPlan::new(&request, self.parts.ids.fork(), self.clock.now())?;
+            let settings = MemberSettings::new(addresses, vec![advertise.to_string()]);
+            plan.check_ports().await?;
+            self.dir.begin(self.clock.now()).map_err(|error| internal(&error))?;
+            active.mark_starting();
+            match self.create_cluster(&plan, settings).await {
+                Ok(member) => active.member = Some(member),
+                Err(error) => {
+                    let _ = self.dir.abandon();
+                    return Err(internal(&error));
+                }
+            }
+            active.error = None;
+            active.wait_until_ready().await?;
+            Ok(FirstManager {
+                node: plan.node,
+                worker_token: plan.cluster.worker_token.clone(),
+                address: advertise.to_string(),
+            })
         })
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
+use futures::future::BoxFuture;
 use interfaces::Clock as _;
 use pki::files::StoredIdentity;
 use pki::{JoinToken, NodeKey, NodeTls};
@@ -21,66 +22,72 @@ const TRIAL_TIME: std::time::Duration = std::time::Duration::from_secs(60);
 
 impl Membership {
     /// Joins a cluster with a token.
-    pub async fn join(self: &Arc<Self>, request: JoinOptions) -> Result<JoinedNode, Fault> {
-        let mut active = self.change().await;
-        check_not_member(&active)?;
-        if request.token.trim().is_empty() {
-            let message = "a valid join token is necessary to join this cluster";
-            let fault = Fault::invalid("--token", message);
-            return Err(
-                fault.hint("to get one, run this on a manager: shoal swarm join-token worker")
-            );
-        }
-        let token: JoinToken = request
-            .token
-            .parse()
-            .map_err(|error: pki::TokenError| Fault::invalid("--token", error.to_string()))?;
-        let remotes = add_default_ports(&request.remotes)?;
-        let listen = &request.listen_addr;
-        let advertise = &request.advertise_addr;
-        let addresses =
-            address::read_for_join(listen, advertise, &request.data_path_addr, &remotes).await?;
-        check_joined_ports(&leader_calls::udp_ports(&token, &remotes).await?).await?;
-        self.dir.begin(self.clock.now()).map_err(|error| internal(&error))?;
-        let key = NodeKey::generate().map_err(|error| internal(&error.into()))?;
-        let issued = leader_calls::issue(
-            &token,
-            &remotes,
-            &key,
-            request.availability,
-            &self.options.hostname,
-        )
-        .await?;
-        let mut settings = MemberSettings::new(addresses, remotes);
-        let is_unlisted = |it: &&String| {
-            !issued.managers.contains(it) && it.parse::<std::net::SocketAddr>().is_ok()
-        };
-        settings.joined_by = settings.remotes.iter().filter(is_unlisted).cloned().collect();
-        settings.set_remotes(&issued.managers);
-        let joined = JoinedNode {
-            node: wire::id(&issued.node_id, "node_id")?,
-            is_manager: issued.role == NodeRole::Manager as i32,
-            warnings: issued
-                .warnings
-                .iter()
-                .cloned()
-                .chain(udp_ports::sites_warning(settings.listen.port()))
-                .collect(),
-        };
-        active.mark_starting();
-        match self.start_joined(settings, key, issued).await {
-            Ok(member) => active.member = Some(member),
-            Err(error) => {
-                let _ = self.dir.abandon();
-                let refusal = error
-                    .downcast_ref::<Fault>()
-                    .filter(|it| it.code == ErrorCode::FailedPrecondition);
-                return Err(refusal.cloned().unwrap_or_else(|| internal(&error)));
+    pub fn join(
+        self: &Arc<Self>,
+        request: JoinOptions,
+    ) -> BoxFuture<'_, Result<JoinedNode, Fault>> {
+        Box::pin(async move {
+            let mut active = self.change().await;
+            check_not_member(&active)?;
+            if request.token.trim().is_empty() {
+                let message = "a valid join token is necessary to join this cluster";
+                let fault = Fault::invalid("--token", message);
+                return Err(
+                    fault.hint("to get one, run this on a manager: shoal swarm join-token worker")
+                );
             }
-        }
-        active.error = None;
-        active.wait_until_ready().await?;
-        Ok(joined)
+            let token: JoinToken = request
+                .token
+                .parse()
+                .map_err(|error: pki::TokenError| Fault::invalid("--token", error.to_string()))?;
+            let remotes = add_default_ports(&request.remotes)?;
+            let listen = &request.listen_addr;
+            let advertise = &request.advertise_addr;
+            let addresses =
+                address::read_for_join(listen, advertise, &request.data_path_addr, &remotes)
+                    .await?;
+            check_joined_ports(&leader_calls::udp_ports(&token, &remotes).await?).await?;
+            self.dir.begin(self.clock.now()).map_err(|error| internal(&error))?;
+            let key = NodeKey::generate().map_err(|error| internal(&error.into()))?;
+            let issued = leader_calls::issue(
+                &token,
+                &remotes,
+                &key,
+                request.availability,
+                &self.options.hostname,
+            )
+            .await?;
+            let mut settings = MemberSettings::new(addresses, remotes);
+            let is_unlisted = |it: &&String| {
+                !issued.managers.contains(it) && it.parse::<std::net::SocketAddr>().is_ok()
+            };
+            settings.joined_by = settings.remotes.iter().filter(is_unlisted).cloned().collect();
+            settings.set_remotes(&issued.managers);
+            let joined = JoinedNode {
+                node: wire::id(&issued.node_id, "node_id")?,
+                is_manager: issued.role == NodeRole::Manager as i32,
+                warnings: issued
+                    .warnings
+                    .iter()
+                    .cloned()
+                    .chain(udp_ports::sites_warning(settings.listen.port()))
+                    .collect(),
+            };
+            active.mark_starting();
+            match self.start_joined(settings, key, issued).await {
+                Ok(member) => active.member = Some(member),
+                Err(error) => {
+                    let _ = self.dir.abandon();
+                    let refusal = error
+                        .downcast_ref::<Fault>()
+                        .filter(|it| it.code == ErrorCode::FailedPrecondition);
+                    return Err(refusal.cloned().unwrap_or_else(|| internal(&error)));
+                }
+            }
+            active.error = None;
+            active.wait_until_ready().await?;
+            Ok(joined)
+        })
     }
 
     /// This node and the leader first check that they reach each other's advertised address.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use agent::TaskDb;
 use base::Millis;
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use interfaces::network::NodeNetworking as _;
 use interfaces::runtime::ContainerBackend as _;
 use types::{ErrorCode, Fault, NetworkMapUpdate};
@@ -21,42 +22,44 @@ const CONCURRENT_STOPS_MAX: usize = 1_000;
 
 impl Membership {
     /// Leaves the cluster, which stops the tasks and deletes all cluster state.
-    pub async fn leave(self: &Arc<Self>, force: bool) -> Result<(), Fault> {
-        let mut active = self.change().await;
-        if active.member.is_none() && active.error.is_none() && !active.locked {
-            return Err(interfaces::membership::not_a_member());
-        }
-        if active.locked && !force {
-            return Err(Fault::new(ErrorCode::FailedPrecondition, unlock::LEAVES_LOCKED));
-        }
-        active.member.as_ref().map_or(Ok(()), |member| check_leave(member, force))?;
-        let permit = checks::check_log(&self.dir, force)?;
-        if let Some(member) = &mut active.member {
-            self.parts.volumes.sync_volumes_before_stop().await;
-            member.background.abort();
-            self.parts.networks.release_external_endpoints().await;
-            if member.manager.is_some() {
-                // This is best effort, because a forced leave usually means that the other managers
-                // are down.
-                let others = member.settings.remotes.clone();
-                let leaving = leader_calls::leave_managers(&member.tls, &others);
-                let _ = tokio::time::timeout(Duration::from_secs(5), leaving).await;
+    pub fn leave(self: &Arc<Self>, force: bool) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async move {
+            let mut active = self.change().await;
+            if active.member.is_none() && active.error.is_none() && !active.locked {
+                return Err(interfaces::membership::not_a_member());
             }
-        }
-        if let Some(member) = active.member.take() {
+            if active.locked && !force {
+                return Err(Fault::new(ErrorCode::FailedPrecondition, unlock::LEAVES_LOCKED));
+            }
+            active.member.as_ref().map_or(Ok(()), |member| check_leave(member, force))?;
+            let permit = checks::check_log(&self.dir, force)?;
+            if let Some(member) = &mut active.member {
+                self.parts.volumes.sync_volumes_before_stop().await;
+                member.background.abort();
+                self.parts.networks.release_external_endpoints().await;
+                if member.manager.is_some() {
+                    // This is best effort, because a forced leave usually means that the other
+                    // managers are down.
+                    let others = member.settings.remotes.clone();
+                    let leaving = leader_calls::leave_managers(&member.tls, &others);
+                    let _ = tokio::time::timeout(Duration::from_secs(5), leaving).await;
+                }
+            }
+            if let Some(member) = active.member.take() {
+                active.publish();
+                stop_member(member).await;
+            }
+            active.error = None;
+            active.locked = false;
+            self.set_condition(types::ConditionCode::ShuttingDown, None);
+            self.parts.image_sharing.forget_cluster();
+            let graces = self.stop_graces();
+            // Remove the membership file first.
+            self.dir.clear(permit).map_err(|error| internal(&error))?;
             active.publish();
-            stop_member(member).await;
-        }
-        active.error = None;
-        active.locked = false;
-        self.set_condition(types::ConditionCode::ShuttingDown, None);
-        self.parts.image_sharing.forget_cluster();
-        let graces = self.stop_graces();
-        // Remove the membership file first.
-        self.dir.clear(permit).map_err(|error| internal(&error))?;
-        active.publish();
-        self.remove_tasks(&graces).await;
-        Ok(())
+            self.remove_tasks(&graces).await;
+            Ok(())
+        })
     }
 
     /// Returns each task's stop grace period by container. Call it before the membership's files

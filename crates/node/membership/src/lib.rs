@@ -42,6 +42,7 @@ use std::time::Duration;
 use agent::{AgentHandle, GrpcDialer, TaskDb};
 use anyhow::{Context, Result};
 use clock::SystemClock;
+use futures::future::BoxFuture;
 use image_sharing::ImageSharing;
 use interfaces::SharedIds;
 use node_network::{NetworkAttacher, NodeNetwork};
@@ -173,30 +174,32 @@ impl Membership {
     }
 
     /// Starts the membership that is stored on disk, if there is one.
-    pub async fn resume(self: &Arc<Self>) {
-        let mut active = self.change().await;
-        active.mark_starting();
-        active.locked = false;
-        let started = match self.dir.load() {
-            // Outside a cluster, no cluster state needs to be kept.
-            Ok(None) => return self.forget_networks().await,
-            Ok(Some(settings)) => self.resume_member(settings).await,
-            Err(error) => Err(error),
-        };
-        match started {
-            Ok(member) => active.member = Some(member),
-            Err(error) if unlock::is_locked(&error) => {
-                tracing::warn!("this manager is locked: run `shoal swarm unlock`");
-                active.locked = true;
+    pub fn resume(self: &Arc<Self>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut active = self.change().await;
+            active.mark_starting();
+            active.locked = false;
+            let started = match self.dir.load() {
+                // Outside a cluster, no cluster state needs to be kept.
+                Ok(None) => return self.forget_networks().await,
+                Ok(Some(settings)) => self.resume_member(settings).await,
+                Err(error) => Err(error),
+            };
+            match started {
+                Ok(member) => active.member = Some(member),
+                Err(error) if unlock::is_locked(&error) => {
+                    tracing::warn!("this manager is locked: run `shoal swarm unlock`");
+                    active.locked = true;
+                }
+                Err(error) => {
+                    tracing::error!(
+                        error = format!("{error:#}"),
+                        "cannot resume this node's swarm membership"
+                    );
+                    active.error = Some(checks::explain_failed_start(&self.dir, &error));
+                }
             }
-            Err(error) => {
-                tracing::error!(
-                    error = format!("{error:#}"),
-                    "cannot resume this node's swarm membership"
-                );
-                active.error = Some(checks::explain_failed_start(&self.dir, &error));
-            }
-        }
+        })
     }
 
     async fn resume_member(self: &Arc<Self>, settings: MemberSettings) -> Result<Member> {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use agent::TaskDb;
 use anyhow::Result;
 use base::Timestamp;
+use futures::future::BoxFuture;
 use interfaces::Clock as _;
 use pki::files::StoredIdentity;
 use pki::{DataKey, NodeKey, NodeTls, UnlockKey};
@@ -54,7 +55,18 @@ const CHECK_VALIDITY: std::time::Duration = std::time::Duration::from_secs(2);
 impl Membership {
     /// Restores a cluster from a backup file, with this node as its only manager. The file's key
     /// replaces the join token.
-    pub async fn restore(
+    pub fn restore(
+        self: &Arc<Self>,
+        request: JoinOptions,
+        source: RestoreSource,
+        mode: RestoreMode,
+        contents: BackupContents,
+        ca_key: Option<RedactedString>,
+    ) -> BoxFuture<'_, Result<RestoreOutcome, Fault>> {
+        Box::pin(self.restore_with(request, source, mode, contents, ca_key))
+    }
+
+    async fn restore_with(
         self: &Arc<Self>,
         request: JoinOptions,
         source: RestoreSource,
@@ -190,56 +202,59 @@ impl Membership {
     }
 
     /// Reconnects to managers at another address. The certificate, containers and volumes are kept.
-    pub async fn rejoin(self: &Arc<Self>, address: &str) -> Result<(), Fault> {
-        let mut active = self.change().await;
-        if active.locked {
-            return Err(unlock::fault());
-        }
-        let rejection = |message: String| Fault::new(ErrorCode::FailedPrecondition, message);
-        let member = active.member.as_ref().ok_or_else(interfaces::membership::not_a_member)?;
-        let remotes = add_default_ports(&[address.to_owned()])?;
-        let leader = leader_calls::leader_at(&member.tls, &remotes[0], PROBE_TIMEOUT).await;
-        let leader = leader.map_err(|reason| {
-            rejection(format!("no manager of this swarm at {address}: {reason}"))
-        })?;
-        let present = member.agent.directives.borrow().leader.clone();
-        match leader_calls::leader_at(&member.tls, &present, PROBE_TIMEOUT).await {
-            Ok(other) if other != leader => {
-                return Err(rejection(format!(
-                    "this node is already connected to the leader at {other}"
-                ))
-                .hint("both manage the same swarm: stop one of them"));
+    pub fn rejoin<'a>(self: &'a Arc<Self>, address: &'a str) -> BoxFuture<'a, Result<(), Fault>> {
+        Box::pin(async move {
+            let mut active = self.change().await;
+            if active.locked {
+                return Err(unlock::fault());
             }
-            _ => {}
-        }
-        let joined_by = remotes.iter().filter(|it| **it != leader).cloned().collect();
-        let settings =
-            MemberSettings { remotes: remotes.clone(), joined_by, ..member.settings.clone() };
-        active.mark_starting();
-        if let Some(member) = active.member.take() {
-            stop_member(member).await;
-        }
-        let started = async {
-            TaskDb::open(&self.dir.tasks())?.redirect(remotes)?;
-            self.dir.save(&settings)?;
-            self.start_member(settings).await
-        };
-        let started = started.await.inspect_err(|error| active.error = Some(format!("{error:#}")));
-        let mut orders = active
-            .member
-            .insert(started.map_err(|error| internal(&error))?)
-            .agent
-            .directives
-            .clone();
-        // A former manager needs the lock to become a worker.
-        drop(active);
-        let ready = orders.wait_for(|orders| orders.connected && orders.ready);
-        tokio::time::timeout(JOIN_TIMEOUT, ready)
-            .await
-            .ok()
-            .and_then(Result::ok)
-            .map(drop)
-            .ok_or_else(join_timed_out)
+            let rejection = |message: String| Fault::new(ErrorCode::FailedPrecondition, message);
+            let member = active.member.as_ref().ok_or_else(interfaces::membership::not_a_member)?;
+            let remotes = add_default_ports(&[address.to_owned()])?;
+            let leader = leader_calls::leader_at(&member.tls, &remotes[0], PROBE_TIMEOUT).await;
+            let leader = leader.map_err(|reason| {
+                rejection(format!("no manager of this swarm at {address}: {reason}"))
+            })?;
+            let present = member.agent.directives.borrow().leader.clone();
+            match leader_calls::leader_at(&member.tls, &present, PROBE_TIMEOUT).await {
+                Ok(other) if other != leader => {
+                    return Err(rejection(format!(
+                        "this node is already connected to the leader at {other}"
+                    ))
+                    .hint("both manage the same swarm: stop one of them"));
+                }
+                _ => {}
+            }
+            let joined_by = remotes.iter().filter(|it| **it != leader).cloned().collect();
+            let settings =
+                MemberSettings { remotes: remotes.clone(), joined_by, ..member.settings.clone() };
+            active.mark_starting();
+            if let Some(member) = active.member.take() {
+                stop_member(member).await;
+            }
+            let started = async {
+                TaskDb::open(&self.dir.tasks())?.redirect(remotes)?;
+                self.dir.save(&settings)?;
+                self.start_member(settings).await
+            };
+            let started =
+                started.await.inspect_err(|error| active.error = Some(format!("{error:#}")));
+            let mut orders = active
+                .member
+                .insert(started.map_err(|error| internal(&error))?)
+                .agent
+                .directives
+                .clone();
+            // A former manager needs the lock to become a worker.
+            drop(active);
+            let ready = orders.wait_for(|orders| orders.connected && orders.ready);
+            tokio::time::timeout(JOIN_TIMEOUT, ready)
+                .await
+                .ok()
+                .and_then(Result::ok)
+                .map(drop)
+                .ok_or_else(join_timed_out)
+        })
     }
 }
 

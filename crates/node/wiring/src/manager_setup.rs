@@ -12,7 +12,7 @@ use base::IdGenerator;
 use clock::SystemClock;
 use futures::Stream;
 use futures::future::BoxFuture;
-use interfaces::{AnyClock, AnyStore};
+use interfaces::AnyClock;
 use manager::{
     CertificateApi, ClusterApi, Dispatcher, ForwardedHandler, LogBroker, ManagerServices,
     ManagerTiming, SetAsideObjects,
@@ -82,17 +82,18 @@ impl RunningManager {
         let listener = pki::listen(parts.listen)
             .await
             .with_context(|| format!("--listen-addr {}: cannot listen", parts.listen))?;
-        let store = open_store(&parts).await?.with_guard(Arc::new(SetAsideObjects::default()));
-        let clock = SystemClock::new();
+        let replicated = open_store(&parts).await?.with_guard(Arc::new(SetAsideObjects::default()));
+        let store = replicated.erased();
+        let clock = AnyClock::new(SystemClock::new());
         let (stop, stopped) = watch::channel(false);
         let timing = ManagerTiming::default();
         let mut ids = parts.ids.clone();
         let mut source = || IdGenerator::new(ids.generate().as_u128());
         let (dispatcher, handle) =
-            Dispatcher::with_plugins(store.clone(), clock, timing, parts.plugins.clone());
+            Dispatcher::with_plugins(store.clone(), clock.clone(), timing, parts.plugins.clone());
         let broker = LogBroker::default();
         let cluster = ClusterApi::new(
-            (AnyStore::new(store.clone()), AnyClock::new(clock)),
+            (store.clone(), clock.clone()),
             source(),
             Arc::clone(&parts.tls),
             handle.clone(),
@@ -101,14 +102,14 @@ impl RunningManager {
         )?;
         let certificates = CertificateApi::new(
             store.clone(),
-            clock,
+            clock.clone(),
             source(),
             Arc::clone(&parts.tls),
             Arc::clone(cluster.signer()),
         );
         let managers = ManagerServices {
             store: store.clone(),
-            clock,
+            clock: clock.clone(),
             certificates,
             dispatcher: handle,
             broker,
@@ -116,29 +117,34 @@ impl RunningManager {
             relay: manager::relay::PeerRelay::new(cluster.clone(), parts.node, parts.peer_handler),
         };
         let mut tasks = TaskGroup::default();
-        let deciders =
-            manager::reconcile::run(store.clone(), clock, source(), timing, stopped.clone());
+        let deciders = manager::reconcile::run(
+            store.clone(),
+            clock.clone(),
+            source(),
+            timing,
+            stopped.clone(),
+        );
         tasks.spawn("deciders", deciders);
         let members = manager::membership::run(
             store.clone(),
-            clock,
+            clock.clone(),
             timing,
             managers.dispatcher.clone(),
             stopped.clone(),
         );
         tasks.spawn("raft-members", members);
         tasks.spawn("dispatcher", dispatcher.run(stopped.clone()));
-        follow_settings(&mut tasks, &store, parts.keys.clone(), timing, &stopped);
+        follow_settings(&mut tasks, &replicated, parts.keys.clone(), timing, &stopped);
         let data_dir = parts.data_dir.clone();
         let reported = parts.conditions.clone();
         tasks.spawn(
             "manager-conditions",
-            conditions::run(store.clone(), data_dir, reported, stopped.clone()),
+            conditions::run(replicated.clone(), data_dir, reported, stopped.clone()),
         );
         tasks.spawn("cluster-events", cluster.events().clone().run(store.clone(), stopped.clone()));
         tasks.spawn("alerts", run_until_stopped(stopped.clone(), cluster.clone().run_alerts()));
-        open_port(&mut tasks, listener, &parts.tls, managers, stopped)?;
-        Ok(Self { cluster, store, stop, tasks })
+        open_port(&mut tasks, listener, &parts.tls, managers, replicated.raft().divert(), stopped)?;
+        Ok(Self { cluster, store: replicated, stop, tasks })
     }
 
     #[must_use]
@@ -186,7 +192,8 @@ fn open_port(
     tasks: &mut TaskGroup,
     listener: tokio::net::TcpListener,
     tls: &Arc<NodeTls>,
-    managers: ManagerServices<ReplicatedStore, SystemClock>,
+    managers: ManagerServices,
+    raft: ProtocolDivert,
     stopped: watch::Receiver<bool>,
 ) -> Result<()> {
     let (taker, passed_on) = diverted(tls, manager::ENGINE_PROTOCOL)?;
@@ -216,8 +223,7 @@ fn open_port(
         manager::passage::serve_datagrams(api.clone(), bridges, listener.local_addr()?.port());
     tasks.spawn("site-datagrams", run_until_stopped(stopped.clone(), bridges));
     let incoming = pki::accept_stream(listener, tls)?.divert(detoured).divert(bridged);
-    let incoming =
-        incoming.divert(managers.store.raft().divert()).divert(taker).divert(called).divert(met);
+    let incoming = incoming.divert(raft).divert(taker).divert(called).divert(met);
     tasks.spawn("manager-port", serve(manager::router(managers), incoming, stopped));
     Ok(())
 }
@@ -315,11 +321,13 @@ fn follow_settings(
     timing: ManagerTiming,
     stopped: &watch::Receiver<bool>,
 ) {
-    let clock = SystemClock::new();
+    let clock = AnyClock::new(SystemClock::new());
     let raft = store.raft().clone();
     let stand = move |stands| raft.set_may_lead(stands);
-    tasks
-        .spawn("leader-eligibility", manager::may_lead::run(store.clone(), stand, stopped.clone()));
+    tasks.spawn(
+        "leader-eligibility",
+        manager::may_lead::run(store.erased(), stand, stopped.clone()),
+    );
     let raft = store.raft().clone();
     let tell = move |cluster: &types::Cluster| {
         raft.set_snapshot_entries(cluster.spec.snapshot_interval);
@@ -335,7 +343,7 @@ fn follow_settings(
     };
     tasks.spawn(
         "raft-settings",
-        manager::raft_settings::run(store.clone(), clock, timing, tell, stopped.clone()),
+        manager::raft_settings::run(store.erased(), clock, timing, tell, stopped.clone()),
     );
 }
 

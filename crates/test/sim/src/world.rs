@@ -245,9 +245,9 @@ impl World {
 
     fn start_manager(&mut self, seat: usize) {
         self.group.set_alive(seat, true);
-        let store = self.group.store(seat);
+        let store = interfaces::AnyStore::new(self.group.store(seat));
         let timing = ManagerTiming::default();
-        let clock = self.hosts[seat].clock.clone();
+        let clock = interfaces::AnyClock::new(self.hosts[seat].clock.clone());
         let (dispatcher, handle) = Dispatcher::new(store.clone(), clock.clone(), timing);
         let reconcile =
             manager::reconcile::run(store, clock, self.split(), timing, self.stop.subscribe());

@@ -2,6 +2,7 @@
 
 use alerts::{AlertCluster, DeliveryStatus, Notifier};
 use base::{IdGenerator, Millis, Timestamp};
+use futures::future::BoxFuture;
 use interfaces::Clock;
 use interfaces::store::Store;
 use problems::Problem;
@@ -48,12 +49,14 @@ impl ClusterApi {
 
     /// Watches for problems, and sends alerts while this manager leads. It runs until it is
     /// dropped.
-    pub async fn run_alerts(self) {
-        let notify = || {
-            let ids = IdGenerator::new(self.new_id().as_u128());
-            Notifier::new(self.clone(), self.deliveries.clone(), ids).run()
-        };
-        self.restarts("notifier", StoredObject::Cluster).run(notify).await;
+    pub fn run_alerts(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let notify = || {
+                let ids = IdGenerator::new(self.new_id().as_u128());
+                Notifier::new(self.clone(), self.deliveries.clone(), ids).run()
+            };
+            self.restarts("notifier", StoredObject::Cluster).run(notify).await;
+        })
     }
 }
 

@@ -7,9 +7,10 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use interfaces::store::Store;
-use interfaces::{ChangeBatch, EntryEvents};
+use interfaces::{AnyStore, ChangeBatch, EntryEvents};
 use parking_lot::{Mutex, MutexGuard};
 use state::Snapshot;
 use tokio::sync::{broadcast, watch};
@@ -56,23 +57,29 @@ impl Default for ClusterEventLog {
 
 impl ClusterEventLog {
     /// Publishes events until shutdown.
-    pub async fn run<S: Store>(self, store: S, mut shutdown: watch::Receiver<bool>) {
-        let mut changes = store.watch();
-        let mut window = Window::at(store.snapshot());
-        loop {
-            let batch = tokio::select! {
-                biased;
-                _ = shutdown.wait_for(|stop| *stop) => return,
-                batch = changes.next() => batch,
-            };
-            let now = store.snapshot();
-            match batch {
-                ChangeBatch::Closed => return,
-                // The individual changes were missed.
-                ChangeBatch::Resync => window = Window::at(now),
-                ChangeBatch::Events(batches) => self.advance(&mut window, now, &batches),
+    pub fn run(
+        self,
+        store: AnyStore,
+        mut shutdown: watch::Receiver<bool>,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut changes = store.watch();
+            let mut window = Window::at(store.snapshot());
+            loop {
+                let batch = tokio::select! {
+                    biased;
+                    _ = shutdown.wait_for(|stop| *stop) => return,
+                    batch = changes.next() => batch,
+                };
+                let now = store.snapshot();
+                match batch {
+                    ChangeBatch::Closed => return,
+                    // The individual changes were missed.
+                    ChangeBatch::Resync => window = Window::at(now),
+                    ChangeBatch::Events(batches) => self.advance(&mut window, now, &batches),
+                }
             }
-        }
+        })
     }
 
     fn kept(&self) -> MutexGuard<'_, VecDeque<ClusterEvent>> {

@@ -11,7 +11,7 @@ use super::event_loop::{Dispatcher, down_grace};
 use super::messages::manager_addresses;
 use super::session::Session;
 
-impl<S: Store, C: Clock> Dispatcher<S, C> {
+impl Dispatcher {
     pub(super) fn mark(&mut self, batch: &ChangeBatch) {
         if self.led_term.is_none() {
             return;

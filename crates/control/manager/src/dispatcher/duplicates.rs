@@ -6,7 +6,6 @@
 
 use base::Millis;
 use interfaces::Clock;
-use interfaces::store::Store;
 use types::NodeId;
 use types::limits::{MONITORING_LEVEL, SUSPICION_PERIOD};
 use wire::v1;
@@ -31,7 +30,7 @@ pub(super) struct Contender {
     since: Millis,
 }
 
-impl<S: Store, C: Clock> Dispatcher<S, C> {
+impl Dispatcher {
     /// Opens the session, or holds it back while the node's current session is probed.
     pub(super) fn admit(&mut self, node: NodeId, address: String, link: NodeLink) {
         // Older releases don't answer probes.

@@ -6,8 +6,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use base::Millis;
 use dispatch::{ClockReadings, HeartbeatTracker, LoadMonitor};
+use futures::future::BoxFuture;
 use interfaces::store::Store;
-use interfaces::{ChangeBatch, ChangeCursor, Clock};
+use interfaces::{AnyClock, AnyStore, ChangeBatch, ChangeCursor, Clock};
 use plugin_client::PluginRegistry;
 use state::{Change, ChangeAuthor, ChangeSet, Snapshot};
 use supervision::LoopProgress;
@@ -35,9 +36,9 @@ use super::{DispatcherChannels, DispatcherCommand, DispatcherHandle, NodeLink};
 use crate::options::ManagerTiming;
 
 /// Sessions with the nodes, and the loop that serves them.
-pub struct Dispatcher<S, C> {
-    pub(super) store: S,
-    pub(super) clock: C,
+pub struct Dispatcher {
+    pub(super) store: AnyStore,
+    pub(super) clock: AnyClock,
     pub(super) timing: ManagerTiming,
     inbox: mpsc::Receiver<DispatcherCommand>,
     pub(super) handle: DispatcherHandle,
@@ -83,15 +84,19 @@ enum WakeCause {
     Timer,
 }
 
-impl<S: Store, C: Clock> Dispatcher<S, C> {
+impl Dispatcher {
     /// Creates a dispatcher that has no secret drivers.
-    pub fn new(store: S, clock: C, timing: ManagerTiming) -> (Self, DispatcherHandle) {
+    pub fn new(
+        store: AnyStore,
+        clock: AnyClock,
+        timing: ManagerTiming,
+    ) -> (Self, DispatcherHandle) {
         Self::with_plugins(store, clock, timing, PluginRegistry::default())
     }
 
     pub fn with_plugins(
-        store: S,
-        clock: C,
+        store: AnyStore,
+        clock: AnyClock,
         timing: ManagerTiming,
         plugins: PluginRegistry,
     ) -> (Self, DispatcherHandle) {
@@ -134,36 +139,41 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     }
 
     /// Serves until shutdown.
-    pub async fn run(mut self, mut shutdown: watch::Receiver<bool>) {
-        let mut leadership = self.store.leadership();
-        let progress = LoopProgress::new("dispatcher");
-        loop {
-            let now_leads = leadership.borrow_and_update().clone();
-            self.set_leading(now_leads.led_term(), now_leads.leader.map(|(_, address)| address));
-            let at = self.next_timer();
-            let clock = self.clock.clone();
-            let inbox = &mut self.inbox;
-            let changes = &mut self.changes;
-            let cause = tokio::select! {
-                biased;
-                _ = shutdown.wait_for(|stop| *stop) => WakeCause::Shutdown,
-                Ok(()) = leadership.changed() => WakeCause::Leadership,
-                batch = changes.next() => WakeCause::Changes(batch),
-                () = sleep_unless_due(&clock, at) => WakeCause::Timer,
-                Some(message) = inbox.recv() => WakeCause::Message(message),
-            };
+    pub fn run(mut self, mut shutdown: watch::Receiver<bool>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut leadership = self.store.leadership();
+            let progress = LoopProgress::new("dispatcher");
+            loop {
+                let now_leads = leadership.borrow_and_update().clone();
+                self.set_leading(
+                    now_leads.led_term(),
+                    now_leads.leader.map(|(_, address)| address),
+                );
+                let at = self.next_timer();
+                let clock = self.clock.clone();
+                let inbox = &mut self.inbox;
+                let changes = &mut self.changes;
+                let cause = tokio::select! {
+                    biased;
+                    _ = shutdown.wait_for(|stop| *stop) => WakeCause::Shutdown,
+                    Ok(()) = leadership.changed() => WakeCause::Leadership,
+                    batch = changes.next() => WakeCause::Changes(batch),
+                    () = sleep_unless_due(&clock, at) => WakeCause::Timer,
+                    Some(message) = inbox.recv() => WakeCause::Message(message),
+                };
 
-            let _turn = progress.begin_turn();
-            match cause {
-                WakeCause::Shutdown | WakeCause::Changes(ChangeBatch::Closed) => return,
-                WakeCause::Leadership => {}
-                WakeCause::Message(message) => self.receive(message),
-                WakeCause::Changes(batch) => self.mark(&batch),
-                WakeCause::Timer => self.on_timer().await,
+                let _turn = progress.begin_turn();
+                match cause {
+                    WakeCause::Shutdown | WakeCause::Changes(ChangeBatch::Closed) => return,
+                    WakeCause::Leadership => {}
+                    WakeCause::Message(message) => self.receive(message),
+                    WakeCause::Changes(batch) => self.mark(&batch),
+                    WakeCause::Timer => self.on_timer().await,
+                }
+                self.admit_contenders();
+                while self.readers.try_join_next().is_some() {}
             }
-            self.admit_contenders();
-            while self.readers.try_join_next().is_some() {}
-        }
+        })
     }
 
     fn next_timer(&self) -> Millis {
@@ -448,7 +458,7 @@ fn step_of(message: &NodeMessage) -> &'static str {
 }
 
 /// Even an expired timer waits for the runtime's next tick, which would delay every assignment.
-async fn sleep_unless_due(clock: &impl Clock, at: Millis) {
+async fn sleep_unless_due(clock: &AnyClock, at: Millis) {
     if at > clock.monotonic() {
         clock.sleep_until(at).await;
     } else {

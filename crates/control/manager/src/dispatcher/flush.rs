@@ -55,7 +55,7 @@ impl FlushTimer {
     }
 }
 
-impl<S: Store, C: Clock> Dispatcher<S, C> {
+impl Dispatcher {
     pub(super) fn flush_soon(&mut self) {
         self.flush.is_requested = true;
     }

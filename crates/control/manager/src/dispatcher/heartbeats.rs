@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 
 use dispatch::{ClockReading, ClockVerdict, lost_tasks};
 use interfaces::Clock;
-use interfaces::store::Store;
 use types::limits::{BEHIND_AFTER, CONDITION_PORTS_MAX};
 use types::{ConditionCode, NodeCondition, NodeId, NodeState, NodeStatus, TaskId, TaskStatus};
 use wire::v1;
@@ -16,7 +15,7 @@ use wire::v1::manager_message::Message as Out;
 use super::event_loop::Dispatcher;
 use crate::options::CONDITION_BYTES_MAX;
 
-impl<S: Store, C: Clock> Dispatcher<S, C> {
+impl Dispatcher {
     pub(super) fn handle_heartbeat(&mut self, node: NodeId, beat: v1::Heartbeat) {
         // A node that has a problem, or hasn't compared its clock yet, has more to report soon.
         let may_idle =

@@ -17,7 +17,7 @@ pub(crate) struct SharedLoad {
     pub newly_used: Notify,
 }
 
-impl<S: Store, C: Clock> Dispatcher<S, C> {
+impl Dispatcher {
     pub(super) fn handle_load_report(&self, node: NodeId, report: v1::LoadReport) {
         let now = self.clock.monotonic();
         let view = self.store.snapshot();

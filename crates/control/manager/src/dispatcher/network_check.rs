@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use base::Id;
 use dispatch::{ReachabilityProblems, is_down};
 use interfaces::Clock;
-use interfaces::store::Store;
 use tokio::sync::oneshot;
 use types::limits::IDLE_BEAT_PERIOD_MAX;
 use types::{BadPath, NetworkCheck, NetworkId, NodeCondition, NodeId};
@@ -56,7 +55,7 @@ impl DispatcherHandle {
     }
 }
 
-impl<S: Store, C: Clock> Dispatcher<S, C> {
+impl Dispatcher {
     pub(super) fn request_check(&mut self, question: PendingCheck) {
         let PendingCheck { id, node, network, reply } = question;
         self.pending_checks.retain(|_, (_, waiting)| !waiting.is_closed());

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use base::{Millis, Timestamp};
 use dispatch::{DrainingTasks, NetworkMap, ReleasedStop};
 use interfaces::Clock;
-use interfaces::store::Store;
 use state::{Change, ChangeAuthor, ChangeSet, Plan, Snapshot, StateEvent};
 use types::{ConditionCode, NodeId, NodeState, ServiceId, ServiceReason, Task};
 use wire::v1;
@@ -184,7 +183,7 @@ impl NetworkSync {
     }
 }
 
-impl<S: Store, C: Clock> Dispatcher<S, C> {
+impl Dispatcher {
     /// A node has applied a network map update.
     pub(super) fn handle_programmed(&mut self, node: NodeId, done: v1::Programmed) {
         let epoch = self.view.cluster().map_or(0, |cluster| cluster.epoch);

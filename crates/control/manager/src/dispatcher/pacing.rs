@@ -8,7 +8,6 @@
 
 use base::Millis;
 use interfaces::Clock;
-use interfaces::store::Store;
 use types::NodeId;
 use types::limits::{BEAT_PERIOD_MAX, HEARTBEAT_DEFAULT, IDLE_BEAT_PERIOD_MAX};
 use wire::v1;
@@ -24,7 +23,7 @@ const FREQUENT_NODES_MAX: usize = 500;
 /// With this period, a node that has failed is suspected after four seconds at the latest.
 const LARGE_CLUSTER_PERIOD: Millis = Millis::from_secs(2);
 
-impl<S: Store, C: Clock> Dispatcher<S, C> {
+impl Dispatcher {
     /// Returns the time from the heartbeat that has just arrived to the node's next one.
     pub(super) fn next_heartbeat_in(&mut self, node: NodeId, may_idle: bool) -> Millis {
         let configured = self.view.cluster().map_or(HEARTBEAT_DEFAULT, |it| it.spec.heartbeat());

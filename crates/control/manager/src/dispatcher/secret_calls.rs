@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use base::Millis;
-use interfaces::Clock;
 use interfaces::store::Store;
+use interfaces::{AnyClock, AnyStore, Clock};
 use supervision::{Backoff, Restarts};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -41,16 +41,16 @@ pub(super) struct CallLimits {
 }
 
 /// The attempts to get one value.
-struct SecretFetch<S, C> {
-    store: S,
-    clock: C,
+struct SecretFetch {
+    store: AnyStore,
+    clock: AnyClock,
     dispatcher: DispatcherHandle,
     target: FetchTarget,
     service_limit: Arc<Semaphore>,
     driver_limit: Arc<Semaphore>,
 }
 
-impl<S: Store, C: Clock> Dispatcher<S, C> {
+impl Dispatcher {
     /// Starts or ends the fetches for a task that its node has reported on.
     pub(super) fn follow_secret_wait(&mut self, node: NodeId, task: TaskId, is_waiting: bool) {
         let Some(session) = self.sessions.get_mut(&node) else { return };
@@ -117,7 +117,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     }
 }
 
-impl<S: Store, C: Clock> SecretFetch<S, C> {
+impl SecretFetch {
     async fn run(self, delay: Millis) {
         if delay > Millis::ZERO {
             self.sleep(delay).await;

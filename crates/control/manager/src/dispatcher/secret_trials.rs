@@ -8,8 +8,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base::Millis;
-use interfaces::Clock;
-use interfaces::store::Store;
 use tokio::task::JoinSet;
 use types::{SecretOrConfigId, Task, TaskCause, TaskId, TaskState, TaskStatus, limits};
 
@@ -24,7 +22,7 @@ pub(super) struct SecretTrial {
     missing: BTreeSet<SecretOrConfigId>,
 }
 
-impl<S: Store, C: Clock> Dispatcher<S, C> {
+impl Dispatcher {
     /// Updates the fetches and trials that depend on a task that has changed.
     pub(super) fn follow_secret_drivers(&mut self, id: TaskId) {
         self.follow_secret_trial(id);

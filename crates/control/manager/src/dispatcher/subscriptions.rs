@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use interfaces::Clock;
 use interfaces::store::Store;
 use types::{NodeId, TaskId};
 use wire::v1;
@@ -12,7 +11,7 @@ use super::SubscribedNodes;
 use super::event_loop::Dispatcher;
 use crate::options::SUBSCRIPTIONS_MAX;
 
-impl<S: Store, C: Clock> Dispatcher<S, C> {
+impl Dispatcher {
     pub(super) fn subscribe(
         &mut self,
         wanted: &v1::LogSubscription,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dispatch::UnknownTask;
-use interfaces::{Clock, Store};
+use interfaces::Clock;
 use state::{Change, ChangeSet, Proposal, Snapshot};
 use types::{
     Fault, Labels, NodeId, ObjectMeta, RaftGroupId, ServiceId, Slot, Task, TaskId, TaskSpec,
@@ -19,7 +19,7 @@ use wire::v1::manager_message::Message as Out;
 use super::event_loop::{Dispatcher, dispatch_change_set};
 use crate::options::CHANGE_SETS_PER_PROPOSAL_MAX;
 
-impl<S: Store, C: Clock> Dispatcher<S, C> {
+impl Dispatcher {
     /// `true` if the node belongs to a later epoch, or to another restore of the same file.
     pub(super) fn has_other_lineage(&self, node: NodeId, hello: &v1::Hello) -> bool {
         let RaftGroupId { epoch, incarnation } = self.view.raft_group();

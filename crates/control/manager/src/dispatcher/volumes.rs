@@ -54,7 +54,7 @@ impl VolumeDriverState {
     }
 }
 
-impl<S: Store, C: Clock> Dispatcher<S, C> {
+impl Dispatcher {
     pub(super) fn reset_volumes(&mut self, leads: bool) {
         let now = self.clock.monotonic();
         self.volumes =

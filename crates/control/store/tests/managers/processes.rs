@@ -255,7 +255,7 @@ fn acknowledged_entries_survive_a_kill() {
 }
 
 #[test]
-fn a_killed_leader_is_replaced_within_a_second() {
+fn a_killed_leader_is_replaced_and_catches_up() {
     let mut managers = cluster(3);
     let mut waits = Vec::new();
     for trial in 0..5 {
@@ -272,9 +272,7 @@ fn a_killed_leader_is_replaced_within_a_second() {
         }
     }
     waits.sort();
-    println!("leader killed, next write stored after {waits:?}");
-    // The machine that runs this may be busy: the benchmark measures, this finds what is broken.
-    assert!(waits[2] < Duration::from_millis(2_500), "{waits:?}");
+    testkit::time_goal("the median failover", waits[2], Duration::from_millis(2_500));
 }
 
 #[test]

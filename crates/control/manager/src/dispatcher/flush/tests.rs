@@ -100,7 +100,7 @@ impl PanicGuard for FailsOnce {
 
 /// A dispatcher with a new session, whose node has two tasks of one revision.
 struct Scene {
-    dispatcher: Dispatcher<ReadOnlyStore, SimClock>,
+    dispatcher: Dispatcher,
     sent: mpsc::Receiver<ManagerMessage>,
 }
 
@@ -113,8 +113,9 @@ impl Scene {
             task web.2 @a running";
         let guard = FailsOnce(step, AtomicBool::new(false));
         let store = ReadOnlyStore(fixture(text).view.with_guard(Some(Arc::new(guard))));
+        let clock = interfaces::AnyClock::new(SimClock::default());
         let (mut dispatcher, _) =
-            Dispatcher::new(store, SimClock::default(), ManagerTiming::default());
+            Dispatcher::new(interfaces::AnyStore::new(store), clock, ManagerTiming::default());
         dispatcher.rescan();
         dispatcher.rebuild_network_map();
 
