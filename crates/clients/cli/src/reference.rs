@@ -93,14 +93,7 @@ fn write_args(
         rows.push((format!("`{}`", names(arg)), help(arg)));
     }
     for arg in options.iter().filter(|arg| !is_common(arg)) {
-        let short = arg.get_short().map(|short| format!("`-{short}`, ")).unwrap_or_default();
-        let long = arg.get_long().unwrap_or_default();
-        let value = if arg.get_action().takes_values() {
-            format!(" {}", names(arg))
-        } else {
-            String::new()
-        };
-        rows.push((format!("{short}`--{long}{value}`"), help(arg)));
+        rows.push((spellings(arg), help(arg)));
     }
     if rows.is_empty() {
         return Ok(());
@@ -110,6 +103,18 @@ fn write_args(
         writeln!(page, "| {} | {} |", escape(&name), escape(&help))?;
     }
     Ok(())
+}
+
+/// Lists an option's short and long names. The last one shows the value.
+fn spellings(arg: &Arg) -> String {
+    let short = arg.get_short().map(|short| format!("-{short}"));
+    let long = arg.get_long().map(|long| format!("--{long}"));
+    let flags: Vec<String> = short.into_iter().chain(long).collect();
+
+    match arg.get_action().takes_values() {
+        true => format!("`{} {}`", flags.join("`, `"), names(arg)),
+        false => format!("`{}`", flags.join("`, `")),
+    }
 }
 
 fn names(arg: &Arg) -> String {
@@ -156,6 +161,7 @@ mod tests {
             "## shoal service create",
             "## shoal swarm join-token",
             "shoal service scale web=5",
+            "| `-f KEY=VALUE` | Short for `--force`, or for `--filter` if followed by a value |",
             "| `--replicas N` | Number of tasks [default: 1] |",
             "| `IMAGE [COMMAND] [ARG...]` | Image to run, optionally followed by a command and its \
              arguments |",
