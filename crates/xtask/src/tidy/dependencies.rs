@@ -1,5 +1,5 @@
-//! Checks the dependencies between crates against the tables in `ARCHITECTURE.md`, which is the
-//! only place where the rules are written down.
+//! Checks the dependencies between crates against the tables in
+//! `docs/contributing/dependencies.md`, which is the only place where the rules are written down.
 //!
 //! A crate that the tables don't name may not depend on any other crate of the workspace.
 
@@ -12,12 +12,14 @@ use cargo_metadata::{DependencyKind, Metadata, Package};
 use super::layers::Layers;
 use super::{Finding, package_dir, relative};
 
+const RULES: &str = "docs/contributing/dependencies.md";
+
 pub(crate) fn check(root: &Path, metadata: &Metadata) -> Result<Vec<Finding>> {
-    let path = root.join("ARCHITECTURE.md");
-    let text = std::fs::read_to_string(&path)
-        .with_context(|| format!("cannot read {}", path.display()))?;
-    let rules = Rules::parse(&text)?;
-    let layers = Layers::parse(&text)?;
+    let read = |name: &str| {
+        std::fs::read_to_string(root.join(name)).with_context(|| format!("cannot read {name}"))
+    };
+    let rules = Rules::parse(&read(RULES)?)?;
+    let layers = Layers::parse(&read("ARCHITECTURE.md")?)?;
     let packages = metadata.workspace_packages();
     let mut places = BTreeMap::new();
     for package in &packages {
@@ -105,7 +107,7 @@ impl Rules {
 
     /// Crates that exist and that the table of directions does not name.
     fn unknown(&self, places: &BTreeMap<String, String>) -> Vec<Finding> {
-        let file = Path::new("ARCHITECTURE.md");
+        let file = Path::new(RULES);
         let named = |place: &String| self.directions.keys().any(|key| matches(key, place));
         places
             .values()
@@ -135,7 +137,7 @@ impl Rules {
         if for_tests || ((everybody || listed) && !to_tests) {
             return None;
         }
-        Some(format!("{} may not depend on {to} (ARCHITECTURE.md, directions)", edge.from))
+        Some(format!("{} may not depend on {to} ({RULES}, directions)", edge.from))
     }
 
     fn third_party_violation(&self, edge: &Edge<'_>) -> Option<String> {
@@ -165,7 +167,7 @@ fn matches(pattern: &str, place: &str) -> bool {
 fn table(text: &str, name: &str) -> Result<Vec<Vec<String>>> {
     let marker = format!("<!-- tidy: {name} -->");
     let mut lines = text.lines().skip_while(|line| line.trim() != marker);
-    lines.next().with_context(|| format!("ARCHITECTURE.md has no line {marker}"))?;
+    lines.next().with_context(|| format!("{RULES} has no line {marker}"))?;
     let rows: Vec<Vec<String>> = lines
         .skip_while(|line| line.trim().is_empty())
         .take_while(|line| line.starts_with('|'))
@@ -173,7 +175,7 @@ fn table(text: &str, name: &str) -> Result<Vec<Vec<String>>> {
         .map(|line| line.trim_matches('|').split('|').map(|cell| cell.trim().to_owned()).collect())
         .collect();
     if rows.is_empty() {
-        bail!("ARCHITECTURE.md has no table after {marker}");
+        bail!("{RULES} has no table after {marker}");
     }
     Ok(rows)
 }
@@ -260,7 +262,7 @@ mod tests {
         let places = BTreeMap::from([("x".to_owned(), "node/x".to_owned())]);
         assert_eq!(
             rules.unknown(&places)[0].to_string(),
-            "ARCHITECTURE.md:1: the directions do not name node/x"
+            "docs/contributing/dependencies.md:1: the directions do not name node/x"
         );
         assert!(Rules::parse("no tables").is_err());
     }
