@@ -24,6 +24,7 @@ mod postgres;
 mod registry;
 mod s3;
 mod secret_provider;
+mod settle;
 mod sites;
 pub mod steps;
 mod traffic;

@@ -27,6 +27,8 @@ pub(crate) use node::run_to_completion;
 /// The first matching route wins.
 pub(crate) fn table() -> RouteTable {
     let table = operations_routes(recovery_routes(web_routes(csi_routes(RouteTable::default()))));
+    #[cfg(debug_assertions)]
+    let table = table.on(GET, "/debug/settled", Leader, Admin, cluster::settled::wait);
     container_routes(cluster_routes(node_routes(plugin_routes(session_routes(table)))))
 }
 

@@ -81,10 +81,11 @@ mod tests {
         probe("/other").unwrap();
 
         drop(release);
-        let began = Instant::now();
-        while probe("/hung").is_err() {
-            assert!(began.elapsed() < FAIL_FAST_PERIOD / 2);
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        testkit::eventually("the call to return", || {
+            abandoned().iter().all(|call| call.thread.is_finished())
+        });
+        probe("/hung").unwrap();
+        // It must not be the end of the fail-fast period that let the probe through.
+        assert!(abandoned().iter().all(|call| call.share != Path::new("/hung")));
     }
 }

@@ -18,12 +18,16 @@ mod print;
 mod secret_driver;
 pub mod servers;
 mod skip;
+mod time_goal;
+mod wait;
 
 pub use fixture::{Fixture, apply, fixture, node_id, service_id};
 pub use harness::{Test, run_tests};
 pub use print::print_plan;
 pub use secret_driver::add_driver_secret;
 pub use skip::{is_long_run, skip};
+pub use time_goal::time_goal;
+pub use wait::eventually;
 
 /// Compares two texts line by line, ignoring trailing spaces and `#` comments.
 ///

@@ -201,7 +201,7 @@ fn a_push_is_live_in_time_and_unrelated_commits_restart_nothing() {
     let text = compose("hostname: new");
     let pushed = Instant::now();
     wait_for_state(host, "synced", &site.push(&text));
-    assert!(pushed.elapsed() < Duration::from_secs(6), "{:?}", pushed.elapsed());
+    testkit::time_goal("deploying a push", pushed.elapsed(), Duration::from_secs(6));
 
     let tasks = host.run("service ps -q shop_web").unwrap();
     for number in 1..=100 {

@@ -110,5 +110,5 @@ fn idle_connections_do_not_delay_the_stop_of_the_only_task_with_a_volume() {
     let started = Instant::now();
 
     assert_eq!((&streams[0]).read(&mut [0]).unwrap(), 0, "it is closed in an orderly way");
-    assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
+    testkit::time_goal("closing an idle connection", started.elapsed(), Duration::from_secs(4));
 }

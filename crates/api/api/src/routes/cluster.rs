@@ -24,6 +24,8 @@ pub(crate) mod plugins;
 pub(crate) mod secrets_and_configs;
 pub(crate) mod services;
 pub(crate) mod settings;
+#[cfg(debug_assertions)]
+pub(crate) mod settled;
 pub(crate) mod sites;
 pub(crate) mod stacks;
 pub(crate) mod tasks;

@@ -13,9 +13,10 @@ use std::process::ExitCode;
 use shim::launch::{HealthCheckConfig, LaunchExtras};
 use shim::oci::{Hook, Rlimit};
 use shim::proto::{ShimReport, ShimRequest};
+use testkit::eventually;
 use testkit::{Test, run_tests};
 
-use crate::support::{Container, ShimInput, eventually, script};
+use crate::support::{Container, ShimInput, script};
 
 const TESTS: &[Test] = &[
     ("the_host_is_hidden_before_exec", the_host_cannot_be_seen),

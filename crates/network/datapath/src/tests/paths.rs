@@ -99,7 +99,7 @@ fn a_silent_peer_is_noticed_and_gets_no_connections_until_it_answers() {
         let begin = Instant::now();
         let silent = BTreeSet::from([(lab.hosts[1].number, false)]);
         eventually("it is silent", || silence.borrow().silent == silent).await;
-        assert!(begin.elapsed() < Duration::from_secs(6), "{:?}", begin.elapsed());
+        testkit::time_goal("noticing a silent peer", begin.elapsed(), Duration::from_secs(6));
         let update = path.set_suspected(silent).await.unwrap();
         assert_eq!(update.endpoints.len(), 1);
         assert!(!update.endpoints[0].serving);

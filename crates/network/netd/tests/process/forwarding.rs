@@ -10,6 +10,7 @@ use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::rdata::opt::EdnsOption;
 use hickory_proto::rr::{RData, Record, RecordType};
 use netd::{Forwarding, QueryOrigin, UpstreamServer};
+use testkit::eventually;
 
 use crate::Test;
 use crate::support::*;
@@ -260,14 +261,14 @@ fn bounded() {
     };
     // Send no more at once than the kernel's queue holds.
     send(0..200);
-    until("they are taken", || lab.wait(client.status()).unwrap().counters.questions == 200);
+    eventually("they are taken", || lab.wait(client.status()).unwrap().counters.questions == 200);
     send(200..300);
     let mut buffer = [0; 512];
     let length = socket.recv(&mut buffer).unwrap();
     let rejected = Message::from_vec(&buffer[..length]).unwrap();
     assert_eq!(rejected.metadata.response_code, ResponseCode::ServFail);
     assert_eq!(space.addresses(port, "web."), ["10.0.1.100"]);
-    until("the server is asked", || requested.load(Ordering::SeqCst) >= 200);
+    eventually("the server is asked", || requested.load(Ordering::SeqCst) >= 200);
     let counters = lab.wait(client.status()).unwrap().counters;
     assert!(counters.refused >= 44 && counters.forwarded <= 256, "{counters:?}");
 }
@@ -316,7 +317,7 @@ fn hostile() {
             if length % 25 == 0 && length < 2_000 {
                 // Send no more at once than the kernel's queue holds.
                 let taken = || lab.wait(client.status()).unwrap().counters.questions;
-                until("they are taken", || taken() > length as u64);
+                eventually("they are taken", || taken() > length as u64);
             }
         }
         // A name that points to itself.
@@ -334,12 +335,12 @@ fn hostile() {
             })
             .collect()
     });
-    until("too many are refused", || {
+    eventually("too many are refused", || {
         lab.wait(client.status()).unwrap().counters.connections_refused >= 900
     });
     assert_eq!(space.addresses(port, "web."), ["10.0.1.100"]);
     assert_eq!(addresses(&other.query_by_tcp(other_port, "web.", RecordType::A)), ["10.0.1.100"]);
-    until("slow ones are closed", || {
+    eventually("slow ones are closed", || {
         lab.wait(client.status()).unwrap().counters.connections_slow >= 100
     });
     assert_eq!(addresses(&space.query_by_tcp(port, "web.", RecordType::A)), ["10.0.1.100"]);

@@ -6,6 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use netd::NetdClient;
+use testkit::eventually;
 
 use crate::Test;
 use crate::names::rss_kib;
@@ -88,7 +89,7 @@ fn without_both() {
     let pid = lab.pid(&client);
     drop(client);
     kill_hard(pid);
-    until("netd ends", || !runs(pid));
+    eventually("netd ends", || !runs(pid));
     // The state file may end in the middle of a request.
     let state = lab.dir.path().join("netd.state");
     let mut bytes = std::fs::read(&state).unwrap();
@@ -175,7 +176,7 @@ fn stopped() {
     lab.serve(&client, "a", &space, &[1]);
     let pid = lab.pid(&client);
     lab.wait(client.stop()).unwrap();
-    until("netd ends", || !runs(pid));
+    eventually("netd ends", || !runs(pid));
     assert!(lab.wait(client.status()).is_err());
     let names = |entry: std::io::Result<std::fs::DirEntry>| entry.unwrap().file_name();
     let left: Vec<_> = std::fs::read_dir(lab.dir.path()).unwrap().map(names).collect();

@@ -3,6 +3,7 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
 
+use testkit::eventually;
 use types::{PortBinding, PortProtocol};
 
 use crate::Test;
@@ -61,7 +62,7 @@ fn taken() {
     // A binding that partly fails reserves nothing.
     assert!(TcpListener::bind("127.0.0.1:4010").is_ok());
     drop(other);
-    until("the port is reserved", || TcpListener::bind("[::1]:4010").is_err());
+    eventually("the port is reserved", || TcpListener::bind("[::1]:4010").is_err());
     assert_eq!(lab.wait(client.reserve(&wanted)).unwrap(), []);
 }
 
@@ -116,7 +117,7 @@ fn carried_reserved() {
         let probe = TcpListener::bind("[2001:db8::5]:0")?;
         TcpStream::connect(probe.local_addr()?)
     };
-    until("the address answers", || answers().is_ok());
+    eventually("the address answers", || answers().is_ok());
     lab.wait(client.reserve(&[binding(TCP, 4_030), binding(UDP, 4_030)])).unwrap();
     lab.wait(client.forward_loopback6(&[(TCP, 4_030), (UDP, 4_030)])).unwrap();
     // No rules forward 127.0.0.1 here, so the connection is reset, possibly before this side has

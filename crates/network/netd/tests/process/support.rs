@@ -168,14 +168,6 @@ pub(crate) fn container(
     }
 }
 
-pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !holds() {
-        assert!(started.elapsed() < DEADLINE, "{what}");
-        std::thread::sleep(Duration::from_millis(2));
-    }
-}
-
 pub(crate) fn kill_hard(pid: u32) {
     kill(Pid::from_raw(pid.try_into().unwrap()), Signal::SIGKILL).unwrap();
 }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use netd::{NetdClient, NetdOptions, TunnelConfig, TunnelPeer, TunnelStatus};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use testkit::eventually;
 use tunnel::PrivateKey;
 use types::NetworkKey;
 
@@ -163,7 +164,7 @@ impl Host {
         let own = inner(self.number);
         self.inside(|| {
             let line = format!("route replace {to}/32 dev {device} src {own}");
-            until("a route", || try_ip(&line));
+            eventually("a route", || try_ip(&line));
         });
     }
 
@@ -294,7 +295,7 @@ fn pass() {
     let mut tunnel = hosts[0].tunnel(1, vec![hosts[1].peer(1)]);
     tunnel.mtu = 1_400;
     hosts[0].set(&clients[0], vec![tunnel]);
-    hosts[0].inside(|| until("the other MTU", || mtu_is("wg1", 1_400)));
+    hosts[0].inside(|| eventually("the other MTU", || mtu_is("wg1", 1_400)));
     assert_eq!(hosts[0].first(&clients[0]).starts, 1);
 }
 
@@ -319,9 +320,12 @@ fn killed() {
             answer
         });
         assert!(answer.is_some());
-        eprintln!("packets pass {:?} after netd was killed", started.elapsed());
         // Without the old session the next handshake would be tried after 5 s.
-        assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
+        testkit::time_goal(
+            "packets after netd was killed",
+            started.elapsed(),
+            Duration::from_secs(4),
+        );
     });
 }
 
@@ -334,7 +338,7 @@ fn without_daemon() {
         assert!(ping(&hosts[0], &hosts[1], DEADLINE).is_some());
         // A new netd restores the tunnels from its state file.
         kill_hard(pid);
-        until("netd ends", || !runs(pid));
+        eventually("netd ends", || !runs(pid));
         let near = hosts[0].start();
         assert!(ping(&hosts[0], &hosts[1], DEADLINE).is_some());
         let seen = hosts[0].first(&near);
@@ -380,7 +384,7 @@ fn keys() {
     hosts[0].set(&clients[0], vec![tunnel]);
     let fails = |with: &str| {
         let failure = || hosts[0].first(&clients[0]).failure.unwrap_or_default();
-        until(&format!("a failure with {with}"), || failure().contains(with));
+        eventually(&format!("a failure with {with}"), || failure().contains(with));
     };
     fails("cannot be read: No such file");
     let mode = |mode| std::fs::Permissions::from_mode(mode);
@@ -410,7 +414,7 @@ fn namespaces() {
     let (mut hosts, clients) = connected();
     let path = hosts[0].inside.take().map(|inside| inside.path.clone()).unwrap();
     let failure = || hosts[0].first(&clients[0]).failure;
-    until("a failure", || failure().is_some());
+    eventually("a failure", || failure().is_some());
     hosts[0].inside = Some(MountedNamespace::new(path));
     hosts[0].address_inside();
     hosts[0].route(&hosts[1], "wg1");
@@ -432,7 +436,7 @@ fn ports() {
     hosts[0].set(&clients[0], vec![tunnel]);
     let failure = || hosts[0].first(&clients[0]).failure.unwrap_or_default();
     let reported = format!("cannot bind UDP port {}", port(1));
-    until("a failure with the port", || failure().contains(&reported));
+    eventually("a failure with the port", || failure().contains(&reported));
     drop(held);
     hosts[0].route(&hosts[1], "wg1");
     with_echo(&hosts[1], || assert!(ping(&hosts[0], &hosts[1], DEADLINE).is_some()));
@@ -448,7 +452,7 @@ fn generations() {
         let seen = hosts[at].statuses(&clients[at]);
         seen.get(g).is_some_and(|seen| seen.peers.iter().any(|peer| peer.has_session))
     };
-    until("sessions of both", || (0..4).all(|n| session(n / 2, n % 2)));
+    eventually("sessions of both", || (0..4).all(|n| session(n / 2, n % 2)));
     // Switching keys restarts nothing.
     hosts[0].route(&hosts[1], "wg0");
     with_echo(&hosts[1], || assert!(ping(&hosts[0], &hosts[1], DEADLINE).is_some()));
@@ -499,14 +503,14 @@ fn many() {
         })
         .collect();
     host.set(&client, vec![host.tunnel(1, peers)]);
-    until("all of them", || host.first(&client).peers.len() == 3_000);
+    eventually("all of them", || host.first(&client).peers.len() == 3_000);
     let pid = host.wait(client.status()).unwrap().pid;
     let used = rss_kib(pid) - before;
     eprintln!("3,000 peers take {used} KiB");
     assert!(used < 3 * 16 * 1_024, "{used} KiB for 3,000 peers");
     // A successor reads them all from the file.
     kill_hard(pid);
-    until("all of them again", || host.first(&client).peers.len() == 3_000);
+    eventually("all of them again", || host.first(&client).peers.len() == 3_000);
 }
 
 fn idle() {

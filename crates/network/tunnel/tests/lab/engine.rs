@@ -4,10 +4,11 @@ use std::net::{IpAddr, UdpSocket};
 use std::num::NonZeroU16;
 use std::time::{Duration, Instant};
 
+use testkit::eventually;
 use tunnel::{DropCause, Offload, PeerConfig, PrivateKey, TunnelError};
 
 use crate::namespaces::{
-    BEFORE_RETRY, Echo, Namespace, Node, PORT, Wire, container, echo_tcp, eventually, inner, ping,
+    BEFORE_RETRY, Echo, Namespace, Node, PORT, Wire, container, echo_tcp, inner, ping,
 };
 
 #[test]
@@ -114,7 +115,7 @@ fn the_first_packet_waits_for_the_session_and_is_not_lost() {
     });
     let mut buffer = [0; 16];
     assert_eq!(socket.recv(&mut buffer).unwrap(), 5);
-    assert!(started.elapsed() < BEFORE_RETRY, "{:?}", started.elapsed());
+    testkit::time_goal("the first packet", started.elapsed(), BEFORE_RETRY);
 }
 
 #[test]

@@ -9,9 +9,10 @@ use std::time::Duration;
 use boringtun::noise::{Tunn, TunnResult};
 use boringtun::x25519;
 use parking_lot::Mutex;
+use testkit::eventually;
 use tunnel::{DeviceLifetime, DropCause, Offload, PeerConfig, PrivateKey, PublicKey};
 
-use crate::namespaces::{Echo, Namespace, Node, PORT, Wire, eventually, inner, outer, ping};
+use crate::namespaces::{Echo, Namespace, Node, PORT, Wire, inner, outer, ping};
 
 /// A relay between two nodes, which forwards everything and records what goes to the far node.
 struct Relay {

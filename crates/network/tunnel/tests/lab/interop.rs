@@ -8,10 +8,11 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use testkit::eventually;
 use tunnel::{DropCause, Offload, PeerConfig, PrivateKey};
 
 use crate::namespaces::{
-    Echo, MTU, Namespace, Node, PORT, Wire, container, echo_tcp, eventually, inner, outer, ping,
+    Echo, MTU, Namespace, Node, PORT, Wire, container, echo_tcp, inner, outer, ping,
 };
 
 /// A host that runs another implementation, configured with `wg`.

@@ -5,7 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
+use testkit::eventually;
 use testkit::netns::path_of;
+
 pub(crate) use testkit::netns::{Namespace, Wire};
 use tunnel::{
     DeviceLifetime, Offload, PeerConfig, PeerStatus, PrivateKey, Tun, TunnelEngine, TunnelOptions,
@@ -246,15 +248,6 @@ pub(crate) fn container(inside: &Namespace, own: u8, remote: u8) -> Namespace {
     namespace.run(&format!("ip addr add 10.77.0.{own}/24 dev vx"));
     namespace.run(&format!("ip link set vx mtu {} up", MTU - 50));
     namespace
-}
-
-/// Waits until a condition holds.
-pub(crate) fn eventually(what: &str, mut so: impl FnMut() -> bool) {
-    let limit = Instant::now() + TIMEOUT;
-    while !so() {
-        assert!(Instant::now() < limit, "not so in {TIMEOUT:?}: {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
 }
 
 pub(crate) const PORT: u16 = 51_900;
