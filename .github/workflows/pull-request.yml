@@ -1,4 +1,4 @@
-# Runs `./test --all` and the quick start for every pull request, and for every change to main.
+# Runs the quick start and `./test --all` for every pull request, and for every change to main.
 name: Tests
 
 on:

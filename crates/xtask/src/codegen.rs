@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use crate::{Mode, write_or_check};
+use crate::{Mode, dev_build, output_of, write_or_check};
 
 /// The directories of the `.proto` files and of their generated code.
 pub(crate) const TARGETS: [(&str, &str); 2] = [
@@ -17,11 +18,15 @@ pub(crate) const TARGETS: [(&str, &str); 2] = [
 ];
 
 pub(crate) fn run(root: &Path, mode: Mode) -> Result<()> {
-    TARGETS.iter().try_for_each(|(protos, dir)| write(&root.join(protos), &root.join(dir), mode))
+    let generator = dev_build::program(root, "codegen")?;
+    for (protos, dir) in TARGETS {
+        write(&generator, &root.join(protos), &root.join(dir), mode)?;
+    }
+    Ok(())
 }
 
-fn write(protos: &Path, dir: &Path, mode: Mode) -> Result<()> {
-    let files = generate(protos)?;
+fn write(generator: &Path, protos: &Path, dir: &Path, mode: Mode) -> Result<()> {
+    let files = generate(generator, protos)?;
     for (name, text) in &files {
         write_or_check(&dir.join(name), text, mode)?;
     }
@@ -37,26 +42,17 @@ fn write(protos: &Path, dir: &Path, mode: Mode) -> Result<()> {
 }
 
 /// File name and content of each generated file.
-fn generate(protos: &Path) -> Result<BTreeMap<String, String>> {
+fn generate(generator: &Path, protos: &Path) -> Result<BTreeMap<String, String>> {
     let sources = with_extension(protos, "proto")?;
     if sources.is_empty() {
         bail!("no .proto file in {}", protos.display());
     }
-    let descriptors = protox::compile(&sources, [protos])
-        .map_err(|error| anyhow::anyhow!("proto does not compile: {error:?}"))?;
-    let scratch = ScratchDir::new()?;
-    tonic_prost_build::configure()
-        .out_dir(&scratch.0)
-        .emit_rerun_if_changed(false)
-        .bytes(".")
-        .btree_map(".")
-        .boxed(".shoal.store.v1.NamedRecord.record.git_follow")
-        // The contents must never be logged, so the crate implements `Debug` without them.
-        .skip_debug([".shoal.v1.PullImageRequest"])
-        .compile_fds(descriptors)
-        .context("the generator failed")?;
+
+    let scratch = tempfile::tempdir().context("cannot create a temporary directory")?;
+    output_of(Command::new(generator).args([scratch.path(), protos]).args(sources))?;
+
     let mut files = BTreeMap::new();
-    for path in with_extension(&scratch.0, "rs")? {
+    for path in with_extension(scratch.path(), "rs")? {
         let name = path.file_name().context("a generated file has no name")?;
         let text = std::fs::read_to_string(&path)
             .with_context(|| format!("cannot read {}", path.display()))?;
@@ -90,24 +86,4 @@ fn with_extension(dir: &Path, extension: &str) -> Result<Vec<PathBuf>> {
     }
     found.sort();
     Ok(found)
-}
-
-/// A temporary directory that is removed when dropped.
-struct ScratchDir(PathBuf);
-
-impl ScratchDir {
-    fn new() -> Result<Self> {
-        let path = std::env::temp_dir().join(format!("shoal-codegen-{}", std::process::id()));
-        std::fs::create_dir_all(&path)
-            .with_context(|| format!("cannot create {}", path.display()))?;
-        Ok(Self(path))
-    }
-}
-
-impl Drop for ScratchDir {
-    fn drop(&mut self) {
-        // Ignore errors, because the system cleans its temporary directory.
-        #[expect(clippy::disallowed_methods, reason = "no container can write here")]
-        drop(std::fs::remove_dir_all(&self.0));
-    }
 }

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail};
 use crate::{Mode, cargo, output_of, write_or_check};
 
 pub(crate) fn run(root: &Path, mode: Mode) -> Result<()> {
-    // Don't pass `--package`, which would change features and recompile most dependencies.
+    // Without `--package`, cargo selects the default members, whose features every build shares.
     let mut command = cargo();
     command.args(["run", "--quiet", "--example", "reference"]).current_dir(root);
     let text = output_of(&mut command).context("the reference cannot be generated")?;

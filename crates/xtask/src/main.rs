@@ -6,6 +6,7 @@
 mod architecture;
 mod chart;
 mod codegen;
+mod dev_build;
 mod docs;
 mod mutants;
 mod nextest;
@@ -18,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, bail};
+use cargo_metadata::{Metadata, MetadataCommand};
 use clap::{Parser, Subcommand};
 
 #[derive(Parser)]
@@ -43,7 +45,9 @@ enum Chore {
         #[arg(long)]
         check: bool,
     },
-    /// Build the daemon and the tests, and run the tests with cargo-nextest
+    /// Build the programs that the cluster tests and the test scripts start
+    Build,
+    /// Build the tests of some packages, and run them with cargo-nextest
     Test(nextest::TestOptions),
     /// Inject known bugs into the decision logic, one at a time, and report which ones the tests
     /// catch
@@ -56,7 +60,8 @@ enum Chore {
     },
     /// Build a static release binary and package it as a tarball, a .deb and an .rpm
     Package(package::PackageOptions),
-    /// Build and run all benchmarks, or the named ones, in release mode
+    /// Build and run all benchmarks, or the named ones, in release mode. `bench time-goals`
+    /// measures the time limits that tests state instead
     #[command(trailing_var_arg = true)]
     Bench {
         /// Benchmark names and options, passed to the bench program
@@ -65,6 +70,13 @@ enum Chore {
     },
     /// Draw docs/benchmarks/ratios.svg from the latest benchmark results
     Chart,
+    /// Run seeds of the cluster simulation
+    #[command(trailing_var_arg = true, disable_help_flag = true)]
+    Sim {
+        /// Options for the simulation, such as --seed 7 --count 100
+        #[arg(allow_hyphen_values = true)]
+        args: Vec<String>,
+    },
     /// Run a real application through random failures and maintenance; needs root
     #[command(trailing_var_arg = true, disable_help_flag = true)]
     Soak {
@@ -90,13 +102,16 @@ fn run(chore: &Chore) -> Result<()> {
         Chore::Tidy => tidy::run(&root),
         Chore::Codegen { check } => codegen::run(&root, Mode::of(*check)),
         Chore::Docs { check } => docs::run(&root, Mode::of(*check)),
+        Chore::Build => dev_build::cluster_programs(&root),
         Chore::Test(options) => nextest::run(&root, options),
         Chore::Mutants { only, volumes } => {
             mutants::run(&root, only.as_deref().unwrap_or_default(), *volumes)
         }
         Chore::Package(options) => package::run(&root, options),
+        Chore::Bench { args } if args == &["time-goals"] => nextest::run_time_goals(&root),
         Chore::Bench { args } => bench(&root, args),
         Chore::Chart => chart::run(&root),
+        Chore::Sim { args } => exec(&root, "sim", args),
         Chore::Soak { args } => soak(&root, args),
     }
 }
@@ -157,18 +172,17 @@ fn bench(root: &Path, args: &[String]) -> Result<()> {
 /// Tests the binary in `SHOAL_BIN`, or else a debug build.
 fn soak(root: &Path, args: &[String]) -> Result<()> {
     let is_query = args.iter().any(|arg| ["--help", "-h", "--list"].contains(&arg.as_str()));
-    let mut build = cargo();
-    build.args(["build", "--bin", "soak"]).current_dir(root);
     if !is_query && std::env::var_os("SHOAL_BIN").is_none() {
-        build.args(["--bin", "shoal"]);
+        dev_build::cluster_programs(root)?;
     }
-    if !build.status().context("cannot start cargo")?.success() {
-        bail!("the build failed");
-    }
+    exec(root, "soak", args)
+}
 
-    // The program replaces this process, so that it gets the signals and can clean up.
-    let mut soak = Command::new(target(root).join("debug/soak"));
-    Err(soak.args(args).current_dir(root).exec()).context("cannot start soak")
+/// Builds a program, which then replaces this process, so that it gets the signals and can clean
+/// up.
+fn exec(root: &Path, name: &str, args: &[String]) -> Result<()> {
+    let mut program = Command::new(dev_build::program(root, name)?);
+    Err(program.args(args).current_dir(root).exec()).with_context(|| format!("cannot start {name}"))
 }
 
 /// Runs a command and returns its output.
@@ -197,6 +211,13 @@ fn without_package_variables(mut command: Command) -> Command {
         }
     }
     command
+}
+
+/// Describes the workspace's own packages.
+fn metadata(root: &Path) -> Result<Metadata> {
+    let mut command = MetadataCommand::new();
+    command.manifest_path(root.join("Cargo.toml")).no_deps();
+    command.exec().context("cargo metadata failed")
 }
 
 /// The directory that cargo builds into.

@@ -11,14 +11,15 @@ use crate::output_of;
 /// Older versions need plugins even to read `/etc/passwd` or to query DNS.
 const GLIBC_MIN: (u32, u32) = (2, 34);
 
-/// Builds the named binaries, and returns the directory that holds them.
+/// Builds the binaries of the packages with these names, and returns the directory that holds them.
 pub(crate) fn build(root: &Path, architecture: Architecture, binaries: &[&str]) -> Result<PathBuf> {
     check_glibc(&output_of(Command::new("getconf").arg("GNU_LIBC_VERSION"))?)?;
     // With an explicit target, the flags don't apply to procedural macros, which can't be static.
     let triple = architecture.triple();
     let mut cargo = crate::cargo();
     cargo.args(["build", "--release", "--locked", "--target", &triple]).current_dir(root);
-    cargo.args(binaries.iter().flat_map(|name| ["--bin", name]));
+    // Selecting any other package could turn on features that are meant for tests.
+    cargo.args(binaries.iter().flat_map(|name| ["--package", name]));
     // This variable takes precedence over `RUSTFLAGS` and Cargo's configuration.
     cargo.env("CARGO_ENCODED_RUSTFLAGS", "-Ctarget-feature=+crt-static");
     if architecture.is_foreign() {

@@ -1,4 +1,4 @@
-//! Runs seeds of the simulation. `cargo run -p sim -- --seed N` replays one exactly, and exits with
+//! Runs seeds of the simulation. `cargo xtask sim --seed N` replays one exactly, and exits with
 //! 1 if an invariant is violated.
 
 use std::io::Write as _;

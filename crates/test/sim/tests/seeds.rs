@@ -8,7 +8,7 @@ use sim::{Scenario, SimPlan, run};
 fn run_seed(seeds: std::ops::Range<u64>) {
     for seed in seeds {
         let outcome = run(SimPlan::new(seed));
-        let command = format!("cargo run --bin sim -- --seed {seed}");
+        let command = format!("cargo xtask sim --seed {seed}");
         assert_eq!(outcome.violation, None, "{command}\n{}", outcome.state);
         assert!(outcome.entries >= 6, "seed {seed} did not even found its cluster");
     }

@@ -3,6 +3,7 @@
 
 mod api_reference;
 mod dependencies;
+mod features;
 mod layers;
 mod lexer;
 mod links;
@@ -16,7 +17,7 @@ use std::fmt::{self, Display, Formatter};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use cargo_metadata::{Metadata, MetadataCommand};
+use cargo_metadata::Metadata;
 
 /// A violation of a rule, with its location and the fix.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,9 +44,10 @@ impl Display for Finding {
 }
 
 pub(crate) fn run(root: &Path) -> Result<()> {
-    let metadata = metadata(root)?;
+    let metadata = crate::metadata(root)?;
     let mut findings = dependencies::check(root, &metadata)?;
     findings.extend(manifest::check(root, &metadata)?);
+    findings.extend(features::check(root)?);
     findings.extend(lints::check(root)?);
     findings.extend(links::check(root)?);
     findings.extend(test_names::check(root)?);
@@ -74,12 +76,6 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     }
     println!("tidy: {files} files, {} crates, no findings", members(&metadata));
     Ok(())
-}
-
-fn metadata(root: &Path) -> Result<Metadata> {
-    let mut command = MetadataCommand::new();
-    command.manifest_path(root.join("Cargo.toml")).no_deps();
-    command.exec().context("cargo metadata failed")
 }
 
 fn members(metadata: &Metadata) -> usize {
