@@ -1,7 +1,23 @@
 //! Tests what the remaining managers do when others are killed or lost, and how the cluster
 //! recovers.
 
-use integration::{IMAGE, LONG, joined, running, wait_until};
+use std::fs;
+use std::net::TcpListener;
+use std::path::PathBuf;
+
+use integration::{Host, IMAGE, LONG, in_namespace, joined, running, wait_until};
+
+/// The directories in which a host has set a Raft log aside, together with its key.
+fn orphaned_logs(host: &Host) -> Vec<PathBuf> {
+    let paths = fs::read_dir(host.data_dir()).unwrap().map(|entry| entry.unwrap().path());
+    let is_complete = |path: &PathBuf| {
+        path.join("raft/raft.id").exists() && path.join("certificates/data.key").exists()
+    };
+    paths
+        .filter(|path| path.to_string_lossy().contains("swarm.orphaned-"))
+        .filter(is_complete)
+        .collect()
+}
 
 #[test]
 fn a_manager_answers_the_next_command_and_never_from_an_empty_copy() {
@@ -54,6 +70,8 @@ fn the_last_manager_forces_a_new_cluster_and_gets_peers_again() {
         Ok(true)
     })
     .unwrap();
+    // Its log may have changes that the new cluster lacks.
+    wait_until("its log to be set aside", LONG, || Ok(orphaned_logs(lost).len() == 1)).unwrap();
     left.shoal(&["node", "promote", "h2"]).unwrap().ok().unwrap();
     wait_until("two managers", LONG, || {
         let lines = left.shoal(&["node", "ls", "--format", "{{.ManagerStatus}}"])?.lines()?;
@@ -61,6 +79,34 @@ fn the_last_manager_forces_a_new_cluster_and_gets_peers_again() {
         Ok(true)
     })
     .unwrap();
+}
+
+#[test]
+fn a_manager_that_failed_to_start_cannot_force_a_cluster_beside_a_leader() {
+    let lab = joined(3, 0).unwrap();
+    // The first manager joined nobody, so its settings name no other manager.
+    let broken = lab.host(1);
+    broken.stop().unwrap();
+    let port = in_namespace(&broken.netns(), || Ok(TcpListener::bind("0.0.0.0:2377")?)).unwrap();
+    broken.start().unwrap();
+    wait_until("the start to fail", LONG, || {
+        Ok(broken.run("info --format {{.Swarm.LocalNodeState}}")?.trim() == "error")
+    })
+    .unwrap();
+    drop(port);
+    wait_until("another leader", LONG, || Ok(lab.host(2).leader()? != "h1")).unwrap();
+
+    let rejected = broken.attempt("swarm init --force-new-cluster").unwrap().failure().unwrap();
+    assert!(rejected.contains("the swarm has a leader"), "{rejected}");
+
+    // After an ordinary demotion, the other managers have everything, and a worker keeps no log.
+    broken.stop().unwrap();
+    broken.start().unwrap();
+    lab.settle().unwrap();
+    lab.host(2).run("node demote h1").unwrap();
+    wait_until("the log to go", LONG, || Ok(!broken.data_dir().join("swarm/raft").exists()))
+        .unwrap();
+    assert_eq!(orphaned_logs(broken), Vec::<PathBuf>::new());
 }
 
 #[test]

@@ -65,6 +65,7 @@ mod page;
 mod plugins;
 mod power_loss;
 mod push;
+mod recorded_formats;
 mod registry;
 mod request_log;
 mod restore;

@@ -1,27 +1,17 @@
-//! Starts the daemon on a data directory that release 0.2.0 (format 4) left behind in a power cut.
-//! It has a Raft log, an image, tasks, containers, volumes and the records of each kind of plugin.
-//! It was recorded at another path, so this also covers a data directory that has been moved.
+//! Starts the daemon on data directories that releases left behind in a power cut. Each has a Raft
+//! log, an image, tasks, containers, volumes and the records of each kind of plugin. They were
+//! recorded at another path, so this also covers a data directory that has been moved.
 //!
-//! The sample never changes. To record one for a later release, set `SHOAL_BIN` to that release and
-//! `SHOAL_RECORD_DIR` to an empty directory.
+//! `recorded_formats` describes how to record a sample.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use integration::{Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, import_machine, wait_until};
+use integration::{LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, import_machine, wait_until};
 
 use super::mock::{SocketPlugin, assert_has, managed_mock, write_plugin};
+use crate::recorded_formats::{sample, tar};
 
-const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/recorded/format-4.tar.gz");
-
-fn tar(host: &Host, action: &str, archive: &Path) {
-    let data = host.data_dir();
-    std::fs::create_dir_all(&data).unwrap();
-    let paths = ["--file", archive.to_str().unwrap(), "--directory", data.to_str().unwrap(), "."];
-    let options = [action, "--gzip", "--numeric-owner", "--xattrs", "--xattrs-include=*"];
-    host.inside("tar", &[options, paths].concat()).unwrap().ok().unwrap();
-}
-
-fn record(dir: &Path) -> PathBuf {
+fn record(archive: &Path) {
     let lab = Lab::new(1).unwrap();
     let host = lab.host(1);
     host.start().unwrap();
@@ -57,17 +47,23 @@ fn record(dir: &Path) -> PathBuf {
     }
 
     host.power_off().unwrap();
-    let sample = dir.join("sample.tar.gz");
-    tar(host, "--create", &sample);
-    sample
+    tar(host, "--create", archive);
 }
 
 #[test]
 fn a_node_of_format_4_opens_whole() {
-    let recorded = std::env::var_os("SHOAL_RECORD_DIR").map(|dir| record(dir.as_ref()));
+    assert_opens_whole(&sample("format-4.tar.gz", record));
+}
+
+#[test]
+fn a_node_of_format_5_opens_whole() {
+    assert_opens_whole(&sample("format-5.tar.gz", record));
+}
+
+fn assert_opens_whole(archive: &Path) {
     let lab = Lab::new(1).unwrap();
     let host = lab.host(1);
-    tar(host, "--extract", &recorded.unwrap_or_else(|| SAMPLE.into()));
+    tar(host, "--extract", archive);
     let mock = SocketPlugin::mock(host);
 
     host.start().unwrap();
