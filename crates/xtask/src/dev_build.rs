@@ -24,7 +24,7 @@ pub(crate) fn program(root: &Path, name: &str) -> Result<PathBuf> {
 
 /// Builds the daemon, the `lab` command and the server that test containers run.
 pub(crate) fn cluster_programs(root: &Path) -> Result<()> {
-    run(command(root).args(["--workspace", "--bin", "shoal"]))?;
+    run(command(root).args(["--workspace", "--bin", "shoal", "--bin", "lab"]))?;
 
     // Its image has no C library. With an explicit target, the flag doesn't apply to procedural
     // macros, which can't be static.

@@ -1,4 +1,5 @@
-//! Removes what a test leaves behind: processes, cgroups, mounts and namespaces.
+//! Removes the processes, cgroups, mounts and namespaces of a host or a lab while the test goes on.
+//! The sweeper uses the same steps after an isolated test.
 //!
 //! They are found by the test's directory or namespace name, which appears in command lines and
 //! mount paths. Nothing else is touched.
@@ -25,18 +26,15 @@ pub(crate) fn remove_all_below(dir: &Path) {
             // It may have ended meanwhile.
             let _ = kill(Pid::from_raw(*pid), Signal::SIGKILL);
         }
-        // With cgroup v1, a frozen process can't be killed, and its shim is no longer there to thaw
-        // it.
-        for state in
-            cgroups.iter().map(|group| group.join("freezer.state")).filter(|at| at.exists())
-        {
-            let _ = fs::write(state, "THAWED");
-        }
+        thaw(&cgroups);
         Ok(pids.is_empty())
     });
     if let Err(error) = ended {
         eprintln!("cleanup: {error:#}");
     }
+
+    // A data directory may be on one of the mounts.
+    let instances = instances(dir);
     for mount in mounts_below(dir) {
         // A shared mount can be listed twice, and the first call removes both.
         if let Err(error) = umount2(&mount, MntFlags::MNT_DETACH)
@@ -45,29 +43,55 @@ pub(crate) fn remove_all_below(dir: &Path) {
             eprintln!("cleanup: cannot unmount {}: {error}", mount.display());
         }
     }
-    for cgroup in cgroups {
-        remove_cgroup(&cgroup);
-    }
-    for id in instances(dir) {
-        // The stopped trace instance of a daemon that was killed while it copied a volume.
-        let remove = "mount -t tracefs none $0 && rmdir $0/instances/shoal-writes-$1-*";
-        drop(tool("unshare", &["-m", "sh", "-c", remove, "/sys/kernel/tracing", &id]));
-        let pattern = format!("*/shoal/{id}*");
-        let find = ["/sys/fs/cgroup", "-depth", "-type", "d", "-path", &pattern];
-        // A cgroup that is still in use is left for its user to report.
-        drop(tool("find", &[&find[..], &["-exec", "rmdir", "{}", ";"]].concat()));
+
+    cgroups.iter().for_each(|cgroup| remove_cgroup(cgroup));
+    instances.iter().for_each(|id| remove_instance(id));
+}
+
+/// With cgroup v1, a frozen process can't be killed, and its shim is no longer there to thaw it.
+pub(crate) fn thaw(cgroups: &BTreeSet<PathBuf>) {
+    for state in cgroups.iter().map(|group| group.join("freezer.state")).filter(|at| at.exists()) {
+        let _ = fs::write(state, "THAWED");
     }
 }
 
-/// Ids of the daemons that kept their data below `folder`: their cgroups carry them.
-fn instances(dir: &Path) -> Vec<String> {
-    let hosts = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    hosts
-        .chain([dir.to_path_buf()])
-        .filter_map(|host| fs::read_to_string(host.join("data/instance")).ok())
-        .map(|id| id.trim().to_owned())
-        .filter(|id| id.len() >= 6 && id.bytes().all(|byte| byte.is_ascii_alphanumeric()))
-        .collect()
+/// Removes the cgroups and trace instances of a daemon whose processes have all exited.
+pub(crate) fn remove_instance(id: &str) {
+    // The stopped trace instance of a daemon that was killed while it copied a volume.
+    let remove =
+        "mount -t tracefs none $0 && find $0/instances/shoal-writes-$1-* -maxdepth 0 -delete";
+    drop(tool("unshare", &["-m", "sh", "-c", remove, "/sys/kernel/tracing", id]));
+
+    let pattern = format!("*/shoal/{id}*");
+    // A cgroup that is still in use is left for its user to report.
+    drop(tool("find", &["/sys/fs/cgroup", "-type", "d", "-path", &pattern, "-delete"]));
+}
+
+/// Returns the IDs of the daemons that keep their data below `dir`. Their cgroups carry them.
+pub(crate) fn instances(dir: &Path) -> Vec<String> {
+    let mut found = Vec::new();
+    let mut pending = vec![(dir.to_path_buf(), 0)];
+
+    while let Some((dir, depth)) = pending.pop() {
+        let id = fs::read_to_string(dir.join("instance")).unwrap_or_default().trim().to_owned();
+        if id.len() >= 6 && id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+            found.push(id);
+        } else if depth < DATA_DIR_DEPTH_MAX {
+            let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+            let dirs = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+            pending.extend(dirs.map(|entry| (entry.path(), depth + 1)));
+        }
+    }
+    found
+}
+
+/// Detaches the loop devices whose file has this text in its path. A device that is still mounted
+/// is freed when it is unmounted.
+pub(crate) fn detach_loop_devices(text: &str) {
+    let list = tool("losetup", &["-n", "-O", "NAME,BACK-FILE"]).unwrap_or_default();
+    for line in list.lines().filter(|line| line.contains(text)) {
+        drop(tool("losetup", &["-d", line.split(' ').next().unwrap_or_default()]));
+    }
 }
 
 /// Processes whose command line names `folder`, and all that descend from them.
@@ -93,7 +117,7 @@ pub(crate) fn processes_of(dir: &Path) -> Vec<i32> {
     found.into_iter().collect()
 }
 
-fn pids() -> Vec<i32> {
+pub(crate) fn pids() -> Vec<i32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_string_lossy().parse().ok()).collect()
 }
@@ -125,7 +149,7 @@ pub(crate) fn cgroups_of(pid: i32) -> Vec<PathBuf> {
 }
 
 /// Removes an empty cgroup and the empty ones above it that are Shoal's.
-fn remove_cgroup(path: &Path) {
+pub(crate) fn remove_cgroup(path: &Path) {
     let mut path = path.to_path_buf();
     while path.to_string_lossy().contains("shoal") && fs::remove_dir(&path).is_ok() {
         path.pop();
@@ -148,3 +172,6 @@ pub(crate) fn remove_namespace(name: &str) {
         eprintln!("cleanup: {error:#}");
     }
 }
+
+/// The deepest data directories are those that the manual creates, such as `LAB/1/lib/shoal/new`.
+const DATA_DIR_DEPTH_MAX: usize = 5;

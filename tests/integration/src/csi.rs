@@ -3,7 +3,6 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
@@ -98,13 +97,7 @@ impl CsiStorage {
 }
 
 impl Drop for CsiStorage {
-    /// A device that is still mounted is freed when the lab unmounts it.
     fn drop(&mut self) {
-        let list = Command::new("losetup").args(["-n", "-O", "NAME,BACK-FILE"]).output();
-        let list = list.map(|output| output.stdout).unwrap_or_default();
-        let own = format!("/{}-", self.prefix);
-        for line in String::from_utf8_lossy(&list).lines().filter(|line| line.contains(&own)) {
-            let _ = Command::new("losetup").arg("-d").args(line.split(' ').next()).status();
-        }
+        crate::cleanup::detach_loop_devices(&format!("/{}-", self.prefix));
     }
 }

@@ -45,9 +45,8 @@ impl Host {
         address: String,
         dir: PathBuf,
         port: (String, String),
-    ) -> Result<Self> {
-        fs::create_dir_all(&dir)?;
-        Ok(Self {
+    ) -> Self {
+        Self {
             name,
             namespace,
             address,
@@ -57,7 +56,7 @@ impl Host {
             prefix: Mutex::new(Vec::new()),
             options: Mutex::new(Vec::new()),
             build: Mutex::new(None),
-        })
+        }
     }
 
     #[must_use]
@@ -293,6 +292,19 @@ impl Host {
         Ok(u32::try_from(pid.as_raw())?)
     }
 
+    /// Finds the running daemon, even if another process has started it.
+    #[must_use]
+    pub fn daemon_pid(&self) -> Option<Pid> {
+        let data_dir = self.data_dir();
+        let is_daemon = |pid: &i32| {
+            let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+            let mut words = line.split(|byte| *byte == 0).skip(1);
+            words.next() == Some(b"daemon")
+                && words.any(|word| word == data_dir.as_os_str().as_bytes())
+        };
+        crate::cleanup::pids().into_iter().find(is_daemon).map(Pid::from_raw)
+    }
+
     /// The daemon's number of open files, and the bytes of its memory that are resident.
     ///
     /// # Errors
@@ -382,16 +394,8 @@ impl Host {
     }
 
     /// Returns a command that runs its arguments in the host's network namespace.
-    fn nsenter(&self) -> Command {
-        // `ip netns exec` would remount /sys and hide the cgroups.
-        let mut command = Command::new("nsenter");
-        command.arg(format!("--net=/run/netns/{}", self.namespace));
-
-        // The machine's proxy cannot be reached from the lab.
-        for name in ["HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"] {
-            command.env_remove(name).env_remove(name.to_ascii_lowercase());
-        }
-        command
+    pub(crate) fn nsenter(&self) -> Command {
+        enter_network(&self.namespace)
     }
 
     /// The last lines of the daemon's log.
@@ -436,7 +440,24 @@ impl Host {
     }
 }
 
-fn pid_of(child: &Child) -> Result<Pid> {
+/// Returns a command that runs its arguments in a named network namespace.
+pub(crate) fn enter_network(namespace: &str) -> Command {
+    // `ip netns exec` would remount /sys and hide the cgroups.
+    let mut command = nsenter_without_proxies();
+    command.arg(format!("--net=/run/netns/{namespace}"));
+    command
+}
+
+/// The machine's proxy cannot be reached from the lab.
+pub(crate) fn nsenter_without_proxies() -> Command {
+    let mut command = Command::new("nsenter");
+    for name in ["HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"] {
+        command.env_remove(name).env_remove(name.to_ascii_lowercase());
+    }
+    command
+}
+
+pub(crate) fn pid_of(child: &Child) -> Result<Pid> {
     Ok(Pid::from_raw(i32::try_from(child.id())?))
 }
 

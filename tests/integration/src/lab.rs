@@ -2,21 +2,20 @@
 //! own.
 //!
 //! Dropping it stops everything that runs on its hosts, and removes all of its files and
-//! namespaces.
+//! namespaces. If the test is killed instead, `isolation` removes them.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context, Result, bail};
 use tempfile::TempDir;
 
 use crate::cleanup;
-use crate::command::tool;
 use crate::host::Host;
+use crate::network::{HostKind, NAME_PREFIX, Network};
 
 /// A set of hosts on one network.
 pub struct Lab {
-    switch: String,
+    network: Network,
     hosts: Vec<Host>,
     /// A host on the same network that never has a daemon.
     client: Option<Host>,
@@ -29,19 +28,25 @@ impl Lab {
     /// # Errors
     /// Fails if this is not root or a tool is missing; the message names it.
     pub fn new(count: usize) -> Result<Self> {
+        Self::of_kind(HostKind::Plain, count)
+    }
+
+    /// Like [`Lab::new`], for either kind of host. Machines need [`crate::isolate`] to clean up.
+    ///
+    /// # Errors
+    /// As [`Lab::new`].
+    pub fn of_kind(kind: HostKind, count: usize) -> Result<Self> {
         if !nix::unistd::geteuid().is_root() {
             bail!("integration tests need root: they make network namespaces");
         }
-        let number = COUNTER.fetch_add(1, Ordering::Relaxed);
-        let name = format!("shoal-it-{}-{number}", std::process::id());
-        let dir = tempfile::Builder::new().prefix(&format!("{name}-")).tempdir()?;
-        let switch = format!("{name}-switch");
-        tool("ip", &["netns", "add", &switch])?;
-        let mut lab = Self { switch, hosts: Vec::new(), client: None, folder: dir };
-        tool("ip", &["-n", &lab.switch, "link", "add", "br0", "type", "bridge"])?;
-        tool("ip", &["-n", &lab.switch, "link", "set", "br0", "up"])?;
-        for index in 1..=count {
-            lab.add_host(&name, index)?;
+
+        let folder = tempfile::Builder::new().prefix(NAME_PREFIX).tempdir()?;
+        let network = Network::create(folder.path(), kind)?;
+        let mut lab = Self { network, hosts: Vec::new(), client: None, folder };
+        for number in 1..=count {
+            // The host is listed first, so that the lab also removes one that is only half made.
+            lab.hosts.push(lab.network.host(number));
+            lab.network.plug(number)?;
         }
         Ok(lab)
     }
@@ -51,10 +56,8 @@ impl Lab {
     /// # Errors
     /// Fails if a tool fails.
     pub fn add_client(&mut self) -> Result<()> {
-        let name = self.switch.trim_end_matches("-switch").to_owned();
-        self.add_host(&name, CLIENT)?;
-        self.client = self.hosts.pop();
-        Ok(())
+        self.client = Some(self.network.host(CLIENT));
+        self.network.plug(CLIENT).map(drop)
     }
 
     /// The host outside of the cluster.
@@ -66,41 +69,20 @@ impl Lab {
         self.client.as_ref().expect("add_client was called")
     }
 
-    fn add_host(&mut self, name: &str, index: usize) -> Result<()> {
-        let namespace = format!("{name}-{index}");
-        let address = format!("10.254.0.{index}");
-        let port = format!("port{index}");
-        tool("ip", &["netns", "add", &namespace])?;
-        // From here on the host is removed with the lab.
-        let dir = self.folder.path().join(index.to_string());
-        self.hosts.push(Host::new(
-            format!("h{index}"),
-            namespace.clone(),
-            address.clone(),
-            dir,
-            (self.switch.clone(), port.clone()),
-        )?);
-        let ns = namespace.as_str();
-        tool("ip", &["-n", ns, "link", "set", "lo", "up"])?;
-        let add = ["-n", &self.switch, "link", "add", &port, "type", "veth"];
-        tool("ip", &[&add[..], &["peer", "name", "eth0", "netns", ns]].concat())?;
-        tool("ip", &["-n", &self.switch, "link", "set", &port, "master", "br0", "up"])?;
-        tool("ip", &["-n", ns, "addr", "add", &format!("{address}/24"), "dev", "eth0"])?;
-        let v6 = format!("{}/64", v6_address(index));
-        tool("ip", &["-n", ns, "addr", "add", &v6, "dev", "eth0", "nodad"])?;
-        tool("ip", &["-n", ns, "link", "set", "eth0", "up"])?;
-        Ok(())
+    #[must_use]
+    pub fn network(&self) -> &Network {
+        &self.network
     }
 
     /// The name of the namespace with the bridge.
     #[must_use]
     pub fn switch(&self) -> &str {
-        &self.switch
+        self.network.switch()
     }
 
     /// The namespace of the bridge that connects the hosts.
     pub(crate) fn switch_netns(&self) -> PathBuf {
-        Path::new("/run/netns").join(&self.switch)
+        Path::new("/run/netns").join(self.switch())
     }
 
     /// Returns the host with this number, starting at one.
@@ -155,7 +137,7 @@ impl Drop for Lab {
         for host in self.hosts.iter().chain(&self.client) {
             cleanup::remove_namespace(host.namespace());
         }
-        cleanup::remove_namespace(&self.switch);
+        cleanup::remove_namespace(self.switch());
     }
 }
 
@@ -194,5 +176,3 @@ pub fn v6_address(index: usize) -> String {
 const WARNINGS: usize = 20;
 /// The number of the host outside of the cluster.
 const CLIENT: usize = 200;
-
-static COUNTER: AtomicU32 = AtomicU32::new(1);

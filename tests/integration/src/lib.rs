@@ -1,8 +1,9 @@
 //! The harness for integration tests, which run real binaries on hosts made of network namespaces.
 //!
 //! It starts daemons, injects faults, waits for conditions, and cleans up even if a test fails. It
-//! uses `shoal` only through the command line, as a user does. Every name that it creates includes
-//! the process ID, so test runs can share a machine.
+//! uses `shoal` only through the command line, as a user does. Every name that it creates has a
+//! random part, so test runs can share a machine. The `lab` command offers the same hosts to
+//! scripts.
 
 mod bad_clients;
 mod capture;
@@ -11,15 +12,19 @@ mod command;
 mod containers;
 mod csi;
 mod database_load;
+mod dockerd;
 mod fake_systemd;
 mod faults;
 mod fixture;
 mod history;
 mod host;
 mod image;
+mod isolation;
 mod lab;
 mod leftovers;
 mod load;
+mod machine;
+mod network;
 mod postgres;
 mod registry;
 mod s3;
@@ -27,6 +32,7 @@ mod secret_provider;
 mod settle;
 mod sites;
 pub mod steps;
+mod sweeper;
 mod traffic;
 mod wait;
 mod webhook;
@@ -42,9 +48,11 @@ pub use fixture::{IMAGE, Task, booted, joined, load_image, running};
 pub use history::{Action, Anomaly, INITIAL_VALUE, Operation, WriteOutcome, check_linearizable};
 pub use host::{Host, Usage};
 pub use image::{Layer, create_layout};
+pub use isolation::{isolate, spawn_like_a_shell, supervise};
 pub use lab::{Lab, program, v6_address};
 pub use leftovers::{Leftovers, cgroups};
 pub use load::{DatagramStream, DeliveryStats};
+pub use network::{HostKind, Network};
 pub use postgres::{MACHINE_IMAGE, MACHINE_MOUNT, import_machine, servers_dir};
 pub use registry::Registry;
 pub use s3::{S3_ENDPOINT, S3_KEY, serve_s3};

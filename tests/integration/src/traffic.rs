@@ -12,7 +12,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
-use nix::sched::{CloneFlags, setns};
 
 use crate::command::{CommandOutput, run};
 use crate::fixture::Task;
@@ -38,7 +37,7 @@ pub fn in_namespace<T: Send + 'static>(
 ) -> Result<T> {
     let file = File::open(path).with_context(|| path.display().to_string())?;
     let thread = std::thread::spawn(move || {
-        setns(&file, CloneFlags::CLONE_NEWNET)?;
+        testkit::netns::move_thread(&file)?;
         work()
     });
     thread.join().map_err(|_| anyhow!("the thread in {} panicked", path.display()))?

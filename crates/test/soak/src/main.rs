@@ -30,6 +30,7 @@ use crate::world::World;
 
 #[derive(Parser)]
 #[command(name = "cargo xtask soak", about = "Run an application through random cluster events")]
+#[command(after_help = include_str!("help.txt"))]
 struct Args {
     /// Chooses the cluster's shape, the application's options and the events
     #[arg(long, default_value_t = 1)]
@@ -74,6 +75,8 @@ fn main() -> ExitCode {
 }
 
 fn soak(args: &Args) -> Result<usize> {
+    integration::isolate(&std::env::temp_dir())?;
+
     let mut random = IdGenerator::new(args.seed.into());
     let plan = Plan::new(args.shape.unwrap_or(Shape::of_seed(args.seed)), &mut random);
     println!("seed {}: {plan:?}", args.seed);

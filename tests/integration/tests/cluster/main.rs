@@ -38,6 +38,7 @@ mod host_changes;
 mod hostile;
 mod image_eviction;
 mod jobs;
+mod lab_command;
 mod leader;
 mod leader_hangs;
 mod legacy_grpc;

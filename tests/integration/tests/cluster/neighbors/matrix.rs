@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::process::{Child, Command};
 
 use integration::{IMAGE, LONG, Lab, v6_address, wait_for, wait_until};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -137,22 +136,14 @@ fn line((case, ways): (&String, &BTreeSet<String>)) -> String {
     ways.iter().fold(format!("{case} =>"), |line, way| format!("{line} {way}")) + "\n"
 }
 
-/// The script that runs dockerd. It cleans up when its input is closed.
-struct Dockerd(Child);
-
-impl Drop for Dockerd {
-    fn drop(&mut self) {
-        drop(self.0.wait());
-    }
-}
-
+/// Runs if `DOCKERD` names a dockerd. containerd, runc, docker-proxy and iptables must be in the
+/// `PATH`.
 fn record_docker() {
     let lab = neighborhood();
     let host = lab.host(1);
-    let mut command = Command::new("nsenter");
-    command.arg(format!("--net={}", host.netns().display())).arg(format!("{DIR}/dockerd"));
-    let _dockerd =
-        Dockerd(command.arg(host.socket()).stdin(std::process::Stdio::piped()).spawn().unwrap());
+    // Docker filters IPv6 by default only since version 27.
+    let mut dockerd =
+        host.dockerd().unwrap().args(["--experimental", "--ip6tables"]).spawn().unwrap();
     wait_until("dockerd", LONG, || Ok(host.docker(lab.folder(), &["version"])?.code == 0)).unwrap();
 
     let matrix = Matrix::deploy(&lab);
@@ -165,6 +156,9 @@ fn record_docker() {
         format!("# Recorded with dockerd {version}{lines}"),
     )
     .unwrap();
+
+    dockerd.kill().unwrap();
+    dockerd.wait().unwrap();
 }
 
 #[test]
