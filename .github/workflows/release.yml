@@ -46,7 +46,7 @@ jobs:
         run: |
           sudo target/package/install.sh target/package/*.tar.gz
           sudo apt-get install --yes --no-install-recommends busybox-static
-          python3 tests/compat/clients/image.py save "$RUNNER_TEMP/busybox.tar" busybox:latest
+          python3 tests/support/harness/busybox.py save "$RUNNER_TEMP/busybox.tar" busybox:latest
           sudo shoal image load --input "$RUNNER_TEMP/busybox.tar"
           sudo shoal swarm init --advertise-addr "$(hostname -I | cut -d ' ' -f 1)"
           sudo timeout 120 shoal service create --name smoke busybox sleep 600

@@ -1,7 +1,7 @@
 """Makes the images that the tests of clients run: a static busybox under the names that they use.
 
-  image.py save FILE NAME:TAG...      one image with these names, as `docker save` writes it
-  image.py push URL                   the stand-ins for the public images that the tests pull
+  busybox.py save FILE NAME:TAG...      one image with these names, as `docker save` writes it
+  busybox.py push URL                   the stand-ins for the public images that the tests pull
 """
 
 import gzip

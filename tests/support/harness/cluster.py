@@ -4,19 +4,20 @@ import os
 import shlex
 import signal
 from contextlib import suppress
+from pathlib import Path
 
-import sandbox
+from harness import lab
 
 
 class Cluster:
-    def __init__(self, box: sandbox.Sandbox, database: str) -> None:
-        self.box = box
+    def __init__(self, machines: lab.Machines, database: str) -> None:
+        self.machines = machines
         self.service = f"{database}_{database}"
         self.failed: str | None = None
 
     @property
-    def shell(self) -> sandbox.Shell:
-        return self.box.shell(next(node for node in sandbox.NODES if node != self.failed))
+    def shell(self) -> lab.Shell:
+        return self.machines.shell(next(node for node in lab.NODES if node != self.failed))
 
     def client(self, script: str) -> tuple[int, list[str]]:
         """Runs a script on the database's network, in the writer of a node that is up."""
@@ -33,19 +34,20 @@ class Cluster:
     def fail(self, node: str) -> None:
         """The link goes down first, so that no process can tell its peers that it's stopping."""
         self.failed = node
-        shell = self.box.shell(node)
-        sandbox.ip(f"link set {node} down")
+        shell = self.machines.shell(node)
+        lab.command("cut", node)
         shell.check("kill -9 $(cat /run/shoal.pid) && rm /run/shoal.pid")
 
         instance = shell.check("cat /var/lib/shoal/instance")
-        groups = [group for group in sandbox.cgroups(self.box.directory) if instance in group.parts]
-        pids = {int(pid) for group in groups for pid in (group / "cgroup.procs").open()}
+        patterns = [f"{root}shoal/{instance}/**/cgroup.procs" for root in ("", "*/")]
+        files = [file for pattern in patterns for file in Path("/sys/fs/cgroup").glob(pattern)]
+        pids = {int(pid) for file in files for pid in file.read_text().split()}
         assert pids, f"found no containers on {node}"
         for pid in pids:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
 
     def recover(self) -> None:
-        sandbox.ip(f"link set {self.failed} up")
-        self.box.shell(self.failed).check("systemctl start shoal")
+        lab.command("reconnect", self.failed)
+        self.machines.shell(self.failed).check("systemctl start shoal")
         self.failed = None

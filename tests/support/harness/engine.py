@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-import lab
+from harness import paths
 
 Json = Any
 # The newest version that Debian 12's dockerd speaks.
@@ -94,14 +94,14 @@ class Engine:
         return [line for _, line in output_lines(stream)]
 
     def docker(self, *arguments: str) -> str:
-        return self.run(lab.DOCKER, list(arguments), {})
+        return self.run(paths.DOCKER, list(arguments), {})
 
     def deploy(self, name: str, file: Path, variables: dict[str, str]) -> None:
         arguments = ["stack", "deploy", "--detach", "-c", str(file), name]
         if self.deploys_with_shoal:
-            self.run(lab.SHOAL, [*arguments, "--swarm-rules"], variables)
+            self.run(paths.SHOAL, [*arguments, "--swarm-rules"], variables)
         else:
-            self.run(lab.DOCKER, arguments, variables)
+            self.run(paths.DOCKER, arguments, variables)
 
     def run(self, client: Path, arguments: list[str], variables: dict[str, str]) -> str:
         done = subprocess.run(
