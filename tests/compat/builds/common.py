@@ -5,14 +5,16 @@ import os
 import re
 import runpy
 import subprocess
-import tempfile
-import time
 import types
 from pathlib import Path
 from typing import Iterator
 
+from harness import lab
+
 HERE = Path(__file__).parent.resolve()
 WORK = Path(os.environ["WORK"])
+# The daemon's data and its log.
+HOST_DIR = Path(os.environ["LAB_DIR"], "1")
 SHOAL = [os.environ["SHOAL_BIN"], "-H", os.environ["DOCKER_HOST"]]
 DOCKER = [os.environ["CLIENTS"] + "/conda/bin/docker"]
 # It has no buildx, and speaks to BuildKit through POST /build.
@@ -44,15 +46,8 @@ def write(folder: Path, files: dict[str, str]) -> None:
 
 @contextlib.contextmanager
 def dockerd() -> Iterator[str]:
-    """Runs a dockerd that has busybox, and yields its address. DOCKERD names another script than `dockerd`."""
-    with tempfile.TemporaryDirectory() as top, open(WORK / "dockerd.log", "w") as log:
-        daemon = subprocess.Popen([os.environ.get("DOCKERD", HERE / "dockerd"), f"{top}/sock"], stderr=log)
-        address, deadline = f"unix://{top}/sock", time.monotonic() + 60
-        try:
-            while call([*OLD_DOCKER, "-H", address, "load", "-i", WORK / "busybox.tar"])[0]:
-                assert daemon.poll() is None and time.monotonic() < deadline, f"no dockerd: see {log.name}"
-                time.sleep(0.1)
-            yield address
-        finally:
-            daemon.kill()
-            daemon.wait()
+    """Runs a dockerd that has busybox, and yields its address."""
+    options = ["--bridge", "none", "--iptables=false", "--ip-forward=false"]
+    with lab.dockerd(WORK / "dockerd.log", *options) as (address, _):
+        must([*OLD_DOCKER, "-H", address, "load", "-i", WORK / "busybox.tar"])
+        yield address

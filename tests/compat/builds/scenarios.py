@@ -11,17 +11,17 @@ import subprocess
 import tarfile
 import tempfile
 import threading
-import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Callable
 
-from common import DOCKER, OLD_DOCKER, SHOAL, WORK, call, must, write
+from common import DOCKER, HOST_DIR, OLD_DOCKER, SHOAL, WORK, call, must, write
+from harness.wait import wait_until
 
 RANDOM = "cat /proc/sys/kernel/random/uuid"
-# The host's address in tests/support/host.sh.
-HOST = "10.254.9.2"
+# The host's address in the lab.
+HOST = "10.254.0.1"
 
 
 class Files(http.server.SimpleHTTPRequestHandler):
@@ -91,10 +91,7 @@ class Scenario(unittest.TestCase):
         return f"http://{HOST}:{server.server_port}"
 
     def until(self, holds: Callable[[], object]) -> None:
-        deadline = time.monotonic() + 60
-        while not holds():
-            self.assertLess(time.monotonic(), deadline)
-            time.sleep(0.02)
+        wait_until(self.id(), holds, timeout_s=60, poll_s=0.02)
 
 
 class Cache(Scenario):
@@ -148,7 +145,7 @@ class Cache(Scenario):
         self.assertEqual(self.build("--build-arg A=2") + self.build("--build-arg A=3"), ["1", "2", "3"])
         self.docker("builder prune -af", OLD_DOCKER)
         self.assertRegex(self.docker("system df"), r"Build Cache +0 +0 +0B")
-        self.assertEqual(list((WORK / "data/build/folders").iterdir()), [])
+        self.assertEqual(list((HOST_DIR / "data/build/folders").iterdir()), [])
         self.assertEqual(self.out(), ["3"])
 
     def test_an_image_in_a_registry_is_a_base_and_a_cache(self) -> None:
@@ -200,7 +197,7 @@ class Steps(Scenario):
                    "cat /run/secrets/k && echo $K >&2 && echo ${#K} >out", key="s3cr3t-value")
         self.assertEqual(self.build("--secret id=k,src=key", DOCKER), ["12"])
         self.assertEqual((self.log.count("****"), self.log.count("s3cr3t")), (2, 0), self.log)
-        self.until(lambda: call(["grep", "-rqs", "s3cr3t", WORK / "data", WORK / "daemon.log"])[0] == 1)
+        self.until(lambda: call(["grep", "-rqs", "s3cr3t", HOST_DIR / "data", HOST_DIR / "log"])[0] == 1)
 
     def test_mount_points_are_neither_created_nor_removed_on_the_host(self) -> None:
         write(self.dir, {"outside/stub": ""})
@@ -261,7 +258,7 @@ class Steps(Scenario):
             process.kill()
             self.until(lambda: "sleep 987654" not in must(["busybox", "ps"]))
             self.until(lambda: "build-" not in self.shoal("network inspect bridge"))
-            self.until(lambda: not list((WORK / "data/containers").glob("build-*")))
+            self.until(lambda: not list((HOST_DIR / "data/containers").glob("build-*")))
 
 
 class Sources(Scenario):
@@ -346,7 +343,7 @@ class Sources(Scenario):
         self.write(f"FROM busybox\nADD {url}/absent.git /")
         code, log = call([*SHOAL, "build", "."], self.dir)
         self.assertNotEqual(code, 0)
-        self.assertNotIn("pass@", shown + log + self.docker("buildx du --verbose") + (WORK / "daemon.log").read_text())
+        self.assertNotIn("pass@", shown + log + self.docker("buildx du --verbose") + (HOST_DIR / "log").read_text())
 
     def test_submodules_are_shallow_where_the_server_allows_it(self) -> None:
         self.commit("lib")

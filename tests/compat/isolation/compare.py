@@ -2,17 +2,16 @@
 
 import os
 import re
-import subprocess
 import sys
-import tempfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 import images
 from cases import CASES, Case
-from engine import Engine, Refused, wait_until
+from engine import Engine
+from harness import lab
 
 HERE = Path(__file__).parent
 # Fewer facts than this mean that the probe itself is broken.
@@ -31,21 +30,9 @@ def allowed_differences(docker_major: int) -> list[re.Pattern[str]]:
 
 @contextmanager
 def start_dockerd(work: Path) -> Iterator[Engine]:
-    with tempfile.TemporaryDirectory() as top, open(work / "dockerd.log", "w") as log:
-        socket = Path(top, "sock")
-        daemon = subprocess.Popen([HERE.parent / "builds/dockerd", socket, "--bridge="], stderr=log)
-        docker = Engine("docker", f"unix://{socket}", work, daemon.pid)
-        try:
-            wait_until(f"dockerd, see {log.name}", socket.exists)
-            loopback = ["ip", "link", "set", "lo", "up"]
-            subprocess.run(["nsenter", "-t", str(daemon.pid), "-n", *loopback], check=True)
-            yield docker
-        finally:
-            # Killing the daemon alone would leave its containers' cgroups behind.
-            with suppress(Refused):
-                docker.docker("rm", "-f", *docker.docker("ps", "-q").split())
-            daemon.kill()
-            daemon.wait()
+    options = ["--iptables=false", "--ip-forward=false"]
+    with lab.dockerd(work / "dockerd.log", *options) as (address, pid):
+        yield Engine("docker", address, work, pid)
 
 
 def differences(case: Case, docker: Engine, shoal: Engine) -> list[str]:

@@ -3,14 +3,13 @@
 import os
 import shlex
 import subprocess
-import time
-from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
 import facts
 import images
 from cases import Case
+from harness.wait import wait_until
 
 DOCKER = Path("target/clients/docker").resolve()
 TIMEOUT_S = 120
@@ -20,14 +19,6 @@ MAIN = ["sh", "-c", "/probe /out/main; exec sleep 600"]
 
 class Refused(Exception):
     """The engine didn't do what it was asked to."""
-
-
-def wait_until(what: str, holds: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + TIMEOUT_S
-    while not holds():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"timed out waiting for {what}")
-        time.sleep(0.1)
 
 
 @dataclass

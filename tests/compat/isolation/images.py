@@ -5,8 +5,8 @@ import json
 import tarfile
 from pathlib import Path
 
-import image as busybox
 from cases import Case, Image
+from harness import busybox
 
 
 def name_of(case: Case) -> str:
