@@ -3,7 +3,8 @@
 import json
 import re
 
-from hosts import IMAGE, Hosts, wait_until
+from harness.wait import wait_until
+from hosts import IMAGE, Hosts
 
 IMPORT = "shoal swarm import --force"
 CLIENTS = ["shoal", "docker -H unix:///run/shoal/shoal.sock"]
@@ -96,7 +97,7 @@ def nothing_starts_during_a_slow_stop(hosts: Hosts) -> None:
     log = hosts.witness / "slow.log"
     log.write_text("")
     stack.shell.check(f"{IMPORT} --apply slow --wait-timeout 10s >{log} 2>&1 &")
-    wait_until("the services are stopping", lambda: "Stopping" in log.read_text())
+    wait_until("the services are stopping", lambda: "Stopping" in log.read_text(), poll_s=0.05)
 
     for client in CLIENTS:
         stack.fails(f"{client} {stack.deploy}", "is being moved")
@@ -134,7 +135,7 @@ def a_replaced_volume_stops_the_import(hosts: Hosts) -> None:
     log = hosts.witness / "lost.log"
     log.write_text("")
     stack.shell.check(f"{IMPORT} --apply lost >{log} 2>&1 &")
-    wait_until("the services are stopping", lambda: "Stopping" in log.read_text())
+    wait_until("the services are stopping", lambda: "Stopping" in log.read_text(), poll_s=0.05)
     stack.shell.check("kill -KILL $!")
 
     for program, action in [("docker", "apply"), ("shoal", "finish")]:

@@ -1,41 +1,29 @@
 """Hosts that are in both a Swarm and a Shoal cluster, with the shop deployed on the Swarm."""
 
 import json
-import time
-from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
-from sandbox import NODES, ROOT, Sandbox
+from harness.lab import NODES, Machines
+from harness.paths import ROOT
 
 SHOP = Path(__file__).resolve().parent / "shop"
 IMAGE = "localhost:1/shop"
 PASSWORD = "pa$word-of-the-shop"
-WAIT_SECONDS = 120
-T = TypeVar("T")
-
-
-def wait_until(what: str, condition: Callable[[], T | None]) -> T:
-    deadline = time.monotonic() + WAIT_SECONDS
-    while not (result := condition()):
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(0.05)
-    return result
 
 
 class Hosts:
-    def __init__(self, sandbox: Sandbox, count: int) -> None:
+    def __init__(self, machines: Machines, count: int) -> None:
         names = list(NODES)[:count]
-        sandbox.add_hosts(names)
-        self.sandbox = sandbox
-        self.manager = sandbox.shell(names[0])
+        machines.add_hosts(count)
+        self.machines = machines
+        self.manager = machines.shell(names[0])
         self.database_node = names[-1]
-        self.database_host = sandbox.shell(names[-1])
-        self.witness = sandbox.directory / "share/witness"
+        self.database_host = machines.shell(names[-1])
+        self.witness = machines.shared / "witness"
 
     def start_clusters(self) -> None:
-        self.sandbox.start_swarm()
-        shells = list(self.sandbox.shells.values())
+        self.machines.start_swarm()
+        shells = list(self.machines.shells.values())
         for shell in shells:
             shell.check("systemctl start shoal")
 
@@ -67,4 +55,4 @@ class Hosts:
     def containers(self, program: str) -> int:
         """Counts the shop's running containers in `docker` or `shoal`."""
         command = f"{program} ps -q --filter name=shop_"
-        return sum(len(shell.check(command).split()) for shell in self.sandbox.shells.values())
+        return sum(len(shell.check(command).split()) for shell in self.machines.shells.values())

@@ -7,8 +7,8 @@ import threading
 import time
 from contextlib import closing
 
-from hosts import wait_until
-from sandbox import NODES
+from harness.lab import NODES
+from harness.wait import wait_until
 
 
 def send(method: str, path: str) -> list[int] | None:

@@ -1,16 +1,17 @@
-"""The moves that the test makes: scenarios.py DIRECTORY. `run` starts it inside a sandbox."""
+"""The moves that the test makes: scenarios.py [SCENARIO...]. `run` starts it inside a lab."""
 
 import json
 import os
 import re
+import shutil
 import sys
 from datetime import datetime
-from pathlib import Path
 
 from guards import GUARDS
-from hosts import IMAGE, PASSWORD, SHOP, Hosts, wait_until
+from harness.lab import Machines
+from harness.wait import wait_until
+from hosts import IMAGE, PASSWORD, SHOP, Hosts
 from load import Load
-from sandbox import Sandbox
 
 IMPORT = "shoal swarm import --force"
 EXTRA_DOWNTIME_SECONDS_MAX = 3
@@ -32,7 +33,7 @@ class Shop:
         self.load = Load()
         self.load.check()
         self.specs = hosts.swarm_specs()
-        self.tasks = len(hosts.sandbox.shells) + 1
+        self.tasks = len(hosts.machines.shells) + 1
 
     def move(self, action: str, options: str = "") -> str:
         output = self.shell.check(f"{IMPORT} --{action} shop {options}")
@@ -65,7 +66,8 @@ class Shop:
         log = self.hosts.witness / "command.log"
         log.write_text("")
         self.shell.check(f"{IMPORT} --{action} shop >{log} 2>&1 &")
-        wait_until(f"--{action} prints `{step}`", lambda: f"\n{step}" in f"\n{log.read_text()}")
+        what = f"--{action} prints `{step}`"
+        wait_until(what, lambda: f"\n{step}" in f"\n{log.read_text()}", poll_s=0.05)
         # The last step may be over already.
         self.shell.run(f"kill -{signal} $!")
 
@@ -97,8 +99,8 @@ def moves_there_and_back(shop: Shop) -> None:
     shop.shell.check(f"{secret} | cmp - <(echo '{PASSWORD}')")
     shop.move("back")
 
-    for shell in shop.hosts.sandbox.shells.values():
-        assert PASSWORD not in (shell.home / "daemon.log").read_text()
+    for shell in shop.hosts.machines.shells.values():
+        assert PASSWORD not in (shell.home / "log").read_text()
 
 
 def downtime_is_one_restart(shop: Shop) -> None:
@@ -258,16 +260,16 @@ SCENARIOS = [
 
 
 def main() -> None:
-    names = sys.argv[2:]
+    names = sys.argv[1:]
     is_long = bool(names or os.environ.get("SHOAL_LONG_TESTS"))
     by_name = {scenario.__name__: scenario for scenario in SCENARIOS}
     guards = {guard.__name__: guard for guard in GUARDS}
     names = names or ([*by_name, *guards] if is_long else [SCENARIOS[0].__name__])
     selected = [by_name[name] for name in names if name not in guards]
 
-    sandbox = Sandbox(Path(sys.argv[1]))
+    machines = Machines()
     try:
-        hosts = Hosts(sandbox, 2 if is_long else 1)
+        hosts = Hosts(machines, 2 if is_long else 1)
         hosts.start_clusters()
         hosts.deploy_shop(keeps_templates=is_long)
         shop = Shop(hosts)
@@ -280,7 +282,8 @@ def main() -> None:
                 guards[name](hosts)
                 print(f"ok {name}")
     finally:
-        sandbox.stop()
+        for log in machines.shared.glob("witness/*.log"):
+            shutil.copy(log, machines.directory / f"witness-{log.name}")
 
 
 if __name__ == "__main__":

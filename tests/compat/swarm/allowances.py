@@ -3,9 +3,10 @@
 import re
 from collections.abc import Iterator
 
-import lab
+import hosts
+from harness import paths
 
-MANUAL = lab.ROOT / "docs/reference/swarm-compatibility.md"
+MANUAL = paths.ROOT / "docs/reference/swarm-compatibility.md"
 SECTION = "## What tasks and tools see\n"
 
 
@@ -15,7 +16,7 @@ class Allowances:
         self.used: set[re.Pattern[str]] = set()
 
         title = ""
-        for line in (lab.HERE / "differences.txt").read_text().splitlines():
+        for line in (hosts.HERE / "differences.txt").read_text().splitlines():
             if line.startswith("== "):
                 title = line[3:]
             elif line and not line.startswith("#"):

@@ -12,19 +12,25 @@ from pathlib import Path
 import facts
 import field_coverage
 import hosts
-import lab
 from allowances import Allowances
+from harness import debian, launch, paths
+from harness.launch import SKIPPED
 from scenarios import NEED_IPVS, SCENARIOS
 
-RECORDED = lab.HERE / "recorded"
-LIVE = lab.LOGS / "swarm"
+HERE = Path(__file__).resolve().parent
+LOGS = paths.LOGS / "swarm"
+RECORDED = HERE / "recorded"
+LIVE = LOGS / "swarm"
 CLIENTS = ["docker-cli", "shoal-cli"]
-# The exit status that `./test` reports as a skipped stage.
-SKIPPED = 77
 
 
 def parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="tests/compat/swarm/run", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="tests/compat/swarm/run",
+        description=__doc__,
+        epilog=(HERE / "help.txt").read_text(),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument("scenarios", nargs="*", help=f"default: {' '.join(SCENARIOS)}")
     parser.add_argument("--client", choices=CLIENTS, help="deploy on Shoal with this client only")
     mode = parser.add_mutually_exclusive_group()
@@ -38,23 +44,25 @@ def parse_arguments() -> argparse.Namespace:
     return arguments
 
 
-def observe(side: str, output: Path, names: list[str]) -> bool:
+def observe(programs: Path, side: str, output: Path, names: list[str]) -> bool:
     output.mkdir(parents=True, exist_ok=True)
     for name in names:
         for old in output.glob(f"{name}.*"):
             old.unlink()
-    return not names or lab.run_isolated(side, lab.HERE / "observe.py", side, str(output), *names)
+
+    command = [HERE / "observe.py", side, output, *names]
+    return not names or launch.run_clean(command, programs, LOGS / f"{side}-logs")
 
 
-def observe_swarm(names: list[str]) -> bool:
+def observe_swarm(programs: Path, names: list[str]) -> bool:
     native = [name for name in names if name not in NEED_IPVS]
     emulated = [name for name in names if name in NEED_IPVS]
-    subprocess.run([lab.ROOT / "tests/compat/builds/dockerd", "fetch"], check=True)
-    hosts.fetch_iptables()
+    debian.unpack_dockerd()
     if emulated:
-        subprocess.run([lab.HERE / "guest", "fetch"], check=True)
+        hosts.fetch_iptables()
+        subprocess.run([HERE / "guest", "fetch"], check=True)
 
-    return observe("dockerd", LIVE, native) and observe("guest", LIVE, emulated)
+    return observe(programs, "dockerd", LIVE, native) and observe(programs, "guest", LIVE, emulated)
 
 
 def differences(
@@ -83,15 +91,11 @@ def differences(
         yield f"{first} (and {len(others)} more)" if others else first
 
 
-def main() -> int:
-    arguments = parse_arguments()
+def compare(arguments: argparse.Namespace, programs: Path) -> int:
     names = arguments.scenarios or list(SCENARIOS)
-    sides = [lab.LOGS / client for client in CLIENTS if arguments.client in (None, client)]
-    if not lab.DOCKER.exists():
-        print("swarm: skipped: needs a current docker CLI; install micromamba and run `./test`")
-        return SKIPPED
+    sides = [LOGS / client for client in CLIENTS if arguments.client in (None, client)]
 
-    if (arguments.live or arguments.record) and not observe_swarm(names):
+    if (arguments.live or arguments.record) and not observe_swarm(programs, names):
         return 1
     if arguments.record:
         for name in names:
@@ -102,8 +106,9 @@ def main() -> int:
     problems = [*field_coverage.problems(), *allowed.disagreements()]
     if not arguments.again:
         with ThreadPoolExecutor() as pool:
-            if not all(list(pool.map(lambda side: observe(side.name, side, names), sides))):
-                problems.append(f"a run on Shoal failed; the logs are in {lab.LOGS}")
+            results = pool.map(lambda side: observe(programs, side.name, side, names), sides)
+            if not all(list(results)):
+                problems.append(f"a run on Shoal failed; the logs are in {LOGS}")
 
     problems += differences(LIVE if arguments.live else RECORDED, sides, names, allowed.allow)
     if arguments.live:
@@ -114,6 +119,16 @@ def main() -> int:
 
     print(*problems, f"swarm: {len(names)} scenarios, {len(problems)} problems", sep="\n")
     return int(bool(problems))
+
+
+def main() -> int:
+    arguments = parse_arguments()
+    if not paths.DOCKER.exists():
+        print("swarm: skipped: needs a current docker CLI; run tests/compat/clients/docker")
+        return SKIPPED
+
+    with launch.programs(shoal=paths.SHOAL) as programs:
+        return compare(arguments, programs)
 
 
 if __name__ == "__main__":

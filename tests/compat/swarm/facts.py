@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from engine import Json
+from harness.engine import Json
 
 Pairs = Iterable[tuple[str, str]]
 # The key is the subject and the name of the fact.

@@ -4,9 +4,9 @@ import json
 import re
 from collections.abc import Iterator
 
-import lab
-import yaml
-from engine import Json
+import hosts
+from harness import paths
+from harness.engine import Json
 from scenarios import SCENARIOS
 
 # Fewer fields than this mean that the schema was misread.
@@ -15,7 +15,7 @@ FieldPath = tuple[str, ...]
 
 
 def newest_schema() -> Json:
-    program = lab.DOCKER.read_bytes()
+    program = paths.DOCKER.read_bytes()
     starts = re.finditer(rb'\{\s*"\$schema": "[^"]*",\s*"id": "config_schema_v3\.(\d+)', program)
     start = max(starts, key=lambda it: int(it[1])).start()
     return json.JSONDecoder().raw_decode(program[start:].decode("latin-1"))[0]
@@ -53,7 +53,10 @@ def problems() -> Iterator[str]:
         yield f"found only {len(fields)} fields in the schema"
 
     patterns = [pattern for name in SCENARIOS for pattern in (f"{name}.yml", f"{name}/*.yml")]
-    files = [file for pattern in patterns for file in (lab.HERE / "stacks").glob(pattern)]
+    # `--help` must work before PyYAML is installed.
+    import yaml
+
+    files = [file for pattern in patterns for file in (hosts.HERE / "stacks").glob(pattern)]
     stacks = [yaml.safe_load(file.read_text()) for file in files]
     for path in sorted(fields):
         if not any(uses(stack, path) for stack in stacks):

@@ -7,9 +7,9 @@ import re
 from collections import Counter
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 
-from engine import Json
+from harness.engine import Json
 
-# The addresses that the sandbox and the stack files choose.
+# The addresses that the lab and the stack files choose.
 FIXED = ("0.0.0.0", "127.", "10.0.0.", "192.0.2.", "10.30.0.0")
 VARYING = {
     r"\d{4}-\d\d-\d\dT[\d:.]+(Z|[+-]\d\d:\d\d)": "<time>",

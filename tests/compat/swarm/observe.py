@@ -1,6 +1,6 @@
-"""Runs scenarios on one engine, inside a sandbox, and writes their facts to a directory.
+"""Runs scenarios on one engine, inside a lab, and writes their facts to a directory.
 
-observe.py SANDBOX {dockerd|guest|docker-cli|shoal-cli} OUTPUT SCENARIO...
+observe.py {dockerd|guest|docker-cli|shoal-cli} OUTPUT SCENARIO...
 """
 
 import sys
@@ -9,8 +9,8 @@ from pathlib import Path
 
 import facts
 import hosts
-import sandbox
-from engine import Engine, Refused
+from harness import lab
+from harness.engine import Engine, Refused
 from scenarios import SCENARIOS
 from stack import Stack
 from tool_views import progress
@@ -18,8 +18,8 @@ from tool_views import progress
 STARTERS = {
     "dockerd": hosts.start_dockerd,
     "guest": hosts.start_guest,
-    "docker-cli": lambda box: hosts.start_shoal(box, deploys_with_shoal=False),
-    "shoal-cli": lambda box: hosts.start_shoal(box, deploys_with_shoal=True),
+    "docker-cli": lambda machines: hosts.start_shoal(machines, deploys_with_shoal=False),
+    "shoal-cli": lambda machines: hosts.start_shoal(machines, deploys_with_shoal=True),
 }
 
 
@@ -39,15 +39,12 @@ def run_scenario(engine: Engine, name: str, output: Path) -> bool:
     return True
 
 
-def main(directory: str, side: str, output: str, *names: str) -> int:
-    box = sandbox.Sandbox(Path(directory))
-    try:
-        engine = STARTERS[side](box)
-        hosts.prepare(box, engine)
-        with ThreadPoolExecutor(len(names)) as pool:
-            results = list(pool.map(lambda name: run_scenario(engine, name, Path(output)), names))
-    finally:
-        box.stop()
+def main(side: str, output: str, *names: str) -> int:
+    machines = lab.Machines()
+    engine = STARTERS[side](machines)
+    hosts.prepare(machines, engine)
+    with ThreadPoolExecutor(len(names)) as pool:
+        results = list(pool.map(lambda name: run_scenario(engine, name, Path(output)), names))
     return int(not all(results))
 
 

@@ -1,7 +1,7 @@
 """The steps that each stack goes through. A scenario has the name of its file in stacks/."""
 
-import lab
-from engine import Refused
+import hosts
+from harness.engine import Refused
 from names import container_of
 from stack import Stack
 from task_views import dns, inside, traffic
@@ -91,7 +91,7 @@ def endings(stack: Stack) -> None:
 
 def unusual(stack: Stack) -> None:
     """Deploys the files that an engine may reject. None of them starts a task."""
-    for file in sorted(lab.HERE.glob("stacks/unusual/*.yml")):
+    for file in sorted(hosts.HERE.glob("stacks/unusual/*.yml")):
         try:
             stack.engine.deploy(file.stem, file, {})
             outcome = "accepted"

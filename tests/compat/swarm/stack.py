@@ -4,8 +4,9 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 import facts
-import lab
-from engine import Engine, Json, Refused
+import hosts
+from harness.engine import Engine, Json, Refused
+from harness.wait import wait_until
 from names import Names, container_of
 
 # The kind and name of a subject, and its facts.
@@ -27,7 +28,7 @@ class Stack:
         return self.engine.find(path, f"com.docker.stack.namespace={self.name}")
 
     def deploy(self, **variables: str) -> None:
-        self.engine.deploy(self.name, lab.HERE / f"stacks/{self.name}.yml", variables)
+        self.engine.deploy(self.name, hosts.HERE / f"stacks/{self.name}.yml", variables)
 
     def remove(self) -> None:
         self.engine.docker("stack", "rm", self.name)
@@ -53,7 +54,7 @@ class Stack:
             self.refresh()
             return holds()
 
-        lab.wait_until(f"{self.name}: {what}", refreshed, self.engine.timeout_s, self.engine.poll_s)
+        wait_until(f"{self.name}: {what}", refreshed, self.engine.timeout_s, self.engine.poll_s)
 
     def wait_for_tasks(self, running: int, ended: int = 0, pending: int = 0) -> None:
         groups = [["running"], ["complete", "shutdown", "failed", "rejected"], ["pending"]]

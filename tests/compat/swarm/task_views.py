@@ -3,7 +3,6 @@
 import subprocess
 
 import hosts
-import lab
 from facts import Pairs
 from names import container_of
 from stack import Stack, Subjects, View
@@ -13,7 +12,7 @@ REQUESTS = 24
 
 
 def run_script(stack: Stack, task: str, file: str, *arguments: str) -> Pairs:
-    script = (lab.HERE / file).read_text()
+    script = (hosts.HERE / file).read_text()
     for line in stack.engine.execute(container_of(stack.tasks[task]), script, *arguments):
         name, _, value = line.partition("=")
         yield name, value

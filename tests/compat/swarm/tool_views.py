@@ -3,8 +3,8 @@
 import re
 from collections import defaultdict
 
-from engine import Json, output_lines
 from facts import Pairs, flatten
+from harness.engine import Json, output_lines
 from stack import Stack, Subjects
 
 # These values vary between runs or machines, so only their presence is compared.

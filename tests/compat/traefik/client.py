@@ -9,9 +9,10 @@ import zlib
 from dataclasses import dataclass, field
 from typing import BinaryIO
 
-from hosts import ADDRESS
+from harness.lab import NODES
 from traffic import Request
 
+ADDRESS = NODES["node1"]
 # Header names in lower case, and other facts with a leading colon.
 Message = dict[str, str]
 NO_HANDSHAKE = 0

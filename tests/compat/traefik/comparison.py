@@ -1,17 +1,15 @@
-"""Runs the comparison inside a sandbox: comparison.py SANDBOX OPTIONS_AS_JSON."""
+"""Runs the comparison inside a lab: comparison.py OPTIONS_AS_JSON."""
 
 import json
 import os
 import shutil
 import sys
-from pathlib import Path
 from typing import TextIO
 
-import lab
-import sandbox
 import traffic
 from configuration import BATCH, Configuration
-from engine import Refused
+from harness import lab
+from harness.engine import Refused
 from proxies import Proxies
 from report import Report
 from verdict import Exchange, is_left_to_https_routers, uses_own_definition
@@ -55,23 +53,22 @@ def compare(proxies: Proxies, seeds: range, report: Report, trace: TextIO) -> No
         report.fail("too few requests reach a task", "both proxies must serve at least a quarter")
 
 
-def main(directory: str, seed: int, count: int, trace: str | None, traefik: str) -> int:
+def main(seed: int, count: int, trace: str | None, traefik: str) -> int:
     if count == 1:
         print(*Configuration(seed).describe(), sep="\n")
 
     report = Report()
-    box = sandbox.Sandbox(Path(directory))
+    machines = lab.Machines()
     try:
         with open(trace or os.devnull, "w") as file:
-            compare(Proxies(box, traefik), range(seed, seed + count), report, file)
+            compare(Proxies(machines, traefik), range(seed, seed + count), report, file)
     finally:
-        box.stop()
-        for log in box.directory.glob("share/traefik.log"):
-            shutil.copy(log, lab.LOGS)
+        for log in machines.shared.glob("traefik.log"):
+            shutil.copy(log, machines.directory)
 
     report.show()
     return int(bool(report.failures))
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1], **json.loads(sys.argv[2])))
+    sys.exit(main(**json.loads(sys.argv[1])))

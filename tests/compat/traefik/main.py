@@ -6,15 +6,20 @@ import os
 import sys
 from pathlib import Path
 
-import lab
+from harness import launch, paths
+from harness.launch import SKIPPED
 
-TRAEFIK = Path(os.environ.get("TRAEFIK_BIN", lab.ROOT / "target/tools/traefik/bin/traefik"))
-# The exit status that `./test` reports as a skipped stage.
-SKIPPED = 77
+HERE = Path(__file__).resolve().parent
+TRAEFIK = Path(os.environ.get("TRAEFIK_BIN", paths.ROOT / "target/tools/traefik/bin/traefik"))
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="tests/compat/traefik/run", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="tests/compat/traefik/run",
+        description=__doc__,
+        epilog=(HERE / "help.txt").read_text(),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument("--seed", type=int, default=0, help="the first configuration (default: 0)")
     parser.add_argument("--count", type=int, default=50, help="configurations (default: 50)")
     parser.add_argument("--trace", help="write every request and result to this file, as JSON")
@@ -26,8 +31,9 @@ def main() -> int:
         return SKIPPED
 
     options = json.dumps(vars(arguments) | {"traefik": str(TRAEFIK.resolve())})
-    script = Path(__file__).resolve().with_name("comparison.py")
-    return int(not lab.run_isolated("traefik", script, options))
+    with launch.programs(shoal=paths.SHOAL) as programs:
+        command = [HERE / "comparison.py", options]
+        return int(not launch.run_clean(command, programs, paths.LOGS / "traefik"))
 
 
 if __name__ == "__main__":

@@ -3,16 +3,14 @@
 import json
 import shutil
 import tarfile
-import threading
 from functools import partial
 from pathlib import Path
 
-import hosts
-import lab
-import sandbox
 from client import Client
 from configuration import AUTH, SHARED, SOLO, Configuration, flatten
-from engine import Engine, Json, Refused
+from harness import dns, lab, paths
+from harness.engine import Engine, Json, Refused
+from harness.wait import wait_until
 from traffic import CLIENTS, Request
 
 IMAGE = "registry.internal:5000/host-programs:latest"
@@ -40,16 +38,16 @@ def sentinel(name: str, middleware: str) -> dict[str, str]:
 
 
 class Proxies:
-    def __init__(self, box: sandbox.Sandbox, traefik: str) -> None:
-        box.add_hosts(["node1"])
-        sandbox.ip(f"addr add {CLIENTS[1]}/24 dev br0")
-        threading.Thread(target=hosts.serve_dns, daemon=True).start()
-        box.shell("node1").check("systemctl start shoal")
-        self.engine = Engine(f"unix://{box.shell('node1').home}/run/shoal/shoal.sock")
+    def __init__(self, machines: lab.Machines, traefik: str) -> None:
+        machines.add_hosts(1)
+        lab.ip(f"addr add {CLIENTS[1]}/24 dev br0")
+        dns.start()
+        machines.shell("node1").check("systemctl start shoal")
+        self.engine = Engine(f"unix://{machines.shell('node1').home}/run/shoal/shoal.sock")
         self.file_error = ""
         self.rejected: dict[int, str] = {}
 
-        self.shared = box.directory / "share"
+        self.shared = machines.shared
         (self.shared / "dynamic").mkdir()
         (self.shared / "journal").touch()
         shutil.copy(Path(__file__).with_name("backend.py"), self.shared)
@@ -58,14 +56,14 @@ class Proxies:
         self.traefik = Client(TRAEFIK_PORTS, journal)
 
         pool = ["--default-addr-pool", "10.20.0.0/16"]
-        self.command("swarm", "init", "--advertise-addr", hosts.ADDRESS, *pool)
+        self.command("swarm", "init", "--advertise-addr", lab.NODES["node1"], *pool)
         self.command("swarm", "update", "--traefik-labels", "on")
         self.command("network", "create", "--driver", "overlay", "web")
         self.import_image()
         self.start_services(traefik)
 
     def command(self, *arguments: str) -> str:
-        return self.engine.run(lab.SHOAL, list(arguments), {})
+        return self.engine.run(paths.SHOAL, list(arguments), {})
 
     def import_image(self) -> None:
         """The image has only links into /usr, which the tasks mount from this machine."""
@@ -109,7 +107,7 @@ class Proxies:
             return outcome.status == 200 and outcome.client.get("x-batch") == batch
 
         side = "Shoal" if client is self.shoal else "Traefik"
-        lab.wait_until(f"{side} to serve {name}.test ({batch})", is_current, 60, 0.1)
+        wait_until(f"{side} to serve {name}.test ({batch})", is_current, 60, 0.1)
 
     def wait_for(self, names: list[str], batch: str) -> None:
         for name in names:
@@ -122,7 +120,7 @@ class Proxies:
         names = {it["Host"].replace("*", "www") for it in routes if it["IsPending"] or it["Issuer"]}
         for name in sorted(names):
             is_served = partial(self.shoal.completes_handshake, name)
-            lab.wait_until(f"Shoal to serve a certificate for {name}", is_served, 60, 0.1)
+            wait_until(f"Shoal to serve a certificate for {name}", is_served, 60, 0.1)
 
     def set_file(self, batch: str, middlewares: Json) -> None:
         draft = self.shared / "draft.yml"
