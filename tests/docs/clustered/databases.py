@@ -2,8 +2,8 @@
 
 from functools import partial
 
-import lab
-from cluster import Cluster
+from harness.cluster import Cluster
+from harness.wait import wait_until
 
 
 class Etcd:
@@ -18,7 +18,7 @@ class Etcd:
         return self.cluster.client(f"etcdctl --endpoints etcd-{slot}:2379 {arguments}")
 
     def form(self, nodes: dict[int, str]) -> None:
-        lab.wait_until("etcd to elect a leader", lambda: self.is_healthy(list(nodes)))
+        wait_until("etcd to elect a leader", lambda: self.is_healthy(list(nodes)))
 
     def is_healthy(self, slots: list[int]) -> bool:
         return all(self.command(slot, "endpoint health")[0] == 0 for slot in slots)
@@ -54,13 +54,13 @@ class Redis:
         slots = sorted(nodes, key=nodes.get)
         primaries = slots[::2]
         replicas = [slots[3], slots[5], slots[1]]
-        lab.wait_until("Redis", lambda: all(self.command(it, "ping") == ["PONG"] for it in slots))
+        wait_until("Redis", lambda: all(self.command(it, "ping") == ["PONG"] for it in slots))
 
         self.administer("create " + " ".join(f"redis-{slot}:6379" for slot in primaries))
         for primary, replica in zip(primaries, replicas, strict=True):
             role = f"--cluster-slave --cluster-master-id {self.command(primary, 'cluster myid')[0]}"
             self.administer(f"add-node redis-{replica}:6379 redis-{primary}:6379 {role}")
-            lab.wait_until(f"replica {replica}", partial(self.is_healthy, [replica]))
+            wait_until(f"replica {replica}", partial(self.is_healthy, [replica]))
 
     def is_healthy(self, slots: list[int]) -> bool:
         return all(

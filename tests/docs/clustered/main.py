@@ -4,11 +4,11 @@ import sys
 from pathlib import Path
 
 import database_image
-import lab
 from databases import DATABASES
+from harness import launch, paths
 
 HERE = Path(__file__).resolve().parent
-GUIDE = lab.ROOT / "docs/how-to/run-clustered-software.md"
+GUIDE = paths.ROOT / "docs/how-to/run-clustered-software.md"
 
 
 def main(names: list[str]) -> int:
@@ -19,7 +19,11 @@ def main(names: list[str]) -> int:
             sys.exit(f"clustered: {name}.yml differs from the file in {GUIDE.name}")
 
     database_image.fetch()
-    results = [lab.run_isolated(name, HERE / "steps.py", name) for name in names]
+    with launch.programs(shoal=paths.SHOAL) as programs:
+        results = [
+            launch.run_clean([HERE / "steps.py", name], programs, paths.LOGS / "clustered" / name)
+            for name in names
+        ]
     print(f"clustered: {results.count(True)} passed, {results.count(False)} failed")
     return int(not all(results))
 

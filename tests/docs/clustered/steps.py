@@ -6,10 +6,10 @@ from collections import Counter
 from pathlib import Path
 
 import database_image
-import lab
-import sandbox
-from cluster import Cluster
 from databases import DATABASES, Database, Etcd
+from harness import lab
+from harness.cluster import Cluster
+from harness.wait import wait_until
 
 WRITES_PER_STEP = 20
 # All hosts share /mnt, so the list of acknowledged writes outlives the node that fails.
@@ -41,11 +41,11 @@ def verify(cluster: Cluster, database: Database, slots: list[int], step: str) ->
     """Checks that the database accepts writes, and that every member serves all earlier ones."""
 
     def acknowledged() -> set[str]:
-        return set((cluster.box.directory / "share/acknowledged").read_text().split())
+        return set((cluster.machines.shared / "acknowledged").read_text().split())
 
     wanted = len(acknowledged()) + WRITES_PER_STEP
-    lab.wait_until(f"new writes after {step}", lambda: len(acknowledged()) >= wanted)
-    lab.wait_until(f"healthy members after {step}", lambda: database.is_healthy(slots))
+    wait_until(f"new writes after {step}", lambda: len(acknowledged()) >= wanted)
+    wait_until(f"healthy members after {step}", lambda: database.is_healthy(slots))
 
     keys = acknowledged()
     for slot in slots:
@@ -72,8 +72,8 @@ def exercise(cluster: Cluster, database: Database) -> None:
     survivors = [slot for slot in slots if nodes[slot] != node]
     cluster.fail(node)
     state = "shoal node inspect -f '{{.Status.State}}' " + node
-    lab.wait_until(f"{node} to be down", lambda: cluster.shell.run(state)[1] == ["down"])
-    lab.wait_until("a failover", lambda: sum(map(database.is_leader, survivors)) == leaders.total())
+    wait_until(f"{node} to be down", lambda: cluster.shell.run(state)[1] == ["down"])
+    wait_until("a failover", lambda: sum(map(database.is_leader, survivors)) == leaders.total())
     verify(cluster, database, survivors, f"the loss of {node}")
 
     cluster.recover()
@@ -81,20 +81,18 @@ def exercise(cluster: Cluster, database: Database) -> None:
     assert cluster.tasks("Node") == nodes, "a member didn't return to its volume"
 
 
-def main(directory: str, name: str) -> None:
-    box = sandbox.Sandbox(Path(directory))
-    cluster = Cluster(box, name)
+def main(name: str) -> None:
+    machines = lab.Machines()
+    cluster = Cluster(machines, name)
     database = DATABASES[name](cluster)
     try:
-        box.start("cluster")
+        machines.start("cluster")
         deploy(cluster, database, name)
         exercise(cluster, database)
     except (AssertionError, TimeoutError):
         for command in ("ps", "logs --tail 10"):
             print(*cluster.shell.run(f"shoal service {command} {cluster.service}")[1], sep="\n")
         raise
-    finally:
-        box.stop()
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Checks that one example does what its README says. This runs inside the sandbox."""
+"""Checks that one example does what its README says. This runs inside the lab."""
 
 import json
 import re
@@ -8,9 +8,8 @@ import time
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
-import lab
-import sandbox
 from example import Example
+from harness import lab, paths
 
 MAX_LOSS_S = 30
 
@@ -50,15 +49,15 @@ def start_webhook(log: Path) -> str:
             self.send_response_only(200)
             self.end_headers()
 
-    server = HTTPServer((sandbox.SWITCH, 0), Webhook)
+    server = HTTPServer((lab.SWITCH, 0), Webhook)
     threading.Thread(target=server.serve_forever, daemon=True).start()
-    return f"http://{sandbox.SWITCH}:{server.server_port}/"
+    return f"http://{lab.SWITCH}:{server.server_port}/"
 
 
 def monitoring(example: Example) -> None:
-    for node, address in sandbox.NODES.items():
+    for node, address in lab.NODES.items():
         edit = f"sed -i '1i metrics_addr = \"{address}:9323\"' /etc/shoal/shoal.toml"
-        example.box.shell(node).check(f"{edit} && systemctl restart shoal")
+        example.machines.shell(node).check(f"{edit} && systemctl restart shoal")
     example.expect("the nodes are back", "shoal node ls", lambda text: text.count("Ready") == 3)
 
     example.run(f"WEBHOOK_URL={start_webhook(example.files / 'alerts')}")
@@ -99,7 +98,7 @@ def ci_previews(example: Example) -> None:
     production, preview = re.findall(r"(?m)^\S{30,}$", output)
     example.run(
         "echo 127.0.0.1 shoal.example.com >>/etc/hosts && cp /mnt/ca/root.pem /srv/ca.pem && "
-        f"export PATH=$PATH:{lab.DOCKER.parent} REGISTRY_USER=ci PUSH_PASSWORD=a PULL_PASSWORD=b "
+        f"export PATH=$PATH:{paths.DOCKER.parent} REGISTRY_USER=ci PUSH_PASSWORD=a PULL_PASSWORD=b "
         "DOMAIN=shop.example.com PREVIEW_DOMAIN=preview.example.com PREVIEW_LIFETIME=45s"
     )
     remote = "SHOAL_HOST=tcp://shoal.example.com:443 DOCKER_CERT_PATH=/srv SHOAL_TOKEN="
@@ -132,16 +131,14 @@ def ci_previews(example: Example) -> None:
 CHECKS = {"web-app": web_app, "monitoring": monitoring, "etcd": etcd, "ci-previews": ci_previews}
 
 
-def main(directory: str, name: str) -> None:
-    example = Example(sandbox.Sandbox(Path(directory)), name)
+def main(name: str) -> None:
+    example = Example(lab.Machines(), name)
     try:
         example.start()
         CHECKS[name](example)
-    except (AssertionError, TimeoutError, sandbox.SandboxError):
+    except (AssertionError, TimeoutError, lab.LabError):
         example.describe()
         raise
-    finally:
-        example.box.stop()
 
 
 if __name__ == "__main__":

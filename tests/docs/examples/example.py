@@ -4,22 +4,22 @@ import re
 import shutil
 from collections.abc import Callable
 
-import lab
-import sandbox
 import stand_ins
-from cluster import Cluster
+from harness import lab, paths
+from harness.cluster import Cluster
+from harness.wait import wait_until
 
 
 class Example(Cluster):
-    def __init__(self, box: sandbox.Sandbox, name: str) -> None:
-        super().__init__(box, name)
+    def __init__(self, machines: lab.Machines, name: str) -> None:
+        super().__init__(machines, name)
         self.name = name
-        self.files = box.directory / "share/example"
+        self.files = machines.shared / "example"
         self.last_output = ""
 
     def start(self) -> None:
-        self.box.start("cluster")
-        shutil.copytree(lab.ROOT / "examples" / self.name, self.files)
+        self.machines.start("cluster")
+        shutil.copytree(paths.ROOT / "examples" / self.name, self.files)
         self.on_every_node("test-ca && cd /mnt/example")
         self.run("shoal swarm update --acme-url https://node1:14000/dir")
 
@@ -28,7 +28,7 @@ class Example(Cluster):
             self.on_every_node(f"shoal pull {stand_in} && shoal tag {stand_in} {image}")
 
     def on_every_node(self, command: str) -> None:
-        for shell in self.box.shells.values():
+        for shell in self.machines.shells.values():
             shell.check(command)
 
     def run(self, command: str) -> str:
@@ -53,7 +53,7 @@ class Example(Cluster):
             self.last_output = "\n".join(lines)
             return status == 0 and holds(self.last_output)
 
-        lab.wait_until(what, attempt, timeout_s=180, poll_s=2)
+        wait_until(what, attempt, timeout_s=180, poll_s=2)
         print(f"{self.name}: {what}")
 
     def fail_node_of(self, service: str) -> None:

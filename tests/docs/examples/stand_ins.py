@@ -7,11 +7,9 @@ import subprocess
 import tarfile
 from pathlib import Path
 
-import database_image
-import images
-import lab
+from harness import images, lab, paths
 
-ROOT = lab.ROOT / "target/examples/debian"
+ROOT = paths.ROOT / "target/examples/debian"
 PACKAGES = (
     "base-files,libc-bin,gosu,miniflux,postgresql-17,etcd-server,etcd-client,"
     "prometheus,prometheus-alertmanager,prometheus-node-exporter"
@@ -87,7 +85,7 @@ def layer(programs: list[str], others: list[str]) -> bytes:
 
 
 def push(image: str) -> str:
-    """Pushes the image's stand-in to the sandbox's registry, and returns its name there."""
+    """Pushes the image's stand-in to the lab's registry, and returns its name there."""
     repository = image.split(":")[0]
     programs, others, settings = IMAGES[repository]
     files = {
@@ -96,5 +94,5 @@ def push(image: str) -> str:
     }
     layers = [images.layer(files), layer(programs, others)]
     # This replaces the manual's stand-in of the same name, which would win over a local tag.
-    database_image.push_layers(image, layers, {"Env": ENVIRONMENT, **settings})
+    images.push_layers(lab.REGISTRY, image, layers, {"Env": ENVIRONMENT, **settings})
     return f"registry.internal:5000/library/{image}"
