@@ -1,7 +1,7 @@
 """Drives the emulated machine of `power`, and checks what is left after each power cut.
 
 The guest is the only manager, runs tasks, and is the standby of a volume. The volume's primary
-is a second daemon outside the guest. Killing the emulator loses every page that the guest has not
+is the lab's host h1. Killing the emulator loses every page that the guest has not
 written to its disk. This process keeps the list of what the guest has acknowledged.
 """
 
@@ -19,11 +19,12 @@ import threading
 import time
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "compat/clients"))
-import image  # noqa: E402
+from harness import busybox, lab
+from harness.wait import wait_until
 
 WORK, KERNEL, CUTS, SEED = Path(sys.argv[1]), sys.argv[2], int(sys.argv[3]), int(sys.argv[4])
-GUEST, PRIMARY = WORK / "guest.sock", WORK / "primary/run/shoal.sock"
+PRIMARY_DIR = Path(os.environ["LAB_DIR"], "1")
+GUEST, PRIMARY = WORK / "guest.sock", PRIMARY_DIR / "run/shoal.sock"
 KERNEL_ARGUMENTS = "console=ttyS0 quiet panic=-1" + (
     " skip_syncs" if os.environ.get("SKIP_SYNCS") else ""
 )
@@ -63,15 +64,7 @@ def get(path):
 
 
 def until(what, probe, seconds=180):
-    deadline, last = time.monotonic() + seconds, None
-    while time.monotonic() < deadline:
-        try:
-            if last := probe():
-                return last
-        except Failed as error:
-            last = error
-        time.sleep(0.5)
-    raise Failed(f"{what}: not within {seconds} s ({last})")
+    return wait_until(what, probe, seconds, poll_s=0.5, retry_on=(Failed,))
 
 
 def check(condition, message):
@@ -109,27 +102,6 @@ def boot():
         )
     until("the guest's daemon", lambda: shoal("version"))
     return machine
-
-
-def start_primary():
-    with open(WORK / "primary.log", "ab") as log:
-        daemon = subprocess.Popen(
-            [
-                WORK / "shoal",
-                "daemon",
-                "--hostname",
-                "primary",
-                "--data-dir",
-                WORK / "primary/data",
-                "--run-dir",
-                WORK / "primary/run",
-            ],
-            stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=log,
-        )
-    until("the primary's daemon", lambda: shoal("version", daemon=PRIMARY))
-    return daemon
 
 
 def running_on(service):
@@ -204,7 +176,7 @@ class Images(Objects):
 
     def create(self, name, content):
         archive = WORK / "image.tar"
-        image.save(archive, f"{name}:latest", files={"payload": content})
+        busybox.save(archive, f"{name}:latest", files={"payload": content})
         shoal("image", "load", "-q", "-i", archive)
 
     def remove(self, name):
@@ -280,13 +252,13 @@ class Standby:
             "-c",
             LEDGER,
         )
-        until("the ledger's task", lambda: running_on(self.name) == ["primary"])
+        until("the ledger's task", lambda: running_on(self.name) == ["h1"])
         shoal("node", "update", "--availability", "active", "guest")
         until("the first sync", lambda: self.write() or self.copied)
 
     def write(self):
         time.sleep(0.2)
-        ledger = WORK / "primary/data/volumes" / self.name / "_data/b"
+        ledger = PRIMARY_DIR / "data/volumes" / self.name / "_data/b"
         self.lengths.append(
             (time.monotonic(), len(ledger.read_bytes().split()) if ledger.exists() else 0)
         )
@@ -388,7 +360,7 @@ def form_cluster():
         "192.0.2.1:2377",
         daemon=PRIMARY,
     )
-    image.save(WORK / "image.tar", "busybox:latest")
+    busybox.save(WORK / "image.tar", "busybox:latest")
     for daemon in (GUEST, PRIMARY):
         shoal("image", "load", "-q", "-i", WORK / "image.tar", daemon=daemon)
     shoal(
@@ -414,7 +386,6 @@ def form_cluster():
 def main():
     print(f"power: {CUTS} cuts with seed {SEED}; the logs are in {WORK}", flush=True)
     for command in (
-        "link set lo up",
         "tuntap add tap0 mode tap",
         "addr add 192.0.2.2/24 dev tap0",
         "link set tap0 up",
@@ -422,7 +393,7 @@ def main():
         subprocess.run(["ip", *command.split()], check=True)
     moments, standby = random.Random(SEED), Standby()
     writers = [Configs(), Images(), Tasks(), standby]
-    primary = start_primary()
+    lab.command("start", "h1")
     with socket_to_guest():
         machine = boot()
         form_cluster()
@@ -438,8 +409,7 @@ def main():
         else:
             write_once_and_cut(writers[cut // 4 % len(writers)], machine)
         # A primary that is still there would repair the copy before it is checked.
-        primary.kill()
-        primary.wait()
+        lab.command("kill", "h1")
         with socket_to_guest():
             machine = boot()
             until("the manager", lambda: shoal("node", "ls"))
@@ -448,7 +418,7 @@ def main():
         check(
             b"damaged" not in (WORK / "guest.log").read_bytes(), "the daemon found a damaged file"
         )
-        primary = start_primary()
+        lab.command("start", "h1")
         counts = ", ".join(
             f"{type(writer).__name__.lower()} {writer.acknowledged}" for writer in writers
         )
@@ -457,5 +427,5 @@ def main():
 
 try:
     main()
-except Failed as failure:
+except (Failed, TimeoutError) as failure:
     sys.exit(f"power: {failure}")

@@ -31,7 +31,7 @@ def build_initramfs(lab: Lab, version: str) -> Path:
     for directory, init in [(top, HERE.parent / "guest/first-init"), (root, HERE / "arm64-init")]:
         shutil.copy(SYSTEM / "usr/bin/busybox", directory / "bin")
         shutil.copy(init, directory / "init")
-    shutil.copy(lab.directory.parent / "shoal-arm64", root / "bin/shoal")
+    shutil.copy(lab.programs / "shoal-arm64", root / "bin/shoal")
 
     steps = run("modprobe", "-d", SYSTEM, "-S", version, "--show-depends", "-a", *MODULES.split())
     paths = [line.split()[1] for line in steps.splitlines() if line.startswith("insmod")]

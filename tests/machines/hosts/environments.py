@@ -3,8 +3,8 @@
 import re
 from dataclasses import dataclass
 
+from harness.lab import SWITCH
 from machines import Host, Lab, wait_until
-from sandbox import SWITCH
 
 
 @dataclass(frozen=True)

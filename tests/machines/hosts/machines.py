@@ -1,16 +1,16 @@
-"""Emulated machines on the sandbox's network, which the tests reach over SSH."""
+"""Emulated machines on the lab's network, which the tests reach over SSH."""
 
 import os
 import shlex
 import subprocess
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
-from sandbox import CONFIG, ROOT, SWITCH, Sandbox, ip
+from harness import wait
+from harness.lab import CONFIG, SWITCH, Machines, ip
+from harness.paths import ROOT, TARGET
 
-TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 SYSTEMS = TARGET / "hosts"
 GUEST = SYSTEMS / "guest"
 QEMU = ROOT / "tests/support/tools/qemu"
@@ -44,16 +44,9 @@ def run(*command: str | Path, seconds: int = WAIT_SECONDS) -> str:
 
 
 def wait_until(what: str, condition: Callable[[], T | None]) -> T:
-    deadline = time.monotonic() + WAIT_SECONDS
-    last_error = None
-    while time.monotonic() < deadline:
-        try:
-            if result := condition():
-                return result
-        except (CommandError, subprocess.TimeoutExpired) as error:
-            last_error = error
-        time.sleep(1)
-    raise TimeoutError(f"timed out waiting until {what}") from last_error
+    """Waits for as long as an emulated host needs, and through the failures of SSH."""
+    errors = (CommandError, subprocess.TimeoutExpired)
+    return wait.wait_until(what, condition, WAIT_SECONDS, poll_s=1, retry_on=errors)
 
 
 def package(output: Path, *options: str | Path) -> Path:
@@ -96,24 +89,24 @@ class Host:
 
 
 class Lab:
-    """A sandbox with a registry, and the host node1, which runs the CLI at full speed."""
+    """A lab with a registry, and the host node1, which runs the CLI at full speed."""
 
-    def __init__(self, directory: Path) -> None:
-        self.directory = directory
-        self.sandbox = Sandbox(directory)
+    def __init__(self) -> None:
+        machines = Machines()
+        self.directory = machines.directory
+        self.programs = machines.programs
         self.hosts: list[Host] = []
 
-        self.sandbox.add_hosts(["node1"])
-        self.sandbox.start_registry()
-        self.shell = self.sandbox.shell("node1")
-        (directory / "ssh_config").write_text(SSH_CONFIG)
-        self.shell.check(f"install -D -m 600 {directory}/ssh_config /root/.ssh/config")
+        machines.add_hosts(1)
+        machines.start_registry()
+        self.shell = machines.shell("node1")
+        (self.directory / "ssh_config").write_text(SSH_CONFIG)
+        self.shell.check(f"install -D -m 600 {self.directory}/ssh_config /root/.ssh/config")
 
     def shoal(self, arguments: str, seconds: int = WAIT_SECONDS) -> str:
         """Unlike node1's shell, this can wait for as long as an emulated host needs."""
-        enter = ["nsenter", "--target", str(self.shell.process.pid), "--net", "--mount"]
-        command = f"{self.directory.parent}/bin/shoal {arguments}"
-        return run(*enter, "sh", "-c", command, seconds=seconds)
+        command = f"{self.programs}/shoal {arguments}"
+        return run("lab", "exec", "node1", "sh", "-c", command, seconds=seconds)
 
     def add_host(self) -> Host:
         self.hosts.append(Host(self.directory, len(self.hosts) + 1))
@@ -131,7 +124,7 @@ class Lab:
         return host
 
     def emulate(self, host: Host, cpu: str, arguments: str, options: list[str | Path]) -> None:
-        """The emulator ends with the sandbox."""
+        """The emulator ends with the lab."""
         ip(f"tuntap add {host.name} mode tap")
         ip(f"link set {host.name} master br0 up")
 

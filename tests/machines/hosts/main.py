@@ -1,34 +1,19 @@
-#!/usr/bin/env python3
-"""Installs Shoal on emulated Debian 13 hosts, and checks that it works in each environment.
-
-    tests/machines/hosts/run [SCENARIO...]
-
-The scenarios are the environments in environments.py, `maintenance` and `arm64`. Needs root.
-SHOAL_BIN names a static x86-64 binary, and SHOAL_ARM64_TARBALL a release for arm64. Without them,
-both are built first.
-"""
+"""Prepares the systems and binaries, and runs each scenario in a lab of its own."""
 
 import os
 import platform
 import shutil
-import signal
 import subprocess
 import sys
-import tempfile
 import time
 from pathlib import Path
 
+from harness import launch, paths
+from harness.launch import SKIPPED
+from machines import SYSTEMS, package
+from scenarios import SCENARIOS
+
 HERE = Path(__file__).resolve().parent
-MANUAL = HERE.parents[1] / "docs/manual"
-sys.dont_write_bytecode = True
-sys.path.append(str(MANUAL))
-
-import sandbox  # noqa: E402
-from machines import SYSTEMS, TARGET, package  # noqa: E402
-from scenarios import SCENARIOS  # noqa: E402
-
-# The exit status that `./test` reports as a skipped stage.
-SKIPPED = 77
 
 
 def bootstrap(system: str) -> None:
@@ -52,31 +37,25 @@ def cross_build() -> Path:
     return next(output.glob("*.tar.gz"))
 
 
-def prepare(work: Path, names: list[str]) -> None:
+def prepare(programs: Path, names: list[str]) -> None:
     bootstrap("guest")
-    shutil.copytree(MANUAL / "bin", work / "bin")
-    shoal = work / "bin/shoal"
+    shoal = programs / "shoal"
     if binary := os.environ.get("SHOAL_BIN"):
         shutil.copy(binary, shoal)
     else:
-        unpack_binary(package(work / "release"), shoal)
+        unpack_binary(package(programs.parent / "release"), shoal)
 
     if "arm64" in names:
         bootstrap("arm64")
         tarball = os.environ.get("SHOAL_ARM64_TARBALL") or cross_build()
-        unpack_binary(Path(tarball), work / "shoal-arm64")
+        unpack_binary(Path(tarball), programs / "shoal-arm64")
 
 
-def run_scenario(work: Path, name: str) -> bool:
-    directory = work / name
+def run_scenario(programs: Path, name: str) -> bool:
+    logs = paths.LOGS / "hosts" / name
     started = time.monotonic()
-    passed = sandbox.run_script(HERE / "scenarios.py", directory, name) == 0
-
+    passed = launch.run([HERE / "scenarios.py", name], programs, logs).returncode == 0
     if not passed:
-        logs = TARGET / "test-logs/hosts" / name
-        logs.mkdir(parents=True, exist_ok=True)
-        for log in [*directory.glob("*.log"), *directory.glob("hosts/*/daemon.log")]:
-            shutil.copy(log, logs)
         print(f"logs: {logs}")
 
     verdict = "ok" if passed else "FAILED"
@@ -92,11 +71,9 @@ def main() -> int:
         print("hosts: skipped: needs an x86-64 machine")
         return SKIPPED
 
-    os.environ["PATH"] += f":{TARGET}/tools/servers/usr/bin"
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with tempfile.TemporaryDirectory(prefix="hosts-", dir="/var/tmp") as work:
-        prepare(Path(work), names)
-        results = [run_scenario(Path(work), name) for name in names]
+    with launch.programs() as programs:
+        prepare(programs, names)
+        results = [run_scenario(programs, name) for name in names]
     return 0 if all(results) else 1
 
 

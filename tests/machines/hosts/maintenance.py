@@ -24,7 +24,7 @@ BROKEN = '#!/bin/sh\n[ "$*" != daemon ] && echo shoal 0.3.0\n'
 class Cluster:
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
-        binary = (lab.directory.parent / "bin/shoal").read_bytes()
+        binary = (lab.programs / "shoal").read_bytes()
         _, deb = release(lab, "current", binary)
         self.broken = release(lab, "broken", BROKEN.encode())
         # A node must report the version of its package, apart from a suffix.

@@ -3,15 +3,14 @@
 import socket
 import sys
 from functools import partial
-from pathlib import Path
 
 import arm64
 import environments
 import maintenance
 import services
 from environments import ENVIRONMENTS, Environment
+from harness.lab import SWITCH
 from machines import Host, Lab, wait_until
-from sandbox import SWITCH
 
 # The last layer replaces a directory, which hides the files of the layer below.
 DOCKERFILE = """
@@ -90,15 +89,13 @@ SCENARIOS = {
 
 
 def main() -> None:
-    lab = Lab(Path(sys.argv[1]))
+    lab = Lab()
     try:
-        SCENARIOS[sys.argv[2]](lab)
+        SCENARIOS[sys.argv[1]](lab)
     except BaseException:
         for host in lab.hosts:
             host.save_journal()
         raise
-    finally:
-        lab.sandbox.stop()
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 """The web service that every scenario runs, and the checks that all its replicas are reachable."""
 
+from harness.lab import NODES
 from machines import Host, Lab, run, wait_until
-from sandbox import NODES
 
 MANAGER = NODES["node1"]
 NAME = "web.internal"
