@@ -41,6 +41,9 @@ fn every_manager_deploys_at_every_step_and_no_container_is_replaced() {
     let before = tasks(first);
     deploy(&lab, 0);
     let mut written = None;
+    // The first releases don't show their level.
+    let old_level = first.attempt("info --format {{.Swarm.Cluster.FormatLevel}}").unwrap().out;
+    let is_same_level = old_level.trim() == types::limits::FORMAT_LEVEL.to_string();
     // Upgrade the leader last, as the manual recommends.
     for (step, at) in [3, 2, 1].into_iter().enumerate() {
         let host = lab.host(at);
@@ -50,7 +53,7 @@ fn every_manager_deploys_at_every_step_and_no_container_is_replaced() {
         host.wait_for_nodes(3, LONG).unwrap();
         if at != 1 {
             let before = *written.get_or_insert_with(|| level(host));
-            assert!(before < types::limits::FORMAT_LEVEL, "{before}");
+            assert!(is_same_level || before < types::limits::FORMAT_LEVEL, "{before}");
             assert_eq!(level(host), before, "an old manager could not read more");
         }
         deploy(&lab, step + 1);

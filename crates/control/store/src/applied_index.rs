@@ -135,7 +135,7 @@ fn read(file: &dyn DiskFile) -> Option<LogId> {
     sound.then(|| codec::decode_log_id(Bytes::copy_from_slice(&record[8..32])).ok())?
 }
 
-const FILE: &str = "applied";
+pub(crate) const FILE: &str = "applied";
 const MAGIC: &[u8; 8] = b"shoalap1";
 const RECORD_BYTES: usize = 36;
 

@@ -33,7 +33,10 @@ pub enum OpenError {
     #[error("snapshot cannot be used")]
     DamagedSnapshot(#[source] io::Error),
     /// The log was purged further than the newest snapshot reaches.
-    #[error("entries {from} to {to} are neither in the log nor in a snapshot")]
+    #[error(
+        "entries {from} to {to} are neither in the log nor in a snapshot; if a snapshot file was \
+         removed, put it back and restart the daemon"
+    )]
     Gap { from: u64, to: u64 },
     /// The address is too long to be kept.
     #[error("address must be at most {} bytes", crate::limits::ADDRESS_BYTES_MAX)]

@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use pki::DataKey;
 
+use crate::applied_index;
 use crate::disk::Disk;
 use crate::errors::OpenError;
 use crate::snapshot::SnapshotStore;
-use crate::wal::{self, ReplayedLog, Wal, WalOptions};
+use crate::wal::{self, ReplayedLog, Wal, WalError, WalOptions};
 
 /// A log that continues its snapshot without a gap.
 pub(crate) struct StoreFiles {
@@ -28,11 +29,25 @@ impl StoreFiles {
     ) -> Result<Self, OpenError> {
         let log = wal::replay(&**disk, &key, options.cache_bytes_max)?;
         let snapshots = SnapshotStore::open(Arc::clone(disk), key.clone())?;
+        check_has_segments(&**disk, &log, &snapshots)?;
         check_no_gap(&log, &snapshots)?;
 
         snapshots.remove_unfinished().map_err(OpenError::Snapshot)?;
         let wal = Wal::resume(Arc::clone(disk), key, options, log, on_poison)?;
         Ok(Self { wal, snapshots })
+    }
+}
+
+/// A store writes its first segment before any snapshot or applied index, and always keeps one.
+fn check_has_segments(
+    disk: &dyn Disk,
+    log: &ReplayedLog,
+    snapshots: &SnapshotStore,
+) -> Result<(), WalError> {
+    let was_used = || snapshots.current().is_some() || disk.open(applied_index::FILE).is_ok();
+    match log.segments.is_empty() && was_used() {
+        true => Err(WalError::Missing(disk.path("log-*.wal"))),
+        false => Ok(()),
     }
 }
 

@@ -29,8 +29,8 @@ impl Membership {
         let mut active = self.change().await;
         let known = self.dir.load().map_err(|error| internal(&error))?;
         let known = known.ok_or_else(|| {
-            rejection("this node is not part of a swarm")
-                .hint("omit the flag to create a new swarm")
+            rejection("this node has a Raft log, but swarm/node.json is missing")
+                .hint("put that file back, or omit the flag to create an empty swarm")
         })?;
         if active.locked {
             return Err(unlock::fault());
@@ -98,12 +98,15 @@ impl Membership {
         };
         managers.extend(known.remotes.iter().cloned());
 
-        // A follower still names this node for a moment after it has stopped leading.
+        // A manager keeps naming its last leader for a few seconds. That must not count for this
+        // node's own answer, or if the leader was this node.
         let own = known.advertise.to_string();
+        managers.retain(|address| *address != own);
         let leaders = leader_calls::named_leaders(tls, &managers).await;
         match leaders.into_iter().find(|leader| *leader != own) {
             Some(leader) => Err(has_leader().hint(format!(
-                "the leader is at {leader}; `shoal info` shows why this manager doesn't follow it"
+                "another manager follows the leader at {leader}; if that leader has just stopped, \
+                 try again in a few seconds"
             ))),
             None => Ok(()),
         }

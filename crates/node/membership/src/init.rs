@@ -130,7 +130,7 @@ impl Membership {
     ) -> BoxFuture<'_, Result<FirstManager, Fault>> {
         Box::pin(async move {
             // Outside a cluster there is no state to keep, so create a new cluster, as Docker does.
-            let has_cluster = || self.dir.load().map(|known| known.is_some());
+            let has_cluster = || self.dir.load().map(|known| known.is_some() || self.dir.has_log());
             if request.force_new_cluster && has_cluster().map_err(|error| internal(&error))? {
                 return self.force_new_cluster(&request).await;
             }

@@ -38,7 +38,8 @@ impl Membership {
                 member.manager = Some(self.discard_log_on_failure(started)?);
                 tracing::info!("this node is now a manager");
             }
-            (CertificateRole::Worker, true) => {
+            // A log without a running manager means that a demotion was interrupted.
+            (CertificateRole::Worker, is_running) if is_running || self.dir.has_log() => {
                 self.retire_manager(member).await?;
                 // A worker isn't notified when the unlock key changes.
                 self.dir.keys().lock_with("")?;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use base::IdGenerator;
 use clock::SystemClock;
 use futures::Stream;
@@ -350,6 +350,9 @@ fn follow_settings(
 async fn open_store(parts: &ManagerOptions) -> Result<ReplicatedStore> {
     let key = match parts.keys.load_data()? {
         Some(key) => key,
+        None if store::stored_raft_id(&parts.raft_dir)?.is_some() => {
+            bail!("{} is missing, so the Raft log cannot be read", parts.keys.data.display())
+        }
         None => parts.keys.generate_data()?,
     };
     let store =

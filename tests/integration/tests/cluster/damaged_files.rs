@@ -31,6 +31,15 @@ fn damaged_databases_are_set_aside_and_a_log_needs_force() {
     .unwrap();
 
     host.stop().unwrap();
+    let key = data.join("swarm/certificates/data.key");
+    fs::rename(&key, host.folder().join("key")).unwrap();
+    host.start().unwrap();
+    wait_until("the start to fail", LONG, || Ok(host.run("info")?.contains("data.key is missing")))
+        .unwrap();
+    assert!(!key.exists(), "a new key would hide what is wrong");
+    fs::rename(host.folder().join("key"), &key).unwrap();
+
+    host.stop().unwrap();
     let settings = data.join("swarm/node.json");
     fs::write(&settings, "{").unwrap();
     host.start().unwrap();
@@ -41,6 +50,7 @@ fn damaged_databases_are_set_aside_and_a_log_needs_force() {
     host.stop().unwrap();
     fs::remove_file(&settings).unwrap();
     host.start().unwrap();
+    assert!(rejected(&["swarm", "init", "--force-new-cluster"]).contains("node.json is missing"));
     run(host, &format!("swarm init --advertise-addr {}", host.address()));
     let mut entries = fs::read_dir(&data).unwrap().map(|entry| entry.unwrap().path());
     let old = entries.find(|path| path.to_string_lossy().contains("swarm.orphaned-")).unwrap();

@@ -107,6 +107,13 @@ fn a_manager_that_failed_to_start_cannot_force_a_cluster_beside_a_leader() {
     wait_until("the log to go", LONG, || Ok(!broken.data_dir().join("swarm/raft").exists()))
         .unwrap();
     assert_eq!(orphaned_logs(broken), Vec::<PathBuf>::new());
+
+    // A crash can leave a worker with its log, and then nothing says who else has those entries.
+    broken.stop().unwrap();
+    fs::create_dir(broken.data_dir().join("swarm/raft")).unwrap();
+    fs::write(broken.data_dir().join("swarm/raft/raft.id"), "").unwrap();
+    broken.start().unwrap();
+    wait_until("the log to be set aside", LONG, || Ok(orphaned_logs(broken).len() == 1)).unwrap();
 }
 
 #[test]

@@ -12,7 +12,7 @@ use base::{Id, Millis};
 use pki::{CertificateRole, CertificateSubject, DataKey, NodeKey, NodeTls, RootCa, wall_now};
 
 use crate::disk::RealDisk;
-use crate::wal::WalOptions;
+use crate::wal::{WalError, WalOptions};
 use crate::{ApplyHalt, Machine, OpenError, RaftStore, StoreOptions, StoreTuning, identity};
 
 /// Length of each entry's payload, by index.
@@ -133,6 +133,16 @@ async fn a_deleted_snapshot_is_detected() {
     std::fs::remove_file(dir.path().join(name)).unwrap();
 
     assert_refused(dir.path(), |error| matches!(error, OpenError::Gap { from: 0, .. })).await;
+}
+
+#[tokio::test]
+async fn a_store_without_any_segment_is_refused() {
+    let (dir, names) = copy();
+    for name in names.iter().filter(|name| name.ends_with(".wal")) {
+        std::fs::remove_file(dir.path().join(name)).unwrap();
+    }
+
+    assert_refused(dir.path(), |error| matches!(error, OpenError::Log(WalError::Missing(_)))).await;
 }
 
 #[tokio::test]
