@@ -4,7 +4,8 @@
 
 use sim::{Scenario, SimPlan, run};
 
-/// The seeds are split across two tests, so that they use two cores.
+/// The seeds are split across tests, so that they use two cores and `./test` can run only the
+/// first.
 fn run_seed(seeds: std::ops::Range<u64>) {
     for seed in seeds {
         let outcome = run(SimPlan::new(seed));
@@ -15,8 +16,13 @@ fn run_seed(seeds: std::ops::Range<u64>) {
 }
 
 #[test]
-fn seeds_1_to_150() {
-    run_seed(1..151);
+fn seeds_1_to_25() {
+    run_seed(1..26);
+}
+
+#[test]
+fn seeds_26_to_150() {
+    run_seed(26..151);
 }
 
 #[test]
